@@ -494,7 +494,8 @@ def _hash_file(name: str, path: Path, *, may_be_key: bool) -> BundledFile | None
 def read_chunks(path: Path | bytes) -> Iterator[bytes]:
     """Yield the contents of a collected file. Raises UsageError."""
     if isinstance(path, bytes):
-        yield path
+        for offset in range(0, len(path), CHUNK_BYTES):
+            yield path[offset : offset + CHUNK_BYTES]
         return
     try:
         with open(path, "rb") as file:

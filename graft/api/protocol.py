@@ -144,8 +144,8 @@ class Service(RunReader, Protocol):
 
     async def start_run(self, start: Start) -> str: ...
 
-    async def send_values(self, directory: Path) -> None:
-        """Store the blobs in a local directory, which the params of the next start refer to."""
+    async def send_values(self, directory: Path | dict[str, bytes]) -> None:
+        """Store the blobs in a local directory or a dict, which the params of the next start refer to."""
 
     async def submit(self, operation: Operation) -> None: ...
     async def check_run(self, run_id: str, plan: Plan | None = None, base: str = "") -> RunCheck: ...

@@ -20,9 +20,9 @@ from graft.plan.apps import app_base, check_app_name, check_release
 from graft.plan.durations import Duration
 from graft.plan.quantities import MAX_DURATION_MS, duration_ms
 from graft.plan.types import parse_duration
-from graft.sdk.arguments import Data, Server
+from graft.sdk.arguments import Data, Server, location_arguments
 from graft.sdk.waiters import BLOCKING, EVENT_LOOP, complete
-from graft.use_cases.location import Location, LocationArguments
+from graft.use_cases.location import Location
 from graft_dsl.grammar.names import flow_name
 from graft_dsl.python.app_flows import AppFlowDecorator
 
@@ -54,6 +54,7 @@ class App:
         data: The data directory. Defaults to `GRAFT_DATA`, or `.graft` in the current directory.
         server: The members of a cluster to use instead, as `HOST:PORT`. Defaults to `GRAFT_SERVER`.
         namespace: The namespace of its runs. Defaults to `GRAFT_NAMESPACE`, or `default`.
+        connect_timeout: The default for that argument of `graft.start` and its relatives. Workers ignore it.
         release: A build id, such as a commit hash. Defaults to a digest of the flows' files and Graft's version.
         max_steps: How many steps each worker runs at a time. Flow functions and waits do not count.
         drain: How long leaving waits for running steps before it cancels them: seconds, or a duration such as "1m".
@@ -84,6 +85,7 @@ class App:
         data: Data = None,
         server: Server = None,
         namespace: str | None = None,
+        connect_timeout: Duration | None = None,
         release: str | None = None,
         max_steps: int = DEFAULT_MAX_STEPS,
         drain: Duration = DEFAULT_DRAIN_SECONDS,
@@ -97,7 +99,7 @@ class App:
         self.name = name
         self.max_steps = max_steps
         self.drain_seconds = parse_drain(drain)
-        self.location_arguments = LocationArguments(data, server, namespace)
+        self.location_arguments = location_arguments(data, server, namespace, connect_timeout)
         self._release = release
         self._flow_defaults = {} if retention is None else {"retention": _check_retention(retention)}
         self._flows: dict[str, FlowFunction] = {}

@@ -12,7 +12,7 @@ from graft.apps import logger
 from graft.client import Client
 from graft.errors import UsageError
 from graft.member.embedded.socket import short_path
-from graft.sdk.calls import call
+from graft.sdk.calls import session_at
 from graft.sdk.waiters import EVENT_LOOP
 from graft.storage import LOCK, held_by, read_lock_owner
 from graft.use_cases.connection import with_detached
@@ -33,7 +33,7 @@ async def connect(location: Location) -> AsyncIterator[Client]:
         return
     if location.is_temporary:
         # The test needs the library's engine process anyway, so a daemon would only make it slower.
-        await call(EVENT_LOOP, location, "ping")
+        await session_at(location, EVENT_LOOP, is_app=True).ping()
     else:
         await with_detached(location, logger.info, _ping, for_app=True)
         while await replace_older_daemon(Path(location.data), logger.warning):

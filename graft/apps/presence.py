@@ -23,7 +23,7 @@ from graft.errors import UsageError
 from graft.namespaces import validate_namespace
 from graft.sdk.apps import EnteredApp, entered_apps
 from graft.sdk.arguments import resolve_location
-from graft.sdk.calls import post
+from graft.sdk.calls import session_at
 from graft.sdk.processes import engines
 from graft.sdk.waiters import BLOCKING, Waiter
 from graft.use_cases.current_namespace import current_namespace
@@ -70,7 +70,9 @@ class Presence:
 
     def _configured_location(self) -> Location:
         location = self.location_override or resolve_location(*self._app.location_arguments)
-        return location if location.is_remote else evolve(location, data=os.path.abspath(location.data))
+        if location.is_remote:
+            return evolve(location, connect_timeout_seconds=self._app.location_arguments.connect_timeout_seconds)
+        return evolve(location, data=os.path.abspath(location.data))
 
     async def enter(self, waiter: Waiter) -> None:
         """Start a worker, and wait until its release is registered."""
@@ -123,7 +125,7 @@ class Presence:
             self._register(location)
         self._test_loop = _loop_for(waiter)
         try:
-            post(location, "ping")  # The engine starts while the worker does.
+            await session_at(location, None, is_app=True).ping()  # The engine starts while the worker does.
             await self._start_worker(waiter, self._test_loop)
         except BaseException:
             await self.end_test(waiter)  # noqa: ASYNC102 - it shields itself

@@ -5,7 +5,6 @@ Large params and given results travel like a bundle whose files are named by the
 
 from __future__ import annotations
 
-import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -25,6 +24,7 @@ from graft.errors import UsageError, too_old
 from graft.plan import Plan
 from graft.plan.spilled import SPILLING_SINCE
 from graft.storage.blobs import BlobDirectory
+from graft.storage.blobs.memory import Blobs, MemoryBlobs
 from graft.storage.blobs.payloads import BlobPayloads
 from graft.transport.channel import Channel
 from graft.transport.proto import graft_pb2 as pb
@@ -96,13 +96,18 @@ def _read_chunks(paths: Mapping[str, Path | bytes], missing: Sequence[str]) -> I
         yield pb.BundlePiece(ends=True)
 
 
-async def upload_values(calls: ClientCalls, directory: Path) -> None:
-    """Upload the blobs in a directory, and wait until they are durable. Raises Rejected if the cluster is too old."""
+async def upload_values(calls: ClientCalls, blobs: Blobs) -> None:
+    """Upload blobs, and wait until they are durable. Raises Rejected if the cluster is too old."""
     version = unpack(ClusterStatus, await calls("Cluster", "Status", pb.StatusRequest())).cluster_version
     if version < SPILLING_SINCE:
         raise too_old(version, SPILLING_SINCE)
-    paths = {sha256: directory / sha256 for sha256 in BlobDirectory(directory).hashes()}
-    files = [BundledFile(sha256, path.stat().st_size, sha256) for sha256, path in paths.items()]
+    paths: Mapping[str, Path | bytes]
+    if isinstance(blobs, dict):
+        paths = blobs
+        files = [BundledFile(sha256, len(data), sha256) for sha256, data in blobs.items()]
+    else:
+        paths = {sha256: blobs / sha256 for sha256 in BlobDirectory(blobs).hashes()}
+        files = [BundledFile(sha256, (blobs / sha256).stat().st_size, sha256) for sha256 in paths]
     contents = BundleContents(files, paths, "", (), (), ())
     await calls.link.retry(lambda channel, _: send(contents, channel), streams=True)
 
@@ -110,7 +115,7 @@ async def upload_values(calls: ClientCalls, directory: Path) -> None:
 async def upload_start(calls: ClientCalls, start: Start) -> Start:
     """Upload the largest values of a start, and return it with references in their place. Raises InvalidParams."""
     start = evolve(start, params=await trio.to_thread.run_sync(validate_params, start.plan, start.params))
-    with tempfile.TemporaryDirectory(prefix="graft-values-") as directory:
-        start = await trio.to_thread.run_sync(spill_start, start, BlobPayloads(BlobDirectory(Path(directory))).write)
-        await upload_values(calls, Path(directory))
+    blobs: dict[str, bytes] = {}
+    start = await trio.to_thread.run_sync(spill_start, start, BlobPayloads(MemoryBlobs(blobs)).write)
+    await upload_values(calls, blobs)
     return start

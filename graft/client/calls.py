@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from typing import Any, Final, TypeVar
 
@@ -46,7 +47,8 @@ class ClientCalls:
             if self._long_polls < MAX_LONG_POLLS and channel.can_hold_stream():
                 self._long_polls, request.wait_seconds = self._long_polls + 1, seconds
                 try:
-                    return await channel.call(service, method, request, timeout=self.seconds + seconds)
+                    # HTTP/2 compresses the timeout's header only if its value recurs.
+                    return await channel.call(service, method, request, timeout=self.seconds + math.ceil(seconds))
                 finally:
                     self._long_polls -= 1
             await trio.sleep(min(seconds, POLL_SECONDS))

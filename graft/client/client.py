@@ -350,8 +350,11 @@ class Client:
         """
         return await send_bundle(self._call, plan, Path(directory))
 
-    async def send_values(self, directory: Path) -> None:
-        """Upload the blobs of typed params, as `graft.run` does. They are retained for 15 minutes, or by a run."""
+    async def send_values(self, directory: Path | dict[str, bytes]) -> None:
+        """Upload the blobs of typed params, as `graft.run` does. They are retained for 15 minutes, or by a run.
+
+        `directory` may also be a dict with their contents, by SHA-256.
+        """
         await upload_values(self._call, directory)
 
     def start_many(self, starts: Iterable[Start] | AsyncIterable[Start]) -> AsyncGenerator[Started, None]:

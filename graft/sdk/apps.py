@@ -41,7 +41,7 @@ def locate(flow: object, given: LocationArguments) -> Location:
         return resolve_location(*given)
     if given.has_address:
         return resolve_location(*given.with_defaults(flow.app.location_arguments))
-    return in_namespace(flow.app.location, given.namespace)
+    return with_options(flow.app.location, given)
 
 
 def declared_location(flow: object) -> LocationArguments | None:
@@ -54,7 +54,7 @@ def locate_app_file(program: Program, declared: LocationArguments, given: Locati
     release = split_app_base(str(program.base))
     for app in entered_apps:
         if release is not None and app.name == release.app and not given.has_address:
-            return in_namespace(app.location, given.namespace)
+            return with_options(app.location, given)
     return resolve_location(*given.with_defaults(declared))
 
 
@@ -62,7 +62,7 @@ def search_locations(given: LocationArguments, *, with_default: bool = True) -> 
     """Return the locations in which to look for a run whose flow is unknown. A test reaches only its own."""
     if given.has_address or not entered_apps:
         return [resolve_location(*given)]
-    locations = [in_namespace(app.location, given.namespace) for app in entered_apps]
+    locations = [with_options(app.location, given) for app in entered_apps]
     if tested := [location for location in locations if location.is_temporary]:
         return tested
     default = resolve_location(*given)
@@ -108,6 +108,10 @@ def _address(location: Location) -> tuple[object, str]:
     return frozenset(location.servers) or os.path.abspath(location.data), location.namespace
 
 
-def in_namespace(location: Location, namespace: str | None) -> Location:
-    """Return a location with the namespace that a caller has given, if any."""
-    return location if namespace is None else evolve(location, namespace=validate_namespace(namespace))
+def with_options(location: Location, given: LocationArguments) -> Location:
+    """Return a location with the namespace and the timeout that a caller has given, if any."""
+    if given.namespace is not None:
+        location = evolve(location, namespace=validate_namespace(given.namespace))
+    if given.connect_timeout_seconds is not None:
+        location = evolve(location, connect_timeout_seconds=given.connect_timeout_seconds)
+    return location

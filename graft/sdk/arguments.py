@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import secrets
 import sys
@@ -18,9 +19,10 @@ from graft.api.validation import validate_alias
 from graft.errors import InvalidParams, UsageError
 from graft.namespaces import validate_namespace
 from graft.plan.calls import signal_text
+from graft.plan.durations import Duration, argument_seconds
 from graft.plan.peers import ALIAS_PREFIX
 from graft.use_cases.current_namespace import current_namespace
-from graft.use_cases.location import DEFAULT_DATA_DIRECTORY, Location
+from graft.use_cases.location import DEFAULT_DATA_DIRECTORY, Location, LocationArguments
 from graft.values.defaults import changed_fields
 from graft.values.json_data import to_json
 from graft_dsl.python.recording import in_async_flow, recording
@@ -78,7 +80,21 @@ def check_caller() -> None:
             )
 
 
-def resolve_location(data: Data, server: Server, namespace: str | None) -> Location:
+def location_arguments(
+    data: Data, server: Server, namespace: str | None, connect_timeout: Duration | None
+) -> LocationArguments:
+    """Combine the arguments that select a location. Raises TypeError, ValueError or UsageError."""
+    if connect_timeout is None:
+        return LocationArguments(data, server, namespace)
+    seconds = argument_seconds("connect_timeout", connect_timeout)
+    if not 0 < seconds < math.inf:
+        raise UsageError(f"`connect_timeout` must be positive and finite, not {connect_timeout!r}")
+    return LocationArguments(data, server, namespace, seconds)
+
+
+def resolve_location(
+    data: Data, server: Server, namespace: str | None, connect_timeout_seconds: float | None = None
+) -> Location:
     """Combine the arguments with the environment variables that the command line reads."""
     if data is not None and server is not None:
         raise UsageError("`data` and `server` are mutually exclusive")
@@ -97,7 +113,14 @@ def resolve_location(data: Data, server: Server, namespace: str | None) -> Locat
         name: os.environ.get(f"GRAFT_{name.upper()}") for name in ("tls_ca", "tls_cert", "tls_key")
     }
     no_tls = os.environ.get("GRAFT_NO_TLS") == "1"
-    return Location(servers=servers, no_tls=no_tls, namespace=namespace, inherited=frozenset(files), **files)
+    return Location(
+        servers=servers,
+        no_tls=no_tls,
+        namespace=namespace,
+        inherited=frozenset(files),
+        connect_timeout_seconds=connect_timeout_seconds,
+        **files,
+    )
 
 
 def message_of(name: str | UUID, data: Any, id: str | None, *, is_request: bool) -> Message:

@@ -9,6 +9,7 @@ it does on a member of an earlier release. The caller then uses the methods for 
 
 from __future__ import annotations
 
+import copy
 import math
 from collections import deque
 from typing import Final
@@ -96,10 +97,13 @@ class BatchedWaits:
         finally:
             self._calls -= 1
         by_run = {outcome.run_id: outcome for outcome in outcomes}
+        delivered: set[str] = set()
         for wait in waits:
             outcome = by_run.get(wait.run_id)
             if outcome is not None and (outcome.is_finished or wait.for_log):
-                wait.outcome = outcome
+                # Each caller may change its result.
+                wait.outcome = copy.deepcopy(outcome) if wait.run_id in delivered else outcome
+                delivered.add(wait.run_id)
                 wait.done.set()
             else:
                 self._queue.append(wait)

@@ -1,89 +1,125 @@
-"""Calls from the host to the methods of an engine's `Session`."""
+"""The host's calls of a `CallerSession`, which lives in a client thread or in an engine process.
+
+A client thread serves servers, and the runs of apps in a data directory that another process owns. An engine process
+serves the rest, and whatever a client thread has had to give up. Every call is idempotent, so it is simply repeated.
+"""
 
 from __future__ import annotations
 
 import os
 import pickle
-import secrets
-import shutil
-import tempfile
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
-from pathlib import Path
-from typing import Any, Final
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, cast
+
+from attrs import frozen
 
 from graft.errors import GraftError, UsageError
+from graft.platform.interpreter import can_run_trio_thread
+from graft.sdk.client_threads import Endpoint, client_threads, find_endpoint
+from graft.sdk.messages import Call
 from graft.sdk.processes import EngineProcess, engines, notify
 from graft.sdk.simulations import check_not_simulated
-from graft.sdk.waiters import BLOCKING, Mailbox, Waiter, complete
+from graft.sdk.waiters import Mailbox, Waiter
+from graft.use_cases.data_directory import has_scheduler
 from graft.use_cases.location import Location
+
+if TYPE_CHECKING:
+    from graft.sdk.session import CallerSession
 
 MAX_ENGINES: Final = 3  # that may exit during one call
 
 
-@contextmanager
-def transfer_directory() -> Iterator[Path]:
-    """Yield an unguessable path for the payloads of one call. Most have none, so see `create_transfer_directory`."""
-    directory = Path(tempfile.gettempdir(), f"graft-{secrets.token_hex(16)}")
-    try:
-        yield directory
-    finally:
-        try:
-            with suppress(FileNotFoundError):
-                os.rmdir(directory)
-        except OSError:
-            complete(BLOCKING.compute(lambda: shutil.rmtree(directory, ignore_errors=True)))
+def session_at(
+    location: Location, waiter: Waiter | None, *, is_app: bool | None, on_item: Callable[[Any], object] = notify
+) -> CallerSession:
+    """Return a proxy for the session of a location. It holds no resources, so it stays valid after a fork.
 
-
-async def call(
-    waiter: Waiter, location: Location, method: str, *arguments: Any, on_item: Callable[[Any], object] = notify
-) -> Any:
-    """Call a method and return its result. `on_item` receives what it streams in the meantime.
-
-    If the engine or the owner of the data directory exits, the call is repeated with the current state of `arguments`.
+    Args:
+        waiter: The way to wait for results. Without one, a method only sends its call, and returns None.
+        is_app: Whether the calls are about an app's runs, or None for a lookup that has yet to find out.
+        on_item: The receiver of what a method streams before it returns.
     """
-    check_not_simulated(location)
-    tried: list[EngineProcess] = []
-    shutdowns = engines.shutdowns
-    while True:
-        if location.is_temporary and not os.path.isdir(location.data):  # noqa: ASYNC240 - one stat
-            raise UsageError("this run was deleted when `app.testing()` ended", hint="use its handle inside that block")
-        mailbox = waiter.mailbox()
-        engine, cancel = engines.submit(location, pickle.dumps((method, arguments)), mailbox.put)
-        try:
-            kind, value = await _receive(mailbox, on_item)
-        except BaseException:
-            cancel()
-            raise
-        if kind == "result":
-            return value
-        if kind == "error":
-            raise value
-        if engines.shutdowns != shutdowns:
-            raise GraftError("the engine was shut down during this call")
-        if engine not in tried:
-            tried.append(engine)
-        if len(tried) >= MAX_ENGINES:
-            hint = 'if a task crashes the interpreter or runs out of memory, isolate it with `executor="process"`'
-            raise GraftError(f"the engine process exited {len(tried)} times", hint=engine.last_output() or hint)
+    return cast("CallerSession", _SessionProxy(location, waiter, is_app, on_item))
 
 
-def post(location: Location, method: str, *arguments: Any) -> None:
-    """Call a method without waiting for it."""
-    check_not_simulated(location)
-    engines.submit(location, pickle.dumps((method, arguments)), lambda reply: None)
+@frozen
+class _SessionProxy:
+    _location: Location
+    _waiter: Waiter | None
+    _is_app: bool | None
+    _on_item: Callable[[Any], object]
+
+    def __getattr__(self, method: str) -> Callable[..., Any]:
+        return partial(self._call, method)
+
+    async def _call(self, method: str, /, *arguments: Any, **keywords: Any) -> Any:
+        """Call a method. If its session is lost, repeat the call with the current state of its arguments."""
+        location = self._location
+        check_not_simulated(location)
+        call = Call(method, arguments, keywords, location.connect_timeout_seconds)
+        endpoint = self._direct_endpoint()
+        tried: set[EngineProcess] = set()
+        shutdowns = engines.shutdowns
+        while True:
+            if location.is_temporary and not os.path.isdir(location.data):  # noqa: ASYNC240 - one stat
+                hint = "use its handle inside that block"
+                raise UsageError("this run was deleted when `app.testing()` ended", hint=hint)
+            mailbox = None if self._waiter is None else self._waiter.mailbox()
+            deliver = _discard if mailbox is None else mailbox.put
+            if endpoint is None:
+                engine, cancel = engines.submit(location, pickle.dumps(call), deliver)
+                tried.add(engine)
+            else:
+                cancel = client_threads.submit(endpoint, call, deliver)
+            if mailbox is None:
+                return None
+            try:
+                kind, value = await self._receive(mailbox, is_pickled=endpoint is None)
+            except BaseException:
+                cancel()
+                raise
+            if kind == "result":
+                return value
+            if kind == "error":
+                raise value
+            if engines.shutdowns != shutdowns:
+                raise GraftError("the engine was shut down during this call")
+            if len(tried) >= MAX_ENGINES:
+                hint = 'if a task crashes the interpreter or runs out of memory, isolate it with `executor="process"`'
+                raise GraftError(f"the engine process exited {len(tried)} times", hint=engine.last_output() or hint)
+            endpoint = None
+
+    def _direct_endpoint(self) -> Endpoint | None:
+        """Return the endpoint for a client thread, or None if the call needs an engine process."""
+        location = self._location
+        if not can_run_trio_thread():
+            return None
+        if location.is_remote:
+            return Endpoint(location)
+        if self._is_app is False or location.is_temporary or engines.is_owner(location):
+            return None
+        endpoint = find_endpoint(location)
+        # An owner that serves apps also fires schedules. Under any other, this is a script, which needs its engine.
+        if endpoint is not None and self._is_app is None and not has_scheduler(location.data):
+            return None
+        return endpoint
+
+    async def _receive(self, mailbox: Mailbox, *, is_pickled: bool) -> tuple[str, Any]:
+        """Return the kind and the value of a call's last reply."""
+        while True:
+            kind, value, exiting = await mailbox.get()
+            if exiting:
+                exiting.join()  # A script is left without threads.
+            if is_pickled and value:
+                value = pickle.loads(value)
+            if kind == "item":
+                self._on_item(value)
+            elif kind == "notice":
+                notify(f"graft: {value}")
+            else:
+                return kind, value
 
 
-async def _receive(mailbox: Mailbox, on_item: Callable[[Any], object]) -> tuple[str, Any]:
-    """Return the kind and the value of a call's last reply."""
-    while True:
-        kind, payload, exiting = await mailbox.get()
-        if exiting:
-            exiting.join()  # leave no thread behind
-        value = payload and pickle.loads(payload)
-        if kind == "item":
-            on_item(value)
-        elif kind == "notice":
-            notify(f"graft: {value}")
-        else:
-            return kind, value
+def _discard(reply: object) -> None:
+    """Ignore a reply for which no caller waits."""

@@ -10,8 +10,7 @@ import socket
 import sys
 import threading
 import time
-import traceback
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -23,15 +22,25 @@ from graft.errors import GraftError, Unreachable
 from graft.ids import HOOK_MARK
 from graft.namespaces import stored_name
 from graft.platform.wall_clock import SWITCH_SECONDS
-from graft.sdk.messages import DETACHED, NOTICE, READ_BYTES, RETIRE, ReplyKind, encode, pop_message
-from graft.sdk.session import Reply, Session
+from graft.sdk.messages import (
+    DETACHED,
+    IDLE_SECONDS,
+    NOTICE,
+    READ_BYTES,
+    RETIRE,
+    ReplyKind,
+    caller_error,
+    encode,
+    first_error,
+    pop_message,
+)
+from graft.sdk.session import CallerSession, Reply
 from graft.use_cases.connection import HOOK_SECONDS, OwnerService, run_in_loop, with_service
 from graft.use_cases.installation import has_installation_changed
 from graft.use_cases.interrupts import Interrupts
 from graft.use_cases.location import Location
 from graft.worker.hosts.__main__ import take_channel
 
-IDLE_SECONDS: Final = 300.0  # without calls, unfinished runs or resumed flows, before the process exits
 POLL_SECONDS: Final = 0.5
 BLOCKED_SECONDS: Final = 3.0  # how long a step may block the event loop after the host has exited
 
@@ -75,8 +84,8 @@ class _Connection:
 class _Engine:
     def __init__(self, control: socket.socket, location: Location, resumed_flows: set[str]) -> None:
         self._control, self._location = control, location
-        self._resumed_flows = resumed_flows  # see `Session`
-        self._runs: dict[str, bool] = {}  # see `Session`
+        self._resumed_flows = resumed_flows  # see `CallerSession`
+        self._runs: dict[str, bool] = {}  # see `CallerSession`
         self._notices: list[str] = []
         self._accepted, self._backlog = trio.open_memory_channel[int](math.inf)
         self._connections: list[_Connection] = []
@@ -127,7 +136,7 @@ class _Engine:
             self._directory = os.open(self._location.data, os.O_RDONLY)
         try:
             async with trio.open_nursery() as monitor:
-                session = Session(service, self._location, self._runs, self._resumed_flows, monitor)
+                session = CallerSession(service, self._location, self._runs, self._resumed_flows, monitor)
                 if not self._is_closing.is_set():
                     await session.resume_runs(self._notices.append)
                     monitor.start_soon(session.adopt_runs, self._notices.append)
@@ -142,7 +151,7 @@ class _Engine:
                     calls.cancel_scope.relative_deadline = HOOK_SECONDS
                 monitor.cancel_scope.cancel()
         except ExceptionGroup as group:
-            if isinstance(error := _first_error(group), Unreachable):
+            if isinstance(error := first_error(group), Unreachable):
                 error.sent |= self._answered > answered  # this owner was responsive, so the next one gets a new timeout
             raise error from None
         return await self._exit_code(service)
@@ -183,7 +192,7 @@ class _Engine:
                 return
         os._exit(exit_codes.INTERRUPTED)
 
-    async def _monitor(self, session: Session) -> None:
+    async def _monitor(self, session: CallerSession) -> None:
         """Stop when idle. Polling also reveals that the owner has exited, so that this process can take over."""
         while True:
             await trio.sleep(POLL_SECONDS)
@@ -194,7 +203,7 @@ class _Engine:
             elif time.monotonic() - self._used_at >= self._idle_seconds:
                 self._stop_accepting()
 
-    async def _serve_connection(self, session: Session, connection: _Connection) -> None:
+    async def _serve_connection(self, session: CallerSession, connection: _Connection) -> None:
         """Handle each request in a task. At the end of the requests, cancel the waits and finish the other calls."""
         waits: dict[int, trio.CancelScope] = {}
 
@@ -221,23 +230,17 @@ class _Engine:
             self._connections.remove(connection)
             self._used_at = time.monotonic()
 
-    async def _handle(self, session: Session, reply: Reply, payload: bytes, wait_scope: trio.CancelScope) -> None:
+    async def _handle(self, session: CallerSession, reply: Reply, payload: bytes, wait_scope: trio.CancelScope) -> None:
         try:
-            method, arguments = pickle.loads(payload)
-            with wait_scope if method in Session.WAITS else nullcontext():
-                await reply("result", await getattr(session, method)(reply, *arguments))
+            result = await session.handle(pickle.loads(payload), reply, wait_scope)
+            if not wait_scope.cancelled_caught:
+                await reply("result", result)
             self._answered += 1
         except Exception as raised:
-            error = _first_error(raised)
+            error = caller_error(raised)
             if isinstance(error, Unreachable) and not self._location.is_remote:
                 raise
-            if not isinstance(error, (GraftError, TimeoutError)):
-                error = GraftError(f"internal error in the engine process: {error!r}", hint=traceback.format_exc())
             await reply("error", error)
-
-
-def _first_error(error: Exception) -> Exception:
-    return _first_error(error.exceptions[0]) if isinstance(error, ExceptionGroup) else error
 
 
 def main() -> None:

@@ -28,17 +28,19 @@ from graft.sdk.apps import (
     locate,
     locate_app_file,
 )
-from graft.sdk.arguments import Data, RunName, Server, check_caller, message_of, run_name
-from graft.sdk.calls import call, post, transfer_directory
+from graft.sdk.arguments import Data, RunName, Server, check_caller, location_arguments, message_of, run_name
+from graft.sdk.calls import session_at
+from graft.sdk.client_threads import client_threads
 from graft.sdk.django_tests import warn_if_test_database_is_active
 from graft.sdk.flow_steps import step_in_flows
 from graft.sdk.handles import AsyncRun, Run
 from graft.sdk.in_steps import confine, confine_search
-from graft.sdk.loading import Flow, LoadedFlow, load_flow
+from graft.sdk.loading import Flow, LoadedFlow, already_loaded, load_flow
 from graft.sdk.messages import AliasStart
 from graft.sdk.params import prepare_params, prepare_plain_params
 from graft.sdk.processes import engines
 from graft.sdk.simulations import check_not_simulated, is_simulated, start_simulated
+from graft.sdk.transfers import transfer_space
 from graft.sdk.waiters import BLOCKING, EVENT_LOOP, Waiter, complete
 from graft.sim.active import simulations
 from graft.use_cases.data_directory import LAST
@@ -48,6 +50,7 @@ from graft.worker.python.current_step import calling_run
 
 if TYPE_CHECKING:
     from graft.api.runs import RunSummary
+    from graft.sdk.session import CallerSession
     from graft_dsl.python.signatures import AsyncFlow
 
 Params = Mapping[str, Any] | None
@@ -62,6 +65,7 @@ class _StartOptions(TypedDict, total=False):
     server: Server
     executor: str | None
     namespace: str | None
+    connect_timeout: Duration | None
 
 
 class _Options(_StartOptions, total=False):
@@ -90,6 +94,7 @@ def run(
     server: Server = None,
     executor: str | None = None,
     namespace: str | None = None,
+    connect_timeout: Duration | None = None,
 ) -> Any:
     """Run a flow durably, and return what it returns. A TOML flow returns its outputs as a dict.
 
@@ -111,6 +116,8 @@ def run(
         server: The members of a cluster to use instead, as `HOST:PORT`. Defaults to `GRAFT_SERVER`.
         executor: Where to run all functions and commands, as in `graft run --executor`. Defaults to `GRAFT_EXECUTOR`.
         namespace: The namespace of the run. Defaults to `GRAFT_NAMESPACE`, or `default`.
+        connect_timeout: How long this call, and each call of its handle, waits for servers that do not respond.
+            Defaults to that of the flow's app. Without either, each request is retried for 10 seconds.
 
     Raises:
         RunFailed: If the run failed, timed out or was cancelled.
@@ -119,12 +126,13 @@ def run(
             unfinished one. Also if the last run with `alias` has failed after answering a request.
         InvalidFlow: If the flow does not compile.
         InvalidParams: If `params` does not match the flow.
+        Unreachable: If no server responds in time. The run may have started nevertheless.
 
     Example::
 
         report = graft.run(nightly, {"day": date(2026, 3, 2)}, id="nightly-2026-03-02")
     """
-    given = LocationArguments(data, server, namespace)
+    given = location_arguments(data, server, namespace, connect_timeout)
     queueing = parse_queueing(priority, tenant, delay)
     return complete(_run(BLOCKING, flow, params, run_name(id, alias), given, executor, queueing))
 
@@ -147,6 +155,7 @@ async def arun(
     server: Server = None,
     executor: str | None = None,
     namespace: str | None = None,
+    connect_timeout: Duration | None = None,
     cancel_with_parent: bool | None = None,
 ) -> Any:
     """Run a flow like `run`, under asyncio or Trio, or in an async flow.
@@ -157,7 +166,7 @@ async def arun(
     if cancel_with_parent is not None:
         hint = "use `graft.astart`, and cancel the run through its handle"
         raise UsageError("only an async flow can pass `cancel_with_parent`", hint=hint)
-    given = LocationArguments(data, server, namespace)
+    given = location_arguments(data, server, namespace, connect_timeout)
     queueing = parse_queueing(priority, tenant, delay)
     return await _run(EVENT_LOOP, flow, params, run_name(id, alias), given, executor, queueing)
 
@@ -179,9 +188,10 @@ def start(
     server: Server = None,
     executor: str | None = None,
     namespace: str | None = None,
+    connect_timeout: Duration | None = None,
 ) -> Run:
     """Start or resume a run like `run`, but return a handle as soon as the start is durable."""
-    given = LocationArguments(data, server, namespace)
+    given = location_arguments(data, server, namespace, connect_timeout)
     queueing = parse_queueing(priority, tenant, delay)
     return Run(complete(_start(BLOCKING, flow, params, run_name(id, alias), given, executor, queueing)))
 
@@ -204,9 +214,10 @@ async def astart(
     server: Server = None,
     executor: str | None = None,
     namespace: str | None = None,
+    connect_timeout: Duration | None = None,
 ) -> AsyncRun:
     """Start or resume a run like `start`, under asyncio or Trio, or in an async flow."""
-    given = LocationArguments(data, server, namespace)
+    given = location_arguments(data, server, namespace, connect_timeout)
     queueing = parse_queueing(priority, tenant, delay)
     return await _start(EVENT_LOOP, flow, params, run_name(id, alias), given, executor, queueing)
 
@@ -234,7 +245,7 @@ def signal_with_start(
             else to a new one. If that run has closed the signal, this waits until it finishes or restarts.
         params: Values for the flow's params.
         signal_id: An idempotency key for the signal. With `alias`, it covers all runs that have had the alias.
-        **options: `priority`, `tenant`, `delay`, `data`, `server`, `executor` and `namespace`, as for `start`.
+        **options: The other keyword arguments of `start`.
 
     Raises:
         RunConflict: If the run belongs to another flow or has different params. With `id`, also if it has finished or
@@ -378,6 +389,7 @@ def get_run(
     data: Data = None,
     server: Server = None,
     namespace: str | None = None,
+    connect_timeout: Duration | None = None,
 ) -> Run:
     """Return a handle of the run with `id`, or of the newest one with `alias`. Raises UnknownRun.
 
@@ -386,7 +398,11 @@ def get_run(
     `flow` supplies the types of the result. Without it, dataclasses, dates and the like stay in their JSON form.
     The runs of an app that this process has entered need neither `flow` nor a location.
     """
-    return Run(complete(_get_run(BLOCKING, run_name(id, alias), flow, LocationArguments(data, server, namespace))))
+    return Run(
+        complete(
+            _get_run(BLOCKING, run_name(id, alias), flow, location_arguments(data, server, namespace, connect_timeout))
+        )
+    )
 
 
 @step_in_flows
@@ -398,9 +414,12 @@ async def aget_run(
     data: Data = None,
     server: Server = None,
     namespace: str | None = None,
+    connect_timeout: Duration | None = None,
 ) -> AsyncRun:
     """Return a handle like `get_run`, under asyncio or Trio, or in an async flow."""
-    return await _get_run(EVENT_LOOP, run_name(id, alias), flow, LocationArguments(data, server, namespace))
+    return await _get_run(
+        EVENT_LOOP, run_name(id, alias), flow, location_arguments(data, server, namespace, connect_timeout)
+    )
 
 
 def resume_runs(flow: Flow, *, data: Data = None, server: Server = None, namespace: str | None = None) -> list[Run]:
@@ -421,7 +440,8 @@ async def aresume_runs(
 
 
 def shutdown() -> None:
-    """Stop this program's engine processes, as its exit does. Their unfinished runs can be resumed."""
+    """Close this program's connections and stop its engine processes, as its exit does. Their runs can be resumed."""
+    client_threads.shutdown()
     engines.shutdown()
 
 
@@ -441,14 +461,20 @@ async def _load(
             if not is_awaited:
                 location = await confine(waiter, location, given)
             if location.is_remote or os.path.isdir(location.data):  # noqa: ASYNC240 - one stat
-                look_up = partial(call, waiter, location, "deployed", flow, run_id)
+                look_up = partial(session_at(location, waiter, is_app=None).deployed, flow, run_id)
+                if location.connect_timeout_seconds is not None:  # A shared lookup that fails is repeated.
+                    return await look_up(), None, location
                 return await waiter.share((location, flow, run_id), look_up), None, location
-    loaded = await waiter.share(id(flow), lambda: waiter.compute(lambda: load_flow(flow)))
+    loaded = await _compile(waiter, flow)
     if loaded.location_arguments is not None:
         location = locate_app_file(loaded.program, loaded.location_arguments, given)
     if not is_awaited:
         location = await confine(waiter, location, given, loaded.location_arguments or declared_location(flow))
     return loaded.program, loaded, location
+
+
+async def _compile(waiter: Waiter, flow: Flow) -> LoadedFlow:
+    return already_loaded(flow) or await waiter.share(id(flow), lambda: waiter.compute(lambda: load_flow(flow)))
 
 
 def _resolve_name(flow: Flow, given: LocationArguments) -> Flow:
@@ -492,11 +518,12 @@ async def _prepare(
     handle = AsyncRun(run_id, location, loaded, waiter, is_app=program.is_app)
 
     async def submit() -> None:
-        with transfer_directory() as uploads:
+        session = handle._session
+        with transfer_space(is_app=program.is_app) as uploads:
             sent = prepare_plain_params(program, flow, params)
             if sent is None:
                 sent = await waiter.compute(lambda: prepare_params(program, flow, params, uploads))
-            if sent.error is not None and (is_new or not await _exists(waiter, location, run_id)):
+            if sent.error is not None and (is_new or not await _exists(session, run_id)):
                 raise sent.error
             values = sent.params
             if program.is_app or name.alias:
@@ -504,19 +531,27 @@ async def _prepare(
                 values = {param: value for param, value in values.items() if param in (params or ())}
             if name.alias:
                 start = AliasStart(name.alias, run_id, values, uploads, message, queueing)
-                handle.id = await _start_by_alias(waiter, location, program, start)
+                handle.id = await _start_by_alias(session, program, start)
             else:
-                arguments = program, values, run_id, uploads, sent.json_forms, is_new, message, queueing
-                await call(waiter, location, "start", *arguments)
+                await session.start(
+                    program,
+                    values,
+                    run_id=run_id,
+                    uploads=uploads,
+                    forms=sent.json_forms,
+                    is_new=is_new,
+                    message=message,
+                    queueing=queueing,
+                )
 
     return handle, submit
 
 
-async def _start_by_alias(waiter: Waiter, location: Location, program: Program, start: AliasStart) -> str:
+async def _start_by_alias(session: CallerSession, program: Program, start: AliasStart) -> str:
     """Return the id of the run that was joined or created. Wait for as long as a run keeps the signal closed."""
     while True:
         try:
-            return str(await call(waiter, location, "start_by_alias", program, start))
+            return await session.start_by_alias(program, start)
         except RunConflict as error:
             if "alias" in error.fields:  # Its hint is for the command line.
                 error.hint = f"wait for `graft.get_run(alias={start.alias!r})` to finish, or choose another `alias`"
@@ -524,9 +559,9 @@ async def _start_by_alias(waiter: Waiter, location: Location, program: Program, 
                 raise
 
 
-async def _exists(waiter: Waiter, location: Location, run_id: str) -> bool:
+async def _exists(session: CallerSession, run_id: str) -> bool:
     try:
-        await call(waiter, location, "summary", run_id)
+        await session.summary(run_id)
     except UnknownRun:
         return False
     return True
@@ -563,10 +598,11 @@ async def _deliver(
     server: Server = None,
     executor: str | None = None,
     namespace: str | None = None,
+    connect_timeout: Duration | None = None,
 ) -> AsyncRun:
     if name.is_generated:
         raise TypeError("pass the `id` or the `alias` of the run")
-    given = LocationArguments(data, server, namespace)
+    given = location_arguments(data, server, namespace, connect_timeout)
     queueing = parse_queueing(priority, tenant, delay)
     handle, submit = await _prepare(waiter, flow, params, name, given, executor, queueing, message)
     if message.is_request or name.alias:  # A signal to an alias may have to wait for the end of a run.
@@ -586,7 +622,7 @@ async def _request(
     options: _StartOptions,
 ) -> Any:
     handle = await _deliver(waiter, flow, params, name, message, **options)
-    return handle._convert_reply(await handle._call("reply", handle.id, message.id, seconds), message.name, returns)
+    return handle._convert_reply(await handle._session.reply(handle.id, message.id, seconds), message.name, returns)
 
 
 async def _run(
@@ -609,9 +645,9 @@ async def _run(
         raise
     except BaseException as interruption:  # Ctrl-C, or the cancellation of either event loop
         if name.is_generated and waiter is BLOCKING:
-            complete(call(BLOCKING, location, "abandon", handle.id))
+            complete(handle._session.abandon(handle.id))
         elif name.is_generated:
-            post(location, "abandon", handle.id)
+            complete(session_at(location, None, is_app=handle._is_app).abandon(handle.id))
         elif isinstance(interruption, KeyboardInterrupt) and name.alias:
             # Repeating the call would start another run, if this one has finished by then.
             interruption.add_note(f"the run was not cancelled; `graft.get_run(alias={name.alias!r})` finds it")
@@ -626,10 +662,10 @@ async def _get_run(waiter: Waiter, name: RunName, flow: Flow | None, given: Loca
     if flow is None:
         summary, location = await _find_run(waiter, run_id, await confine_search(waiter, given))
         entered = flow_of_run(summary, location)
-        loaded = None if entered is None else await waiter.compute(lambda: load_flow(entered))
+        loaded = None if entered is None else await _compile(waiter, entered)
     else:
         program, loaded, location = await _load(waiter, _resolve_name(flow, given), given)
-        summary = await call(waiter, location, "summary", run_id)
+        summary = await session_at(location, waiter, is_app=program.is_app).summary(run_id)
         if summary.name != program.plan.name:
             raise RunConflict(f"run {summary.run_id} belongs to the flow {summary.name}, not {program.plan.name}")
     return AsyncRun(summary.run_id, location, loaded, waiter, is_app=bool(summary.app))
@@ -641,7 +677,7 @@ async def _find_run(waiter: Waiter, run_id: str, locations: list[Location]) -> t
     errors = []
     for location in locations:
         try:
-            found.append((await call(waiter, location, "summary", run_id), location))
+            found.append((await session_at(location, waiter, is_app=None).summary(run_id), location))
         except UnknownRun as error:
             errors.append(error)
     if not found:
@@ -655,7 +691,8 @@ async def _find_run(waiter: Waiter, run_id: str, locations: list[Location]) -> t
 async def _resume_runs(waiter: Waiter, flow: Flow, given: LocationArguments) -> list[AsyncRun]:
     check_caller()
     program, loaded, location = await _load(waiter, _resolve_name(flow, given), given)
-    run_ids = await call(waiter, location, "recover", program)
+    # Even an app's flow may have interrupted runs, from before it joined the app. Only an engine process adopts them.
+    run_ids = await session_at(location, waiter, is_app=False).recover(program)
     if not location.is_remote:
         engines.add_resumed_flow(location, program.plan.name)
     return [AsyncRun(run_id, location, loaded, waiter, is_app=program.is_app) for run_id in run_ids]

@@ -25,10 +25,11 @@ from graft.programs.results import ResultType
 from graft.safe_text import plain_text
 from graft.sdk.apps import apps_at, check_may_block
 from graft.sdk.arguments import message_of
-from graft.sdk.calls import call, transfer_directory
+from graft.sdk.calls import session_at
 from graft.sdk.messages import Failure, Outputs
 from graft.sdk.processes import notify
 from graft.sdk.results import import_result_module, restore_exception
+from graft.sdk.transfers import transfer_space
 from graft.sdk.waiters import BLOCKING, Waiter, complete, is_small_json
 from graft.use_cases.flows.values import payload_store
 from graft.usercode.replies import convert_reply, convert_state
@@ -43,6 +44,7 @@ if TYPE_CHECKING:
     from graft.api.runs import EventView
     from graft.programs.exceptions import RunFailed
     from graft.sdk.loading import LoadedFlow
+    from graft.sdk.session import CallerSession
     from graft.use_cases.location import Location
 
     # The default keeps a plain `Run` a complete annotation. `typing` supports defaults only since Python 3.13.
@@ -71,8 +73,9 @@ class AsyncRun(AsyncHandle[R]):
     def __repr__(self) -> str:
         return f"<graft.AsyncRun {self.id}>"
 
-    async def _call(self, method: str, *arguments: Any) -> Any:
-        return await call(self._waiter, self._location, method, *arguments, on_item=self._print)
+    @property
+    def _session(self) -> CallerSession:
+        return session_at(self._location, self._waiter, is_app=self._is_app, on_item=self._print)
 
     def _check_may_wait(self) -> None:
         """Raise UsageError if waiting for this run would block the event loop that has to run its tasks."""
@@ -93,8 +96,8 @@ class AsyncRun(AsyncHandle[R]):
             self._check_may_wait()
         # The log records of an entered app's tasks have already reached this process's handlers.
         printed = None if self._is_app and apps_at(self._location) else self._printed
-        with transfer_directory() if self._location.is_remote else nullcontext() as downloads:
-            outcome = await self._call("result", self.id, seconds, printed, downloads, resume)
+        with transfer_space(is_app=self._is_app) if self._location.is_remote else nullcontext() as downloads:
+            outcome = await self._session.result(self.id, seconds, printed=printed, downloads=downloads, resume=resume)
             if isinstance(outcome, Failure):
                 raise await self._waiter.compute(lambda: self._with_cause(outcome))
             has_annotations = self._flow is not None and not self._flow.result_type.is_exact  # They may run validators.
@@ -125,21 +128,21 @@ class AsyncRun(AsyncHandle[R]):
 
     async def status(self) -> str:
         """Return the current status. See `Run.status`."""
-        return str((await self._call("summary", self.id)).condition)
+        return str((await self._session.summary(self.id)).condition)
 
     def events(self, *, follow: bool = False) -> AsyncIterator[EventView]:
         """Iterate over the history with `async for`. See `Run.events`."""
         if follow:
             self._check_may_wait()
-        return _Events(lambda after: self._call("events", self.id, after, follow))
+        return _Events(lambda after: self._session.events(self.id, after, follow))
 
     async def cancel(self, reason: str = "") -> None:
         """Request cancellation. See `Run.cancel`."""
-        await self._call("submit", operations.Cancel(self.id, reason=reason))
+        await self._session.submit(operations.Cancel(self.id, reason=reason))
 
     async def retry(self, step: str | None = None, *, force: bool = False) -> None:
         """Run failed steps again. See `Run.retry`."""
-        await self._call("retry", self.id, step, self._flow and self._flow.program, force)
+        await self._session.retry(self.id, step, self._flow.program if self._flow else None, force)
 
     async def approve(self, step: str | None = None, data: Any = None, *, reason: str = "") -> None:
         """Grant an approval. See `Run.approve`."""
@@ -152,24 +155,24 @@ class AsyncRun(AsyncHandle[R]):
 
     async def _answer(self, answer: operations.Approve | operations.Reject) -> None:
         with suppress(UnknownRun):  # the steps of an async flow exist only once it has reached them
-            await self._call("submit", answer)
+            await self._session.submit(answer)
             return
         self._check_may_wait()
-        await self._call("wait_for_step", self.id, answer.path)
-        await self._call("submit", answer)
+        await self._session.wait_for_step(self.id, answer.path)
+        await self._session.submit(answer)
 
     async def _approval(self, step: object) -> str:
         if step is not None and not isinstance(step, str):
             raise TypeError("`step` must be the name of a step; pass the fields of a form as `data`")
         if not step:
             self._check_may_wait()
-        return step or str(await self._call("pending_approval", self.id))
+        return step or await self._session.pending_approval(self.id)
 
     async def signal(self, name: str | UUID, data: Any = None, *, id: str | None = None) -> None:
         """Send a signal. See `Run.signal`."""
         payload = to_json(data, "`data`")
         id = id or secrets.token_hex(8)
-        await self._call("submit", operations.Signal(self.id, name, payload, id, changed_fields=changed_fields(data)))
+        await self._session.submit(operations.Signal(self.id, name, payload, id, changed_fields=changed_fields(data)))
 
     @overload
     async def state(self, *, after: int | None = None, timeout: Duration | None = None) -> PublishedState: ...  # noqa: ASYNC109
@@ -182,7 +185,7 @@ class AsyncRun(AsyncHandle[R]):
         if after is not None:
             after = check_after(after)
             self._check_may_wait()
-        view = await self._call("state", self.id, after, check_timeout(timeout))
+        view = await self._session.state(self.id, after, check_timeout(timeout))
         if returns is Any:
             return to_state(view)
         return convert_state(returns, escape(view.fields), Decoder(), run_id=self.id)
@@ -222,7 +225,7 @@ class AsyncRun(AsyncHandle[R]):
         request = operations.Request(
             self.id, message.name, message.data, message.id, changed_fields=message.changed_fields
         )
-        return self._convert_reply(await self._call("request", request, check_timeout(timeout)), name, returns)
+        return self._convert_reply(await self._session.request(request, check_timeout(timeout)), name, returns)
 
     def _convert_reply(self, reply: ReplyView, name: str, returns: Any) -> Any:
         if returns is Any:
@@ -233,7 +236,7 @@ class AsyncRun(AsyncHandle[R]):
         """Iterate over the stream with `async for`. See `Run.stream`."""
         if follow:
             self._check_may_wait()
-        return _Stream(lambda offset: self._call("stream", self.id, offset, follow), check_after(after), follow)
+        return _Stream(lambda offset: self._session.stream(self.id, offset, follow), check_after(after), follow)
 
 
 class _Stream(AsyncIterator[StreamItem]):

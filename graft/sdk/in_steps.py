@@ -16,9 +16,9 @@ from attrs import evolve
 
 from graft.errors import Denied, StorageError, UnknownRun, UsageError
 from graft.namespaces import namespace_of, unqualified
-from graft.sdk.apps import apps_at, entered_apps, in_namespace, search_locations
+from graft.sdk.apps import apps_at, entered_apps, search_locations, with_options
 from graft.sdk.arguments import resolve_location
-from graft.sdk.calls import call
+from graft.sdk.calls import session_at
 from graft.sdk.simulations import check_not_simulated
 from graft.sdk.waiters import Waiter
 from graft.use_cases.location import Location, LocationArguments
@@ -45,7 +45,7 @@ async def confine(
         return location
     if declared is None:
         if (own := _app_location(run)) is not None:
-            return in_namespace(own, given.namespace)
+            return with_options(own, given)
     elif declared.has_address or apps_at(location):
         return location
     if not await _has_run(waiter, location, run):
@@ -75,8 +75,9 @@ async def _has_run(waiter: Waiter, location: Location, run: StepRun) -> bool:
     # Asking a data directory would create it.
     if not (location.is_remote or os.path.isdir(location.data)):  # noqa: ASYNC240 - one stat
         return False
+    session = session_at(evolve(location, namespace=namespace_of(run.id)), waiter, is_app=bool(run.app))
     try:
-        summary = await call(waiter, evolve(location, namespace=namespace_of(run.id)), "summary", unqualified(run.id))
+        summary = await session.summary(unqualified(run.id))
     except (UnknownRun, StorageError):
         return False
     except Denied:

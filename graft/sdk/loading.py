@@ -16,6 +16,7 @@ from attrs import evolve, frozen
 
 from graft.errors import GraftError, UsageError
 from graft.plan.apps import app_base
+from graft.plan.calls import is_async
 from graft.programs.param_checks import param_types
 from graft.programs.records import Program
 from graft.programs.results import ResultType
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
 
 Flow = FlowFunction | FlowFile | str | os.PathLike[str]
 MAX_CACHED: Final = 64
+MAX_CACHED_OBJECTS: Final = 512  # enough for all flows of an app
 
 
 @frozen
@@ -62,6 +64,24 @@ class LoadedFlow:
         return evolve(self, program=program, location_arguments=flow.location_arguments)
 
 
+def already_loaded(flow: object) -> LoadedFlow | None:
+    """Return a flow that needs no new trace: an async flow of an app, whose plan depends only on its declaration.
+
+    The function of a DAG runs when it is traced, and may read globals, so it is traced for every start.
+    """
+    if not isinstance(flow, FlowFunction) or flow.app is None:
+        return None
+    loaded = _flow_object(flow).cached
+    if loaded is None or not is_async(loaded.program.plan.root):
+        return None
+    return loaded if _has_current_release(flow, loaded) else None
+
+
+def _has_current_release(flow: FlowFunction, loaded: LoadedFlow) -> bool:
+    # Until an app is entered, a module that declares another flow changes its release.
+    return flow.app is None or str(loaded.program.base) == app_base(flow.app.name, flow.app.release)
+
+
 def load_flow(flow: object) -> LoadedFlow:
     """Compile a flow. Raises UsageError."""
     if isinstance(flow, FlowFunction):
@@ -92,18 +112,23 @@ class _CachedObject:
 
     def __init__(self, function: FlowFunction) -> None:
         self._function = function
-        self._cached: LoadedFlow | None = None
+        self.cached: LoadedFlow | None = None
 
     def load(self) -> LoadedFlow:
         from graft.use_cases.flows.flow_objects import compile_object
 
-        compiled, loaded = compile_object(self._function), self._cached
-        if loaded is None or loaded.program.plan is not compiled.plan:
-            loaded = self._cached = LoadedFlow.of(compiled, self._function)
+        compiled = compile_object(self._function)
+        loaded = self.cached
+        if (
+            loaded is None
+            or loaded.program.plan is not compiled.plan
+            or not _has_current_release(self._function, loaded)
+        ):
+            loaded = self.cached = LoadedFlow.of(compiled, self._function)
         return loaded
 
 
-_flow_object = lru_cache(MAX_CACHED)(_CachedObject)
+_flow_object = lru_cache(MAX_CACHED_OBJECTS)(_CachedObject)
 
 
 class _CachedFile:

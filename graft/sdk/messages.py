@@ -1,17 +1,24 @@
-"""The messages between a host and its children.
+"""The messages between a host and its sessions or compilers.
 
-They are pickled. That is safe because they travel over anonymous socket pairs, between processes that run the same
-code as the same user.
+For a child process they are pickled. That is safe because they travel over anonymous socket pairs, between processes
+that run the same code as the same user.
 """
 
 from __future__ import annotations
 
+import copy
 import pickle
 import struct
+import threading
+import traceback
+from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Literal
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
 from attrs import frozen
+
+from graft.errors import GraftError
+from graft.storage.blobs.memory import Blobs
 
 if TYPE_CHECKING:
     from graft.api.starts import Message
@@ -22,6 +29,7 @@ CALL: Final = b"c"  # on the control socket, along with the socket of a new conn
 RETIRE: Final = b"r"  # on the control socket: exit as soon as there is no work
 DETACHED: Final = b"d"  # the response to closing it, if the engine stays for the runs of other processes
 NOTICE: Final = b"n"  # before that response, followed by a line for the user
+IDLE_SECONDS: Final = 300.0  # without work, before an engine process or a client thread exits
 READ_BYTES: Final = 1 << 18
 _LENGTH: Final = struct.Struct("!Q")
 
@@ -32,6 +40,22 @@ A request is `(call id, payload)`, and a reply `(call id, kind, payload)`. Paylo
 bad one fails only its own call. A request without a payload cancels a wait.
 """
 
+Deliver = Callable[[tuple[str, Any, threading.Thread | None]], object]
+"""A receiver of replies: the kind (or `lost`), the payload, and the delivering thread if it is about to exit."""
+
+
+class Call(NamedTuple):
+    """A call of a method of `CallerSession`."""
+
+    method: str
+    arguments: tuple[Any, ...]
+    keywords: dict[str, Any]
+    connect_timeout_seconds: float | None
+
+
+class NeedsEngine(Exception):
+    """A client thread cannot finish a call, so the host has to repeat it in an engine process."""
+
 
 @frozen
 class AliasStart:
@@ -40,13 +64,13 @@ class AliasStart:
     Attributes:
         new_id: The id for the run, if one is created. It stays the same when the call is repeated.
         params: The given params, without defaults, which an unfinished run must have too.
-        uploads: The directory with their payloads.
+        uploads: Their payloads.
     """
 
     alias: str
     new_id: str
     params: dict[str, Any]
-    uploads: Path
+    uploads: Blobs
     message: Message | None
     queueing: Queueing
 
@@ -56,7 +80,7 @@ class Outputs:
     """The stored outputs of a run, and what is needed to decode them."""
 
     stored: Any
-    payloads: Path
+    payloads: Blobs
     base: Path
     uses_pickle: bool
 
@@ -70,9 +94,16 @@ class Failure:
     base: Path
 
 
-def create_transfer_directory(path: Path) -> None:
-    """Create the directory for the payloads of a call, which only this user can read. A repeated call finds it."""
-    path.mkdir(mode=0o700, exist_ok=True)
+def first_error(error: Exception) -> Exception:
+    return first_error(error.exceptions[0]) if isinstance(error, ExceptionGroup) else error
+
+
+def caller_error(raised: Exception) -> Exception:
+    """Return the error to raise in the host. It is a copy, since concurrent calls may have failed with the same one."""
+    error = first_error(raised)
+    if isinstance(error, (GraftError, TimeoutError, NeedsEngine)):
+        return copy.copy(error)
+    return GraftError(f"internal error in the library: {error!r}", hint="".join(traceback.format_exception(raised)))
 
 
 def encode(message: object) -> bytes:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from pathlib import Path
 from typing import Any
 
 from attrs import frozen
@@ -14,8 +13,9 @@ from graft.programs.params import (
     convert_params,
 )
 from graft.programs.records import Program
-from graft.sdk.messages import create_transfer_directory
+from graft.sdk.transfers import prepare_transfer
 from graft.sdk.waiters import is_small_json
+from graft.storage.blobs.memory import Blobs
 from graft.use_cases.flows.values import payload_store
 
 
@@ -34,11 +34,11 @@ class Submission:
     error: InvalidParams | None
 
 
-def prepare_params(program: Program, flow: object, params: Mapping[str, Any] | None, uploads: Path) -> Submission:
+def prepare_params(program: Program, flow: object, params: Mapping[str, Any] | None, uploads: Blobs) -> Submission:
     """Convert params for a flow object, path or name. Typed values go to `uploads`. Raises InvalidParams."""
     if params is not None and not isinstance(params, Mapping):
         raise InvalidParams(f"`params` must be a dict, not {type(params).__name__}")
-    create_transfer_directory(uploads)
+    prepare_transfer(uploads)
     converted = convert_params(program, flow, params or {}, payload_store(uploads), checks_early=True)
     json_forms = {name: form for name, form in converted.forms.items() if name in converted.typed}
     return Submission(converted.forms | converted.typed, json_forms, converted.error)

@@ -20,17 +20,17 @@ from collections import deque
 from collections.abc import Callable, Hashable
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from pathlib import Path
+from typing import IO, Final
 
-from graft.sdk.messages import CALL, DETACHED, NOTICE, READ_BYTES, RETIRE, encode, pop_message
+from graft.platform.interpreter import python_executable
+from graft.sdk.messages import CALL, DETACHED, NOTICE, READ_BYTES, RETIRE, Deliver, encode, pop_message
+from graft.storage.lock import LOCK, read_lock_owner
 from graft.use_cases.location import Location
 from graft.worker.debugging.terminal import terminal_variables
 
 MAX_WARM: Final = 3  # engines that stay alive without work
 MAX_DIAGNOSTIC_BYTES: Final = 4000
-
-Deliver = Callable[[tuple[str, bytes | None, threading.Thread | None]], object]
-"""A receiver of replies: the kind (or `lost`), the payload, and the connection's thread if it is about to exit."""
 
 
 def notify(text: str) -> None:
@@ -48,7 +48,15 @@ def host_state() -> Hashable:
 def child_command(module: str) -> list[str]:
     """Return the command line that calls `main` in a module of this package, with the host's import path."""
     code = f"import sys; sys.path[:] = sys.argv[1:]; del sys.argv[1:]; from {__package__}.{module} import main; main()"
-    return [sys.executable, "-P", "-c", code, *map(os.path.abspath, sys.path)]
+    return [python_executable(), "-P", "-c", code, *map(os.path.abspath, sys.path)]
+
+
+def _open_output() -> IO[bytes]:
+    """Open the file for what an engine prints, which is discarded if there is no temporary directory."""
+    try:
+        return tempfile.TemporaryFile()
+    except FileNotFoundError:
+        return open(os.devnull, "r+b")
 
 
 class _Connection:
@@ -147,7 +155,7 @@ class EngineProcess:
 
     def __init__(self, location: Location, resumed_flows: set[str]) -> None:
         self.is_retired = False
-        self._output = tempfile.TemporaryFile()  # noqa: SIM115 - closed by `release`
+        self._output = _open_output()
         self._last_output = ""
         self._connection: _Connection | None = None
         self.control, theirs = socket.socketpair()
@@ -170,6 +178,10 @@ class EngineProcess:
                 socket.send_fds(self.control, [CALL], [theirs.fileno()])
                 self._connection = _Connection(ours.dup())
         return cancel
+
+    @property
+    def pid(self) -> int:
+        return self._process.pid
 
     def retire(self) -> None:
         if not self.is_retired:
@@ -229,6 +241,12 @@ class EnginePool:
         """Make the later engines of a data directory adopt the interrupted runs of a flow too."""
         with self._lock:
             self._resumed_flows.setdefault(location, set()).add(name)
+
+    def is_owner(self, location: Location) -> bool:
+        """Return whether an engine of this host owns a data directory."""
+        pids = [engine.pid for key, engine in self._engines.copy().items() if key[0] == location]
+        owner = read_lock_owner(Path(location.data, LOCK)) if pids else None
+        return owner is not None and owner.pid in pids
 
     def submit(self, location: Location, request: bytes, deliver: Deliver) -> tuple[EngineProcess, Callable[[], None]]:
         """Start a call, and return its engine and the function that cancels it."""

@@ -1,4 +1,4 @@
-"""The methods that a host calls in its engine process. All can be repeated safely."""
+"""The methods that a host calls through `graft.sdk.calls.session_at`. All can be repeated safely."""
 
 from __future__ import annotations
 
@@ -9,10 +9,11 @@ import os
 import re
 from collections import Counter
 from collections.abc import Awaitable, Callable, Hashable, Iterable
-from contextlib import aclosing, suppress
-from functools import partial
+from contextlib import aclosing, nullcontext, suppress
+from contextvars import ContextVar
+from functools import cached_property, partial
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import trio
 from attrs import define, evolve
@@ -43,9 +44,11 @@ from graft.programs.exceptions import RunBlocked, failure_of
 from graft.programs.records import Program
 from graft.sdk.adoption import adopt_runs
 from graft.sdk.batched_waits import BatchedWaits
-from graft.sdk.messages import AliasStart, Failure, Outputs, ReplyKind, create_transfer_directory
+from graft.sdk.messages import AliasStart, Call, Failure, NeedsEngine, Outputs, ReplyKind
+from graft.sdk.transfers import prepare_transfer
 from graft.service.queries.history import FILES
 from graft.statuses import APPROVAL, BAD, FINAL
+from graft.storage.blobs.memory import Blobs
 from graft.use_cases.cooperation.related_runs import RelatedRuns, resume_all, resume_interrupted
 from graft.use_cases.data_directory import find_step
 from graft.use_cases.flows.bundles import prepare_base
@@ -57,6 +60,9 @@ from graft.use_cases.location import Location
 from graft.use_cases.working_directory import directory_warnings
 from graft_dsl import Compiled
 
+if TYPE_CHECKING:
+    from graft.sdk.reachability import Reachability
+
 T = TypeVar("T")
 Reply = Callable[[ReplyKind, object], Awaitable[None]]
 
@@ -64,12 +70,20 @@ FOLLOW_SECONDS: Final = 0.25  # shorter runs print their output at the end, whic
 MAX_PRINTED_LINES: Final = 5000  # per step; a command's result is logged too, and can flood a notebook
 POLL_SECONDS: Final = 0.05
 RESUME_SECONDS: Final = 0.1  # without news, before a wait checks whether its run is interrupted
+LATE_RESUME_SECONDS: Final = 2.0  # the same for a result from a server or an app
 MAX_STARTS: Final = 128  # in progress; the others queue
 MAX_FETCHES: Final = 32  # results that are being read, each of which may have a file open
 MAX_RESUMES: Final = 8
 MAX_FINISHED: Final = 1000  # tracked runs that share one search for their descendants
 MAX_POLLS: Final = 16  # per `POLL_SECONDS`, by all calls together
 _ITEM: Final = re.compile(r"\[[^]]*]")  # in the path of a step
+
+_current_reply: Final[ContextVar[Reply]] = ContextVar("reply")  # of the call that this task handles
+
+
+async def _notify(text: str) -> None:
+    """Show a message in the host that has made the current call."""
+    await _current_reply.get()("notice", text)
 
 
 def _find_approval(view: RunView, name: str) -> str:
@@ -142,12 +156,15 @@ class _SharedLookups:
         return outcome
 
 
-class Session:
+class CallerSession:
     """A host's view of a service.
 
     `runs` has the ids of the local runs that the host started or continued, each with whether it has finished. A
     finished one is replaced by its unfinished descendants. `runs` outlives the session, so that they continue under the
     next owner of the data directory. So does `resumed_flows`, the names of the flows whose interrupted runs it adopts.
+
+    With `is_in_host`, the session has no engine process to lend a local run its environment. It raises NeedsEngine
+    instead of changing a local run that belongs to no app.
     """
 
     WAITS: Final = frozenset(
@@ -162,8 +179,15 @@ class Session:
         runs: dict[str, bool],
         resumed_flows: set[str],
         nursery: trio.Nursery,
+        *,
+        is_in_host: bool = False,
     ) -> None:
-        self._service, self._location, self._runs = service, location, runs
+        self._service = service
+        self._location = location
+        self._runs = runs
+        self._nursery = nursery
+        self._is_for_apps_only = is_in_host and not location.is_remote
+        self._tracks_runs = not (is_in_host or location.is_remote)
         self._resumed_flows = resumed_flows
         self._checked_schedules: set[str] = set()  # by the names of their flows
         self._checked_apps: set[str] = set()
@@ -176,6 +200,34 @@ class Session:
         self._starts, self._fetches = trio.Semaphore(MAX_STARTS), trio.Semaphore(MAX_FETCHES)
         self._resumes = trio.Semaphore(MAX_RESUMES)
         self._followers, self._polls = trio.Semaphore(MAX_WATCHES), trio.Semaphore(MAX_POLLS)
+
+    async def handle(self, call: Call, reply: Reply, wait_scope: trio.CancelScope) -> Any:
+        """Return the result of a call, or None if it is one of `WAITS` and `wait_scope` is cancelled.
+
+        `reply` receives its notices and log lines. Each call needs its own task.
+        """
+        _current_reply.set(reply)
+        # The host counts the lines that it has received in its own counter, which a client thread must not change.
+        keywords = {
+            name: value.copy() if isinstance(value, Counter) else value for name, value in call.keywords.items()
+        }
+        method = partial(getattr(self, call.method), *call.arguments, **keywords)
+        with wait_scope if call.method in self.WAITS else nullcontext():
+            if call.connect_timeout_seconds is None or not self._location.is_remote:
+                return await method()
+            return await self._reachability.call(method, call.connect_timeout_seconds)
+        return None
+
+    @cached_property
+    def _reachability(self) -> Reachability:
+        from graft.sdk.reachability import Reachability  # lazy: it imports gRPC
+
+        return Reachability(self._service, self._location.servers, self._nursery)
+
+    async def _submit(self, operation: Operation) -> None:
+        if self._is_for_apps_only and not (await self._service.summary(operation.run_id)).app:
+            raise NeedsEngine
+        await self._service.submit(operation)
 
     async def _watch(self, run_id: str, after: int = END_CURSOR) -> None:
         """Wait for an event after a cursor, or for the end of the run."""
@@ -241,22 +293,30 @@ class Session:
         return bool(self._runs)
 
     def _track(self, run_id: str) -> None:
-        if not self._location.is_remote:
+        if self._tracks_runs:
             self._runs[run_id] = False
+
+    def _resume_descendants_later(self, run_id: str) -> None:
+        if self._tracks_runs:
+            self._resumed.add(run_id)
 
     async def _resume(self, run_id: str) -> bool:
         """Resume a run if it is interrupted, and return whether it was."""
+        if self._is_for_apps_only:
+            if (await self._service.summary(run_id)).is_interrupted:
+                raise NeedsEngine
+            return False
         if not await resume_interrupted(self._service, run_id):
             return False
         self._track(run_id)
-        self._resumed.add(run_id)
+        self._resume_descendants_later(run_id)
         return True
 
-    async def ping(self, reply: Reply) -> None:
+    async def ping(self) -> None:
         """Return once the location has a service, which this process provides if no other does."""
         await self._service.capacities()
 
-    async def deployed(self, reply: Reply, name: str, run_id: str | None) -> Program:
+    async def deployed(self, name: str, run_id: str | None) -> Program:
         """Return the current version of a deployed flow, or the one that `run_id` already has."""
         return await self._lookups.get(("deployed", name, run_id), partial(self._find_deployed, name, run_id))
 
@@ -269,11 +329,11 @@ class Session:
 
     async def start(
         self,
-        reply: Reply,
         program: Program,
         params: dict[str, Any],
+        *,
         run_id: str,
-        uploads: Path,
+        uploads: Blobs,
         forms: dict[str, Any],
         is_new: bool,
         message: Message | None = None,
@@ -284,21 +344,21 @@ class Session:
         try:
             async with self._starts:
                 if (forms or has_validators(program.plan)) and await predates_validators(self._service):
-                    await reply("notice", f"warning: {OLD_CLUSTER}")
+                    await _notify(f"warning: {OLD_CLUSTER}")
                     program, params = evolve(program, plan=without_validators(program.plan)), params | forms
                 if any(map(is_spilled, params.values())):
                     await self._service.send_values(uploads)
                 if program.is_app:
-                    await self._warn_about_unknown_app(reply, program)
+                    await self._warn_about_unknown_app(program)
                     return await self._start_for_app(program, params, run_id, message, queueing)
                 if program.schedules:
-                    await self._warn_about_schedules(reply, program)
+                    await self._warn_about_schedules(program)
                 existing = None
                 if not (is_new and program.is_deployed and self._location.is_remote):  # repeating that is harmless
                     existing = await self._find_run(run_id)
                 if existing is None:
                     try:
-                        return await self._start_new(reply, program, params, run_id, message, queueing)
+                        return await self._start_new(program, params, run_id, message, queueing)
                     except RunConflict:
                         # Another version of the flow may have started the run just now.
                         if message is None or (existing := await self._find_run(run_id)) is None:  # noqa: ASYNC120
@@ -306,19 +366,19 @@ class Session:
                 if message is not None and _is_other_version(existing, program):
                     await self._check_common_params(existing, program, params, uploads)
                 else:
-                    await self._check_is_same(reply, existing, program, params, forms, uploads)
+                    await self._check_is_same(existing, program, params, forms, uploads)
                 if message is not None:
                     operation = Request if message.is_request else Signal
-                    await self._service.submit(operation(run_id, message.name, message.data, message.id))
+                    await self._submit(operation(run_id, message.name, message.data, message.id))
                 elif any(map(is_async, existing.plan.blocks)):  # Even a finished run may have left some interrupted.
-                    self._resumed.add(run_id)
+                    self._resume_descendants_later(run_id)
                 await self._resume(run_id)
         finally:
             self._starting[run_id] -= 1
             if not self._starting[run_id]:
                 del self._starting[run_id]
 
-    async def start_by_alias(self, reply: Reply, program: Program, start: AliasStart) -> str:
+    async def start_by_alias(self, program: Program, start: AliasStart) -> str:
         """Return the id of the unfinished run with an alias, which is resumed, or of a new one.
 
         Raises RunConflict with the code `signal_closed` after a while, so that a host which has left is not served.
@@ -328,11 +388,11 @@ class Session:
                 await self._service.send_values(start.uploads)
             base = program.base
             if program.is_app:
-                await self._warn_about_unknown_app(reply, program)
+                await self._warn_about_unknown_app(program)
             else:
                 if program.schedules:
-                    await self._warn_about_schedules(reply, program)
-                base = await self._prepare_start(reply, program, start.params)
+                    await self._warn_about_schedules(program)
+                base = await self._prepare_start(program, start.params)
             request = Start(
                 program.plan,
                 start.params,
@@ -380,44 +440,43 @@ class Session:
 
     async def _start_new(
         self,
-        reply: Reply,
         program: Program,
         params: dict[str, Any],
         run_id: str,
         message: Message | None,
         queueing: Queueing,
     ) -> None:
-        base = await self._prepare_start(reply, program, params)
+        base = await self._prepare_start(program, params)
         start = Start(program.plan, params, base, run_id, retention=program.retention, message=message)
         await self._service.start_run(with_queueing(start, queueing))
         self._track(run_id)
 
-    async def _prepare_start(self, reply: Reply, program: Program, params: dict[str, Any]) -> Path:
+    async def _prepare_start(self, program: Program, params: dict[str, Any]) -> Path:
         """Return the base for a new run, and warn about the paths that it will not find."""
-        base = await self._prepare_base(reply, program)
+        base = await self._prepare_base(program)
         if program.is_deployed:
             for text in await check_path_params(self._service, program.plan, str(base), params):
-                await reply("notice", f"warning: {text}")
+                await _notify(f"warning: {text}")
         elif not self._location.is_remote:
-            await self._warn_about_directories(reply, program)
+            await self._warn_about_directories(program)
         return base
 
-    async def _warn_about_directories(self, reply: Reply, program: Program) -> None:
+    async def _warn_about_directories(self, program: Program) -> None:
         def fix(directory: Path) -> str:
             return f"call `os.chdir({str(directory)!r})` before starting the run"
 
         for text in directory_warnings(program.plan, program.base, Path.cwd(), fix):
-            await self._notify_once(reply, f"warning: {text}")
+            await self._notify_once(f"warning: {text}")
 
-    async def _warn_about_schedules(self, reply: Reply, program: Program) -> None:
+    async def _warn_about_schedules(self, program: Program) -> None:
         from graft.use_cases.schedules import unfired_schedules_warning
 
         if (name := program.plan.name) not in self._checked_schedules:
             self._checked_schedules.add(name)
             if text := await unfired_schedules_warning(self._service, self._location, name, program.schedules):
-                await reply("notice", text)
+                await _notify(text)
 
-    async def _warn_about_unknown_app(self, reply: Reply, program: Program) -> None:
+    async def _warn_about_unknown_app(self, program: Program) -> None:
         """Warn if no worker has used the data directory, whose default depends on the working directory."""
         release = split_app_base(str(program.base))
         if release is None or self._location.is_remote or release.app in self._checked_apps:
@@ -425,19 +484,18 @@ class Session:
         self._checked_apps.add(release.app)
         if all(flow.app != release.app for flow in await self._service.deployments()):
             directory = await trio.Path(self._location.data).absolute()
-            await reply(
-                "notice",
+            await _notify(
                 f"warning: no worker of the app {release.app} has used {directory}, "
                 "so the run waits until one does; if its workers use another data directory, "
                 "set GRAFT_DATA or `App(data=…)` to the absolute path of that",
             )
 
-    async def _notify_once(self, reply: Reply, text: str) -> None:
+    async def _notify_once(self, text: str) -> None:
         if text not in self._warned:
             self._warned.add(text)
-            await reply("notice", text)
+            await _notify(text)
 
-    async def _prepare_base(self, reply: Reply, program: Program) -> Path:
+    async def _prepare_base(self, program: Program) -> Path:
         if program.is_deployed:
             return program.base
         # Without a file to declare dependencies, a flow object stays in the interpreter that defined it.
@@ -447,11 +505,11 @@ class Session:
         reads_code = self._location.is_remote or any(map(is_async, program.plan.blocks))
         base = await (self._lookups.get(id(program), prepare) if reads_code else prepare())
         for text in notices if len(notices) > 1 or not self._location.is_remote else ():  # not just what was sent
-            await self._notify_once(reply, text)
+            await self._notify_once(text)
         return base
 
     async def _check_is_same(
-        self, reply: Reply, run: RunView, program: Program, params: dict[str, Any], forms: dict[str, Any], uploads: Path
+        self, run: RunView, program: Program, params: dict[str, Any], forms: dict[str, Any], uploads: Blobs
     ) -> None:
         """Raise RunConflict if the run has another graph or other params, and warn if only its tasks were redefined."""
         check_same_executor(run, program.plan)
@@ -466,9 +524,11 @@ class Session:
         if not is_same:
             raise _conflict(run.run_id, "a different flow" if changed is None else "different params")
         if changed:
-            await reply("notice", f"warning: run {run.run_id} keeps its earlier version of {join_names(changed)}")
+            await _notify(f"warning: run {run.run_id} keeps its earlier version of {join_names(changed)}")
 
-    async def _check_common_params(self, run: RunView, program: Program, params: dict[str, Any], uploads: Path) -> None:
+    async def _check_common_params(
+        self, run: RunView, program: Program, params: dict[str, Any], uploads: Blobs
+    ) -> None:
         """Raise RunConflict if a run of another version of the flow has other values for the params that both share."""
         if run.plan.up_to:
             raise _conflict(run.run_id, "only a part of the flow")
@@ -484,7 +544,7 @@ class Session:
             if not is_new_default and value != run.params[param.name]:
                 raise _conflict(run.run_id, "different params")
 
-    async def _has_params(self, run: RunView, params: dict[str, Any], uploads: Path) -> bool:
+    async def _has_params(self, run: RunView, params: dict[str, Any], uploads: Blobs) -> bool:
         if run.upgrades:  # the service would compare them together with the original plan
             params = reported_params(params, await trio.to_thread.run_sync(load_params, params, uploads))
             return all(param.secret or run.params[param.name] == params[param.name] for param in run.plan.root.params)
@@ -494,23 +554,21 @@ class Session:
             return False
         return True
 
-    async def retry(
-        self, reply: Reply, run_id: str, step: str | None, program: Program | None, force: bool = False
-    ) -> None:
+    async def retry(self, run_id: str, step: str | None, program: Program | None, force: bool = False) -> None:
         """Retry a run. Tasks that were sent by value are part of the plan, so their new code takes an upgrade."""
         view = await self._service.get(run_id, brief=True)
         path = step and find_step(view, step)
         if view.app:  # The engine moves it to the current release.
-            return await self.submit(reply, Retry(run_id, path, force=force))
+            return await self.submit(Retry(run_id, path, force=force))
         if program is not None and program.is_app:  # The run is from before its flow joined the app.
             program = None
         if program is not None and view.plan.up_to:
             program = evolve(program, plan=with_same_targets(view.plan, program.plan))
         has_async = any(map(is_async, view.plan.blocks))
         if has_async and (program is None or is_async(view.plan.root) or _changed_tasks(view, program) == []):
-            await self._retry_async(reply, view, path, program, force)
+            await self._retry_async(view, path, program, force)
         elif program is None or not _changed_tasks(view, program):
-            await self.submit(reply, Retry(run_id, path, force=force))
+            await self.submit(Retry(run_id, path, force=force))
         else:
             steps = [(_ITEM.sub("", step.path), step.status) for step in walk_steps(view.steps)]
             rerun = [_ITEM.sub("", path)] if path else []
@@ -518,60 +576,58 @@ class Session:
             nodes = {change.path for change in compare_plans(view.plan, align_plan(view.plan, program.plan), (), ())}
             keep = sorted(nodes & {node for node, _ in steps} - unfinished - set(rerun))
             program = evolve(program, plan=with_executor(program.plan, view.plan.executor))
-            base = str(await self._prepare_base(reply, program))
+            base = str(await self._prepare_base(program))
             await self.submit(
-                reply, Upgrade(run_id, program.plan, base, keep, data=rerun, force=has_async and (force or bool(path)))
+                Upgrade(run_id, program.plan, base, keep, data=rerun, force=has_async and (force or bool(path)))
             )
         self._track(run_id)
 
-    async def _retry_async(
-        self, reply: Reply, view: RunView, path: str | None, program: Program | None, force: bool
-    ) -> None:
+    async def _retry_async(self, view: RunView, path: str | None, program: Program | None, force: bool) -> None:
         """Retry with the current code of `program`. A rerun from `path` keeps the run's code if it has to."""
         from graft.use_cases.changed_flows import describe_python_changes
 
         if program is not None and (view.status in BAD or (not path and view.status != "succeeded")):
             program = evolve(program, plan=with_executor(program.plan, view.plan.executor))
-            base = str(await self._prepare_base(reply, program))
+            base = str(await self._prepare_base(program))
             try:
-                return await self.submit(reply, Upgrade(view.run_id, program.plan, base, path=path, force=force))
+                return await self.submit(Upgrade(view.run_id, program.plan, base, path=path, force=force))
             except RunConflict as error:
                 if not path and error.code != ErrorCode.SAME_PLAN:
                     raise
         if lines := await describe_python_changes(self._service, view):
-            await reply("notice", "\n".join([f"warning: run {view.run_id} keeps its code", *lines]))
-        return await self.submit(reply, Retry(view.run_id, path, force=force))
+            await _notify("\n".join([f"warning: run {view.run_id} keeps its code", *lines]))
+        return await self.submit(Retry(view.run_id, path, force=force))
 
-    async def recover(self, reply: Reply, program: Program) -> list[str]:
+    async def recover(self, program: Program) -> list[str]:
         """Resume the interrupted runs of a flow, now and later. Return the ids of its unfinished ones, oldest first."""
         name = program.plan.name
         if program.schedules or (program.is_deployed and not program.is_app):
-            await self._warn_about_schedules(reply, program)
+            await self._warn_about_schedules(program)
         run_ids = [run.run_id async for run in self._service.find(RunQuery(name=name, live=True))][::-1]
         for run_id in run_ids:
             try:
                 await self._resume(run_id)
             except UsageError as error:
                 self._warned.add(f"warning: {error}")  # so that `adopt_runs` does not repeat it
-                await reply("notice", f"warning: {error}")
-        if not self._location.is_remote:
+                await _notify(f"warning: {error}")
+        if self._tracks_runs:
             self._resumed_flows.add(name)
         return run_ids
 
-    async def summary(self, reply: Reply, run_id: str) -> RunSummary:
+    async def summary(self, run_id: str) -> RunSummary:
         return await self._service.summary(run_id)
 
-    async def submit(self, reply: Reply, operation: Operation) -> None:
+    async def submit(self, operation: Operation) -> None:
         if isinstance(operation, (Approve, Reject)):
             with suppress(UsageError):  # the service also accepts the paths of steps that do not exist yet
                 view = await self._service.get(operation.run_id, brief=True)
                 operation = evolve(operation, path=_find_approval(view, operation.path))
-        await self._service.submit(operation)
+        await self._submit(operation)
         if await self._resume(operation.run_id) and isinstance(operation, Signal):
             # Only now can the flow validate the signal. A repeat delivers nothing, and reports the outcome.
-            await self._service.submit(operation)
+            await self._submit(operation)
 
-    async def state(self, reply: Reply, run_id: str, after: int | None, seconds: float | None) -> PublishedView:
+    async def state(self, run_id: str, after: int | None, seconds: float | None) -> PublishedView:
         if after is None:
             return await self._service.published(run_id)
         poll = partial(self._service.published, run_id, after)
@@ -580,12 +636,12 @@ class Session:
             raise TimeoutError(f"run {run_id} has published nothing after version {after} in {seconds:g} s")
         return view
 
-    async def request(self, reply: Reply, request: Request, seconds: float | None) -> ReplyView:
+    async def request(self, request: Request, seconds: float | None) -> ReplyView:
         with trio.CancelScope(shield=True):  # like any other operation
-            await self._service.submit(request)
-        return await self.reply(reply, request.run_id, request.id, seconds)
+            await self._submit(request)
+        return await self.reply(request.run_id, request.id, seconds)
 
-    async def reply(self, reply: Reply, run_id: str, id: str, seconds: float | None) -> ReplyView:
+    async def reply(self, run_id: str, id: str, seconds: float | None) -> ReplyView:
         is_explained = False
 
         async def poll(wait_seconds: float) -> ReplyView:
@@ -594,7 +650,7 @@ class Session:
             if view.status == "pending" and not self._location.is_remote:
                 await self._resume_successor(run_id)
             if view.status == "pending" and not is_explained:
-                is_explained = await self._explain_pending_request(reply, run_id)
+                is_explained = await self._explain_pending_request(run_id)
             return view
 
         view = await self._poll(run_id, poll, lambda view: view.status != "pending", seconds)
@@ -609,21 +665,21 @@ class Session:
         if run.alias and run.status in FINAL:
             await self._resume_in_order(await self._service.resolve_alias(run.alias))
 
-    async def _explain_pending_request(self, reply: Reply, run_id: str) -> bool:
+    async def _explain_pending_request(self, run_id: str) -> bool:
         """Report if only an operator can make a run reply, and return whether so. Raises RunBlocked in a test."""
         run = await self._service.summary(run_id)
         if run.reason.endswith(NEEDS_KEYS):
-            await reply("notice", f"run {run_id} was restored, and is paused: {choose_keys_hint(run_id)}")
+            await _notify(f"run {run_id} was restored, and is paused: {choose_keys_hint(run_id)}")
             return True
         for item in await self._service.inbox(run.run_id) if run.is_parked else ():
             if item.kind == "exception":
                 if self._location.is_temporary:
                     raise RunBlocked(item, self._location.flags)
-                await reply("notice", f"run {run_id} is parked, so the request waits: {item.ask}")
+                await _notify(f"run {run_id} is parked, so the request waits: {item.ask}")
                 return True
         return False
 
-    async def stream(self, reply: Reply, run_id: str, after: int, follow: bool) -> StreamPage:
+    async def stream(self, run_id: str, after: int, follow: bool) -> StreamPage:
         """Return the items after an offset. With `follow`, there are none only if the run has finished."""
         poll = partial(self._service.stream_page, run_id, after)
         if not follow:
@@ -644,7 +700,7 @@ class Session:
             wait = WAIT_SECONDS
         return result
 
-    async def pending_approval(self, reply: Reply, run_id: str) -> str:
+    async def pending_approval(self, run_id: str) -> str:
         """Wait until the run requests an approval, and return its path. Raises UsageError unless there is just one."""
         while True:
             view = await self._service.get(run_id, brief=True)
@@ -660,7 +716,7 @@ class Session:
             await self._resume(run_id)
             await self._wait_to_poll()
 
-    async def wait_for_step(self, reply: Reply, run_id: str, name: str) -> None:
+    async def wait_for_step(self, run_id: str, name: str) -> None:
         """Wait until an async flow has made the call `name`, or the run cannot continue by itself."""
         while True:
             view = await self._service.get(run_id, brief=True)
@@ -671,17 +727,17 @@ class Session:
             await self._resume(run_id)
             await self._wait_to_poll()
 
-    async def abandon(self, reply: Reply, run_id: str) -> None:
+    async def abandon(self, run_id: str) -> None:
         """Cancel a run whose start may still be in progress, and wait for its cleanup."""
         await trio.sleep(POLL_SECONDS)
         while run_id in self._starting:  # noqa: ASYNC110 - too rare to need an event
             await trio.sleep(POLL_SECONDS)
         with suppress(UnknownRun, RunConflict):
-            await self.submit(reply, Cancel(run_id, reason="its caller was interrupted"))
+            await self.submit(Cancel(run_id, reason="its caller was interrupted"))
             while (run := await self._service.summary(run_id)).status not in FINAL and run.waiting is None:  # noqa: ASYNC110
                 await self._wait_to_poll()
 
-    async def events(self, reply: Reply, run_id: str, after: int, follow: bool) -> list[EventView]:
+    async def events(self, run_id: str, after: int, follow: bool) -> list[EventView]:
         """Return the events after a cursor. With `follow`, the result is empty only if the run has finished."""
         if follow:
             await self._resume(run_id)
@@ -690,74 +746,81 @@ class Session:
 
     async def result(
         self,
-        reply: Reply,
         run_id: str,
         seconds: float | None,
+        *,
         printed: Counter[str] | None,
-        downloads: Path | None,
+        downloads: Blobs | None,
         resume: bool,
     ) -> Outputs | Failure:
         """Stream a run's log until it finishes, and return its outputs or its failure.
 
         `printed` counts the lines to skip by step. If it is None, the log is not sent.
         """
-        if resume and seconds is not None:
+        resumes_first = seconds is not None and (self._tracks_runs or seconds < WAIT_SECONDS)
+        if resume and resumes_first:
             await self._resume(run_id)
         outcome = None
         async with trio.open_nursery() as nursery:
             nursery.cancel_scope.relative_deadline = math.inf if seconds is None else max(0.0, seconds)
-            if resume and seconds is None:
-                nursery.start_soon(self._resume_in_order, run_id)
+            if resume and not resumes_first:
+                nursery.start_soon(self._resume_during_wait, run_id)
             if printed is not None:
-                nursery.start_soon(self._follow_log, reply, run_id, printed)
-            outcome = await self._wait_until_finished(reply, run_id)
+                nursery.start_soon(self._follow_log, run_id, printed)
+            outcome = await self._wait_until_finished(run_id)
             nursery.cancel_scope.cancel()
         if outcome is not None and outcome.has_outputs:
             if printed is not None and not outcome.is_log_empty:
                 async with self._fetches:
-                    await self._send_log(reply, run_id, printed, False)
+                    await self._send_log(run_id, printed, False)
             return await self._outputs(outcome.outputs, outcome.flow_base, outcome.may_have_pickles, downloads)
 
         async with self._fetches:
             view = await self._service.get(run_id, brief=True)
             if printed is not None and not view.is_log_empty:
-                await self._send_log(reply, run_id, printed, False)
+                await self._send_log(run_id, printed, False)
         if view.status not in FINAL:
             if seconds is None:  # it was retried in the meantime
-                return await self.result(reply, run_id, seconds, printed, downloads, True)
+                return await self.result(run_id, seconds, printed=printed, downloads=downloads, resume=True)
             raise TimeoutError(f"run {run_id} is still {view.label} after {seconds:g} s")
         for warning in view.warnings:
             subject = f"run {run_id}: " if warning in view.notices else ""
-            await reply("notice", f"warning: {subject}{warning}")
+            await _notify(f"warning: {subject}{warning}")
         if view.status != "succeeded":
             return Failure(failure_of(view), view.exception, Path(view.flow_base))
         stored = view.hinted_outputs or view.outputs
         return await self._outputs(stored, view.flow_base, may_return_pickles(view.plan), downloads)
 
-    async def _outputs(self, stored: Any, base: str, may_unpickle: bool, downloads: Path | None) -> Outputs:
+    async def _outputs(self, stored: Any, base: str, may_unpickle: bool, downloads: Blobs | None) -> Outputs:
         """Return the outputs of a run for the host, after fetching the payloads that they refer to."""
-        payloads = downloads or Path(self._location.data, FILES)
+        payloads = Path(self._location.data, FILES) if downloads is None else downloads
         if has_tags(stored):
             if downloads is not None:
-                create_transfer_directory(downloads)
+                prepare_transfer(downloads)
             async with self._fetches:
                 await download_payloads(self._service, stored, payloads)
         return Outputs(stored, payloads, Path(base), may_unpickle)
+
+    async def _resume_during_wait(self, run_id: str) -> None:
+        if not self._tracks_runs:
+            # The runs of servers and apps are hardly ever interrupted, so a short one is spared the request.
+            await trio.sleep(LATE_RESUME_SECONDS)
+        await self._resume_in_order(run_id)
 
     async def _resume_in_order(self, run_id: str) -> None:
         """Resume a run in the background, so that a burst of waits delays neither other calls nor other results."""
         async with self._resumes:
             await self._resume(run_id)
 
-    async def _follow_log(self, reply: Reply, run_id: str, printed: Counter[str]) -> None:
+    async def _follow_log(self, run_id: str, printed: Counter[str]) -> None:
         await trio.sleep(FOLLOW_SECONDS)
         async with self._followers:
             # Following costs a stream and a poll for each run, and many runs print nothing.
             outcome = await self._batches.wait(run_id, for_log=True)
             if outcome is None or not outcome.is_log_empty:
-                await self._send_log(reply, run_id, printed, True)
+                await self._send_log(run_id, printed, True)
 
-    async def _send_log(self, reply: Reply, run_id: str, printed: Counter[str], follow: bool) -> None:
+    async def _send_log(self, run_id: str, printed: Counter[str], follow: bool) -> None:
         read: Counter[str] = Counter()
         notice = f"further output is not shown; see `graft logs {run_id}`"
         with suppress(GraftError):  # the result does not depend on the log
@@ -766,9 +829,11 @@ class Session:
                     read[line.path] += 1
                     if printed[line.path] < read[line.path] <= MAX_PRINTED_LINES + 1:
                         printed[line.path] += 1
-                        await reply("item", evolve(line, text=notice) if read[line.path] > MAX_PRINTED_LINES else line)
+                        await _current_reply.get()(
+                            "item", evolve(line, text=notice) if read[line.path] > MAX_PRINTED_LINES else line
+                        )
 
-    async def _wait_until_finished(self, reply: Reply, run_id: str) -> RunOutcome | None:
+    async def _wait_until_finished(self, run_id: str) -> RunOutcome | None:
         """Explain why the host is blocked. Raises RunBlocked if that is a failure, and not part of the flow."""
         waiting = None
         while isinstance(run := await self._monitor.wait(run_id, waiting), RunSummary):
@@ -782,7 +847,7 @@ class Session:
                 if item is not None and self._is_failure(item):
                     raise RunBlocked(item, self._location.flags)
                 own = blocked.get(run_id)
-                await reply("notice", f"run {run_id} is waiting: {waiting if own is None else own.ask}")
+                await _notify(f"run {run_id} is waiting: {waiting if own is None else own.ask}")
         return run
 
     async def _resume_awaited(self, run_id: str) -> list[str] | None:

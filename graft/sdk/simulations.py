@@ -51,7 +51,7 @@ def start_simulated(
 
     simulation = simulations[-1]
     code = simulation.program
-    if code is None or not isinstance(flow, FlowFunction) or name.alias or given != LocationArguments():
+    if code is None or not isinstance(flow, FlowFunction) or name.alias or given.has_address or given.namespace:
         _refuse()
     run_id = None if name.id is None else validate_run_id(name.id)
     started = compile_started_flow(flow, code.base, code, app_name=code.app)

@@ -30,6 +30,7 @@ from graft.namespaces import DEFAULT_NAMESPACE
 from graft.service.maintenance.blob_collector import always_fresh
 from graft.service.runs import Runs
 from graft.storage.blobs import BlobDirectory
+from graft.storage.blobs.memory import MemoryBlobs
 
 if TYPE_CHECKING:
     from graft.api.bundle_contents import BundleContents, SentBundle
@@ -179,8 +180,8 @@ class Bundles:
                 raise _changed_error(file) from None
         return contents.report(await self.commit(manifest), len(missing))
 
-    async def copy_values(self, source: BlobDirectory) -> None:
-        """Store and pin the blobs of a local directory, and wait until they are durable."""
+    async def copy_values(self, source: BlobDirectory | MemoryBlobs) -> None:
+        """Store and pin a caller's blobs, and wait until they are durable."""
         hashes = source.hashes()
         for missing in await self._pin(hashes):
             await trio.to_thread.run_sync(self._blobs.put, source.read(missing), missing)

@@ -47,7 +47,7 @@ from graft.service.confinement import localize_stream
 from graft.service.reader import StateReader
 from graft.service.runs import Runs
 from graft.statuses import FINAL
-from graft.storage.blobs import BlobDirectory
+from graft.storage.blobs.memory import open_blobs
 from graft.usercode.environments.flow_base import code_bundle
 from graft.worker.logs.archive import LogChunk, archived_lines, blob_hashes, decode_chunks
 from graft.worker.logs.store import LogStore
@@ -344,8 +344,8 @@ class LocalService(StateReader):
         """See `graft.service.triggers.webhooks.deliver`. Await `read_barrier` first."""
         return await self._runs.deliver_webhook(delivery)
 
-    async def send_values(self, directory: Path) -> None:
-        await self.bundles.copy_values(BlobDirectory(directory))
+    async def send_values(self, directory: Path | dict[str, bytes]) -> None:
+        await self.bundles.copy_values(open_blobs(directory))
 
     async def submit(self, operation: Operation) -> None:
         runs, user, roles = await self._current_runs(), self._user, self._roles

@@ -27,6 +27,7 @@ from graft.safe_text import one_line
 
 LOCK = "lock"  # file name within the data directory
 COMMAND_LENGTH = 120
+SOCKET_NAME = "socket"  # next to the lock file; other processes reach the owner through it
 SCHEDULER_MARK = "[scheduler]"  # see `mark_scheduler`
 ORPHAN_TIMEOUT_SECONDS = 2.0
 

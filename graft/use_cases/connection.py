@@ -15,7 +15,6 @@ import math
 import os
 import secrets
 import subprocess
-import sys
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -33,11 +32,12 @@ from graft.api.starts import Start, new_run_id
 from graft.errors import GraftError, StorageError, StoreHeld, UnknownRun, Unreachable
 from graft.ids import HOOK_MARK
 from graft.member.embedded.engine import open_embedded
-from graft.member.embedded.socket import SOCKET_NAME, has_socket, open_socket, short_path
+from graft.member.embedded.socket import has_socket, open_socket, short_path
 from graft.member.embedded.socket_calls import SocketCalls
 from graft.namespaces import namespace_of, unqualified
 from graft.plan.apps import split_app_base
 from graft.plan.calls import is_async
+from graft.platform.interpreter import python_executable
 from graft.platform.processes import signal_name
 from graft.platform.system import tune_memory, user_name
 from graft.security.keys import awaits_encryption
@@ -45,6 +45,7 @@ from graft.service.local import LocalService
 from graft.statuses import INTERRUPTED
 from graft.storage import LOCK, held_by, read_lock_owner
 from graft.storage.failures import translate
+from graft.storage.lock import SOCKET_NAME
 from graft.use_cases.cooperation.departure import Departure
 from graft.use_cases.cooperation.resumer import PeerResumer
 from graft.use_cases.data_directory import has_owner
@@ -482,7 +483,7 @@ def spawn_daemon(data: Path, command: str) -> subprocess.Popen[bytes] | None:
         log.truncate(0)
         arguments = [os.fspath(data.absolute()), str(lock.fileno()), command]
         child = subprocess.Popen(
-            [sys.executable, "-P", "-m", "graft.use_cases.daemon", *arguments],
+            [python_executable(), "-P", "-m", "graft.use_cases.daemon", *arguments],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             stderr=log,

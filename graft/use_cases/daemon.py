@@ -19,12 +19,12 @@ from graft.api import exit_codes
 from graft.engine.commands import PauseRun
 from graft.errors import GraftError, StoreHeld
 from graft.member.embedded.engine import Embedded
-from graft.member.embedded.socket import SOCKET_NAME
 from graft.member.embedded.socket_calls import SocketCalls
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.plan.apps import split_app_base
 from graft.statuses import INTERRUPTED
 from graft.storage import LOCK, read_lock_owner
+from graft.storage.lock import SOCKET_NAME
 from graft.use_cases.connection import (
     POLL_SECONDS,
     cancel_on_interrupt,

@@ -27,15 +27,19 @@ class LocationArguments(NamedTuple):
     data: str | os.PathLike[str] | None = None
     server: str | Sequence[str] | None = None
     namespace: str | None = None
+    connect_timeout_seconds: float | None = None
 
     @property
     def has_address(self) -> bool:
         return self.data is not None or self.server is not None
 
     def with_defaults(self, defaults: LocationArguments) -> LocationArguments:
-        """Take the address, or the namespace, from `defaults` if it is missing here."""
+        """Take the address, the namespace or the timeout from `defaults` if it is missing here."""
         address = self if self.has_address else defaults
-        return address._replace(namespace=defaults.namespace if self.namespace is None else self.namespace)
+        return address._replace(
+            namespace=defaults.namespace if self.namespace is None else self.namespace,
+            connect_timeout_seconds=self.connect_timeout_seconds or defaults.connect_timeout_seconds,
+        )
 
 
 @frozen
@@ -47,6 +51,8 @@ class Location:
         inherited: The options that came from environment variables, which `flags` need not repeat.
         accepts_environment: True if a run may continue in an environment that differs from its original one.
         is_temporary: True for the private directory of `App.testing`, which exists only inside that block.
+        connect_timeout_seconds: The library's bound on the wait for unreachable servers. It is applied to each call,
+            so locations that differ only in it are equal, and share a connection.
     """
 
     data: str = DEFAULT_DATA_DIRECTORY
@@ -59,6 +65,7 @@ class Location:
     accepts_environment: bool = False
     namespace: str = Factory(current_namespace)
     is_temporary: bool = False
+    connect_timeout_seconds: float | None = field(default=None, eq=False)
 
     def accepting_environment(self) -> Location:
         """Return this location for a command that explicitly continues a run in the current environment."""

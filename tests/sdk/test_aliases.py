@@ -14,7 +14,7 @@ import pytest
 import graft
 from graft.errors import ErrorCode, RunConflict, UnknownRun, UsageError
 from graft.sdk.arguments import resolve_location
-from graft.sdk.calls import call
+from graft.sdk.calls import session_at
 from graft.sdk.waiters import BLOCKING, complete
 from graft.storage import read_lock_owner
 from tests.support.matrices import release_except
@@ -27,7 +27,9 @@ everywhere = pytest.mark.parametrize(
 
 def is_interrupted(run):
     """Return whether a run is interrupted, which its status does not show while it waits for a signal."""
-    return complete(call(BLOCKING, resolve_location(None, None, None), "summary", run.id)).is_interrupted
+    return complete(
+        session_at(resolve_location(None, None, None), BLOCKING, is_app=False).summary(run.id)
+    ).is_interrupted
 
 
 def exists(alias):

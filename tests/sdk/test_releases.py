@@ -3,6 +3,7 @@
 import shutil
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -13,7 +14,7 @@ from graft.api.starts import Message
 from graft.errors import RunConflict
 from graft.member.embedded.engine import open_embedded
 from graft.sdk.loading import LoadedFlow
-from graft.sdk.session import Session
+from graft.sdk.session import CallerSession
 from graft.service.local import LocalService
 from graft.use_cases.data_directory import has_owner
 from graft.use_cases.flows.loading import compile_flow
@@ -116,11 +117,13 @@ async def test_two_versions_that_race_to_start_a_run_both_deliver(tmp_path):
         await trio.Path("waits.toml").write_text(text)
         programs.append(LoadedFlow.of(compile_flow("waits.toml")).program)
     async with open_embedded(tmp_path / "data") as engine, trio.open_nursery() as nursery:
-        session = Session(LocalService(engine), Location(str(tmp_path / "data")), {}, set(), nursery)
+        session = CallerSession(LocalService(engine), Location(str(tmp_path / "data")), {}, set(), nursery)
         async with trio.open_nursery() as starts:
             for program in programs:
                 message = Message("go", b"null", "the same key", False)
-                starts.start_soon(session.start, None, program, {}, "r", tmp_path, {}, False, message)
+                starts.start_soon(
+                    partial(session.start, program, {}, run_id="r", uploads={}, forms={}, is_new=False, message=message)
+                )
         await until(lambda: engine.status("r") == "succeeded")
         nursery.cancel_scope.cancel()
 

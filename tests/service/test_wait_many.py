@@ -13,7 +13,7 @@ from graft.api.starts import Start
 from graft.client import Client
 from graft.errors import UnknownRun, UsageError
 from graft.sdk import batched_waits, session
-from graft.sdk.messages import Failure
+from graft.sdk.messages import Call, Failure
 from graft.service import outcomes
 from graft.service.local import LocalService
 from graft.use_cases.location import Location
@@ -43,8 +43,13 @@ async def open_session(tmp_path):
         CountingClient(address) as client,
         trio.open_nursery() as nursery,
     ):
-        yield session.Session(client, Location(str(tmp_path)), {}, set(), nursery), client
+        yield session.CallerSession(client, Location(str(tmp_path)), {}, set(), nursery), client
         nursery.cancel_scope.cancel()
+
+
+async def result_of(caller, reply, run_id):
+    keywords = {"printed": Counter(), "downloads": None, "resume": False}
+    return await caller.handle(Call("result", (run_id, None), keywords, None), reply, trio.CancelScope())
 
 
 async def ignore(kind, value):
@@ -110,7 +115,7 @@ async def test_each_caller_gets_the_result_of_its_run(tmp_path, monkeypatch, bat
     async with open_session(tmp_path) as (caller, client):
 
         async def wait(run_id):
-            results[run_id] = await caller.result(ignore, run_id, None, Counter(), None, False)
+            results[run_id] = await result_of(caller, ignore, run_id)
 
         async def has_succeeded(run_id):
             return (await client.summary(run_id)).status == "succeeded"
@@ -145,7 +150,7 @@ async def test_log_is_followed_once_it_has_a_line(tmp_path, monkeypatch):
         silent = await client.start(SLEEPING)
         printing = await client.start(PRINTING, base=tmp_path)
         for run_id in (silent, printing):
-            nursery.start_soon(caller.result, collect, run_id, None, Counter(), None, False)
+            nursery.start_soon(result_of, caller, collect, run_id)
         await until(lambda: lines == ["note"])
         assert await client.wait_many([], log_run_ids=[silent, printing]) == (RunOutcome(printing, is_finished=False),)
         nursery.cancel_scope.cancel()

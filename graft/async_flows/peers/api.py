@@ -34,6 +34,7 @@ _OWN_NAMESPACE: Final = "a flow reaches only the runs of its own namespace; to r
 # The options of the library that a flow cannot pass, and their alternatives.
 _INSTEAD: Final = {
     **dict.fromkeys(("data", "server", "namespace"), _OWN_NAMESPACE),
+    "connect_timeout": "omit it: in a flow, this call is a step, which outlasts an outage",
     "executor": "the new run gets its starter's `--executor`; set others with `executor=` on its tasks",
 }
 

@@ -18,12 +18,11 @@ import trio
 from graft.member.embedded.socket_calls import SocketCalls
 from graft.platform.sockets import socket_address
 from graft.storage.failures import stat_or_none
-from graft.storage.lock import LOCK
+from graft.storage.lock import LOCK, SOCKET_NAME
 
 if TYPE_CHECKING:
     from graft.member.embedded.engine import Embedded
 
-SOCKET_NAME: Final = "socket"
 BACKLOG: Final = 64
 
 

@@ -1,14 +1,13 @@
 """Typed values in the params and outputs of a run, as seen by the program that starts it.
 
 Only that program has the user's classes, while another process may hold the connection. So conversion and transfer are
-separate steps, with a blob directory between them.
+separate steps, with blobs in a directory or in memory between them.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import aclosing, closing
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -16,6 +15,7 @@ import msgspec
 from graft.plan.spilled import is_spilled, load, spill, with_json_forms
 from graft.plan.tags import has_tags, tags_in
 from graft.storage.blobs import BlobDirectory
+from graft.storage.blobs.memory import Blobs, MemoryBlobs, open_blobs
 from graft.storage.blobs.payloads import BlobPayloads
 
 if TYPE_CHECKING:
@@ -23,53 +23,53 @@ if TYPE_CHECKING:
     from graft.plan.python_types import ValuePath
 
 
-def payload_store(directory: Path) -> BlobPayloads:
+def payload_store(space: Blobs) -> BlobPayloads:
     """Return the store to pass to `graft.values.decode`."""
-    return BlobPayloads(BlobDirectory(directory))
+    return BlobPayloads(open_blobs(space))
 
 
-def encode_param(value: Any, directory: Path, mapped: Iterable[ValuePath] = ()) -> msgspec.Raw:
+def encode_param(value: Any, space: Blobs, mapped: Iterable[ValuePath] = ()) -> msgspec.Raw:
     """Encode a param that has no JSON form, and return a reference to it. Raises CodecError or StorageError.
 
-    Pass `directory` to `Service.send_values` before the start. Even a small value is spilled, because a tag that
+    Pass `space` to `Service.send_values` before the start. Even a small value is spilled, because a tag that
     appears in a param itself is only data. `mapped` selects the arrays that the flow maps over.
     """
     from graft.programs.params import exact_param  # lazy: it imports the codecs
 
-    store = payload_store(directory)
+    store = payload_store(space)
     return msgspec.Raw(spill(msgspec.json.encode(exact_param(value, store, mapped)), store.write))
 
 
-def earlier_params(params: dict[str, Any], directory: Path) -> dict[str, Any]:
-    """Return params as an earlier release would have submitted them. Their values are added to `directory`."""
+def earlier_params(params: dict[str, Any], space: Blobs) -> dict[str, Any]:
+    """Return params as an earlier release would have submitted them. Their values are added to `space`."""
     from graft.values.params import without_identities
 
     earlier = dict(params)
     spilled = {name: value for name, value in params.items() if is_spilled(value)}
     forms = with_json_forms(spilled)
-    for name, stored in load_params(spilled, directory).items():
+    for name, stored in load_params(spilled, space).items():
         form = b"" if is_spilled(forms[name]) else msgspec.json.encode(forms[name])
         data = msgspec.json.encode(without_identities(stored))
-        earlier[name] = msgspec.Raw(spill(data, payload_store(directory).write, form))
+        earlier[name] = msgspec.Raw(spill(data, payload_store(space).write, form))
     return earlier
 
 
-def load_params(params: dict[str, Any], directory: Path) -> dict[str, Any]:
+def load_params(params: dict[str, Any], space: Blobs) -> dict[str, Any]:
     """Replace the references that `encode_param` has returned with their values in stored form."""
-    blobs = BlobDirectory(directory)
+    blobs = open_blobs(space)
     data = load(msgspec.json.encode(params), lambda sha256, _: b"".join(blobs.read(sha256)))
     return msgspec.json.decode(data, type=dict[str, Any])
 
 
-async def download_payloads(source: RunReader, stored: Any, directory: Path) -> None:
-    """Copy the payloads of a stored value that `directory` lacks. Raises StorageError."""
-    blobs = BlobDirectory(directory)
+async def download_payloads(source: RunReader, stored: Any, space: Blobs) -> None:
+    """Copy the payloads of a stored value that `space` lacks. Raises StorageError."""
+    blobs = open_blobs(space)
     for body in tags_in(stored) if has_tags(stored) else ():
         if "blob" in body and not blobs.has(sha256 := body["blob"]["sha256"]):
             await download_blob(source, sha256, blobs)
 
 
-async def download_blob(source: RunReader, sha256: str, blobs: BlobDirectory) -> None:
+async def download_blob(source: RunReader, sha256: str, blobs: BlobDirectory | MemoryBlobs) -> None:
     """Copy a stored file. Raises StorageError."""
     import trio
 

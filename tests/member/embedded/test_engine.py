@@ -18,8 +18,9 @@ from graft.engine.commands import CLUSTER_VERSION
 from graft.engine.driver.state.loader import Loader
 from graft.errors import AbsentValue, RunConflict, StorageError, StoreFormatUnknown, UnknownRun
 from graft.member.embedded.engine import RAFT_CONFIG, Embedded, open_embedded
-from graft.member.embedded.socket import SOCKET_NAME, listen, open_socket
+from graft.member.embedded.socket import listen, open_socket
 from graft.service.queries.history import open_history
+from graft.storage.lock import SOCKET_NAME
 from graft_dsl import coerce_params, compile_text
 from tests.support.cancelling import cancelled_everywhere
 from tests.support.waiting import never
