@@ -27,7 +27,7 @@ from graft.plan import encode
 from graft.plan.apps import APPS_SINCE, AppRelease
 from graft.plan.deployment import encode_schedule, encode_trigger
 from graft.platform.system import SystemEntropy
-from graft.transport.bridge import unwrap
+from graft.transport.call_stream import unwrap
 from graft.transport.channel import Channel
 from graft.transport.proto import graft_pb2 as pb
 from graft.worker.assignment import Assignment

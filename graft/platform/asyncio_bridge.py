@@ -9,10 +9,8 @@ tests/transport/test_loop.py covers each one:
 - Python 3.12 and 3.13 deprecate a class that trio-asyncio subclasses.
 - Python 3.14 renames or removes two such classes, and its C tasks need the thread's running loop to be set
   (https://github.com/python-trio/trio-asyncio/issues/160).
-- trio-asyncio runs one callback per iteration of Trio's loop, which is too few for a busy server (`batch_callbacks`).
 
-Python 3.16 removes policies. We rejected a separate asyncio thread (a thread switch per message) and vendoring
-trio-asyncio (2,000 lines to maintain).
+Python 3.16 removes policies. Only mDNS discovery needs trio-asyncio, for zeroconf.
 """
 
 from __future__ import annotations
@@ -21,13 +19,10 @@ import asyncio
 import sys
 import warnings
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import Any
 
-import trio
-
 SINCE_3_14 = sys.version_info >= (3, 14)
-MAX_BATCH = 64  # callbacks per iteration of Trio's loop, so that a flood of calls does not delay Raft
 
 
 @contextmanager
@@ -62,23 +57,6 @@ def _patch_running_loop() -> None:
     handle_class._run = run
 
 
-def batch_callbacks(loop: Any) -> None:
-    """Make a trio-asyncio loop run the callbacks that are ready together, as asyncio does.
-
-    Otherwise a callback waits one iteration of Trio's loop for each callback ahead of it. With hundreds of open calls
-    on a busy member, whose iterations are slow, a reply that is ready would be delayed beyond the caller's timeout.
-    """
-    run_one = loop._main_loop_one
-
-    async def run_batch(no_wait: bool = False) -> None:
-        await run_one(no_wait)
-        with suppress(trio.WouldBlock):
-            for _ in range(min(MAX_BATCH - 1, loop._q_recv.statistics().current_buffer_used)):
-                await run_one(no_wait=True)
-
-    loop._main_loop_one = run_batch
-
-
 with warnings.catch_warnings():
     warnings.simplefilter("ignore", DeprecationWarning)
     if SINCE_3_14:
@@ -92,4 +70,4 @@ with warnings.catch_warnings():
 if (_grpclib := sys.modules.get("grpclib.utils")) is not None:
     _grpclib._current_task = asyncio.current_task  # type: ignore[attr-defined]
 
-__all__ = ["batch_callbacks", "trio_asyncio"]
+__all__ = ["trio_asyncio"]

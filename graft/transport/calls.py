@@ -1,50 +1,41 @@
-"""Server-side call handling: authorization, running the handler under Trio, and sending its reply or error."""
+"""Server-side call handling: authorization, running the handler, and sending its reply or error."""
 
 from __future__ import annotations
 
-import asyncio
 import logging
-import math
 from collections import deque
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing
+from contextvars import Context
 from functools import partial
 from typing import Any
 
 import trio
-from attrs import Factory, define, frozen
-from grpclib.const import Cardinality, Handler, Status
+from attrs import Factory, define, evolve, frozen
+from grpclib.const import Status
 from grpclib.exceptions import GRPCError
-from grpclib.health.v1 import health_pb2
-from grpclib.metadata import Deadline
-from grpclib.server import Stream
+from grpclib.metadata import encode_metadata
 
 from graft.errors import GraftError, Rejected
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.observability.audit import Audit, AuditRecord, RepeatFilter
 from graft.observability.correlation import REQUEST_ID_HEADER, start_request
 from graft.security.roles import ROLES
-from graft.transport.bridge import Bridge, ToAsyncio, ToTrio, unwrap
-from graft.transport.framing import send_many
-from graft.transport.grpclib_adapter import can_send_trailers, has_sent_message, http2_stream
-from graft.transport.health import Health
+from graft.transport.call_stream import Send, unwrap
+from graft.transport.grpclib_adapter import reflection_handlers
+from graft.transport.health import CHECK, WATCH, Health
 from graft.transport.http2 import Headers
 from graft.transport.limits import Limits
 from graft.transport.lineage import HEADER as SUPERSEDED_HEADER
 from graft.transport.lineage import Lineage
-from graft.transport.methods import METHODS, PACKAGE, allowed_roles, describe_requirement, may_call
+from graft.transport.methods import METHODS, Method, allowed_roles, describe_requirement, may_call
 from graft.transport.rate_limits import RATE_LIMITED, RateLimiter
+from graft.transport.server_call import ServerCall
 from graft.transport.statuses import TRAILER, encode_error, error_to_status, status_message
 
 log = logging.getLogger(__name__)
 
 MAX_CONCURRENT_REQUESTS = 256  # per stream; beyond this, flow control pushes back on the client
-CARDINALITIES = {
-    (False, False): Cardinality.UNARY_UNARY,
-    (True, False): Cardinality.STREAM_UNARY,
-    (False, True): Cardinality.UNARY_STREAM,
-    (True, True): Cardinality.STREAM_STREAM,
-}
 
 
 @frozen
@@ -88,59 +79,70 @@ StreamHandler = Callable[[Any, Caller], AsyncGenerator[Any, None]]
 Services = Mapping[str, Mapping[str, UnaryHandler | StreamHandler]]
 
 
-@define(eq=False)
-class Call:
-    """A call in progress. `reading_since` is its start on Trio's clock, or None once the request has arrived."""
+@frozen
+class Route:
+    """A method that a server implements."""
 
-    method: str
-    caller: Caller
-    stream: Any
-    task: asyncio.Task[Any] | None
-    reading_since: float | None
-    is_watch: bool = False  # shutdown does not wait for it; the client resumes on another member
+    method: Method
+    handler: Callable[..., Any]
+
+
+def build_routes(services: Services, health: Health, service_names: Sequence[str]) -> dict[str, Route]:
+    """Return the routes by request path, including health checks and the reflection of `service_names`."""
+    routes = [Route(CHECK, health.check), Route(WATCH, health.watch)]
+    for service, handlers in services.items():
+        routes += [Route(METHODS[f"{service}/{name}"], handler) for name, handler in handlers.items()]
+    by_path = {f"/{route.method.package}.{route.method.full_name}": route for route in routes}
+    for path, reflection in reflection_handlers(service_names).items():
+        method = evolve(
+            WATCH,
+            service="ServerReflection",
+            name="ServerReflectionInfo",
+            request=reflection.request_type,
+            reply=reflection.reply_type,
+            client_streaming=True,
+            package=path[1:].rpartition(".")[0],
+        )
+        by_path[path] = Route(method, partial(_reflect, reflection.func))
+    return by_path
+
+
+@define
+class _ReflectionExchange:
+    """A stand-in for the stream that grpclib's reflection service expects, with one request."""
+
+    request: Any
+    reply: Any = None
+
+    async def __aiter__(self) -> AsyncIterator[Any]:
+        yield self.request
+
+    async def send_message(self, reply: Any) -> None:
+        self.reply = reply
+
+
+async def _reflect(
+    respond: Callable[[Any], Awaitable[None]], requests: AsyncIterable[Any], caller: Caller
+) -> AsyncGenerator[Any, None]:
+    async for request in requests:
+        exchange = _ReflectionExchange(request)
+        await respond(exchange)
+        yield exchange.reply
 
 
 @define
 class CallDispatcher:
-    """An adapter from Graft's handlers to grpclib's. It tracks `running` calls for graceful shutdown."""
+    """A runner of handlers, with one task in `nursery` and one copy of `context` for each call."""
 
-    bridge: Bridge
-    loop: asyncio.AbstractEventLoop
+    nursery: trio.Nursery
+    context: Context
     limits: Limits
     audit: Audit
     wall: Callable[[], float]  # seconds since the Unix epoch
-    running: set[Call]
     lineage: Callable[[], Lineage]
+    running: dict[ServerCall, Caller] = Factory(dict)
     _limiter: RateLimiter = Factory(lambda self: RateLimiter(self.limits.rates), takes_self=True)
     _repeats: RepeatFilter = Factory(RepeatFilter)
-
-    def mapping(self, services: Services, health: Health) -> dict[str, Handler]:
-        """Return the grpclib handlers by request path."""
-        handlers = {}
-        for service, methods in services.items():
-            for method, handler in methods.items():
-                spec = METHODS[f"{service}/{method}"]
-                cardinality = CARDINALITIES[spec.client_streaming, spec.server_streaming]
-                handlers[f"/{PACKAGE}.{service}/{method}"] = self._handler(
-                    f"{service}/{method}", handler, cardinality, spec.request, spec.reply
-                )
-        request, reply = health_pb2.HealthCheckRequest, health_pb2.HealthCheckResponse
-        for method, handler, cardinality in (
-            ("Check", health.check, Cardinality.UNARY_UNARY),
-            ("Watch", health.watch, Cardinality.UNARY_STREAM),
-        ):
-            path = f"/grpc.health.v1.Health/{method}"
-            handlers[path] = self._handler(f"Health/{method}", handler, cardinality, request, reply)
-        return handlers
-
-    def guard(self, method: str, handler: Handler) -> Handler:
-        """Add authorization to a native grpclib handler."""
-
-        async def guarded(stream: Any) -> None:
-            self.authorize(method, http2_stream(stream).caller)
-            await handler.func(stream)
-
-        return handler._replace(func=guarded)
 
     def authorize(self, method: str, caller: Caller) -> None:
         """Audit the call and raise GRPCError unless `caller` may call `method`."""
@@ -170,136 +172,81 @@ class CallDispatcher:
                 self.audit(AuditRecord(error.reason, error.message, caller.address, caller.identity, roles, method))
             raise
 
-    def _handler(
-        self, method: str, function: Callable[..., Any], cardinality: Cardinality, request: type, reply: type
-    ) -> Handler:
-        serve = self._serve_stream if cardinality.server_streaming else self._serve_unary
+    def start(
+        self, call: ServerCall, handler: Callable[..., Any], caller: Caller, seconds: float, release: Callable[[], None]
+    ) -> None:
+        """Serve a call within the client's timeout of `seconds`, and then `release` its stream."""
+        self.running[call] = caller
+        call.on_malformed = partial(self._audit_malformed, call.method.full_name, caller)
+        self.context.run(self.nursery.start_soon, self._run, call, handler, caller, seconds, release)
 
-        async def handle(stream: Stream[Any, Any]) -> None:
-            h2_stream = http2_stream(stream)
-            caller = h2_stream.caller
-            call = Call(
-                method, caller, h2_stream, asyncio.current_task(), trio.current_time(), cardinality.server_streaming
-            )
-            self.running.add(call)
-            start_request(stream.metadata and stream.metadata.get(REQUEST_ID_HEADER))
-            if method in METHODS and METHODS[method].is_incompressible:
-                h2_stream.accepts_gzip = False
-            try:
-                self._check_rate(method, caller)
-                self.authorize(method, caller)
-                await self._exchange_lineage(stream, method)
-                await serve(stream, call, function, cardinality.client_streaming)
-            except Exception as error:
-                await self._send_error(stream, method, unwrap(error))
-            finally:
-                self.running.discard(call)
+    async def _run(
+        self, call: ServerCall, handler: Callable[..., Any], caller: Caller, seconds: float, release: Callable[[], None]
+    ) -> None:
+        start_request(call.headers.get(REQUEST_ID_HEADER))
+        deadline = trio.current_time() + seconds
+        call.scope.deadline = deadline
+        try:
+            with call.scope:
+                await self._serve(call, handler, caller)
+            if call.scope.cancelled_caught and trio.current_time() >= deadline:
+                call.finish(Status.DEADLINE_EXCEEDED, "deadline exceeded")
+        except* Exception as group:  # While the server stops, an error may be grouped with a cancellation.
+            _send_error(call, unwrap(group))
+        finally:
+            del self.running[call]
+            call.close()
+            release()
 
-        return Handler(handle, cardinality, request, reply)
+    async def _serve(self, call: ServerCall, handler: Callable[..., Any], caller: Caller) -> None:
+        method = call.method
+        self._check_rate(method.full_name, caller)
+        self.authorize(method.full_name, caller)
+        self._exchange_lineage(call)
+        request = await call.receive_request()
+        if method.server_streaming:
+            produce: Any = partial(_produce_concurrently, self._limiter) if method.is_concurrent else _produce
+            await call.send_stream(partial(produce, handler, request, caller))
+            call.finish(Status.OK)
+        else:
+            await call.send_reply(await self._call_with_timeout(handler, request, caller))
 
-    async def _exchange_lineage(self, stream: Any, method: str) -> None:
+    def _exchange_lineage(self, call: ServerCall) -> None:
         """Reject a client of a later cluster, and send the response headers unless they can wait for a reply."""
         lineage = self.lineage()
-        lineage.check_request(stream.metadata.get(SUPERSEDED_HEADER, ""))
-        if lineage.superseded or (method in METHODS and METHODS[method].is_concurrent):
-            await stream.send_initial_metadata(metadata=lineage.response_headers())
+        lineage.check_request(call.headers.get(SUPERSEDED_HEADER, ""))
+        if lineage.superseded or call.method.is_concurrent:
+            call.send_headers(lineage.response_headers())
 
-    async def _send_error(self, stream: Any, method: str, error: BaseException) -> None:
-        if isinstance(error, GRPCError):
-            raise error
-        status, text, metadata = _error_reply(method, error)
-        if can_send_trailers(stream):
-            await stream.send_trailing_metadata(status=status, status_message=text, metadata=metadata)
+    def _audit_malformed(self, method: str, caller: Caller, reason: str) -> None:
+        text = f"rejected a message from {caller.identity or caller.address} to {method}: {reason}"
+        self.audit(AuditRecord("message", text, caller.address, caller.identity, tuple(sorted(caller.roles)), method))
 
-    async def _request(self, stream: Any, call: Call, streaming: bool) -> tuple[Any, Any]:
-        """Return `(request, None)`, or for a client stream `(iterator, reader task)`."""
-        if streaming:
-            call.reading_since = None
-            requests: ToTrio[Any] = ToTrio(self.loop)
-            return requests, self.loop.create_task(self._read(stream, call, requests))
-        request = await self._receive(stream, call)
-        call.reading_since = None
-        if request is None:
-            raise GRPCError(Status.INVALID_ARGUMENT, "the call ended without a request")
-        return request, None
-
-    async def _receive(self, stream: Any, call: Call) -> Any:
-        """Return the next request, or None at the end of the stream. Malformed requests are audited."""
-        try:
-            return await stream.recv_message()
-        except GRPCError as error:
-            caller = call.caller
-            text = f"rejected a message from {caller.identity or caller.address} to {call.method}: {error.message}"
-            roles = tuple(sorted(caller.roles))
-            self.audit(AuditRecord("message", text, caller.address, caller.identity, roles, call.method))
-            raise
-
-    async def _read(self, stream: Any, call: Call, requests: ToTrio[Any]) -> None:
-        try:
-            while (request := await self._receive(stream, call)) is not None:
-                await requests.put(request)
-        except Exception as error:
-            requests.close(error)
-        finally:
-            requests.close()
-
-    async def _serve_unary(self, stream: Any, call: Call, function: Callable[..., Any], streaming: bool) -> None:
-        request, reader = await self._request(stream, call, streaming)
-        try:
-            reply = await self.bridge.start(self._call_with_timeout, function, request, call.caller)
-            await stream.send_message(reply)
-        finally:
-            if reader is not None:
-                reader.cancel()
-
-    async def _call_with_timeout(self, function: Callable[..., Awaitable[Any]], request: Any, caller: Caller) -> Any:
+    async def _call_with_timeout(self, handler: UnaryHandler, request: Any, caller: Caller) -> Any:
         with trio.move_on_after(self.limits.call_timeout_seconds):
-            return await function(request, caller)
+            return await handler(request, caller)
         raise GRPCError(Status.DEADLINE_EXCEEDED, f"no response within {self.limits.call_timeout_seconds:g} s")
 
-    async def _serve_stream(self, stream: Any, call: Call, function: Callable[..., Any], streaming: bool) -> None:
-        request, reader = await self._request(stream, call, streaming)
-        replies: ToAsyncio[Any] = ToAsyncio(self.loop)
-        is_concurrent = call.method in METHODS and METHODS[call.method].is_concurrent
-        produce: Any = partial(_produce_concurrently, self._limiter) if is_concurrent else _produce
-        producer = self.bridge.start(produce, function, request, call.caller, replies)
-        producer.add_done_callback(lambda done: replies.close())
-        try:
-            while batch := await replies.get_batch():
-                if not has_sent_message(stream):
-                    await stream.send_message(batch.pop(0))
-                if batch:
-                    await send_many(http2_stream(stream), batch)
-            await producer
-        finally:
-            producer.cancel()
-            if reader is not None:
-                reader.cancel()
+
+def _send_error(call: ServerCall, error: BaseException) -> None:
+    try:
+        call.finish(*_error_reply(call.method.full_name, error))
+    except Exception as failure:  # An error that cannot be encoded must not stop the server.
+        call.finish(*_error_reply(call.method.full_name, failure))
 
 
-def _error_reply(method: str, error: BaseException) -> tuple[Status, str, dict[str, bytes | str]]:
+def _error_reply(method: str, error: BaseException) -> tuple[Status, str, Headers]:
     """Return the status, message and metadata to send for `error`."""
+    if isinstance(error, GRPCError):
+        return error.status, error.message or "", []
     if isinstance(error, GraftError):
         metadata: dict[str, bytes | str] = {TRAILER: encode_error(error)}
         if isinstance(error, Rejected) and error.reason == RATE_LIMITED:
             metadata["retry-after"] = str(error.retry_after)
-        return error_to_status(error), status_message(error.message), metadata
+        return error_to_status(error), status_message(error.message), list(encode_metadata(metadata))
     # Do not expose the traceback to the client.
     log.error("%s failed", method, exc_info=error)
-    return Status.INTERNAL, f"{method} failed; see the server's log", {}
-
-
-def parse_timeout(headers: Headers) -> float | None:
-    """Return the call's timeout in seconds, or None if the headers are not valid gRPC."""
-    values = dict(headers)
-    is_grpc = values.get(":method") == "POST" and values.get("te") == "trailers"
-    if not is_grpc or values.get("content-type") not in ("application/grpc", "application/grpc+proto"):
-        return None
-    try:
-        deadline = Deadline.from_headers(headers)
-    except ValueError:
-        return None
-    return math.inf if deadline is None else deadline.time_remaining()
+    return Status.INTERNAL, f"{method} failed; see the server's log", []
 
 
 def check_services(services: Services) -> None:
@@ -310,14 +257,14 @@ def check_services(services: Services) -> None:
             raise ValueError(f"graft.proto has no {service} {', '.join(unknown)}".strip())
 
 
-async def _produce(function: StreamHandler, request: Any, caller: Caller, replies: ToAsyncio[Any]) -> None:
+async def _produce(function: StreamHandler, request: Any, caller: Caller, send: Send) -> None:
     async with aclosing(function(request, caller)) as items:
         async for item in items:
-            await replies.put(item)
+            await send(item)
 
 
 async def _produce_concurrently(
-    limiter: RateLimiter, handler: UnaryHandler, requests: ToTrio[Any], caller: Caller, replies: ToAsyncio[Any]
+    limiter: RateLimiter, handler: UnaryHandler, requests: AsyncIterable[Any], caller: Caller, send: Send
 ) -> None:
     """Handle each request in its own task. Handlers start in arrival order, and the first error fails the stream.
 
@@ -328,7 +275,7 @@ async def _produce_concurrently(
     pending: deque[Any] = deque()  # not a task argument, because Trio may start tasks in any order
 
     async def handle_next() -> None:
-        await replies.put(await handler(pending.popleft(), caller))
+        await send(await handler(pending.popleft(), caller))
         slots.release()
 
     try:

@@ -1,8 +1,4 @@
-"""The gRPC client, on Trio: calls over a single connection that is opened lazily and reopened after a failure.
-
-grpclib's own client needs an asyncio loop, and importing trio-asyncio to provide one would patch asyncio throughout the
-application. Like `PeerStream`, a call instead replaces the objects that grpclib's HTTP/2 layer notifies.
-"""
+"""The gRPC client, on Trio: calls over a single connection that is opened lazily and reopened after a failure."""
 
 from __future__ import annotations
 
@@ -11,9 +7,9 @@ import math
 import os
 import socket
 import ssl
-from collections import deque
-from collections.abc import AsyncIterable, AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterable, AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing, suppress
+from functools import partial
 from typing import Any, Final
 from weakref import WeakSet
 
@@ -33,7 +29,7 @@ from graft.security.tls import ClientSecurity
 from graft.transport import framing
 from graft.transport.alerts import alert_name, alert_to_error, decode_rejection
 from graft.transport.breaker import CircuitBreaker
-from graft.transport.bridge import QUEUE_CAPACITY, unwrap
+from graft.transport.call_stream import CallStream, Send, unwrap
 from graft.transport.compatibility import ReplyCodec, missing_method
 from graft.transport.health import CHECK
 from graft.transport.http2 import ACCEPT_ENCODING, GraftProtocol, Signal, StreamRefused, request_headers
@@ -82,11 +78,10 @@ os.register_at_fork(after_in_child=_close_after_fork)
 # Calls
 
 
-class ClientCall:
+class ClientCall(CallStream):
     """A call, and an async iterator of its replies. It must be closed.
 
-    Every error is raised by the iterator, after the replies that preceded it. Data is acknowledged only as it is read,
-    so a slow reader applies backpressure to the server.
+    Every error is raised by the iterator, after the replies that preceded it.
 
     Attributes:
         going_away: Set when the server or a proxy retires the connection. An endless call should then be reopened.
@@ -103,20 +98,15 @@ class ClientCall:
         superseded: SupersededClusters,
         opening: trio.Semaphore,
     ) -> None:
+        super().__init__(protocol, protocol.connection.create_stream(), method)
         self.going_away = protocol.going_away
         self.was_reset = False
         self._namespace, self._superseded, self._opening = namespace, superseded, opening
-        self._protocol, self._connection = protocol, protocol.connection
-        self._address, self._method, self._seconds = address, method, seconds
+        self._address = address
+        self._seconds = seconds
         self._deadline = math.inf if seconds is None else trio.current_time() + seconds
-        self._stream: Any = self._connection.create_stream()
         self._release: Callable[[], None] = lambda: None
-        self._unread: deque[tuple[bytes, int]] = deque()  # data, and its size for flow control
-        self._incoming = bytearray()  # acknowledged, but not decoded yet
-        self._readable, self._writable = trio.lowlevel.ParkingLot(), trio.lowlevel.ParkingLot()
         self._sending = trio.CancelScope()
-        self._is_finished = False
-        self._error: BaseException | None = None
 
     # Sending
 
@@ -124,13 +114,16 @@ class ClientCall:
         """Send the request, or for a client stream each item of an async iterable, and half-close the stream."""
         try:
             with self._sending:
-                if self._method.client_streaming:
+                if self.method.client_streaming:
                     await self._open()
-                    await self._send_stream(request)
+                    self._connection.flush()
+                    await self.send_stream(partial(_send_each, request))
+                    await self._check_open()
+                    self._send_last(b"")
                 else:
-                    data = self._encode([request])
+                    data = self._encode(request)
                     await self._open()
-                    await self._write(data, end=True)
+                    await self._write(data, self._send_last)
         except* Exception as group:  # While the channel closes, an error may be grouped with a cancellation.
             self._finish(self._translate(unwrap(group)))
 
@@ -138,10 +131,10 @@ class ClientCall:
         """Queue the headers, as soon as the server allows another stream."""
         connection, stream = self._connection, self._stream
         headers = request_headers(
-            f"{self._method.service}/{self._method.name}",
+            self.method.full_name,
             "https" if connection.transport.get_extra_info("ssl_object") else "http",
             "localhost" if self._address.startswith("unix:") else self._address,
-            self._method.package,
+            self.method.package,
         )
         headers = [*add_namespace(headers, self._namespace), ("grpc-encoding", "gzip"), ACCEPT_ENCODING]
         headers += self._superseded.request_headers
@@ -164,73 +157,22 @@ class ClientCall:
         finally:
             self._opening.release()
         stream.init_stream(id, connection)
-        stream.buffer = stream.wrapper = self
-        stream.window_updated = Signal(self._wake_sender)
+        self._take_over_stream()
         stream.headers_received = Signal(self._check_headers)
         self._release = self._protocol.processor.register(stream)
 
-    async def _check_open(self) -> None:
-        await trio.lowlevel.checkpoint_if_cancelled()
-        if self._connection.is_closing():
-            raise ConnectionError("Connection lost")
+    def _encode(self, message: Any) -> bytes:
+        payload = CODEC.encode(message, self.method.request)
+        return framing.encode(payload, self._protocol.limits, may_compress=not self.method.is_incompressible)
 
-    async def _send_stream(self, requests: AsyncIterable[Any]) -> None:
-        """Send `requests`, batching those that are available at once."""
-        send, receive = trio.open_memory_channel[Any](QUEUE_CAPACITY)
-
-        async def produce() -> None:
-            async for request in requests:
-                try:
-                    send.send_nowait(request)
-                except trio.WouldBlock:
-                    await send.send(request)
-            send.close()  # not after an error, or the server would take the stream for complete
-
+    def _send_last(self, data: bytes) -> None:
+        if data:
+            self._connection.h2.send_data(self._stream.id, data, end_stream=True)
+        else:
+            self._connection.h2.end_stream(self._stream.id)  # This needs no space in the window.
         self._connection.flush()
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(produce)
-            async for first in receive:
-                others = [receive.receive_nowait() for _ in range(receive.statistics().current_buffer_used)]
-                await self._write(self._encode([first, *others]))
-        await self._check_open()
-        self._connection.h2.end_stream(self._stream.id)
-        self._connection.flush()
-
-    def _encode(self, requests: Sequence[Any]) -> bytes:
-        payloads = (CODEC.encode(request, self._method.request) for request in requests)
-        may_compress = not self._method.is_incompressible
-        return b"".join(
-            framing.encode(payload, self._protocol.limits, may_compress=may_compress) for payload in payloads
-        )
-
-    async def _write(self, data: bytes, *, end: bool = False) -> None:
-        connection, h2, offset = self._connection, self._connection.h2, 0
-        while offset < len(data):
-            await self._check_open()
-            size = min(h2.local_flow_control_window(self._stream.id), h2.max_outbound_frame_size)
-            if size > 0 and connection.write_ready.is_set():
-                chunk, offset = data[offset : offset + size], offset + size
-                h2.send_data(self._stream.id, chunk, end_stream=end and offset >= len(data))
-                connection.flush()
-            else:
-                await self._wait_writable()
-
-    async def _wait_writable(self) -> None:
-        self._protocol.on_writable.append(self._wake_sender)
-        try:
-            self._connection.flush()
-            await self._writable.park()
-        finally:
-            self._protocol.on_writable.remove(self._wake_sender)
-
-    def _wake_sender(self) -> None:
-        self._writable.unpark_all()
 
     # grpclib callbacks
-
-    def add(self, data: bytes, ack_size: int) -> None:
-        self._unread.append((b"" if self._is_finished else data, ack_size))
-        self._readable.unpark_all()
 
     def eof(self) -> None:
         trailers = dict(self._stream.trailers or self._stream.headers or ())
@@ -245,17 +187,15 @@ class ClientCall:
     def cancel(self, error: Exception) -> None:
         """Handle a stream reset or a lost connection."""
         failure = self._unreachable(error)
-        if failure.sent and not self._is_finished and not self._connection.is_closing():
+        if failure.sent and not self._has_input_ended and not self._connection.is_closing():
             self.was_reset = True
             failure.hint = PROXY_HINT
         self._finish(failure)
 
-    def unacked_size(self) -> int:
-        return sum(size for _, size in self._unread)
-
     def _check_headers(self) -> None:
         self._superseded.record(self._stream.headers)
         headers = dict(self._stream.headers)
+        self._note_headers(headers)
         status, content_type = headers.get(":status", ""), headers.get("content-type")
         if status == "413":
             text = f"{self._address}: a proxy refused the request as too large (HTTP status 413)"
@@ -271,47 +211,25 @@ class ClientCall:
         return self
 
     async def __anext__(self) -> Any:
-        await trio.lowlevel.checkpoint_if_cancelled()
-        while (reply := self._decode_reply()) is None:
-            if self._unread:
-                data, size = self._unread.popleft()
-                self._incoming += data
-                if not self._connection.is_closing():
-                    self._connection.ack(self._stream.id, size)
-            elif not self._is_finished:
-                with trio.move_on_at(self._deadline) as scope:
-                    await self._readable.park()
-                if scope.cancelled_caught:
-                    self._finish(self._unreachable("deadline exceeded"))
-            elif self._error is not None:
-                raise self._error
-            elif self._incoming:
-                raise self._status_error(Status.INVALID_ARGUMENT, "the message is truncated")
-            else:
-                raise StopAsyncIteration
-        return reply
-
-    def _decode_reply(self) -> Any:
-        """Remove the first reply from the buffer, or return None if it is incomplete."""
-        buffer, start = self._incoming, framing.HEADER.size
-        if len(buffer) < start:
-            return None
-        compressed, length = framing.HEADER.unpack_from(buffer)
         try:
-            framing.check_size(length, self._protocol.limits)
-            if len(buffer) < start + length:
-                return None
-            payload = bytes(memoryview(buffer)[start : start + length])
-            del buffer[: start + length]
-            return framing.decode(payload, self._stream, CODEC, self._method.reply, compressed=compressed)
+            return await self._receive(CODEC, self.method.reply)
         except GRPCError as error:
             raise self._translate(error) from None
+
+    async def _wait_readable(self) -> None:
+        if self._seconds is None:
+            await super()._wait_readable()
+            return
+        with trio.move_on_at(self._deadline) as scope:
+            await super()._wait_readable()
+        if scope.cancelled_caught:
+            self._finish(self._unreachable("deadline exceeded"))
 
     # Finishing
 
     def close(self) -> None:
         """Release the stream, and cancel the call if it is still in progress."""
-        if not self._is_finished:
+        if not self._has_input_ended:
             self._finish(self._unreachable("the call was interrupted"))
         if self._stream.id is not None and self._stream.closable:
             with suppress(H2Error):  # already closed
@@ -321,10 +239,8 @@ class ClientCall:
 
     def _finish(self, error: BaseException | None) -> None:
         """Record the call's outcome, unless it already has one."""
-        if not self._is_finished:
-            self._is_finished, self._error = True, error
-            self._sending.cancel()
-            self._readable.unpark_all()
+        self._end_input(error)
+        self._sending.cancel()
 
     def _translate(self, error: BaseException) -> BaseException:
         if isinstance(error, GRPCError):
@@ -340,6 +256,11 @@ class ClientCall:
     def _unreachable(self, reason: object) -> Unreachable:
         is_refused = isinstance(reason, StreamRefused)
         return Unreachable(f"{self._address}: {reason}", address=self._address, sent=not is_refused)
+
+
+async def _send_each(requests: AsyncIterable[Any], send: Send) -> None:
+    async for request in requests:
+        await send(request)
 
 
 # The connection

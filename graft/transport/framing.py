@@ -1,17 +1,11 @@
-"""gRPC message framing: a compression flag, a four-byte length and the payload.
-
-grpclib supports neither compression nor a size limit, so `grpclib_adapter` substitutes these functions for its own.
-They fall back to the originals for streams that do not belong to Graft.
-"""
+"""gRPC message framing: a compression flag, a four-byte length and the payload."""
 
 from __future__ import annotations
 
 import struct
 import zlib
-from collections.abc import Sequence
 from typing import Any
 
-import grpclib.stream
 from google.protobuf.message import DecodeError
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
@@ -74,44 +68,33 @@ def encode(data: bytes, limits: Limits, *, may_compress: bool) -> bytes:
     return frame(data, compress=may_compress and limits.compresses(len(data)))
 
 
-def decode(data: bytes, stream: Any, codec: Any, message_type: Any, *, compressed: bool) -> Any:
-    """Decode the payload of a frame. Raises GRPCError."""
+def take_payload(buffer: bytearray, limits: Limits, encoding: str) -> bytes | None:
+    """Remove the first message from `buffer` and decompress it, or return None if it is incomplete.
+
+    Raises GRPCError. A message that is too large is rejected as soon as its length is known.
+    """
+    if len(buffer) < HEADER.size:
+        return None
+    compressed, length = HEADER.unpack_from(buffer)
+    check_size(length, limits)
+    end = HEADER.size + length
+    if len(buffer) < end:
+        return None
+    payload = bytes(memoryview(buffer)[HEADER.size : end])
+    del buffer[:end]
     try:
-        return codec.decode(inflate(data, stream.limits, stream.encoding) if compressed else data, message_type)
+        return inflate(payload, limits, encoding) if compressed else payload
     except NotImplementedError as error:
         raise GRPCError(Status.UNIMPLEMENTED, str(error)) from None
     except OverflowError as error:
         raise GRPCError(Status.RESOURCE_EXHAUSTED, str(error)) from None
+    except ValueError as error:
+        raise GRPCError(Status.INVALID_ARGUMENT, str(error)) from None
+
+
+def decode(payload: bytes, codec: Any, message_type: Any) -> Any:
+    """Parse a message. Raises GRPCError."""
+    try:
+        return codec.decode(payload, message_type)
     except (ValueError, DecodeError) as error:
         raise GRPCError(Status.INVALID_ARGUMENT, f"not a valid {message_type.DESCRIPTOR.name}: {error}") from None
-
-
-async def recv_message(stream: Any, codec: Any, message_type: Any) -> Any:
-    limits: Limits | None = getattr(stream, "limits", None)
-    if limits is None:
-        return await grpclib.stream.recv_message(stream, codec, message_type)
-    try:
-        header = await stream.recv_data(5)
-        if not header:
-            return None
-        compressed, length = HEADER.unpack(header)
-        check_size(length, limits)
-        data = await stream.recv_data(length)
-    except AssertionError:  # grpclib raises this when the stream ends inside a message
-        raise GRPCError(Status.INVALID_ARGUMENT, "the message is truncated") from None
-    return decode(data, stream, codec, message_type, compressed=compressed)
-
-
-async def send_message(stream: Any, codec: Any, message: Any, message_type: Any, *, end: bool = False) -> None:
-    limits: Limits | None = getattr(stream, "limits", None)
-    if limits is None:
-        return await grpclib.stream.send_message(stream, codec, message, message_type, end=end)
-    data = codec.encode(message, message_type)
-    await stream.send_data(encode(data, limits, may_compress=stream.accepts_gzip), end_stream=end)
-
-
-async def send_many(stream: Any, messages: Sequence[Any]) -> None:
-    """Send several messages in one write. Raises GRPCError if one is too large."""
-    payloads = (message.SerializeToString() for message in messages)
-    frames = [encode(payload, stream.limits, may_compress=stream.accepts_gzip) for payload in payloads]
-    await stream.send_data(b"".join(frames))

@@ -2,28 +2,22 @@
 
 Review this module when upgrading either library. tests/transport/test_grpclib_adapter.py checks that these names
 still exist and that no other module uses any.
-
-A *call* is grpclib's server `Stream`, which wraps an HTTP/2 *stream*.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
-import grpclib.server
 from google.protobuf import descriptor_pool
 from grpclib.config import Configuration
 from grpclib.const import Handler
-from grpclib.encoding.proto import ProtoCodec
-from grpclib.events import _DispatchServerEvents
 from grpclib.reflection.service import ServerReflection
 from h2.connection import H2Connection
 from h2.errors import ErrorCodes
 from h2.events import Event
 from hyperframe.frame import Frame, GoAwayFrame
 
-from graft.transport import framing
 from graft.transport.limits import Limits
 
 
@@ -69,35 +63,6 @@ def partial_frame(h2: H2Connection) -> bytes | bytearray:
 
 def max_inbound_window(h2: H2Connection) -> int:
     return h2._inbound_flow_control_window_manager.max_window_size
-
-
-def http2_stream(call: Any) -> Any:
-    return call._stream
-
-
-def has_sent_message(call: grpclib.server.Stream[Any, Any]) -> bool:
-    return call._send_message_done
-
-
-def can_send_trailers(call: grpclib.server.Stream[Any, Any]) -> bool:
-    return not call._send_trailing_metadata_done and call._stream.closable
-
-
-class ServerHandler(grpclib.server.Handler):
-    """A grpclib connection handler that tolerates streams served outside grpclib."""
-
-    def __init__(self, mapping: dict[str, Handler]) -> None:
-        # Not on import, because clients import this module too.
-        vars(grpclib.server).update(recv_message=framing.recv_message, send_message=framing.send_message)
-        super().__init__(mapping, ProtoCodec(), None, _DispatchServerEvents())
-
-    def add_done_callback(self, stream: Any, callback: Callable[[], None]) -> None:
-        """Run `callback` when the task that serves an accepted stream exits."""
-        self._tasks[stream].add_done_callback(lambda task: callback())
-
-    def cancel(self, stream: Any) -> None:
-        if stream in self._tasks:
-            super().cancel(stream)
 
 
 class _DescriptorPool:

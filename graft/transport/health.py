@@ -6,6 +6,7 @@ from collections.abc import AsyncGenerator, Callable, Iterable
 from typing import Any
 
 import trio
+from attrs import evolve
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 from grpclib.health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
@@ -30,6 +31,7 @@ CHECK = Method(
     is_concurrent=False,
     package="grpc.health.v1",
 )
+WATCH = evolve(CHECK, name="Watch", server_streaming=True)
 
 
 class Health:
@@ -82,4 +84,4 @@ class Health:
         return HealthCheckResponse(status=state)
 
 
-__all__ = ["CHECK", "ROUTING_SERVICE", "SERVING", "Health", "HealthCheckRequest", "HealthCheckResponse"]
+__all__ = ["CHECK", "ROUTING_SERVICE", "SERVING", "WATCH", "Health", "HealthCheckRequest", "HealthCheckResponse"]

@@ -1,7 +1,7 @@
 """A hardened version of grpclib's HTTP/2 protocol.
 
-It advertises its limits, rate-limits control frames (ping, settings and reset floods are common attacks), ignores
-events that grpclib does not know, and negotiates gzip. After a graceful GOAWAY, which a proxy sends when it reloads, a
+It advertises its limits, rate-limits control frames (ping, settings and reset floods are common attacks), and ignores
+events that grpclib does not know. After a graceful GOAWAY, which a proxy sends when it reloads, a
 client lets its open streams finish.
 """
 
@@ -88,6 +88,10 @@ def request_headers(method: str, scheme: str = "https", authority: str = "graft"
     ]
 
 
+def response_headers(http_status: int = 200) -> Headers:
+    return [(":status", str(http_status)), ("content-type", "application/grpc"), ACCEPT_ENCODING]
+
+
 class StreamRefused(ConnectionError):
     """The server has not processed a stream, so its request can be repeated on another connection."""
 
@@ -103,20 +107,7 @@ class Signal:
 
 
 class GraftStream(Stream):
-    """An HTTP/2 stream with size limits and gzip negotiation. `accepts_gzip` describes the peer."""
-
-    limits: Limits
-    accepts_gzip = False
     encoding = "gzip"  # for incoming compressed messages
-
-    async def send_headers(self, headers: Headers, end_stream: bool = False) -> None:
-        if headers and headers[0][0] == ":status":
-            headers = [*headers, ACCEPT_ENCODING]
-            if all(name != "content-type" for name, _ in headers):  # grpclib omits it from error responses
-                headers.append(("content-type", "application/grpc"))
-            if self.accepts_gzip:
-                headers.append(("grpc-encoding", "gzip"))
-        await super().send_headers(headers, end_stream)
 
 
 class GraftConnection(Connection):
@@ -129,9 +120,7 @@ class GraftConnection(Connection):
         self.stream_released = trio.lowlevel.ParkingLot()  # calls that are waiting for a free stream
 
     def create_stream(self, **arguments: Any) -> GraftStream:
-        stream = GraftStream(self, self.h2, self.transport, **arguments)
-        stream.limits = self.limits
-        return stream
+        return GraftStream(self, self.h2, self.transport, **arguments)
 
     def flush(self) -> None:
         if not self.is_closing():  # grpclib does not check

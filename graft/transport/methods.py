@@ -35,6 +35,10 @@ class Method:
     is_concurrent: bool  # streamed requests are handled concurrently, and replies may be out of order
     package: str = PACKAGE
 
+    @property
+    def full_name(self) -> str:
+        return f"{self.service}/{self.name}"
+
 
 def _describe_method(descriptor: MethodDescriptor) -> Method:
     rule: Any = descriptor.GetOptions().Extensions[graft_pb2.rule]

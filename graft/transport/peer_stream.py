@@ -1,4 +1,4 @@
-"""A low-overhead bidirectional gRPC stream that bypasses asyncio.
+"""A low-overhead bidirectional gRPC stream that needs no task to receive.
 
 grpclib's streams take several loop iterations per message, which would dominate the cost of replicating a command.
 `PeerStream` replaces the objects that grpclib notifies (`buffer`, `wrapper` and the events), and delivers messages
@@ -13,18 +13,23 @@ from typing import Any
 
 import trio
 from grpclib.const import Status
+from grpclib.exceptions import GRPCError
 from grpclib.metadata import encode_grpc_message
 from h2.errors import ErrorCodes
 from h2.exceptions import H2Error
 
 from graft.namespaces import DEFAULT_NAMESPACE
-from graft.transport.framing import HEADER, inflate
-from graft.transport.http2 import ACCEPT_ENCODING, GraftProtocol, GraftStream, Headers, Signal, request_headers
+from graft.transport.framing import take_payload
+from graft.transport.http2 import (
+    GraftProtocol,
+    GraftStream,
+    Signal,
+    request_headers,
+    response_headers,
+)
 from graft.transport.namespacing import add_namespace
 
 Receiver = Callable[[bytes], None]
-
-ACCEPTED: Headers = [(":status", "200"), ("content-type", "application/grpc"), ACCEPT_ENCODING]
 
 
 class StreamClosed(Exception):
@@ -91,22 +96,14 @@ class PeerStream:
 
     def _feed(self, data: bytes) -> None:
         """Buffer `data` and deliver any complete messages."""
-        buffer = self._incoming
-        buffer += data
-        while len(buffer) >= HEADER.size:
-            compressed, length = HEADER.unpack_from(buffer)
-            if length > self._limits.max_message_bytes:
-                return self.protocol.reject("message", f"a message of {length} bytes is too large")
-            end = HEADER.size + length
-            if len(buffer) < end:
+        self._incoming += data
+        while self._incoming:
+            try:
+                payload = take_payload(self._incoming, self._limits, self._stream.encoding)
+            except GRPCError as error:
+                return self.protocol.reject("message", error.message or "")
+            if payload is None:
                 break
-            payload = bytes(memoryview(buffer)[HEADER.size : end])
-            del buffer[:end]
-            if compressed:
-                try:
-                    payload = inflate(payload, self._limits, self._stream.encoding)
-                except (NotImplementedError, OverflowError, ValueError) as error:
-                    return self.protocol.reject("message", str(error))
             self._deliver(payload)
 
     def _deliver(self, payload: bytes) -> None:
@@ -180,13 +177,13 @@ class PeerStream:
     def accept(self) -> None:
         """Accept an incoming stream. Raises StreamClosed."""
         try:
-            self._h2.send_headers(self._id, ACCEPTED)
+            self._h2.send_headers(self._id, response_headers())
         except H2Error as error:  # the connection has closed
             raise StreamClosed(str(error)) from None
 
     def reject(self, status: Status, text: str) -> None:
         """Reject an incoming stream with a trailers-only response."""
-        headers = [*ACCEPTED, ("grpc-status", str(status.value)), ("grpc-message", encode_grpc_message(text))]
+        headers = [*response_headers(), ("grpc-status", str(status.value)), ("grpc-message", encode_grpc_message(text))]
         if self._stream.closable:
             with suppress(H2Error):  # already closed
                 self._h2.send_headers(self._id, headers, end_stream=True)

@@ -6,7 +6,6 @@ deadline, and a sweep each second closes idle and stalled connections and incomp
 
 from __future__ import annotations
 
-import asyncio
 import errno
 import logging
 import os
@@ -25,8 +24,8 @@ import trio
 from attrs import evolve, frozen
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
+from grpclib.protocol import AbstractHandler
 from h2.errors import ErrorCodes
-from h2.exceptions import H2Error
 
 from graft.errors import Denied, GraftError, UsageError
 from graft.namespaces import NAMESPACE
@@ -36,23 +35,21 @@ from graft.security.identity import identify
 from graft.security.tls import FILES, ServerSecurity
 from graft.transport import namespacing
 from graft.transport.alerts import encode_rejection
-from graft.transport.bridge import Bridge
 from graft.transport.calls import (
-    Call,
     CallDispatcher,
     Caller,
     Services,
     anonymous_caller,
+    build_routes,
     check_services,
-    parse_timeout,
 )
 from graft.transport.file_stream import FileReader, send_file
-from graft.transport.grpclib_adapter import ServerHandler, reflection_handlers
 from graft.transport.health import Health
 from graft.transport.http2 import GraftProtocol, Headers
 from graft.transport.limits import Limits
-from graft.transport.methods import LARGE_FILE, METHODS, PACKAGE
+from graft.transport.methods import LARGE_FILE, PACKAGE
 from graft.transport.peers import LANES, PeerHub
+from graft.transport.server_call import ServerCall, check_headers, parse_timeout, reject_stream
 from graft.transport.sockets import (
     Address,
     SocketTransport,
@@ -75,49 +72,6 @@ CONNECTION_ERRNOS = {  # errors that only affect the pending connection; see acc
 }
 NO_ADDRESS_ERRNOS = {errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT}  # this machine has no such address
 PEER_PATHS = {f"/{PACKAGE}.Raft/{lane}": lane for lane in LANES}
-
-
-def _log_exception(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    """Log an unhandled task error, which would otherwise stop trio-asyncio's loop."""
-    log.error("%s", context.get("message", "error in the event loop"), exc_info=context.get("exception"))
-
-
-@asynccontextmanager
-async def open_loop() -> AsyncIterator[asyncio.AbstractEventLoop]:
-    """Run an asyncio loop for the duration of the block.
-
-    The loop runs in a dedicated task so that it never leaks into the caller's context. It is shielded and closed last,
-    which lets a cancelled server shut down its connections cleanly.
-    """
-    # This patches asyncio, so only a running server imports it.
-    from graft.platform.asyncio_bridge import batch_callbacks, trio_asyncio
-
-    ready, stop = trio.Event(), trio.Event()
-    loops: list[asyncio.AbstractEventLoop] = []
-
-    async def run() -> None:
-        with trio.CancelScope(shield=True):
-            async with trio_asyncio.open_loop() as loop:
-                loop.set_exception_handler(_log_exception)
-                batch_callbacks(loop)
-                loops.append(loop)
-                ready.set()
-                await stop.wait()
-
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(run)  # noqa: ASYNC113  # `ready` is awaited below
-        try:
-            await ready.wait()
-            yield loops[0]
-        finally:
-            stop.set()
-
-
-def set_current_loop(loop: asyncio.AbstractEventLoop) -> None:
-    """Make `loop` the current asyncio loop of this Trio task."""
-    from graft.platform.asyncio_bridge import trio_asyncio
-
-    trio_asyncio._loop.current_loop.set(loop)
 
 
 @asynccontextmanager
@@ -159,11 +113,9 @@ async def open_server(
     listeners = await _bind_all(addresses)
     listeners += [_adopt(sock) for sock in adopted]
     failure: Exception | None = None  # re-raised outside the nurseries, to avoid an exception group
-    async with open_loop() as loop, trio.open_nursery() as calls_nursery:
+    async with trio.open_nursery() as calls_nursery:
         try:
-            calls = CallDispatcher(
-                Bridge(loop, calls_nursery, context), loop, limits, audit, wall, set(), health.lineage
-            )
+            calls = CallDispatcher(calls_nursery, context, limits, audit, wall, health.lineage)
             server = Server(listeners, services, calls, security, peers, health, files)
             async with trio.open_nursery() as nursery:
                 server.start(nursery)
@@ -219,16 +171,19 @@ class Server:
         self.addresses = list(dict.fromkeys(str(listener.address) for listener in listeners))
         self.connections: set[Connection] = set()
         self.is_stopping = False
-        self.calls = 0  # in progress
         self._calls, self._security, self._peers, self._health, self._files = calls, security, peers, health, files
-        self._loop, self._limits, self._audit = calls.loop, calls.limits, calls.audit
+        self._limits = calls.limits
+        self._audit = calls.audit
         self._repeats = RepeatFilter()
         self._listeners = listeners
-        self._mapping = calls.mapping(services, health)
         names = [*(f"{PACKAGE}.{service}" for service in services), "grpc.health.v1.Health"]
         health.register(names if peers is None else [*names, f"{PACKAGE}.Raft"])
-        for path, reflect in reflection_handlers(names).items():
-            self._mapping[path] = calls.guard("ServerReflection/ServerReflectionInfo", reflect)
+        self._routes = build_routes(services, health, names)
+
+    @property
+    def calls(self) -> int:
+        """The number of calls in progress."""
+        return len(self._calls.running)
 
     # Listening
 
@@ -328,7 +283,6 @@ class Server:
                 return await self._serve_file(connection, sock, tls)
         else:
             connection.caller = anonymous_caller(connection.address, *(peer_process(sock) if is_local else ("", 0)))
-        set_current_loop(self._loop)
         caller = connection.caller
         assert caller is not None
 
@@ -408,15 +362,12 @@ class Server:
                 if call.reading_since is not None and now - call.reading_since > limits.request_seconds:
                     self._cancel_slow_call(call)
 
-    def _cancel_slow_call(self, call: Call) -> None:
-        caller = call.caller
+    def _cancel_slow_call(self, call: ServerCall) -> None:
+        caller = self._calls.running[call]
         self._audit_rejection(
             "slow", f"{caller.identity or caller.address} did not finish its request", caller.address, caller
         )
-        if call.task is not None:
-            call.task.cancel()
-        if call.stream.closable:
-            call.stream.reset_nowait(ErrorCodes.CANCEL)
+        call.reset()
 
     # Shutdown
 
@@ -425,11 +376,11 @@ class Server:
         self.is_stopping = True
         self._health.set(False)
         with trio.move_on_after(self._limits.shutdown_seconds):
-            while any(not call.is_watch for call in self._calls.running):  # noqa: ASYNC110
+            # The clients of streams resume on another member.
+            while any(not call.method.server_streaming for call in self._calls.running):  # noqa: ASYNC110
                 await trio.sleep(0.01)
         for call in list(self._calls.running):
-            if call.task is not None:
-                call.task.cancel()
+            call.scope.cancel()
         for connection in list(self.connections):
             if connection.protocol is not None and hasattr(connection.protocol, "connection"):
                 connection.protocol.go_away(reason="the server is stopping")
@@ -440,74 +391,65 @@ class Server:
                 await trio.sleep(0.005)
 
 
-class _Handler(ServerHandler):
-    """A per-connection router that sends peer streams to the hub and other calls to grpclib."""
+class _Handler(AbstractHandler):
+    """A per-connection router that sends peer streams to the hub and other calls to their handlers."""
 
     protocol: GraftProtocol
     caller: Caller
 
     def __init__(self, server: Server) -> None:
-        super().__init__(server._mapping)
         self._server = server
 
     def accept(self, stream: Any, headers: Headers, release_stream: Callable[[], Any]) -> None:
+        release = partial(self._release, release_stream)
+        try:
+            self._route(stream, headers, release)
+        except GRPCError as error:
+            reject_stream(stream, error.status, error.message or "")
+            release()
+
+    def _route(self, stream: Any, headers: Headers, release: Callable[[], None]) -> None:
         server = self._server
+        caller = self.caller
         values = dict(headers)
-        stream.accepts_gzip = "gzip" in values.get("grpc-accept-encoding", "")
         stream.encoding = values.get("grpc-encoding", "gzip")
-        stream.caller = self.caller
-        release_stream = partial(self._release, release_stream)
         if (namespace := values.get(namespacing.HEADER)) is not None:
             if not NAMESPACE.fullmatch(namespace):
-                return _reject_stream(stream, Status.INVALID_ARGUMENT, "invalid namespace", release_stream)
-            stream.caller, headers = evolve(self.caller, namespace=namespace), namespacing.remove_suffix(headers)
-            values = dict(headers)
-        path = values.get(":path", "")
+                raise GRPCError(Status.INVALID_ARGUMENT, "invalid namespace")
+            caller = evolve(caller, namespace=namespace)
+            values = dict(namespacing.remove_suffix(headers))
         if server.is_stopping:
-            return _reject_stream(stream, Status.UNAVAILABLE, "the server is stopping", release_stream)
+            raise GRPCError(Status.UNAVAILABLE, "the server is stopping")
         if server.calls >= server._limits.max_server_calls:
-            client = self.caller.identity or self.caller.address
-            server._audit_rejection("crowded", f"{client}: too many concurrent calls", self.caller.address, self.caller)
-            return _reject_stream(stream, Status.UNAVAILABLE, "too many calls", release_stream)
-        lane = None if server._peers is None else PEER_PATHS.get(path)
-        method = path.removeprefix(f"/{PACKAGE}.")
-        if lane is not None or (method in METHODS and METHODS[method].is_concurrent):
-            try:
-                server._calls.authorize(method, stream.caller)  # audited even if the client has reset the stream
-            except GRPCError as error:
-                return _reject_stream(stream, error.status, error.message or "", release_stream)
-        if lane is not None and server._peers is not None:
-            server._peers.accept(lane, self.protocol, stream, release_stream, self.caller)
-        elif parse_timeout(headers) == 0:  # grpclib would log this with a traceback
-            _reject_stream(stream, Status.DEADLINE_EXCEEDED, "the deadline has already passed", release_stream)
+            client = caller.identity or caller.address
+            server._audit_rejection("crowded", f"{client}: too many concurrent calls", caller.address, caller)
+            raise GRPCError(Status.UNAVAILABLE, "too many calls")
+
+        path = values.get(":path", "")
+        if path in PEER_PATHS and server._peers is not None:
+            server._calls.authorize(f"Raft/{PEER_PATHS[path]}", caller)
+            server._peers.accept(PEER_PATHS[path], self.protocol, stream, release, self.caller)
+        elif (problem := check_headers(values)) is not None:
+            http_status, text = problem
+            reject_stream(stream, Status.UNKNOWN, text, http_status)
+            release()
+        elif (route := server._routes.get(path)) is not None:
+            seconds = parse_timeout(values)
+            self.protocol.call_started(route.method.full_name)
+            call = ServerCall(self.protocol, stream, route.method, values)
+            server._calls.start(call, route.handler, caller, seconds, release)
         else:
-            self.protocol.call_started(method)
-            self._call(stream, headers, release_stream)
+            raise GRPCError(Status.UNIMPLEMENTED, "Method not found")
 
     def _release(self, release_stream: Callable[[], Any]) -> None:
         self.protocol.last_call_at = trio.current_time()
         release_stream()
 
-    def _call(self, stream: Any, headers: Headers, release_stream: Callable[[], Any]) -> None:
-        super().accept(stream, headers, release_stream)
-        self._server.calls += 1
+    def cancel(self, stream: Any) -> None:
+        """Ignore a reset, since grpclib also reports it to the stream's call."""
 
-        def on_done() -> None:
-            self._server.calls -= 1
-            if stream.id in self.protocol.processor.streams:  # cancelled before it started
-                release_stream()
-
-        self.add_done_callback(stream, on_done)
-
-
-def _reject_stream(stream: Any, status: Status, text: str, release_stream: Callable[[], Any]) -> None:
-    """Send a trailers-only error response."""
-    h2 = stream.connection.h2
-    headers = [(":status", "200"), ("content-type", "application/grpc"), ("grpc-status", str(status.value))]
-    with suppress(H2Error):  # the client already closed the stream
-        h2.send_headers(stream.id, [*headers, ("grpc-message", text)], end_stream=True)
-    release_stream()
-    stream.connection.flush()
+    def close(self) -> None:
+        """Ignore the end of the connection, since grpclib also reports it to every call."""
 
 
 # Listening sockets

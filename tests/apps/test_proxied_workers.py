@@ -63,6 +63,7 @@ def limited(request, tmp_path, monkeypatch):
     def limit(address):
         if request.param == "fake":
             monkeypatch.setattr(_Processor, "process_data_received", receive_within_limit)
+            monkeypatch.setattr(GraftProtocol, "_deliver_direct", lambda protocol, data: data)
             return address
         nginx = run_proxy("nginx, gRPC", tmp_path, [address], {"client_max_body_size 0;": ""})
         return stack.enter_context(nginx).address

@@ -7,9 +7,7 @@ from importlib.metadata import version
 from pathlib import Path
 
 import grpclib.config
-import grpclib.events
 import grpclib.reflection.service
-import grpclib.server
 import h2.connection
 import h2.frame_buffer
 import hyperframe.frame
@@ -21,14 +19,11 @@ ROOT = Path(__file__).parents[2]
 ADAPTER = Path(grpclib_adapter.__file__)
 USED = {
     grpclib.config.Configuration: {"_keepalive_time"},
-    grpclib.events: {"_DispatchServerEvents"},
     grpclib.reflection.service.ServerReflection: {"_service_names"},
-    grpclib.server.Handler: {"_tasks"},
-    grpclib.server.Stream: {"_send_message_done", "_send_trailing_metadata_done", "_stream"},
     h2.connection.H2Connection: {"_inbound_flow_control_window_manager", "_receive_frame"},
     h2.frame_buffer.FrameBuffer: {"_data"},
 }
-UNRELATED = {"trio_asyncio._loop", "handler._replace"}
+UNRELATED = {"super()._wait_readable", "super()._write"}
 
 
 def defined_names(source):
