@@ -315,7 +315,7 @@ class Engine:
         replaced, self._rows = self._rows, ()
         step = self.state.steps.get((command.run, command.scope, command.ordinal))
         if command.prediction is not None:
-            return predictions.settle(self.state, step, command, scopes.run_agenda)
+            return predictions.settle(self.state, step, command)
         if step is not None and reclaims.try_detach(self.state, step, command):
             return None
         rejection = steps.settle(self.state, step, command)

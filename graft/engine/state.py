@@ -172,8 +172,10 @@ class Listeners:
 class State:
     """Records and their indexes. `keep` disables eviction, so that tests can check finished records."""
 
-    # The time of this section's next `finish` event, if a member has predicted it.
+    # The time of this section's next `finish` event, if a coroutine has read it already.
     event_time: int | None = None
+    # The function that this event wakes. Its activation is in the same command, so it bypasses the queue's indexes.
+    continued: Step | None = None
     # How many more steps this entry may take out of lines that no member can run (`graft.engine.batches`).
     strandings_left = 0
 
@@ -941,7 +943,7 @@ class State:
     def enter_queue(self, step: Step) -> None:
         """Queue a step for its concurrency key or for a slot, unless its run is paused."""
         assert step.position > 0, f"{step} has no queue position"
-        if self.runs[step.run].paused:
+        if self.runs[step.run].paused or step is self.continued:
             return
         key = (step.run, step.scope, step.ordinal)
         if step.concurrency_key and not step.holds_key:

@@ -594,8 +594,7 @@ def settle(s: State, step: Step | None, command: AttemptSettled) -> str | None:
 
 
 def settle_predicted(s: State, function: Step, command: AttemptSettled) -> None:
-    """Start and settle an activation of a queued function, which a member has run already. It takes no slot."""
-    leave_queue(s, function)
+    """Start and settle an activation that a worker has run already. The function is in no queue, and takes no slot."""
     s.move(function, "start")
     function.due = 0
     function.attempt += 1

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import Counter
+from datetime import date
 
 import pytest
 import trio
@@ -25,8 +26,8 @@ def count_predictions(monkeypatch):
     counts = Counter()
     settle = recording.settle
 
-    def counted(state, step, command, run_agenda):
-        rejection = settle(state, step, command, run_agenda)
+    def counted(state, step, command):
+        rejection = settle(state, step, command)
         marker = attempt_marker(command.run, command.scope, command.ordinal, command.token)
         if not any(other.prediction == marker for other in state.steps_of_run(command.run)):
             counts["wrong"] += 1
@@ -87,6 +88,29 @@ async def test_a_sequential_await_costs_one_entry(site, counts):
         entries.append(site.node.member.host.engine.applied - before)
     assert entries[2] - entries[1] == 20
     assert probe.calls.count("begin") == 3
+
+
+RESULTS = [None, 1 << 70, {"$type": (date(2030, 1, 2), {1.5})}, {"result": "é"}]
+
+
+@flow
+async def returning(index: int):
+    await echo(0)
+    return RESULTS[index]
+
+
+@pytest.mark.parametrize("index", range(len(RESULTS)))
+async def test_a_return_ends_the_run_in_the_same_entry_with_the_same_outputs(local, counts, monkeypatch, index):
+    engine = local.node.member.host.engine
+    await local.run(returning, "first", index=index)
+    entries = {}
+    for run_id in ("direct", "decided"):
+        before = engine.applied
+        assert await local.run(returning, run_id, index=index) == RESULTS[index]
+        entries[run_id] = engine.applied - before
+        monkeypatch.setattr(recording, "MAX_RETURNED_BYTES", 0)
+    assert entries["direct"] == entries["decided"] - 1
+    assert local.view("direct").outputs == local.view("decided").outputs
 
 
 @flow
@@ -169,6 +193,17 @@ async def test_a_pause_keeps_the_result_and_drops_the_activation(local, counts, 
     assert "echo-2" not in local.steps()
     await local.runs.resume("r")
     assert await local.result() == 2
+
+
+async def test_a_last_activation_that_a_pause_has_dropped_is_not_repeated(local, counts, gate):
+    await local.start(chain, length=1)
+    await gate.reached.wait()
+    await local.runs.pause("r")
+    gate.opened.set()
+    await local.reach("echo", "succeeded")
+    await local.runs.resume("r")
+    assert await local.result() == 1
+    assert probe.calls.count("begin") == 1
 
 
 @task(effect="once")

@@ -29,7 +29,7 @@ STATES = {
     "expiry": (22, "7e1e2cd1a30576a6"),
     "failover": (11, "2491a68330a2d12d"),
     "files": (9, "061fac133d24a49a"),
-    "handover": (17, "8411db05e01698dc"),
+    "handover": (15, "1d55a6f245182410"),
     "home": (9, "f7a3590286c90932"),
     "hooks": (9, "0364b1d167728efc"),
     "jobs": (9, "a29d8bc2e547016a"),

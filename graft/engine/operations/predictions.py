@@ -6,16 +6,26 @@ journal is not what it assumed, only the result is recorded, and the function is
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from typing import Final
 
-from graft.engine import steps
+from graft.engine import scopes, steps
 from graft.engine.calls import function_of
-from graft.engine.commands import AttemptSettled, Prediction
-from graft.engine.records import Step, attempt_marker
+from graft.engine.commands import AttemptSettled, Decision, Prediction
+from graft.engine.records import NONE, Scope, Step, attempt_marker
 from graft.engine.state import State
+from graft.plan.calls import FUNCTION_NAME
+from graft.plan.spilled import MARK
+
+CONTINUED_RETURN_RULES: Final = 11
+"""The rules from which the return of a continued function ends its flow without a decision on the outputs."""
+
+MAX_RETURNED_BYTES: Final = 900
+"""The limit of such a result. Its outputs are then within every limit on size and nesting that the leader may have."""
+
+_RESULT_OUTPUTS: Final = ("dict", (("const", "result"), ("var", f"{FUNCTION_NAME}.out")))
 
 
-def settle(s: State, step: Step | None, command: AttemptSettled, run_agenda: Callable[[State], None]) -> str | None:
+def settle(s: State, step: Step | None, command: AttemptSettled) -> str | None:
     """Record the success of a call, and what holds of its prediction. Return the reason for rejecting it."""
     prediction = command.prediction
     assert prediction is not None, f"{command} predicts nothing"
@@ -26,12 +36,18 @@ def settle(s: State, step: Step | None, command: AttemptSettled, run_agenda: Cal
 
     # The coroutine has read this very event, so it may continue even if its activation is not recorded here.
     s.event_time = prediction.time
-    run_agenda(s)
+    s.continued = function
+    try:
+        scopes.run_agenda(s)
+    finally:
+        s.continued = None
     s.edit(function)
     function.prediction = attempt_marker(command.run, command.scope, command.ordinal, command.token)
 
     run = s.run_of(function)
     if prediction.adds is None or run.paused or function.release != s.release_name(run):
+        if function.status == "queued":
+            s.enter_queue(function)
         return None
     assert function.status == "queued", f"{function} was not woken by its call"
     outcome = AttemptSettled(
@@ -43,8 +59,22 @@ def settle(s: State, step: Step | None, command: AttemptSettled, run_agenda: Cal
         reason=prediction.reason,
         adds=prediction.adds,
     )
+    scope = s.scope_of(function)
     steps.settle_predicted(s, function, outcome)
+    if prediction.status == "succeeded" and prediction.value and s.meta.rules >= CONTINUED_RETURN_RULES:
+        scopes.run_agenda(s)
+        _conclude(s, scope, prediction.value)
     return None
+
+
+def _conclude(s: State, scope: Scope, result: bytes) -> None:
+    """Decide the outputs of a flow whose function has returned, unless the leader has to check or redact them."""
+    if scope.status != "concluding" or len(result) > MAX_RETURNED_BYTES or MARK in result:
+        return
+    block = s.graph_of(scope).block
+    if block.outputs == _RESULT_OUTPUTS and not any(param.secret for param in block.params):
+        s.effects.remove(scopes.decide_outputs(s, scope))
+        scopes.conclude(s, scope, Decision(scope.no, NONE, "outputs", data=b'{"result":%b}' % result))
 
 
 def _predicted_function(s: State, call: Step, prediction: Prediction) -> Step | None:
