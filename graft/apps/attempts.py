@@ -309,6 +309,8 @@ class WorkerState:
             result = attempt.lost(WORKER_LEFT, attempt.stop_reason)
         attempt.is_claiming = False
         attempt.result = result
+        # The callbacks refer to the attempt. That cycle would leave its values to the app's garbage collector.
+        attempt.assignment = attempt.assignment.without_callbacks()
         payloads = (result.value, result.artifacts, result.state, result.adds)
         attempt.outputs = {sha256 for data in payloads if data for sha256 in stored_hashes(data)} - attempt.inputs
         if attempt.identity in self.unsettled:

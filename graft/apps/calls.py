@@ -95,6 +95,8 @@ class Call:
         return self._future.set_running_or_notify_cancel()
 
     def finish(self, result: outcome.Outcome[Any]) -> None:
+        # The callback refers back to this call, and the cycle would keep the arguments until a garbage collection.
+        self._interrupt = lambda: None
         with suppress(InvalidStateError):  # it was lost
             self._future.set_result(result)
 

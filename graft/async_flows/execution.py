@@ -276,4 +276,5 @@ class Execution:
         self._run.release()
         self.loop.release()
         del self._context
+        del self._check
         interpreter.allow_freeing(self)

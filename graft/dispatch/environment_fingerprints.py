@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 from contextlib import suppress
+from functools import lru_cache
 from hashlib import blake2b
 from pathlib import Path
 from typing import Final
@@ -31,6 +32,7 @@ def root_run_id(run_id: str) -> str:
     return run_id.partition(HOOK_MARK)[0]
 
 
+@lru_cache(maxsize=1024)
 def name_of(variable: bytes) -> str:
     """Return a variable's name as a fingerprint stores it."""
     return variable.decode(errors="backslashreplace")

@@ -142,6 +142,10 @@ class Assignment(msgspec.Struct, frozen=True, eq=False):
         """The limit of the result in its outcome."""
         return INLINE_BYTES if self.may_spill else self.max_result_bytes
 
+    def without_callbacks(self) -> Assignment:
+        """Return a copy without the callbacks by which an app's attempt reaches its member."""
+        return replace(self, emit=None, recall=None, forward_log=None, give_up=None, on_abandoned=None)
+
     def may_read_shared_results(self) -> bool:
         """Return whether earlier steps may have left files for it in a directory that runs share."""
         is_first = not (self.node.needs or self.node.after or self.undoes_key or "/" in self.path)

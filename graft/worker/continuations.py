@@ -202,15 +202,7 @@ class Continuations:
     def _on_activated(self, settle: Settle, assignment: Assignment, outcome: Outcome) -> None:
         if outcome.status == SUSPENDED and requested_page(outcome) is None:
             # The attempt's variables and callbacks end with it.
-            template = replace(
-                assignment,
-                lookup=_no_variable,
-                emit=None,
-                recall=None,
-                forward_log=None,
-                give_up=None,
-                on_abandoned=None,
-            )
+            template = replace(assignment.without_callbacks(), lookup=_no_variable)
             function = _Function(template, _journal_of(assignment), assignment.token)
             _remember(self._functions, assignment.key, function, MAX_FUNCTIONS)
         settle(assignment, outcome)

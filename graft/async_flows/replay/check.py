@@ -17,11 +17,13 @@ Nothing is recorded for a replay that has diverged. `graft.engine.calls.settle` 
 
 from __future__ import annotations
 
+from functools import cached_property
 from typing import Final
 
 from graft.async_flows.flow_run import FlowRun
 from graft.async_flows.pending import AwaitedCall, LoopTimer, StepCall, describe_call
 from graft.async_flows.replay import divergence
+from graft.async_flows.replay.arguments import ArgumentReader
 from graft.async_flows.replay.divergence import Diverged
 from graft.async_flows.replay.edited_calls import RecordedCall, argument_reader
 from graft.async_flows.replay.releases import OtherReleases
@@ -53,7 +55,10 @@ class ReplayCheck:
         self._pythons: set[int] = set()
         # True in the check of an upgrade, and once the journal has had a call of another release of the app.
         self._is_edited = is_upgrade
-        self._reader = argument_reader(loop.services)
+
+    @cached_property
+    def _reader(self) -> ArgumentReader:
+        return argument_reader(self._loop.services)
 
     # What the journal has, the function must have done.
 

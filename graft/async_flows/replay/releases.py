@@ -11,9 +11,11 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
+from functools import cached_property
 from typing import Final
 
 from graft.async_flows.pending import PendingCall, StepCall, describe_call
+from graft.async_flows.replay.arguments import ArgumentReader
 from graft.async_flows.replay.divergence import Diverged, describe_mismatch, describe_templates
 from graft.async_flows.replay.edited_calls import Candidates, RecordedCall, argument_reader, decode_template
 from graft.async_flows.replay.renames import describe_type
@@ -38,7 +40,6 @@ class OtherReleases:
 
     def __init__(self, loop: StepLoop) -> None:
         self._loop = loop
-        self._reader = argument_reader(loop.services)
         # The calls in the journal that have no equal and are not paired yet, by name and cause.
         self._deferred: dict[tuple[str, int], list[RecordedCall]] = {}
         # The candidates for the latest of those, by the same key.
@@ -47,6 +48,10 @@ class OtherReleases:
         self._removed: dict[int, RecordedCall] = {}
         # The index of the next page of removed calls, or None once all are read.
         self.next_removed: int | None = REMOVED_START
+
+    @cached_property
+    def _reader(self) -> ArgumentReader:
+        return argument_reader(self._loop.services)
 
     def has_made(self, recorded: Call) -> bool:
         """Return whether a call is a step of another release than this one."""
