@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures.thread  # noqa: F401 - its exit hook must be registered before ours, to run after it
 import os
-import select
 import tempfile
 import threading
 from collections.abc import Callable, Mapping
@@ -23,6 +22,7 @@ from attrs import evolve
 
 from graft.apps import logger
 from graft.errors import GraftError, UsageError
+from graft.platform.interpreter import can_run_trio_thread
 from graft.platform.mounts import network_storage_warning
 from graft.sdk.waiters import BLOCKING, Waiter, is_trio
 from graft.use_cases.location import Location, LocationArguments
@@ -78,7 +78,7 @@ class WorkerThread:
         children: PoolOptions | None = None,
         parent: ParentLink | None = None,
     ) -> None:
-        if not (hasattr(select, "epoll") or hasattr(select, "kqueue")):  # Trio needs one, and patching removes both.
+        if not can_run_trio_thread():
             raise UsageError(
                 f"the app {app.name} cannot be entered in a process that gevent or eventlet has patched",
                 hint="run its steps in an unpatched `graft worker MODULE:APP`; starting runs needs no entering",

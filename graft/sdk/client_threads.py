@@ -11,8 +11,10 @@ from __future__ import annotations
 
 import atexit
 import os
+import sys
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -56,8 +58,13 @@ class ClientThreads:
 
     def _reset_if_forked(self) -> None:
         # uWSGI forks without running Python's hooks.
-        if self._pid != os.getpid():
-            self.reset()
+        if self._pid == os.getpid():
+            return
+        if self._threads:
+            # This is Trio's own hook, which has no public name. Without it, work goes to threads that no longer exist.
+            with suppress(KeyError, AttributeError):
+                sys.modules["trio._core._thread_cache"].clear_worker_threads()
+        self.reset()
 
     def submit(self, endpoint: Endpoint, call: Call, deliver: Deliver) -> Callable[[], None]:
         """Start a call, and return the function that cancels it."""

@@ -58,7 +58,6 @@ from graft.use_cases.flows.validated_params import OLD_CLUSTER, predates_validat
 from graft.use_cases.flows.values import download_payloads, earlier_params, load_params
 from graft.use_cases.location import Location
 from graft.use_cases.working_directory import directory_warnings
-from graft_dsl import Compiled
 
 if TYPE_CHECKING:
     from graft.sdk.reachability import Reachability
@@ -498,6 +497,8 @@ class CallerSession:
     async def _prepare_base(self, program: Program) -> Path:
         if program.is_deployed:
             return program.base
+        from graft_dsl import Compiled  # lazy: a caller of deployed flows needs no compiler
+
         # Without a file to declare dependencies, a flow object stays in the interpreter that defined it.
         path = Path(os.devnull) if program.is_object and not self._location.is_remote else program.path
         compiled, notices = Compiled(program.plan, program.base, None, (), path), list[str]()
