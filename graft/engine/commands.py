@@ -254,7 +254,7 @@ class Decided(Command):
 
 
 class Prediction(NamedTuple):
-    """The activation that a member has run ahead of a call's success (`graft.engine.operations.predictions`)."""
+    """The activation that a worker has run ahead of a call's success (`graft.engine.operations.predictions`)."""
 
     # The epoch and the length of the journal, and the token of its function, as the member saw them.
     epoch: int
