@@ -1310,18 +1310,22 @@ def fields_decoder(cls: Any) -> Callable[[list[Any]], list[Any]]:
     names = cls.__match_args__
     count = len(names)
     converters = [
-        (names.index(name), convert, NoneType in get_args(annotation))
+        (names.index(name), convert, NoneType in get_args(annotation), get_origin(annotation) is tuple)
         for name, annotation in get_annotations(cls, eval_str=True).items()
         if name in names and (convert := _converter(annotation))
     ]
 
     def decode(values: list[Any]) -> list[Any]:
         del values[count:]
-        for index, convert, is_optional in converters:
+        for index, convert, is_optional, is_tuple in converters:
             if index >= len(values):
                 break
-            if values[index] is not None or not is_optional:
-                values[index] = convert(values[index])
+            # Most of these fields are absent or empty, which needs no call.
+            value = values[index]
+            if is_tuple and value == []:
+                values[index] = ()
+            elif value is not None or not is_optional:
+                values[index] = convert(value)
         return values
 
     return decode

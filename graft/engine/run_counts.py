@@ -12,6 +12,7 @@ A run that predates `COUNT_RULES` has no activity, and joins the counts when it 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import lru_cache
 from hashlib import blake2b
 from operator import itemgetter
 from typing import Any, Final
@@ -45,6 +46,7 @@ def recent_minutes(counts: RunCounts, wall: int) -> tuple[MinuteCounts, ...]:
     return tuple(entry for entry in counts.minutes if entry.minute > wall // MINUTE_MS - PERIOD_MINUTES)
 
 
+@lru_cache(maxsize=256)
 def _step_activity(status: str, reason: str, member: str) -> str:
     if member or status == "ready":
         return RUNNING

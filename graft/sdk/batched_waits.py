@@ -101,9 +101,12 @@ class BatchedWaits:
         for wait in waits:
             outcome = by_run.get(wait.run_id)
             if outcome is not None and (outcome.is_finished or wait.for_log):
-                # Each caller may change its result.
-                wait.outcome = copy.deepcopy(outcome) if wait.run_id in delivered else outcome
-                delivered.add(wait.run_id)
+                wait.outcome = outcome
+                # Each caller may change its result. A wait for the log does not read that.
+                if not wait.for_log:
+                    if wait.run_id in delivered:
+                        wait.outcome = copy.deepcopy(outcome)
+                    delivered.add(wait.run_id)
                 wait.done.set()
             else:
                 self._queue.append(wait)

@@ -29,8 +29,8 @@ def directory_warnings(plan: Plan, base: Path, directory: Path | None, fix: Call
             "commands": any(isinstance(node.action, RunAction | ExecAction) and not node.action.cwd for node in nodes),
             "`file:` cache keys": any(part.startswith(FILES) for part in keys),
         }
-        own = Path(os.path.realpath(base / flow))
-        if (names := [name for name, is_used in users.items() if is_used]) and own != directory:
+        names = [name for name, is_used in users.items() if is_used]
+        if names and (own := Path(os.path.realpath(base / flow))) != directory:
             advice = fix(own) if own == base.resolve() else "locate this sub-flow's files with `Path(__file__).parent`"
             yield (
                 f"Python steps run in {directory or 'the working directory of the server'}, but {' and '.join(names)} "

@@ -61,11 +61,16 @@ def _append(directory: str, version: str, content: bytes, run_id: str, node: str
         if not os.access(copy := f"{directory}/{version}", os.F_OK):
             os.makedirs(directory, mode=0o700, exist_ok=True)
             Path(copy).write_bytes(content)
-        with open(f"{directory}/{_JOURNAL}", "ab", buffering=0) as journal:
-            journal.write(msgspec.json.encode(_Entry(run_id, node, now_ms(), version)) + b"\n")
-            if journal.tell() > MAX_JOURNAL_BYTES:
-                for file in Path(directory).iterdir():
-                    file.unlink()
+        # This runs for every step, and a file object would make further system calls.
+        journal = os.open(f"{directory}/{_JOURNAL}", os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o666)
+        try:
+            os.write(journal, msgspec.json.encode(_Entry(run_id, node, now_ms(), version)) + b"\n")
+            size = os.lseek(journal, 0, os.SEEK_CUR)
+        finally:
+            os.close(journal)
+        if size > MAX_JOURNAL_BYTES:
+            for file in Path(directory).iterdir():
+                file.unlink()
 
 
 _append_once = lru_cache(maxsize=1024)(_append)  # for all items of a map
