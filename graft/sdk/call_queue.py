@@ -24,7 +24,7 @@ class CallQueue:
 
     def __init__(self) -> None:
         self._lock = threading.RLock()  # A signal handler may make a call.
-        self._unanswered: set[PendingCall] = set()
+        self._unanswered: dict[PendingCall, None] = {}
         self._changed: list[PendingCall] = []
         self._wake: Callable[[], object] = lambda: None
         self._is_closed = False
@@ -36,7 +36,7 @@ class CallQueue:
         with self._lock:
             if self._is_closed:
                 return False
-            self._unanswered.add(pending)
+            self._unanswered[pending] = None
             self._changed.append(pending)
         self._notify()
         return True
@@ -74,7 +74,7 @@ class CallQueue:
     def answer(self, pending: PendingCall, kind: str, value: object) -> None:
         """Deliver the last reply of a call."""
         with self._lock:
-            self._unanswered.remove(pending)
+            del self._unanswered[pending]
         pending.deliver((kind, value, None))
 
     def close_if_empty(self) -> None:

@@ -59,7 +59,7 @@ class _SessionProxy:
         check_not_simulated(location)
         call = Call(method, arguments, keywords, location.connect_timeout_seconds)
         endpoint = self._direct_endpoint()
-        tried: set[EngineProcess] = set()
+        tried: dict[EngineProcess, None] = {}
         shutdowns = engines.shutdowns
         while True:
             if location.is_temporary and not os.path.isdir(location.data):  # noqa: ASYNC240 - one stat
@@ -69,7 +69,7 @@ class _SessionProxy:
             deliver = _discard if mailbox is None else mailbox.put
             if endpoint is None:
                 engine, cancel = engines.submit(location, pickle.dumps(call), deliver)
-                tried.add(engine)
+                tried[engine] = None
             else:
                 cancel = client_threads.submit(endpoint, call, deliver)
             if mailbox is None:
