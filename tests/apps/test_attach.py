@@ -96,7 +96,7 @@ async def test_a_flow_stays_with_the_worker_that_has_its_coroutine(tmp_path):
         await workers.start(member.connect(), around_step=named("b"))
         assert await result_of(client, await client.start_flow("chain", {"length": 6})) == 64
         assert world.events == ["flow began"]
-        assert {name for name, _ in world.steps} == {"a", "b"}
+        assert len({name for name, _ in world.steps}) == 1
 
 
 async def test_an_upgrade_is_tried_on_a_worker_of_its_release(tmp_path):
