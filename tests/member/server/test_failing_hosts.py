@@ -7,9 +7,11 @@ import pytest
 
 from graft.api.json_records import walk_steps
 from graft.use_cases.flows.loading import compile_flow
+from graft.worker import continuations
 from graft.worker.failures import YIELD_VARIABLE
 from graft.worker.hosts import pool
 from graft.worker.hosts.flow_table import FlowTable
+from tests.async_flows.test_predictions import count_predictions
 from tests.member.server.harness import Field, lazy_hosts  # noqa: F401
 from tests.support.waiting import until
 
@@ -61,7 +63,10 @@ async def order(directory: str, fault: str = "") -> str:
     if fault == "freeze":
         await graft.sleep("1ms")
         hold_the_gil(directory)
-    if fault == "kill" and not os.path.exists(f"{directory}/killed"):
+    if fault == "continue":
+        await nothing()
+        await nothing()
+    if fault in ("kill", "continue") and not os.path.exists(f"{directory}/killed"):
         pathlib.Path(directory, "killed").touch()
         os.kill(os.getpid(), 9)
     if fault == "repeat":
@@ -220,3 +225,15 @@ async def test_later_steps_of_a_run_that_has_crashed_its_hosts_run_apart(shop, h
     await shop.client.signal("bad", "go")
     assert (await shop.step("bad", "crash")).reason.startswith("gave up")
     await shop.finish_payment()
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("hosts", ["general", "shared"])
+async def test_a_continuation_that_kills_its_host_keeps_the_result_of_its_call(shop, hosts, monkeypatch):
+    monkeypatch.setattr(continuations, "HOLD_SECONDS", 3600)
+    monkeypatch.setattr("graft.engine.driver.continuations.MAX_LAG_MS", 3_600_000)
+    counts = count_predictions(monkeypatch)
+    shop.compile(hosts)
+    await shop.start("r", "continue")
+    assert await shop.result("r") == "continue"
+    assert (counts, await shop.losses("r")) == ({"whole": 1, "late": 1}, [])
