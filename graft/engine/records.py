@@ -1309,9 +1309,10 @@ def fields_decoder(cls: Any) -> Callable[[list[Any]], list[Any]]:
     """
     names = cls.__match_args__
     count = len(names)
+    declared: dict[str, object] = get_annotations(cls, eval_str=True)
     converters = [
         (names.index(name), convert, NoneType in get_args(annotation), get_origin(annotation) is tuple)
-        for name, annotation in get_annotations(cls, eval_str=True).items()
+        for name, annotation in declared.items()
         if name in names and (convert := _converter(annotation))
     ]
 
