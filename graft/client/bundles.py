@@ -24,7 +24,7 @@ from graft.errors import UsageError, too_old
 from graft.plan import Plan
 from graft.plan.spilled import SPILLING_SINCE
 from graft.storage.blobs import BlobDirectory
-from graft.storage.blobs.memory import Blobs, MemoryBlobs
+from graft.storage.blobs.buffers import BlobBuffers, Blobs
 from graft.storage.blobs.payloads import BlobPayloads
 from graft.transport.channel import Channel
 from graft.transport.proto import graft_pb2 as pb
@@ -116,6 +116,6 @@ async def upload_start(calls: ClientCalls, start: Start) -> Start:
     """Upload the largest values of a start, and return it with references in their place. Raises InvalidParams."""
     start = evolve(start, params=await trio.to_thread.run_sync(validate_params, start.plan, start.params))
     blobs: dict[str, bytes] = {}
-    start = await trio.to_thread.run_sync(spill_start, start, BlobPayloads(MemoryBlobs(blobs)).write)
+    start = await trio.to_thread.run_sync(spill_start, start, BlobPayloads(BlobBuffers(blobs)).write)
     await upload_values(calls, blobs)
     return start

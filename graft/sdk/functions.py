@@ -474,7 +474,9 @@ async def _load(
 
 
 async def _compile(waiter: Waiter, flow: Flow) -> LoadedFlow:
-    return already_loaded(flow) or await waiter.share(id(flow), lambda: waiter.compute(lambda: load_flow(flow)))
+    if loaded := already_loaded(flow):
+        return loaded
+    return await waiter.share(id(flow), lambda: waiter.compute(lambda: load_flow(flow)))
 
 
 def _resolve_name(flow: Flow, given: LocationArguments) -> Flow:

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 from attrs import frozen
 
 from graft.errors import GraftError
-from graft.storage.blobs.memory import Blobs
+from graft.storage.blobs.buffers import Blobs
 
 if TYPE_CHECKING:
     from graft.api.starts import Message

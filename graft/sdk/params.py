@@ -15,7 +15,7 @@ from graft.programs.params import (
 from graft.programs.records import Program
 from graft.sdk.transfers import prepare_transfer
 from graft.sdk.waiters import is_small_json
-from graft.storage.blobs.memory import Blobs
+from graft.storage.blobs.buffers import Blobs
 from graft.use_cases.flows.values import payload_store
 
 

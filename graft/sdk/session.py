@@ -9,7 +9,7 @@ import os
 import re
 from collections import Counter
 from collections.abc import Awaitable, Callable, Hashable, Iterable
-from contextlib import aclosing, nullcontext, suppress
+from contextlib import aclosing, suppress
 from contextvars import ContextVar
 from functools import cached_property, partial
 from pathlib import Path
@@ -48,7 +48,7 @@ from graft.sdk.messages import AliasStart, Call, Failure, NeedsEngine, Outputs, 
 from graft.sdk.transfers import prepare_transfer
 from graft.service.queries.history import FILES
 from graft.statuses import APPROVAL, BAD, FINAL
-from graft.storage.blobs.memory import Blobs
+from graft.storage.blobs.buffers import Blobs
 from graft.use_cases.cooperation.related_runs import RelatedRuns, resume_all, resume_interrupted
 from graft.use_cases.data_directory import find_step
 from graft.use_cases.flows.bundles import prepare_base
@@ -211,7 +211,7 @@ class CallerSession:
             name: value.copy() if isinstance(value, Counter) else value for name, value in call.keywords.items()
         }
         method = partial(getattr(self, call.method), *call.arguments, **keywords)
-        with wait_scope if call.method in self.WAITS else nullcontext():
+        with wait_scope if call.method in self.WAITS else trio.CancelScope():
             if call.connect_timeout_seconds is None or not self._location.is_remote:
                 return await method()
             return await self._reachability.call(method, call.connect_timeout_seconds)

@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from graft.sdk.waiters import BLOCKING, complete
-from graft.storage.blobs.memory import Blobs
+from graft.storage.blobs.buffers import Blobs
 
 
 @contextmanager

@@ -30,7 +30,7 @@ from graft.namespaces import DEFAULT_NAMESPACE
 from graft.service.maintenance.blob_collector import always_fresh
 from graft.service.runs import Runs
 from graft.storage.blobs import BlobDirectory
-from graft.storage.blobs.memory import MemoryBlobs
+from graft.storage.blobs.buffers import BlobBuffers
 
 if TYPE_CHECKING:
     from graft.api.bundle_contents import BundleContents, SentBundle
@@ -180,7 +180,7 @@ class Bundles:
                 raise _changed_error(file) from None
         return contents.report(await self.commit(manifest), len(missing))
 
-    async def copy_values(self, source: BlobDirectory | MemoryBlobs) -> None:
+    async def copy_values(self, source: BlobDirectory | BlobBuffers) -> None:
         """Store and pin a caller's blobs, and wait until they are durable."""
         hashes = source.hashes()
         for missing in await self._pin(hashes):

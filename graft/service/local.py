@@ -47,7 +47,7 @@ from graft.service.confinement import localize_stream
 from graft.service.reader import StateReader
 from graft.service.runs import Runs
 from graft.statuses import FINAL
-from graft.storage.blobs.memory import open_blobs
+from graft.storage.blobs.buffers import open_blobs
 from graft.usercode.environments.flow_base import code_bundle
 from graft.worker.logs.archive import LogChunk, archived_lines, blob_hashes, decode_chunks
 from graft.worker.logs.store import LogStore

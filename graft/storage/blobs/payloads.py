@@ -6,14 +6,14 @@ import hashlib
 from typing import Any, BinaryIO, cast
 
 from graft.plan.spilled import blob_reference
+from graft.storage.blobs.buffers import BlobBuffers
 from graft.storage.blobs.directory import BlobDirectory, BlobWriter
-from graft.storage.blobs.memory import MemoryBlobs
 
 
 class BlobPayloads:
     """A `PayloadStore` in a blob directory or in memory. The methods block, and raise StorageError."""
 
-    def __init__(self, blobs: BlobDirectory | MemoryBlobs) -> None:
+    def __init__(self, blobs: BlobDirectory | BlobBuffers) -> None:
         self._blobs = blobs
 
     def create(self) -> BinaryIO:

@@ -15,7 +15,7 @@ import msgspec
 from graft.plan.spilled import is_spilled, load, spill, with_json_forms
 from graft.plan.tags import has_tags, tags_in
 from graft.storage.blobs import BlobDirectory
-from graft.storage.blobs.memory import Blobs, MemoryBlobs, open_blobs
+from graft.storage.blobs.buffers import BlobBuffers, Blobs, open_blobs
 from graft.storage.blobs.payloads import BlobPayloads
 
 if TYPE_CHECKING:
@@ -69,7 +69,7 @@ async def download_payloads(source: RunReader, stored: Any, space: Blobs) -> Non
             await download_blob(source, sha256, blobs)
 
 
-async def download_blob(source: RunReader, sha256: str, blobs: BlobDirectory | MemoryBlobs) -> None:
+async def download_blob(source: RunReader, sha256: str, blobs: BlobDirectory | BlobBuffers) -> None:
     """Copy a stored file. Raises StorageError."""
     import trio
 

@@ -20,6 +20,8 @@ from graft.worker.results import check_size
 class AttemptPayloads(BlobPayloads):
     """The payload store of an attempt. A missing input loses the attempt, so that its member fetches the blob."""
 
+    _blobs: BlobDirectory
+
     def __init__(self, blobs: BlobDirectory, assignment: Assignment) -> None:
         super().__init__(blobs)
         self._assignment = assignment
