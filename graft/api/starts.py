@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from attrs import Factory, evolve, frozen
+from attrs import Factory, evolve, field, frozen
 
 from graft.plan import Plan
 from graft.plan.deployment import RunRetention
@@ -59,6 +59,7 @@ class Start:
         priority: From -100 to 100. Runs with a higher one get free slots first.
         tenant: A name such as a customer's. The runs of a flow take turns by it.
         delay: Keep the run queued for this duration, or until this time.
+        context: Strings for the run's tasks, as `ctx.start_context`. A run that exists already keeps its own.
     """
 
     plan: Plan
@@ -77,6 +78,7 @@ class Start:
     priority: int | None = None
     tenant: Tenant | None = None
     delay: Delay | None = None
+    context: Mapping[str, str] = field(factory=dict, kw_only=True)
 
 
 def queueing_of(start: Start) -> Queueing:

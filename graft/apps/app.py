@@ -21,6 +21,7 @@ from graft.plan.durations import Duration
 from graft.plan.quantities import MAX_DURATION_MS, duration_ms
 from graft.plan.types import parse_duration
 from graft.sdk.arguments import Data, Server, location_arguments
+from graft.sdk.start_context import StartHook, check_start_hook
 from graft.sdk.waiters import BLOCKING, EVENT_LOOP, complete
 from graft.use_cases.location import Location
 from graft_dsl.grammar.names import flow_name
@@ -38,6 +39,7 @@ DEFAULT_MAX_STEPS: Final = 32
 DEFAULT_DRAIN_SECONDS: Final = 20.0  # Gunicorn and Kubernetes kill a process 30 seconds after asking it to stop.
 
 Wrapper = TypeVar("Wrapper", bound="AroundStep")
+Hook = TypeVar("Hook", bound=StartHook)
 
 
 class App:
@@ -107,6 +109,7 @@ class App:
         self._directory: Path | None = None
         self._targets: Targets | None = None
         self._around_step: list[AroundStep] = []
+        self.start_hooks: list[StartHook] = []
         self.presence = Presence(self)
 
     def __repr__(self) -> str:
@@ -155,6 +158,23 @@ class App:
         self._check_not_entered("`around_step`")
         self._around_step.append(wrapper)
         return wrapper
+
+    def on_start(self, hook: Hook) -> Hook:
+        """Register a function that returns a dict of strings to pass from a caller to the tasks of its run.
+
+        It is called without arguments at each start, in the caller's thread or task. Tasks and `around_step` read the
+        strings from `ctx.start_context`.
+
+        Example::
+
+            @app.on_start
+            def remember_request():
+                return {"request_id": request_id.get()}
+        """
+        check_start_hook(hook)
+        self._check_not_entered("`on_start`")
+        self.start_hooks.append(hook)
+        return hook
 
     def _check_not_entered(self, subject: str) -> None:
         if self.presence.is_entered:

@@ -35,6 +35,7 @@ from graft.plan.codec import hash_of_encoded
 from graft.plan.deployment import RunRetention
 from graft.plan.peers import PEERS_SINCE
 from graft.plan.queueing import QUEUEING_SINCE
+from graft.plan.start_context import CONTEXT_SINCE, has_custom_keys, stored_context
 from graft.transport.channel import Channel
 from graft.transport.compatibility import start_error
 from graft.transport.framing import frame
@@ -240,6 +241,7 @@ class StartRequests:
             retention=retention_message(start.retention),
             message=None if start.message is None else _start_message(start.message),
             alias=start.alias,
+            context=dict(stored_context(start.context)) if start.context else None,
             **queueing_of(start)._asdict(),
         )
 
@@ -290,6 +292,8 @@ class StartRequests:
             since = PEERS_SINCE
         if any(queueing_of(start)):
             since = QUEUEING_SINCE
+        if has_custom_keys(start.context):
+            since = CONTEXT_SINCE
         if self._version < since:
             self._version = (await calls("Cluster", "Status", pb.StatusRequest())).cluster_version
         if self._version < since:

@@ -48,7 +48,8 @@ class Tracing(Stage):
         self._traceparent = traceparent
 
     def prepare(self, attempt: Attempt) -> None:
-        attempt.assignment = replace(attempt.assignment, traceparent=self._traceparent(attempt.assignment))
+        if not attempt.assignment.traceparent:  # The trace of the run's caller takes precedence.
+            attempt.assignment = replace(attempt.assignment, traceparent=self._traceparent(attempt.assignment))
 
 
 @asynccontextmanager

@@ -21,6 +21,7 @@ from graft.ids import KeyParts, StepKey
 from graft.plan import DeclaredPool, ErrorRecord, codec
 from graft.plan.computed_limits import LimitValues
 from graft.plan.queueing import Queueing
+from graft.plan.start_context import StoredContext
 
 VERSION: Final = 1  # of the encoding
 
@@ -159,6 +160,7 @@ class StartRun(Command):
     tenant: Annotated[str, Since(14)] = ""
     delay_ms: Annotated[int, Since(14)] = 0  # the run stays queued for this long
     due_wall: Annotated[int, Since(14)] = 0  # or until this time (Unix ms)
+    context: Annotated[StoredContext, Since(14)] = ()
 
 
 class PeerStart(NamedTuple):

@@ -50,6 +50,7 @@ def _start_hook(s: State, event: str, caller: Run, payload: dict[str, object]) -
     run.caller = caller.no
     run.priority = caller.priority
     run.tenant = caller.tenant
+    run.context = caller.context
     shared_pools.declare(s, run, caller.shared_pools)
     # A hook starts on its caller's release, so it has not tried those that were offered since the caller joined that.
     run.moved = caller.moved

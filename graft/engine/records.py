@@ -25,6 +25,7 @@ from graft.plan import ErrorRecord
 from graft.plan.apps import APP_SLOT, VACANCY_MS
 from graft.plan.calls import Parking
 from graft.plan.computed_limits import LimitValues
+from graft.plan.start_context import StoredContext
 from graft.statuses import ANSWERS, AWAITING, AWAITS_THREAD, DEADLINE, FINAL
 
 VERSION: Final = 1  # of the encoding
@@ -385,6 +386,7 @@ class Run(Record):
     # Set while the run waits on disk. It is then unfinished, but in none of the tables and indexes of `State`.
     shelved: Shelving | None = None
     has_deferred_failure: bool = False  # a scope has ever deferred one; otherwise readers need not search for any
+    context: StoredContext = ()  # of its start, for its tasks and the runs that it starts
 
     def has_left_unread(self, id: str) -> bool:
         """Return whether the run has finished without reading or passing on the message with this id."""

@@ -40,6 +40,7 @@ from graft.sdk.messages import AliasStart
 from graft.sdk.params import prepare_params, prepare_plain_params
 from graft.sdk.processes import engines
 from graft.sdk.simulations import check_not_simulated, is_simulated, start_simulated
+from graft.sdk.start_context import capture_context
 from graft.sdk.transfers import transfer_space
 from graft.sdk.waiters import BLOCKING, EVENT_LOOP, Waiter, complete
 from graft.sim.active import simulations
@@ -518,6 +519,7 @@ async def _prepare(
     run_id = run_id or new_run_id(plan.name, now_ms(), secrets.randbits(20)) + secrets.token_hex(4)
 
     handle = AsyncRun(run_id, location, loaded, waiter, is_app=program.is_app)
+    context = capture_context(flow) if program.is_app else {}
 
     async def submit() -> None:
         session = handle._session
@@ -532,7 +534,7 @@ async def _prepare(
                 # The service compares only these with an existing run, and adds the defaults.
                 values = {param: value for param, value in values.items() if param in (params or ())}
             if name.alias:
-                start = AliasStart(name.alias, run_id, values, uploads, message, queueing)
+                start = AliasStart(name.alias, run_id, values, uploads, message, queueing, context)
                 handle.id = await _start_by_alias(session, program, start)
             else:
                 await session.start(
@@ -544,6 +546,7 @@ async def _prepare(
                     is_new=is_new,
                     message=message,
                     queueing=queueing,
+                    context=context,
                 )
 
     return handle, submit

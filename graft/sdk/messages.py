@@ -15,7 +15,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
-from attrs import frozen
+from attrs import Factory, frozen
 
 from graft.errors import GraftError
 from graft.storage.blobs.buffers import Blobs
@@ -73,6 +73,7 @@ class AliasStart:
     uploads: Blobs
     message: Message | None
     queueing: Queueing
+    context: dict[str, str] = Factory(dict)
 
 
 @frozen

@@ -337,6 +337,7 @@ class CallerSession:
         is_new: bool,
         message: Message | None = None,
         queueing: Queueing = DEFAULT_QUEUEING,
+        context: dict[str, str] | None = None,
     ) -> None:
         """Start or resume a run. `uploads` has the payloads of its params, and `forms` is `Submission.json_forms`."""
         self._starting[run_id] += 1
@@ -349,7 +350,7 @@ class CallerSession:
                     await self._service.send_values(uploads)
                 if program.is_app:
                     await self._warn_about_unknown_app(program)
-                    return await self._start_for_app(program, params, run_id, message, queueing)
+                    return await self._start_for_app(program, params, run_id, message, queueing, context or {})
                 if program.schedules:
                     await self._warn_about_schedules(program)
                 existing = None
@@ -401,6 +402,7 @@ class CallerSession:
                 message=start.message,
                 alias=start.alias,
                 wait_seconds=0,
+                context=start.context,
             )
             request = with_queueing(request, start.queueing)
             try:
@@ -421,10 +423,18 @@ class CallerSession:
         return run_id
 
     async def _start_for_app(
-        self, program: Program, params: dict[str, Any], run_id: str, message: Message | None, queueing: Queueing
+        self,
+        program: Program,
+        params: dict[str, Any],
+        run_id: str,
+        message: Message | None,
+        queueing: Queueing,
+        context: dict[str, str],
     ) -> None:
         """Start a run that no process has to stay for or resume. The service compares it with an existing one."""
-        start = Start(program.plan, params, program.base, run_id, retention=program.retention, message=message)
+        start = Start(
+            program.plan, params, program.base, run_id, retention=program.retention, message=message, context=context
+        )
         try:
             await self._service.start_run(with_queueing(start, queueing))
         except RunConflict as error:

@@ -185,6 +185,7 @@ class _StartHandlers:
             no_cache=request.no_cache,
             retention=_retention(request),
             message=_start_message(request),
+            context=dict(request.context),
             alias=request.alias,
             wait_seconds=min(MAX_WAIT_SECONDS, max(0.0, request.wait_seconds)),
         )

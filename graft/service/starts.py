@@ -42,6 +42,7 @@ from graft.plan.corrections import without_corrections
 from graft.plan.peers import ALIAS_PREFIX
 from graft.plan.placement import external_executors
 from graft.plan.queueing import QUEUEING_SINCE
+from graft.plan.start_context import CONTEXT_SINCE, has_custom_keys, stored_context
 from graft.plan.validators import has_validators, without_validators
 from graft.service.answers import check_size, has_answer
 from graft.service.app_starts import current_version, on_current_release
@@ -78,6 +79,8 @@ class StartOperations:
         self._check_app_start(start)
         if any(queueing_of(start)) and self._host.driver.version < QUEUEING_SINCE:
             raise too_old(self._host.driver.version, QUEUEING_SINCE)
+        if self._host.driver.version < CONTEXT_SINCE and has_custom_keys(start.context):
+            raise too_old(self._host.driver.version, CONTEXT_SINCE)
         if hash is None:
             hash = self._plans.hash_of(start.plan)
         own_plan = start.plan
@@ -171,6 +174,7 @@ class StartOperations:
             (host.driver.leader or "")
             if host.driver.version >= StartRun.field_versions["leader"] and not host.driver.is_alone
             else "",
+            context=stored_context(start.context) if host.driver.version >= CONTEXT_SINCE else (),
             **queueing_of(start)._asdict(),
             **host.stamp(),
         )

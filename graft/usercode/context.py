@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import cache
 from os import PathLike, fspath
 from pathlib import Path
 from tempfile import mkdtemp
 from typing import Any, TypedDict
 
-from attrs import Factory, frozen
+from attrs import Factory, field, frozen
 
 from graft.import_aliases import keep_released_names
 
@@ -46,6 +46,7 @@ class Context:
         undoes_key: In an undo, the idempotency key of the step being undone.
         traceparent: The attempt's W3C trace context, or an empty string if tracing is disabled.
         run_started_ms: The run's start, in Unix milliseconds. It distinguishes runs that have had the same id.
+        start_context: In an app, the strings that the run's caller has passed on. See `App.on_start`.
     """
 
     run_id: str
@@ -67,6 +68,7 @@ class Context:
     _keep_heartbeat: Callable[[object], None] = lambda progress: None
     _last_heartbeat: Callable[[], Any] = lambda: None
     _record_commit: Callable[[], None] = lambda: None  # for `graft.database`
+    start_context: Mapping[str, str] = field(factory=dict, kw_only=True)
 
     @property
     def scratch(self) -> Path:

@@ -19,6 +19,7 @@ from graft.plan.apps import AppRelease
 from graft.plan.artifacts import stored_hashes
 from graft.plan.calls import FUNCTION_NAME, is_function
 from graft.plan.spilled import INLINE_BYTES
+from graft.plan.start_context import StoredContext
 from graft.statuses import SUSPENDED, OutcomeStatus
 from graft.worker.workspace import NO_WORKSPACE, Workspace
 
@@ -124,6 +125,7 @@ class Assignment(msgspec.Struct, frozen=True, eq=False):
     on_abandoned: Callable[[bool], None] | None = None
     on_timer: Callable[[Timer], None] | None = None  # notifies the parent process that a timer starts, on any thread
     offer: ContinuationOffer | None = None  # set if its flow waits for nothing else
+    start_context: StoredContext = ()
 
     def offered_function(self) -> Assignment:
         """Return a stand-in for the activation that `offer` allows, against which its outcome is validated."""

@@ -43,6 +43,7 @@ from graft.plan.apps import AppRelease, split_app_base
 from graft.plan.calls import JournalPage, is_async, is_function, needs_coroutine
 from graft.plan.computed_limits import LimitValues, attached_limits, with_recorded_timeout
 from graft.plan.placement import with_executor
+from graft.plan.start_context import traceparent_of
 from graft.usercode.by_value.files import is_by_value, manifest_file
 from graft.usercode.environments.flow_base import base_code, base_directory, code_bundle
 from graft.worker.assignment import Assignment, Outcome
@@ -244,6 +245,8 @@ class Assigner:
             flow=unqualified(run.name),
             last_heartbeat=self._last_heartbeat(run, effect),
             generation=run.generation,
+            start_context=run.context,
+            traceparent=traceparent_of(run.context),
         )
 
     def next_page(self, function: StepKey) -> tuple[str, JournalPage]:

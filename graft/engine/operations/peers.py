@@ -44,6 +44,7 @@ from graft.plan.actions import PeerAction
 from graft.plan.codec import hash_of_encoded
 from graft.plan.peers import CONFLICT, DESCENDANTS_VARIABLE, PeerFailure
 from graft.plan.queueing import DEFAULT_QUEUEING
+from graft.plan.start_context import StoredContext
 from graft.statuses import FINAL, PEER
 
 OBSOLETE: Final = "the step no longer awaits this command"
@@ -74,8 +75,8 @@ def embedded_graph(plan: str) -> PlanGraph:
     return plan_graph(decode(data), hash_of_encoded(data))
 
 
-def start_command(peer: PeerRun, command: CallPeer) -> StartRun:
-    """Return the start that a command with a `start` stands for."""
+def start_command(peer: PeerRun, command: CallPeer, context: StoredContext = ()) -> StartRun:
+    """Return the start that a command with a `start` stands for. `context` is that of the calling run."""
     start = command.start
     assert start is not None, f"{command} starts no run"
     return StartRun(
@@ -86,6 +87,7 @@ def start_command(peer: PeerRun, command: CallPeer) -> StartRun:
         key=start.key,
         first_signal=command.message,
         alias=start.alias,
+        context=context,
         **(command.queueing or DEFAULT_QUEUEING)._asdict(),
     )
 
@@ -204,7 +206,7 @@ def _start(s: State, step: Step, peer: PeerRun, command: CallPeer, handlers: Han
     action = _action_of(s, step)
     if start.is_embedded:
         _register(s, action, start)
-    rejection = handlers.start(start_command(peer, command), None, suspects.is_suspect(s, starter))
+    rejection = handlers.start(start_command(peer, command, starter.context), None, suspects.is_suspect(s, starter))
     if rejection in _STALE_START:
         _ask_again(s, step)
         return None

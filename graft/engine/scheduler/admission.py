@@ -58,6 +58,7 @@ def start(s: State, run: Run, command: StartRun, overlap: Concurrency | None) ->
         run.concurrency_key = flow_key(run.name, command.key)
     run.priority = command.priority
     run.tenant = command.tenant
+    run.context = command.context
     if _due_wall(s, command):
         scopes.create_root(s, run, command.params)
         _delay(s, run, command)

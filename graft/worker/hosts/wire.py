@@ -42,6 +42,7 @@ from graft.plan.calls import (
 from graft.plan.codec import frozen as frozen_value
 from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
 from graft.plan.spilled import INLINE_BYTES, decode_stored
+from graft.plan.start_context import StoredContext
 from graft.plan.state import MAX_STATE_BYTES, validate_update
 from graft.statuses import SUSPENDED
 from graft.worker.assignment import MAX_DEPENDENCY_BYTES, Assignment, CacheHit, CacheLookup, Continuation, Outcome
@@ -127,6 +128,7 @@ class Start(Message, frozen=True):
     flow: str = ""
     is_awaited: bool = False
     last_heartbeat: bytes | None = None
+    start_context: StoredContext = ()
 
 
 class Cancel(Message, frozen=True):

@@ -313,10 +313,13 @@ async def prepare_call(
     if attempt.assignment.node.cache is not None and attempt.python_step is not None:
         attempt.python_step.arguments = bound
     await _claim_outputs(attempt, function, bound, context)
-    if attempt.assignment.traceparent and attempt.python_step is not None:
+    if (step := attempt.python_step) is None:
+        return
+    step.start_context = attempt.assignment.start_context
+    if attempt.assignment.traceparent:
         from graft.worker.python.trace_context import enter_trace
 
-        enter_trace(attempt.python_step, attempt.assignment.traceparent)
+        enter_trace(step, attempt.assignment.traceparent)
 
 
 async def _call(attempt: RunningAttempt, action: PythonAction, function: PythonFunction) -> Any:
@@ -490,4 +493,5 @@ async def make_context(attempt: RunningAttempt) -> Context:
         keep_heartbeat=attempt.keep_heartbeat,
         last_heartbeat=attempt.last_heartbeat,
         record_commit=attempt.record_commit,
+        start_context=dict(assignment.start_context),
     )

@@ -12,6 +12,8 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
+from graft.plan.start_context import StoredContext
+
 if TYPE_CHECKING:
     from graft.worker.assignment import Assignment
     from graft.worker.logs.descriptors import Pipe
@@ -51,6 +53,7 @@ class PythonStep:
         self.is_called = False  # its module has been imported
         self.shares_host = False  # its function was called in a host with `hosts = "shared"`
         self.guest: object = None  # the `graft.apps.worker.Guest` that runs it, if an app does
+        self.start_context: StoredContext = ()  # for the runs that it starts
         self.is_debugged = False
         self.is_muted = False  # an async flow is replaying, so its output and log records are discarded
         self.is_finished = False  # the function has returned, or its thread was abandoned

@@ -9,12 +9,14 @@ from __future__ import annotations
 import sys
 from typing import TYPE_CHECKING, Any
 
+from graft.plan.start_context import SENTRY_BAGGAGE, SENTRY_TRACE
+
 if TYPE_CHECKING:
     from graft.worker.assignment import Assignment
 
 
 def isolate_scopes(assignment: Assignment) -> None:
-    """Fork the scopes for the rest of the current context, and tag them with the attempt's run and step."""
+    """Fork the scopes for the rest of the current context, tag them, and continue the trace of the run's caller."""
     if (scope_class := _scope_class()) is None:
         return
     scope = scope_class.get_isolation_scope().fork()
@@ -23,7 +25,26 @@ def isolate_scopes(assignment: Assignment) -> None:
     scope.set_tag("graft.flow", assignment.flow)
     scope.set_tag("graft.step", assignment.path)
     scope_class.set_isolation_scope(scope)
-    scope_class.set_current_scope(scope_class.get_current_scope().fork())
+    current = scope_class.get_current_scope().fork()
+    scope_class.set_current_scope(current)
+
+    context = dict(assignment.start_context)
+    if SENTRY_TRACE in context:
+        headers = {"sentry-trace": context[SENTRY_TRACE], "baggage": context.get(SENTRY_BAGGAGE, "")}
+        # A span that was open when the app was entered would take precedence over the headers.
+        for forked in (scope, current):
+            forked.span = None
+            forked.generate_propagation_context(headers)
+
+
+def sentry_trace() -> dict[str, str]:
+    """Return the entries of a start's context for the current trace, if Sentry has been initialized."""
+    if _scope_class() is None:
+        return {}
+    sentry = sys.modules["sentry_sdk"]
+    if not sentry.get_client().is_active() or not (trace := sentry.get_traceparent()):
+        return {}
+    return {SENTRY_TRACE: trace, SENTRY_BAGGAGE: sentry.get_baggage() or ""}
 
 
 def isolation_scope() -> object | None:

@@ -17,10 +17,19 @@ if TYPE_CHECKING:
 
 
 def enter_trace(step: PythonStep, traceparent: str) -> None:
-    """Make the attempt's span the parent of the spans that the step and its subprocesses create.
+    """Make the span of the attempt or of the run's caller the parent of those of the step and its subprocesses.
 
     The context is never detached, because it ends with the attempt's task.
     """
     step.variables = [*step.variables, f"TRACEPARENT={traceparent}".encode()]
     if HAS_OPENTELEMETRY:
-        context.attach(TraceContextTextMapPropagator().extract({"traceparent": traceparent}))
+        carrier = dict(step.start_context) | {"traceparent": traceparent}
+        context.attach(TraceContextTextMapPropagator().extract(carrier))
+
+
+def current_trace() -> dict[str, str]:
+    """Return the W3C headers of the current span, if there is one."""
+    headers: dict[str, str] = {}
+    if HAS_OPENTELEMETRY:
+        TraceContextTextMapPropagator().inject(headers)
+    return headers

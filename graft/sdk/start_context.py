@@ -1,0 +1,61 @@
+"""The capture of a caller's context for the run that it starts. No tracing library is imported unless it is in use."""
+
+from __future__ import annotations
+
+import inspect
+import sys
+from collections.abc import Callable, Mapping
+
+from graft.errors import UsageError
+from graft.plan.start_context import TRACEPARENT, TRACESTATE, stored_context
+from graft.worker.python.current_step import running_step
+from graft.worker.python.sentry_scopes import sentry_trace
+
+StartHook = Callable[[], Mapping[str, str] | None]
+
+
+def capture_context(flow: object) -> dict[str, str]:
+    """Return the context for a start of an app's flow. Call it in the caller's thread or task. Raises UsageError.
+
+    It has that of the calling step, then the current traces, then the results of `on_start`. Later entries win.
+    """
+    step = running_step()
+    context = {} if step is None else dict(step.start_context)
+    if "opentelemetry.trace" in sys.modules:
+        from graft.worker.python.trace_context import current_trace
+
+        trace = current_trace()
+        if TRACEPARENT in trace:
+            context.pop(TRACESTATE, None)
+            context.update(trace)
+    context.update(sentry_trace())
+    app = getattr(flow, "app", None)
+    for hook in () if app is None else app.start_hooks:
+        context.update(_call_hook(hook))
+    return dict(stored_context(context))
+
+
+def check_start_hook(hook: object) -> None:
+    """Raise UsageError unless `App.on_start` can use a function."""
+    if not callable(hook) or inspect.iscoroutinefunction(hook) or _needs_arguments(hook):
+        raise UsageError("`on_start` takes a `def` function without arguments, which returns a dict of strings")
+
+
+def _needs_arguments(function: Callable[..., object]) -> bool:
+    try:
+        inspect.signature(function).bind()
+    except TypeError:
+        return True
+    except ValueError:  # Some built-in functions have no signature.
+        pass
+    return False
+
+
+def _call_hook(hook: Callable[[], object]) -> Mapping[str, str]:
+    entries = hook()
+    if entries is None:
+        return {}
+    if not isinstance(entries, Mapping):
+        name = getattr(hook, "__qualname__", hook)
+        raise UsageError(f"the `on_start` function {name} must return a dict or None, not {type(entries).__name__}")
+    return entries
