@@ -6,6 +6,7 @@ import shutil
 import signal
 import subprocess
 import tempfile
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -24,6 +25,13 @@ def find_programs(directory):
 
 @pytest.fixture(scope="session")
 def postgresql():
+    """Yield the socket directory of a server that does not sync to disk."""
+    with open_postgresql("-F") as directory:
+        yield directory
+
+
+@contextmanager
+def open_postgresql(*arguments):
     """Start a server that listens only on a socket in a private directory, and yield that directory."""
     with tempfile.TemporaryDirectory(prefix="graft-pg-") as directory:
         programs = find_programs(directory)
@@ -35,7 +43,7 @@ def postgresql():
         initdb = [programs / "initdb", "-A", "trust", "-U", "graft", "-E", "UTF8", "--no-locale", "--no-sync", "data"]
         subprocess.run(initdb, check=True, stdout=subprocess.DEVNULL, **options)
         log = Path(directory, "log")
-        command = [programs / "postgres", "-D", "data", "-h", "", "-k", directory, "-p", "5432", "-F"]
+        command = [programs / "postgres", "-D", "data", "-h", "", "-k", directory, "-p", "5432", *arguments]
         with log.open("w") as output, subprocess.Popen(command, stderr=output, **options) as server:
             try:
                 until_sync(lambda: "ready to accept connections" in log.read_text() or server.poll() is not None)
