@@ -13,6 +13,7 @@ from attrs import evolve
 
 from graft.plan import Block, Catch, DeclaredSecret, ForEach, Node, Plan, Repeat, Retry, Tree
 from graft.plan.actions import PythonAction
+from graft.plan.named_queues import DEFAULT_QUEUE
 from graft.plan.placement import LOCAL_EXECUTORS
 from graft.plan.validators import add_validators
 from graft_dsl.checks.affinity import build_affinity
@@ -97,6 +98,7 @@ def _node(flow: FlowDecl, node: NodeDecl, numbers: dict[int, int]) -> Node:
         fields["needs"] = tuple(node.needs)
     elif "runs_on" in node.step.keys:
         fields["runs_on"] = _pairs(node.step.keys["runs_on"])
+    fields["queue"] = _queue(node)
     if "for_each" in node.keys:
         fields["for_each"] = _for_each(node)
     if "uses" in node.keys:
@@ -106,6 +108,14 @@ def _node(flow: FlowDecl, node: NodeDecl, numbers: dict[int, int]) -> Node:
             name, convert = _FIELDS[key]
             fields[name] = value if convert is None else convert(value)
     return Node(node.name, KINDS[node.kind].build(node, numbers), after=tuple(node.after), **fields)
+
+
+def _queue(node: NodeDecl) -> str:
+    """Return the value of `Node.queue`. An undo or a check inherits it from the node that it belongs to."""
+    if "queue" not in node.keys:
+        return "" if node.of is None else _queue(node.of)
+    queue: str = node.keys["queue"]
+    return "" if queue == DEFAULT_QUEUE else queue
 
 
 def _pairs(options: dict[str, Any]) -> tuple[tuple[str, Any], ...]:

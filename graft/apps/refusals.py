@@ -14,9 +14,7 @@ _EXECUTOR_HINT: Final = (
     "an app runs its steps in its own processes: remove the option, or deploy this flow instead; "
     "`graft worker --processes N` runs each task in a child process"
 )
-_PLACEMENT_HINT: Final = (
-    "any worker of the app may run any of its steps: limit them with `max_steps` or `uses`, or give them a separate app"
-)
+_PLACEMENT_HINT: Final = "choose its workers with `queue`, or limit them with `max_steps` or `uses`"
 _CACHE_HINT: Final = (
     "an app cannot observe the files that a task reads, so list what its result depends on: "
     '`cache={"ttl": "1h", "key": ["inputs"]}`'

@@ -98,7 +98,7 @@ def split_keywords(kwargs: dict[str, Any], params: Collection[str], *, accepts_a
             problem = '`effect="once"` would be passed to the function\'s `**` parameter'
             running_loop().refuse(problem, 'write `effect_="once"`')
     else:
-        names = (MODIFIERS.keys() - {"affinity"}) | {"name"}
+        names = (MODIFIERS.keys() - {"affinity", "queue"}) | {"name"}
         options = [key for key in unknown if key.endswith("_") or key in names]
     arguments = {key: value for key, value in kwargs.items() if key not in options}
     return SplitCall(arguments, {key.rstrip("_"): kwargs[key] for key in options})

@@ -34,7 +34,7 @@ MAP_OPTIONS: Final = ("max_parallel", "tolerate")
 # The options that say how a step runs, and not what it does. An upgrade may change them.
 _POLICIES: Final = frozenset(
     {"retry", "timeout", "total_timeout", "queue_timeout", "heartbeat", "cache", "priority", "uses", "doc", "labels"}
-    | {"runs_on", "resources", "executor", "executor_options", "concurrency", "check", "check_delay", "undo"}
+    | {"runs_on", "resources", "executor", "executor_options", "concurrency", "check", "check_delay", "undo", "queue"}
 )
 
 

@@ -65,6 +65,7 @@ ADDED_FIELDS: dict[type[Any], dict[str, int]] = {
         "affinity": 11,
         "check_delay_ms": 14,
         "computed_limits": 14,
+        "queue": 14,
         "fail_fast": 14,
     },
     ForEach: {"each_key": 3},

@@ -233,6 +233,7 @@ class Node:
     check_delay_ms: int | None = None  # from the end of an attempt until a negative `check` counts
     fail_fast: bool | None = None  # of its map and its group; None inherits from the enclosing scope
     computed_limits: tuple[tuple[str, Tree], ...] = ()  # see `graft.plan.computed_limits`
+    queue: str = ""  # empty for the default queue (`graft.plan.named_queues`)
 
     @property
     def requests_process(self) -> bool:

@@ -186,4 +186,5 @@ def test_each_inline_option_has_an_overload():
     stub = ast.parse(Path(graft_dsl.python.__file__).with_name("signatures.pyi").read_text())
     (call,) = (node for node in stub.body if isinstance(node, ast.ClassDef) and node.name == "_Call")
     required = {argument.arg for method in call.body for argument in method.args.kwonlyargs}
-    assert required == {name for key in OPTIONS for name in (key, f"{key}_") if not keyword.iskeyword(name)}
+    inline = OPTIONS - {"queue"}
+    assert required == {name for key in inline for name in (key, f"{key}_") if not keyword.iskeyword(name)}

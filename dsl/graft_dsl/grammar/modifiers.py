@@ -11,6 +11,7 @@ from typing import Literal, get_args
 from attrs import frozen
 
 from graft.plan.joins import DEFAULT_JOIN, JOINS
+from graft.plan.named_queues import QUEUE_NAME, QUEUE_SYNTAX
 from graft.plan.records import UNLIMITED_ATTEMPTS
 from graft_dsl.grammar.affinity import AFFINITY
 from graft_dsl.grammar.shapes import (
@@ -289,6 +290,16 @@ COMMON: tuple[Modifier, ...] = (
         "per item",
         'required worker labels; `"*"` matches any value',
         'runs_on = { gpu = "*", zone = "eu" }',
+        "every",
+        is_inner=True,
+    ),
+    Modifier(
+        "queue",
+        Text(QUEUE_SYNTAX, plain=True, pattern=QUEUE_NAME.pattern),
+        "tasks",
+        "per item",
+        "in an app, the queue whose workers run it",
+        'queue = "mail"',
         "every",
         is_inner=True,
     ),

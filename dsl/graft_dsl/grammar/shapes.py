@@ -19,6 +19,7 @@ class Text(msgspec.Struct, frozen=True):
     expected: str = "a string"
     empty: bool = False
     plain: bool = False  # reject `${…}`
+    pattern: str = ""  # a regular expression that the whole string must match
 
 
 class Name(msgspec.Struct, frozen=True):

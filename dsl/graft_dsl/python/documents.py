@@ -875,6 +875,8 @@ def _annotated(hint: Any) -> tuple[Any, list[ParamKeys]]:
 
 def _is_key(name: str, params: list[str], signature: Signature) -> bool:
     """Return whether an unmatched keyword argument is a step option, possibly misspelled."""
+    if name == "queue":
+        return False  # Only a decorator and `using` set this option.
     if signature.accepts_any and not name.endswith("_") and LATER_MODIFIERS & {name, closest(name, MODIFIERS)}:
         return False  # earlier releases pass it to `**kwargs`
     if name.endswith("_") or name in MODIFIERS:

@@ -50,6 +50,7 @@ class StepOptions(TypedDict, total=False):
     on_failure: str
     pickle: bool
     priority: int
+    queue: str
     queue_timeout: Duration
     repeat: Table
     resources: Table

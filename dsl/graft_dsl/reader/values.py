@@ -172,6 +172,9 @@ class ValueReader:
         if not value.strip() and not shape.empty:
             self.report.error("GR012", f"{quoted(self.format_key(at))} is empty", at, expected=shape.expected)
             return INVALID
+        if shape.pattern and not re.fullmatch(shape.pattern, value):
+            self.report.error("GR012", f"{quoted(self.format_key(at))} is invalid", at, expected=shape.expected)
+            return INVALID
         return value
 
     def name(self, shape: Name, value: Any, at: At) -> Any:

@@ -1,0 +1,84 @@
+"""Named queues, which decide the workers of an app that may run a step.
+
+The workers of a release that serve the same queues form a *group*, which has its own kind of slot. Those that serve all
+queues have the release's plain kind. The engine assigns each attempt to a group, so it counts a worker's `max_steps`
+once, however many queues share it. Slots per queue were rejected: they would count that worker several times, and the
+surplus attempts would wait on the member, out of order and holding their pools.
+
+Flow functions are in no queue, and any worker may run them.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable
+from typing import Final
+
+from graft.errors import UsageError
+
+NAMED_QUEUES_SINCE: Final = 14
+"""The first cluster version whose workers can choose queues."""
+
+DEFAULT_QUEUE: Final = "default"
+MAX_QUEUES: Final = 100  # of one worker
+QUEUE_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
+QUEUE_SYNTAX: Final = "a name of up to 63 letters, digits, `.`, `_` or `-`, starting with a letter or a digit"
+
+SERVES_QUEUE: Final = "serves the queue "
+"""The words before the name of a queue, in the reason of a step that has no worker."""
+
+_GROUP_KIND: Final = re.compile(rf"([^#]+)#({QUEUE_NAME.pattern}(?:,{QUEUE_NAME.pattern})*)")
+
+
+def check_queue(name: object) -> None:
+    """Raise UsageError unless `name` is valid for a queue."""
+    if not isinstance(name, str) or not QUEUE_NAME.fullmatch(name):
+        raise UsageError(f"{name!r:.80} is not a valid name for a queue", hint=f"use {QUEUE_SYNTAX}")
+
+
+def parse_queues(queues: object) -> tuple[str, ...]:
+    """Return the sorted queues of a worker, or an empty tuple for None, which means all. Raises UsageError."""
+    if queues is None:
+        return ()
+    if isinstance(queues, str) or not isinstance(queues, Collection) or not 1 <= len(queues) <= MAX_QUEUES:
+        hint = 'write `queues=["default", "mail"]`, or omit it to serve all queues'
+        raise UsageError(f"`queues` must be a list of 1 to {MAX_QUEUES} names, not {queues!r:.80}", hint=hint)
+    for name in queues:
+        check_queue(name)
+    return tuple(sorted(set(queues)))
+
+
+def group_kind(kind: str, queues: tuple[str, ...]) -> str:
+    """Return the kind of slot of a group, given the plain kind of its release."""
+    return f"{kind}#{','.join(queues)}" if queues else kind
+
+
+def split_group_kind(kind: str) -> tuple[str, tuple[str, ...]]:
+    """Reverse `group_kind`. Any other entry among a member's slots is returned as it is, without queues."""
+    match = _GROUP_KIND.fullmatch(kind)
+    return (kind, ()) if match is None else (match[1], tuple(match[2].split(",")))
+
+
+def serving_kinds(slots: Iterable[tuple[str, int]], kind: str, queue: str | None = None) -> list[str]:
+    """Return the kinds of slot of a release's groups that serve a queue, or any queue.
+
+    Those with the fewest queues come first, which keeps the others free for the steps that only they can run. Changing
+    this order needs new replay rules.
+    """
+    ranked = []
+    for name, count in slots:
+        plain, queues = split_group_kind(name)
+        if count and plain == kind and (not queues or queue is None or queue in queues):
+            ranked.append((not queues, len(queues), name))
+    return [name for _, _, name in sorted(ranked)]
+
+
+def queue_in(reason: str) -> str:
+    """Return the queue that has no worker according to a step's reason, or an empty string."""
+    match = QUEUE_NAME.match(reason.partition(SERVES_QUEUE)[2])
+    return "" if match is None else match[0]
+
+
+def serve_queues_hint(app: str, queues: Iterable[str]) -> str:
+    """Return the remedy for queues that have no worker."""
+    return f"run `graft worker --queue {','.join(queues)}` with the current release of {app}"
