@@ -219,6 +219,7 @@ class ReleaseView:
         live_runs: The number of unfinished runs that belong to it.
         parked_runs: How many of those it cannot continue. They are retried when another release connects.
         steps_without_worker: The number of steps of its runs that wait for a worker to connect.
+        queues_without_worker: The queues of those steps. The default one is listed only if the release has workers.
     """
 
     release: str
@@ -228,6 +229,7 @@ class ReleaseView:
     live_runs: int
     parked_runs: int
     steps_without_worker: int
+    queues_without_worker: tuple[str, ...] = ()
 
 
 @frozen
@@ -269,6 +271,7 @@ class WorkerView:
         running: The number of its attempts, including those of flow functions.
         is_leaving: True if it takes no new steps, and is finishing those that it has.
         abandoned_threads: The number of functions that have outlived their attempts. Each occupies a slot.
+        queues: The queues that it serves, or an empty tuple for all.
     """
 
     app: str
@@ -282,3 +285,4 @@ class WorkerView:
     running: int
     is_leaving: bool
     abandoned_threads: int = 0
+    queues: tuple[str, ...] = ()

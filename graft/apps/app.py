@@ -6,7 +6,7 @@ This module holds the declarations. `presence` has the state of an app that is e
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from datetime import timedelta
 from pathlib import Path
 from types import MappingProxyType
@@ -18,6 +18,7 @@ from graft.errors import UsageError
 from graft.import_aliases import keep_released_names
 from graft.plan.apps import app_base, check_app_name, check_release
 from graft.plan.durations import Duration
+from graft.plan.named_queues import parse_queues
 from graft.plan.quantities import MAX_DURATION_MS, duration_ms
 from graft.plan.types import parse_duration
 from graft.sdk.arguments import Data, Server, location_arguments
@@ -59,6 +60,8 @@ class App:
         connect_timeout: The default for that argument of `graft.start` and its relatives. Workers ignore it.
         release: A build id, such as a commit hash. Defaults to a digest of the flows' files and Graft's version.
         max_steps: How many steps each worker runs at a time. Flow functions and waits do not count.
+        queues: The queues whose steps this process runs once it enters the app. By default, it serves all. Steps
+            without a `queue` are in "default".
         drain: How long leaving waits for running steps before it cancels them: seconds, or a duration such as "1m".
         retention: Which finished runs to keep, for the flows that do not set their own: `{"age": "30d"}`,
             `{"keep": 10_000}` or both. By default, no run is ever deleted.
@@ -90,6 +93,7 @@ class App:
         connect_timeout: Duration | None = None,
         release: str | None = None,
         max_steps: int = DEFAULT_MAX_STEPS,
+        queues: Collection[str] | None = None,
         drain: Duration = DEFAULT_DRAIN_SECONDS,
         retention: Mapping[str, int | str | timedelta] | None = None,
     ) -> None:
@@ -100,6 +104,7 @@ class App:
             raise UsageError(f"`max_steps` must be a positive integer, not {max_steps!r:.80}")
         self.name = name
         self.max_steps = max_steps
+        self.queues = parse_queues(queues)
         self.drain_seconds = parse_drain(drain)
         self.location_arguments = location_arguments(data, server, namespace, connect_timeout)
         self._release = release
@@ -248,7 +253,9 @@ class App:
         )
         for flow in flows:
             check_plan(flow.plan)
-        return ReleaseOffer(self.name, self.release, flows, self.max_steps, is_named=self._release is not None)
+        return ReleaseOffer(
+            self.name, self.release, flows, self.max_steps, is_named=self._release is not None, queues=self.queues
+        )
 
     # Entering
 

@@ -58,6 +58,7 @@ class ReleaseOffer:
     flows: tuple[Deploy, ...]
     max_steps: int
     is_named: bool = True  # False if the release is a digest of the source
+    queues: tuple[str, ...] = ()  # empty if the worker serves all
 
 
 class Attachment:
@@ -246,6 +247,7 @@ def _encode_offer(offer: ReleaseOffer) -> pb.AttachRequest:
         version=offer.release,
         flows=flows,
         max_steps=offer.max_steps,
+        queues=offer.queues,
         hostname=socket.gethostname(),
         pid=os.getpid(),
         may_take_over=not offer.is_named,

@@ -82,6 +82,7 @@ async def _work(
             await stack.enter_async_context(app)
         # From here on the lifespan must exit normally, since its cleanup may not be in a `finally` block.
         interrupts.listen(partial(schedule, stop_requested.set), app.presence.cancel_steps)
-        notify(f"working for {app.name}, release {app.release}, at {describe_location(app.location)}")
+        queues = f"; queues: {', '.join(app.queues)}" if app.queues else ""
+        notify(f"working for {app.name}, release {app.release}, at {describe_location(app.location)}{queues}")
         await stop_requested.wait()
         notify(f"stopping: running steps have {app.drain_seconds:g} s to finish; a second signal cancels them")

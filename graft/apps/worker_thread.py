@@ -167,6 +167,7 @@ class WorkerThread:
             offer = self._app.offer()
             if self._location.is_temporary:
                 offer = evolve(offer, flows=tuple(evolve(flow, schedules=()) for flow in offer.flows))
+                offer = evolve(offer, queues=())  # A temporary engine has no other worker.
             trio.run(self._serve_until_stopped, offer)
         except BaseException as error:  # noqa: ASYNC103 - raised in the task that enters
             if self._started.done():

@@ -14,7 +14,9 @@ from graft.engine.scheduler import affinity, fairness, machines, pools, queue_ti
 from graft.engine.scheduler.placement import Eligibility, Obstacle, find_obstacle, pick
 from graft.engine.state import State
 from graft.ids import StepKey
+from graft.plan.apps import APP_SLOT
 from graft.plan.error_types import UNPLACEABLE_ERROR
+from graft.plan.named_queues import split_group_kind
 from graft.statuses import GAVE_UP, PLACEABLE, UNPLACEABLE
 
 
@@ -107,6 +109,10 @@ def _open_lines(s: State) -> tuple[set[int], set[int]]:
                 blocked.append(lines)
                 batches.defer(s)
             continue
+        if choice.groups:
+            if not choice.has_slot(s.ledger, kind):
+                blocked.append(lines)
+            continue
         if kind not in free:
             free[kind] = s.ledger.free_members(kind)
         if free[kind].isdisjoint(choice.members):
@@ -131,7 +137,7 @@ def _place(s: State, line: QueueLine, key: StepKey) -> None:
             step = s.steps[queued]
             if s.line_of(step) != line:
                 continue  # its run has just moved
-            if releases.may_follow(s, s.run_of(step)):
+            if releases.may_follow(s, step):
                 releases.move_to_current(s, s.run_of(step))
                 s.queue.index_only()
                 continue
@@ -160,11 +166,25 @@ def _start_on(
         member = ranking.assign(s, step, line)
     if step.reserved_member:
         s.release_machine(step)
-    steps.start(s, step, member, line)
+    steps.start(s, step, member, _assign_group(s, step, member, line))
     if step.affinity is not None:
         affinity.record_start(s, step, step.affinity)
     fairness.charge_tenant(s, run, step.priority, line)
     fairness.charge(s, run, has_priorities=has_priorities)
+
+
+def _assign_group(s: State, step: Step, member: str, line: QueueLine) -> QueueLine:
+    """Choose the group of workers for an app's step. Return its line with the kind of slot that it takes."""
+    if line.requirements.kind[0] != APP_SLOT:
+        return line
+    choice = s.placement.choice(line.requirements, s.members, s.meta.config)
+    if not (choice.groups or step.worker_queues):
+        return line
+    kind = choice.free_kind(s.ledger, member, line.requirements.kind)
+    assert kind is not None, f"{member} has no slot for {line}"
+    s.edit(step)
+    _, step.worker_queues = split_group_kind(kind)
+    return line._replace(requirements=line.requirements._replace(kind=kind))
 
 
 def members_changed(s: State) -> None:
@@ -196,9 +216,9 @@ def review_stranded(s: State) -> None:
 def _is_outdated(s: State, requirements: Requirements, reason: str) -> bool:
     """Return whether the steps that are stranded for a reason need a review. A new obstacle changes the reason."""
     choice = s.placement.choice(requirements, s.members, s.meta.config)
-    # The requirements name the release, so one run stands for all.
-    _, (run, _, _) = s.placement.by_reason[requirements, reason].first()
-    return choice.is_placeable or choice.reason != reason or releases.may_follow(s, s.runs[run])
+    # The requirements name the release and the queue, so one step stands for all.
+    _, key = s.placement.by_reason[requirements, reason].first()
+    return choice.is_placeable or choice.reason != reason or releases.may_follow(s, s.steps[key])
 
 
 def _review(s: State, requirements: Requirements, step: Step) -> None:
@@ -207,7 +227,7 @@ def _review(s: State, requirements: Requirements, step: Step) -> None:
     if choice.is_placeable:
         s.move(step, "queue", PLACEABLE)
         s.enter_queue(step)
-    elif _fatal_obstacle(s, step) or releases.may_follow(s, s.run_of(step)):
+    elif _fatal_obstacle(s, step) or releases.may_follow(s, step):
         # It gives up or moves when it is dispatched, so not while its run is paused.
         s.move(step, "queue")
         s.enter_queue(step)

@@ -16,6 +16,7 @@ from graft.plan.calls import is_async
 from graft.plan.computed_limits import limits_at
 from graft.plan.hooks import hook_plan
 from graft.plan.joins import RULES
+from graft.plan.named_queues import DEFAULT_QUEUE
 from graft.plan.placement import anchor_names
 from graft.plan.pools import CLUSTER_PREFIX, SHARED_PREFIX, has_prefix, key_text
 from graft.plan.quantities import Amounts
@@ -41,13 +42,18 @@ Role = Literal["body", "undo", "check"]
 class Requirements(NamedTuple):
     """A step's requirements for a member: node kind, `runs_on` labels ("*" matches any value) and resources.
 
-    The only label of an app's step is `("flow", NAME)`, which applies to the member's workers.
+    The labels of an app's step apply to the member's workers: `flow`, and `queue` unless that is the default one.
     """
 
     kind: str
     labels: tuple[tuple[str, str], ...] = ()
     needs: Amounts = ()
     affinity: Rules | tuple[()] = ()  # required rules; an empty tuple is cheaper to hash, and still sorts
+
+    @property
+    def queue(self) -> str:
+        """The queue of an app's step."""
+        return dict(self.labels).get("queue", DEFAULT_QUEUE)
 
     @property
     def spreads(self) -> tuple[Spread, ...]:

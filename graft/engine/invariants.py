@@ -538,7 +538,7 @@ def app_runs_follow_their_releases(s: State) -> None:
         if s.meta.is_behind:
             continue
         if s.is_stranded(step):
-            assert not releases.may_follow(s, run), f"{step} is stranded, and the current release could run it"
+            assert not releases.may_follow(s, step), f"{step} is stranded, and the current release could run it"
         if releases.awaits_release(s, step) and (own := release_of(run.name, run.base)) is not None:
             for release in s.releases_of(own.app):
                 is_untried = release.has_workers and release.release != own.release and release.offered > run.moved

@@ -692,6 +692,8 @@ class Step(Record):
     custody: Custody | None = None  # of its latest attempt, until the worker has reported that attempt's end
     thread_grace_ms: int = 0  # the grace period of the workers that run its `threads`
     limits: LimitValues = ()  # see `graft.engine.limits`
+    # The queues of the workers that got its latest attempt, or empty if they serve all (`graft.plan.named_queues`).
+    worker_queues: tuple[str, ...] = ()
 
     def key(self) -> bytes:
         return step_key(self.run, self.scope, self.ordinal)
@@ -969,6 +971,7 @@ class Lane(NamedRecord):
     """The shelved runs of a flow that wait for the same thing. Invariant: `size` is positive."""
 
     type_tag = "lane"
+    first_fields = 10
 
     flow: str = ""
     kind: str = ""
@@ -983,6 +986,8 @@ class Lane(NamedRecord):
     runs: int = 0
     # Cancelling runs have separate lanes, so that their cleanup does not wait behind the backlog.
     is_cancelling: bool = False
+    # The `Node.queue` of a slot lane.
+    queue: str = ""
 
 
 # Deployments, schedules and triggers

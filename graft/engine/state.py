@@ -78,6 +78,7 @@ from graft.plan.actions import GroupAction
 from graft.plan.apps import SCHEME, WHOLE_RELEASE_RULES, AppRelease, release_of, slot_kind, split_app_base
 from graft.plan.calls import is_function
 from graft.plan.hooks import flow_of
+from graft.plan.named_queues import group_kind
 from graft.statuses import FINAL, SIGNAL, UNPLACEABLE
 
 _pack = msgspec.msgpack.Encoder().encode
@@ -126,10 +127,13 @@ def _set_membership(index: dict[_Key, set[_Item]], key: _Key, item: _Item, *, is
 
 
 @lru_cache(maxsize=1024)
-def app_requirements(release: AppRelease, flow: str, *, is_function: bool) -> Requirements:
+def app_requirements(release: AppRelease, flow: str, queue: str, *, is_function: bool) -> Requirements:
     """Return what the function or the other steps of an app's flow require of a member."""
     kind = slot_kind(release.app, release.release, is_function=is_function)
-    return Requirements(kind, (("flow", flow_of(unqualified(flow))),))
+    labels = [("flow", flow_of(unqualified(flow)))]
+    if queue:
+        labels.append(("queue", queue))
+    return Requirements(kind, tuple(labels))
 
 
 class Listeners:
@@ -454,7 +458,10 @@ class State:
         if run.base.startswith(SCHEME) and (own := release_of(run.name, run.base)) is not None:
             # The member only relays the attempt, so its labels, resources and location are irrelevant.
             release = AppRelease(own.app, step.release) if step.member else own
-            requirements = app_requirements(release, run.name, is_function=is_function(self.node_of(step)))
+            node = self.node_of(step)
+            requirements = app_requirements(release, run.name, node.queue, is_function=is_function(node))
+            if step.member and step.worker_queues:
+                requirements = requirements._replace(kind=group_kind(requirements.kind, step.worker_queues))
             if self.meta.rules < WHOLE_RELEASE_RULES:
                 return QueueLine(Requirements(requirements.kind), line.uses)
             return QueueLine(requirements, line.uses)

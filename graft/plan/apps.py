@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from graft.errors import UsageError
 from graft.namespaces import namespace_of, qualify
+from graft.plan.named_queues import queue_in, serve_queues_hint, split_group_kind
 from graft.statuses import LOST_MEMBER
 
 if TYPE_CHECKING:
@@ -142,6 +143,7 @@ def split_slot_kind(kind: str) -> AppRelease | None:
     """Return the release whose workers provide a kind of slot, or None if the member itself does."""
     if not kind.startswith(APP_SLOT):
         return None
+    kind, _ = split_group_kind(kind)
     app, _, release = kind.removeprefix(APP_SLOT).removesuffix(_FUNCTIONS).partition("@")
     return AppRelease(app, release)
 
@@ -156,6 +158,8 @@ def is_worker_loss(error: ErrorRecord) -> bool:
     return error.type == LOST_MEMBER and _NAMED_WORKER.match(error.title) is not None
 
 
-def start_worker_hint(app: str) -> str:
-    """Return the remedy for the steps of an app that has no worker."""
+def start_worker_hint(app: str, reason: str = "") -> str:
+    """Return the remedy for the steps of an app that have no worker. Their `reason` may name a queue."""
+    if queue := queue_in(reason):
+        return serve_queues_hint(app, [queue])
     return f"start a process that enters the app {app}, or run `graft worker`"

@@ -799,6 +799,7 @@ class Runs(RunReader):
                 running=worker.running,
                 is_leaving=worker.is_leaving,
                 abandoned_threads=worker.abandoned_threads,
+                queues=worker.queues,
             )
             for worker in self._host.attached_workers()
             if worker.namespace == namespace

@@ -15,6 +15,7 @@ from graft.cli.render.styles import Span
 from graft.cli.render.table import print_table
 from graft.cli.render.terminal import Paint, out
 from graft.plan.apps import start_worker_hint
+from graft.plan.named_queues import serve_queues_hint
 from graft.safe_text import plain_text
 
 RELEASE_COLUMNS: Final = ("APP", "RELEASE", "SINCE", "RUNNING", "LIVE RUNS", "PARKED")
@@ -44,7 +45,7 @@ def print_apps(apps: Sequence[AppView], workers: Sequence[WorkerView]) -> None:
     print_table(RELEASE_COLUMNS, rows, shrink_column=1)
     if workers:
         out()
-        print_table(WORKER_COLUMNS, [_worker_row(worker) for worker in workers], shrink_column=0)
+        _print_workers(workers)
     problems = [problem for app in apps for problem in _problems(app)]
     problems += [_describe_abandoned(worker) for worker in workers if worker.abandoned_threads]
     if problems:
@@ -64,6 +65,16 @@ def _release_row(app: AppView, release: ReleaseView) -> list[Span]:
         (str(release.live_runs), ""),
         (str(release.parked_runs), "red" if release.parked_runs else "dim"),
     ]
+
+
+def _print_workers(workers: Sequence[WorkerView]) -> None:
+    columns: tuple[str, ...] = WORKER_COLUMNS
+    rows = [_worker_row(worker) for worker in workers]
+    if any(worker.queues for worker in workers):
+        columns += ("QUEUES",)
+        for row, worker in zip(rows, workers, strict=True):
+            row.append((", ".join(worker.queues) or "(all)", ""))
+    print_table(columns, rows, shrink_column=0)
 
 
 def _worker_row(worker: WorkerView) -> list[Span]:
@@ -86,7 +97,10 @@ def _describe_abandoned(worker: WorkerView) -> str:
 
 def _problems(app: AppView) -> Iterator[str]:
     if steps := sum(release.steps_without_worker for release in app.releases):
-        yield f"{app.name} has {formatting.counted(steps, 'step')} without a worker: {start_worker_hint(app.name)}"
+        queues = sorted({queue for release in app.releases for queue in release.queues_without_worker})
+        has_workers = any(release.max_steps for release in app.releases)
+        hint = serve_queues_hint(app.name, queues) if queues and has_workers else start_worker_hint(app.name)
+        yield f"{app.name} has {formatting.counted(steps, 'step')} without a worker: {hint}"
     for release in app.releases:
         if release.parked_runs:
             runs = formatting.counted(release.parked_runs, "run")

@@ -293,8 +293,9 @@ def _app_advice(view: RunView) -> list[str]:
         return []
     tree = RunTree(view)
     advice = []
-    if view.waiting == AWAITS_WORKER or any(step.lacks_worker for step in tree.steps.values()):
-        advice.append(f"the run continues when a worker connects: {start_worker_hint(view.app)}")
+    reason = next((step.reason for step in tree.steps.values() if step.lacks_worker), "")
+    if view.waiting == AWAITS_WORKER or reason:
+        advice.append(f"the run continues when a worker connects: {start_worker_hint(view.app, reason)}")
     if any(map(tree.awaits_release, tree.steps.values())):
         advice.append(f"release {view.release} cannot continue the run: {FIX_RELEASE_HINT}")
     return advice

@@ -27,6 +27,7 @@ from graft.plan import Node
 from graft.plan.apps import NO_WORKER, describe_worker, grace_slot, release_key, slot_kind
 from graft.plan.calls import is_function
 from graft.plan.codec import node_version
+from graft.plan.named_queues import DEFAULT_QUEUE, group_kind
 from graft.statuses import FINAL, LOST_MEMBER, SUSPENDED
 from graft.storage.blobs import BlobDirectory
 from graft.worker import Outcome
@@ -97,7 +98,8 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
         self._expires_at = expires_at
         self._is_local = is_local
         self._app = qualify(worker.namespace, worker.app)
-        self._task_kind = slot_kind(self._app, worker.release, is_function=False)
+        self._task_kind = group_kind(slot_kind(self._app, worker.release, is_function=False), worker.queues)
+        self.serves_default_queue = not worker.queues or DEFAULT_QUEUE in worker.queues
         self._abandoned = AbandonedThreads(self._host, self._app)
         self.slots = {
             self._task_kind: worker.capacity,

@@ -15,6 +15,7 @@ from graft.engine.driver.environment import AttachedWorker
 from graft.errors import NotReady, UsageError, too_old
 from graft.namespaces import qualify
 from graft.plan.apps import APPS_SINCE, check_app_name, check_release
+from graft.plan.named_queues import NAMED_QUEUES_SINCE, parse_queues
 from graft.safe_text import one_line
 from graft.service.attribution import format_deployment_note
 from graft.service.grpc_adapter import decode_deploy
@@ -44,6 +45,7 @@ async def attach(
         raise NotReady(reason, hint="connect to another member, or try again")
     async with audit(offer, caller):
         _check_offer(offer, workers.host.driver.version)
+        queues = parse_queues(list(offer.queues) or None)
         flows = [decode_deploy(flow) for flow in offer.flows]
         warning = await _register(runs, offer, flows, caller)
 
@@ -58,6 +60,7 @@ async def attach(
         running=0,
         capacity=offer.max_steps,
         is_leaving=False,
+        queues=queues,
     )
     flow_names = frozenset(flow.plan.name for flow in flows)
     is_local = caller.address.startswith("unix:")
@@ -77,6 +80,8 @@ async def attach(
 def _check_offer(offer: pb.AttachRequest, cluster_version: int) -> None:
     if cluster_version < APPS_SINCE:
         raise too_old(cluster_version, APPS_SINCE)
+    if offer.queues and cluster_version < NAMED_QUEUES_SINCE:
+        raise too_old(cluster_version, NAMED_QUEUES_SINCE)
     app_wire.check_version(offer.protocol)
     check_app_name(offer.name)
     check_release(offer.version)

@@ -40,6 +40,7 @@ from graft.ids import StepKey
 from graft.plan import ErrorRecord
 from graft.plan.apps import GRACE_SECONDS, NO_WORKER, REPLAY, abandoned_kind, missing_flow_slot
 from graft.plan.calls import needs_coroutine
+from graft.plan.named_queues import group_kind
 from graft.worker import Assignment, Outcome, Settle
 from graft.worker.heartbeat import ProgressNote
 from graft.worker.hosts import app_wire
@@ -282,6 +283,8 @@ class AppWorkers(Stage, MemberObserver):
             return
         state = self.host.engine.state
         step = state.steps.get(assignment.key)
+        if step is not None:
+            attempt.kind = group_kind(attempt.kind, step.worker_queues)
         if step is not None and step.custody is not None:
             attempt.custody = step.custody
             attempt.is_exclusive = reclaims.is_exclusive(state, step)
@@ -364,7 +367,9 @@ class AppWorkers(Stage, MemberObserver):
         has_coroutine = needs_coroutine(attempt.assignment.node)
         worker = self._coroutines.pop((run, scope), None) if has_coroutine else None
         if worker is None or worker not in workers:
-            worker = min(workers, key=lambda worker: (len(worker.attempts), worker.used_at))
+            # Flow functions spare the workers that are dedicated to other queues.
+            preferred = [worker for worker in workers if worker.serves_default_queue]
+            worker = min(preferred or workers, key=lambda worker: (len(worker.attempts), worker.used_at))
         if attempt.assignment.offer is not None and (owner := self._coroutines.get((run, scope))) is not None:
             is_balanced = len(owner.attempts) <= MAX_IMBALANCE * len(worker.attempts)
             if is_balanced and owner.can_continue and owner in workers:

@@ -110,13 +110,23 @@ def _join_lane(s: State, run: Run, line: Line) -> Lane:
     assert own is not None, f"{run} is not a run of an app"
     claims = "".join(f" {pool}={count}" for pool, count in line.uses)
     name = f"{run.name} {own.app}@{own.release} {'function' if line.is_function else line.kind}{claims}"
+    if line.queue:
+        name += f" #{line.queue}"
     is_cancelling = run.status == "cancelling"
     if is_cancelling:
         name += " cancelling"
     lane = s.lanes.get(name)
     if lane is None:
         lane = Lane(
-            name, run.name, line.kind, own.app, own.release, line.is_function, line.uses, is_cancelling=is_cancelling
+            name,
+            run.name,
+            line.kind,
+            own.app,
+            own.release,
+            line.is_function,
+            line.uses,
+            is_cancelling=is_cancelling,
+            queue=line.queue,
         )
         s.add(lane)
     s.edit(lane)

@@ -19,6 +19,7 @@ from graft.engine.calls import function_of
 from graft.engine.commands import ShelveRuns, WakeRuns
 from graft.engine.engine import TICK_MS
 from graft.engine.graph import Requirements, Uses
+from graft.engine.operations import releases
 from graft.engine.records import Lane, Run
 from graft.engine.state import State, app_requirements
 from graft.plan.apps import AppRelease
@@ -48,14 +49,15 @@ WIDE_STEPS: Final = 256
 class Queue(NamedTuple):
     """The identity of a window.
 
-    Flow functions share one with the tasks that use no pool. Otherwise every run would be woken to begin, only to be
-    shelved again at its first task, and no run would finish until all had begun.
+    Flow functions share one with the default queue's tasks that use no pool. Otherwise every run would be woken to
+    begin, only to be shelved again at its first task, and no run would finish until all had begun.
     """
 
     flow: str
     release: str
     uses: Uses
     is_cancelling: bool
+    name: str  # as in `Node.queue`
 
 
 class Placed(NamedTuple):
@@ -256,11 +258,11 @@ class Policy:
         for lane in self.state.lanes.values():
             if lane.kind != "slot":
                 continue
-            app = self.state.apps.get(lane.app)
             release = lane.release
-            if app is not None and not app.vacant_since and not self._has_worker(lane, release):
-                release = app.current
-            backlogs.setdefault(Queue(lane.flow, release, lane.uses, lane.is_cancelling), []).append(lane)
+            if not self._has_worker(lane, release):
+                own = AppRelease(lane.app, release)
+                release = releases.fallback(self.state, own, lane.queue, is_function=lane.is_function).release
+            backlogs.setdefault(Queue(lane.flow, release, lane.uses, lane.is_cancelling, lane.queue), []).append(lane)
         return backlogs
 
     def _has_worker(self, lane: Lane, release: str) -> bool:
@@ -270,8 +272,7 @@ class Policy:
     def _has_free_slot(self, lane: Lane, release: str) -> bool:
         s = self.state
         requirements = _requirements(lane, release)
-        eligible = s.placement.peek(requirements, s.members, s.meta.config).members
-        return not s.ledger.free_members(requirements.kind).isdisjoint(eligible)
+        return s.placement.peek(requirements, s.members, s.meta.config).has_slot(s.ledger, requirements.kind)
 
     def _refills(self, backlogs: dict[Queue, list[Lane]], now: int) -> Iterator[tuple[int, ...]]:
         """Yield the runs to wake for each window that needs any, the least recently refilled first."""
@@ -294,7 +295,7 @@ class Policy:
 
 
 def _requirements(lane: Lane, release: str) -> Requirements:
-    return app_requirements(AppRelease(lane.app, release), lane.flow, is_function=lane.is_function)
+    return app_requirements(AppRelease(lane.app, release), lane.flow, lane.queue, is_function=lane.is_function)
 
 
 def _waiters(run: Run, waits: Waits) -> dict[Queue, Waiter]:
@@ -302,7 +303,7 @@ def _waiters(run: Run, waits: Waits) -> dict[Queue, Waiter]:
     waiters: dict[Queue, Waiter] = {}
     for line, priority in waits.lines.items():
         if line.kind == "slot":
-            queue = Queue(run.name, State.release_name(run), line.uses, run.status == "cancelling")
+            queue = Queue(run.name, State.release_name(run), line.uses, run.status == "cancelling", line.queue)
             waiter = Waiter(rows.priority_part(priority), rows.tenant_part(run.tenant), line.is_function)
             waiters[queue] = min(waiter, waiters.get(queue, waiter))
     return waiters

@@ -20,6 +20,7 @@ class Line(NamedTuple):
     kind: str
     is_function: bool = False
     uses: Uses = ()
+    queue: str = ""
 
 
 class Waits(NamedTuple):
@@ -73,7 +74,8 @@ def _line_of(s: State, step: Step) -> Line | None:
     if step.status == "queued" and step.concurrency_key and not step.holds_key:
         return Line("key")
     if step.status == "queued" or s.is_stranded(step):
-        return Line("slot", is_function(s.node_of(step)), s.line_of(step).uses)
+        node = s.node_of(step)
+        return Line("slot", is_function(node), s.line_of(step).uses, node.queue)
     if step.status == "backing_off":
         return Line("retry")
     if step.awaits_thread:

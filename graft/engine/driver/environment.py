@@ -91,3 +91,4 @@ class AttachedWorker:
     capacity: int  # its `max_steps`
     is_leaving: bool
     abandoned_threads: int = 0
+    queues: tuple[str, ...] = ()  # sorted; empty if it serves all

@@ -21,8 +21,9 @@ from graft.engine.scheduler.wait_index import PARKED
 from graft.engine.state import State
 from graft.namespaces import unqualified
 from graft.plan import ErrorRecord, Node
-from graft.plan.apps import REPLAY, app_base, release_key, release_of
+from graft.plan.apps import REPLAY, AppRelease, app_base, release_key, release_of, slot_kind
 from graft.plan.calls import is_function
+from graft.plan.named_queues import DEFAULT_QUEUE, serving_kinds
 from graft.statuses import EXCEPTION_GAVE_UP, FINAL, MOVED, RELEASE_GAVE_UP
 
 
@@ -35,10 +36,36 @@ def _current_release(s: State, run: Run) -> Release | None:
     return s.releases[release_key(app.name, app.current)]
 
 
-def may_follow(s: State, run: Run) -> bool:
-    """Return whether a run whose release has no worker could continue on the current one."""
-    current = _current_release(s, run)
-    return current is not None and current.has_workers
+def may_follow(s: State, step: Step) -> bool:
+    """Return whether the run of a step that has no worker should continue on the current release."""
+    run = s.run_of(step)
+    own = release_of(run.name, run.base)
+    node = s.node_of(step)
+    return own is not None and fallback(s, own, node.queue, is_function=is_function(node)) != own
+
+
+def fallback(s: State, own: AppRelease, queue: str, *, is_function: bool) -> AppRelease:
+    """Return the release on which the steps of a queue wait or run if no worker of their own release takes them.
+
+    A run cannot move back, so it leaves a release that still has workers only for one that serves the queue.
+    """
+    app = s.apps.get(own.app)
+    if app is None or not _has_workers(s, current := AppRelease(own.app, app.current)):
+        return own
+    if is_function or not _has_workers(s, own) or _serves(s, current, queue):
+        return current
+    return own
+
+
+def _has_workers(s: State, release: AppRelease) -> bool:
+    record = s.releases.get(release_key(*release))
+    return record is not None and record.has_workers
+
+
+def _serves(s: State, release: AppRelease, queue: str) -> bool:
+    kind = slot_kind(*release, is_function=False)
+    members = (member for member in s.members.values() if member.live and not member.standby)
+    return any(serving_kinds(member.slots, kind, queue or DEFAULT_QUEUE) for member in members)
 
 
 def move_to_current(s: State, run: Run, why: str = "") -> None:

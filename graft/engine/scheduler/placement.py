@@ -35,7 +35,8 @@ from graft.engine.scheduler.ordered import Ordered
 from graft.engine.scheduler.slot_ledger import MAX_JOBS, TOTAL, SlotLedger
 from graft.ids import ScopeKey, StepKey
 from graft.namespaces import unqualified
-from graft.plan.apps import APP_SLOT, AppRelease, missing_flow_slot, split_slot_kind
+from graft.plan.apps import APP_SLOT, RELEASE_NAME, AppRelease, missing_flow_slot, slot_kind, split_slot_kind
+from graft.plan.named_queues import DEFAULT_QUEUE, SERVES_QUEUE, serving_kinds, split_group_kind
 from graft.plan.quantities import Amounts, render_amounts
 from graft.statuses import HOSTS_FAIL, NO_APP_WORKER, UNPLACEABLE
 
@@ -51,6 +52,18 @@ class Eligibility(msgspec.Struct, frozen=True):
     members: tuple[str, ...]  # sorted; excludes draining members
     is_placeable: bool
     reason: str = ""
+    # If an app's workers have chosen queues: the members and kinds of slot that can serve the step, the best first.
+    groups: tuple[tuple[str, str], ...] = ()
+
+    def free_kind(self, ledger: SlotLedger, member: str, kind: str) -> str | None:
+        """Return the kind of slot that a step of `kind` would take on an eligible member, or None if none is free."""
+        if not self.groups:
+            return kind if ledger.has_slot(member, kind) else None
+        return next((group for owner, group in self.groups if owner == member and ledger.has_slot(owner, group)), None)
+
+    def has_slot(self, ledger: SlotLedger, kind: str) -> bool:
+        """Return whether any of the members has a free slot for a step of `kind`."""
+        return any(self.free_kind(ledger, member, kind) for member in self.members)
 
 
 class Placement:
@@ -131,7 +144,7 @@ def choose(requirements: Requirements, members: Collection[Member], min_version:
     live = sorted((member for member in members if member.live and not member.standby), key=lambda member: member.id)
     lacks = {member.id: unmet_requirements(member, requirements, min_version) for member in live}
     if live and (release := split_slot_kind(requirements.kind)) is not None:
-        return _choose_relays(release, live, lacks)
+        return _choose_relays(requirements, release, live, lacks)
     if requirements.affinity and requirements.affinity.constraints and live:
         lacks = {member.id: lacks[member.id] for member in live if requirements.admits(member)}
         if all(lacks.values()):
@@ -153,17 +166,44 @@ def choose(requirements: Requirements, members: Collection[Member], min_version:
     )
 
 
-def _choose_relays(release: AppRelease, live: Sequence[Member], lacks: Mapping[str, tuple[str, ...]]) -> Eligibility:
+def _choose_relays(
+    requirements: Requirements, release: AppRelease, live: Sequence[Member], lacks: Mapping[str, tuple[str, ...]]
+) -> Eligibility:
     """Choose among the members that have a worker of a release. A draining one serves if no other can."""
     capable = [member for member in live if not lacks[member.id]]
     if not capable:
         flow = next((unmet[0] for unmet in lacks.values() if unmet != _NO_WORKER), None)
-        problem = "is connected" if flow is None else f"has imported {flow}"
+        problem = _describe_absence(requirements, release, live) if flow is None else f"has imported {flow}"
         reason = f"{UNPLACEABLE}{NO_APP_WORKER}{unqualified(release.app)}, release {release.release}, {problem}"
         return Eligibility((), is_placeable=False, reason=reason)
     staying = [member for member in capable if not member.stopping]
     accepting = [member for member in staying if not member.draining]
-    return Eligibility(tuple(member.id for member in accepting or staying), is_placeable=True)
+    chosen = accepting or staying
+    groups = tuple((member.id, kind) for member in chosen for kind in _capable_kinds(member, requirements))
+    if all(kind == requirements.kind for _, kind in groups):
+        groups = ()
+    return Eligibility(tuple(member.id for member in chosen), is_placeable=True, groups=groups)
+
+
+def _capable_kinds(member: Member, requirements: Requirements) -> list[str]:
+    """Return the kinds of a member's slots whose workers have the queue and the flow of an app's step."""
+    kinds = serving_kinds(member.slots, requirements.kind, requirements.queue)
+    flow = dict(requirements.labels).get("flow")
+    return [kind for kind in kinds if flow is None or missing_flow_slot(kind, flow) not in member.slots]
+
+
+def _describe_absence(requirements: Requirements, release: AppRelease, live: Sequence[Member]) -> str:
+    """Complete the reason of a step whose queue has no worker. Only an app that uses queues is told about them."""
+    slots = [entry for member in live for entry in member.slots]
+    kinds = {split_group_kind(name)[0] for name, count in slots if count}
+    queue = requirements.queue
+    if queue == DEFAULT_QUEUE and requirements.kind not in kinds:
+        return "is connected"
+    for other in sorted(filter(None, map(split_slot_kind, kinds))):
+        is_release = other.app == release.app and RELEASE_NAME.fullmatch(other.release)
+        if is_release and serving_kinds(slots, slot_kind(*other, is_function=False), queue):
+            return f"{SERVES_QUEUE}{queue} (its workers have the release {other.release})"
+    return SERVES_QUEUE + queue
 
 
 def unmet_requirements(member: Member, requirements: Requirements, min_version: int) -> tuple[str, ...]:
@@ -171,9 +211,9 @@ def unmet_requirements(member: Member, requirements: Requirements, min_version: 
     kind, required, needs, _ = requirements
     slots, labels = dict(member.slots), dict(member.labels)
     if kind[0] == APP_SLOT:
-        if not slots.get(kind):
+        if not serving_kinds(member.slots, kind, requirements.queue):
             return _NO_WORKER
-        return tuple(f"the flow {flow}" for _, flow in required if missing_flow_slot(kind, flow) in member.slots)
+        return () if _capable_kinds(member, requirements) else (f"the flow {dict(required)['flow']}",)
     lacks = []
     if member.version < min_version:
         lacks.append(f"version {min_version}")
@@ -283,12 +323,16 @@ def explain_queued(
         )
     if not ledger.has_quota(kind):
         return f"the cluster's limit on concurrent {kind} steps is reached"
-    free = [member for member in choice.members if ledger.has_slot(member, kind)]
+    free = [member for member in choice.members if choice.free_kind(ledger, member, kind)]
     if not free and kind[0] == JOB:
         return f"the limit of {MAX_JOBS} jobs on {kind[1:]} is reached on {_list_members(choice.members)}"
     if not free and (release := split_slot_kind(kind)) is not None:
-        reason = f"all workers of the app {unqualified(release.app)}, release {release.release}, are busy"
-        if abandoned := sum(ledger.abandoned(member, kind) for member in choice.members):
+        reason = f"all workers of the app {unqualified(release.app)}, release {release.release}, "
+        if choice.groups or requirements.queue != DEFAULT_QUEUE:
+            reason += f"that serve the queue {requirements.queue} "
+        reason += "are busy"
+        groups = choice.groups or [(member, kind) for member in choice.members]
+        if abandoned := sum(ledger.abandoned(*group) for group in groups):
             return f"{reason}; abandoned threads occupy {abandoned} of their slots: see `graft status`"
         return reason
     if not free:
@@ -325,9 +369,12 @@ def pick(
     members = ledger.machines.with_capacity(choice.members, needs) if needs else choice.members
     if len(members) == 1:
         (only,) = members
-        return only if ledger.has_slot(only, kind) else None
-    counted = kind if kind[0] in ELSEWHERE else TOTAL
-    loads = [(ledger.used(member, counted), member) for member in members if ledger.has_slot(member, kind)]
+        return only if choice.free_kind(ledger, only, kind) else None
+    loads = [
+        (ledger.used(member, free if kind[0] in ELSEWHERE else TOTAL), member)
+        for member in members
+        if (free := choice.free_kind(ledger, member, kind))
+    ]
     if not loads:
         return None
     least, first = min(loads)

@@ -64,12 +64,15 @@ def _choose(s: State, step: Step, line: QueueLine) -> Choice:
     counted = requirements.kind if is_elsewhere else TOTAL
     available = s.ledger.free_members(requirements.kind, requirements.needs)
     eligible = s.placement.choice(requirements, s.members, s.meta.config)
+    if eligible.groups:
+        available = {id for id in eligible.members if eligible.free_kind(s.ledger, id, requirements.kind)}
     free = available.intersection(eligible.members)
     preferred = [s.members[id] for id in affinity.prefer(s, line, eligible).members if id in free]
     local = _minimal(preferred, lambda member: -inputs.get(member.region, 0))
     cheapest = local if is_elsewhere else _minimal(local, lambda member: member.hourly_cost)
     finalists = tuple(member.id for member in _near_leader(s, cheapest, counted) or cheapest)
-    picked = pick(requirements, Eligibility(finalists, is_placeable=True), s.ledger, run.near, s.zones, run.home)
+    shortlist = Eligibility(finalists, is_placeable=True, groups=eligible.groups)
+    picked = pick(requirements, shortlist, s.ledger, run.near, s.zones, run.home)
     assert picked is not None, f"{step} can start"
     member = s.members[picked]
     is_same_zone = member.zone and member.zone == s.zones.get(run.near)

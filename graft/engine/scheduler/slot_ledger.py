@@ -8,6 +8,7 @@ from typing import Final
 from graft.engine.graph import ELSEWHERE, JOB
 from graft.ids import StepKey
 from graft.plan.apps import abandoned_kind
+from graft.plan.named_queues import split_group_kind
 from graft.plan.quantities import Amounts
 
 TOTAL: Final = "*"  # the limit across all kinds
@@ -118,6 +119,12 @@ class SlotLedger:
     def abandoned(self, member: str, kind: str) -> int:
         """Return how many slots of an app are occupied by threads that have outlived their attempts."""
         return self._limits.get(member, {}).get(abandoned_kind(kind), 0)
+
+    def occupied(self, member: str, kind: str) -> int:
+        """Return how many slots of an app have an attempt or an abandoned thread, whatever their workers' queues."""
+        names = {*self._used.get(member, ()), *self._limits.get(member, ())}
+        groups = (name for name in names if split_group_kind(name)[0] == kind)
+        return sum(self.used(member, group) + self.abandoned(member, group) for group in groups)
 
     def limit(self, member: str, kind: str) -> int:
         """Return the number that a member with an open account has registered for a kind, or 0."""

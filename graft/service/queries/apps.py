@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 
 from graft.api.deployments import AppView, ReleaseView
 from graft.engine import Engine
 from graft.engine.census import ACTIVITIES, Topic
+from graft.engine.operations.releases import fallback
 from graft.engine.records import Lane
-from graft.engine.state import State
-from graft.namespaces import belongs_to
-from graft.plan.apps import AppRelease, release_key, slot_kind
+from graft.engine.state import State, app_requirements
+from graft.namespaces import belongs_to, unqualified
+from graft.plan.apps import AppRelease, release_key, slot_kind, split_slot_kind
+from graft.plan.named_queues import queue_in, serving_kinds
+from graft.statuses import NO_APP_WORKER, UNPLACEABLE
 
 
 def app_views(engine: Engine, namespace: str | None = None) -> list[AppView]:
@@ -32,12 +35,21 @@ def _app_view(state: State, name: str, releases: list[ReleaseView]) -> AppView:
     return AppView(name, tuple(releases), app.current, app.current_since, vacant_since)
 
 
-def lacks_worker(state: State, lane: Lane) -> bool:
-    """Return whether a lane's runs need a slot, and neither their release nor the current one has a worker."""
-    app = state.apps.get(lane.app)
-    names = (lane.release, "" if app is None else app.current)
-    releases = (state.releases.get(release_key(lane.app, name)) for name in names)
-    return lane.kind == "slot" and not any(release is not None and release.has_workers for release in releases)
+def no_worker_reason(state: State, lane: Lane) -> str:
+    """Return why no worker of a lane's release, or of the current one, can run its steps, or else ""."""
+    if lane.kind != "slot":
+        return ""
+    own = AppRelease(lane.app, lane.release)
+    reason = ""
+    for release in (own, fallback(state, own, lane.queue, is_function=lane.is_function)):
+        requirements = app_requirements(release, lane.flow, lane.queue, is_function=lane.is_function)
+        choice = state.placement.peek(requirements, state.members, state.meta.config)
+        record = state.releases.get(release_key(*release))
+        if choice.is_placeable and record is not None and record.has_workers:
+            return ""
+        reason = choice.reason.removeprefix(UNPLACEABLE)
+    # Placement gives no reason while no member is live.
+    return reason or f"{NO_APP_WORKER}{unqualified(lane.app)}, release {lane.release}, is connected"
 
 
 def _release_views(engine: Engine) -> dict[AppRelease, ReleaseView]:
@@ -55,10 +67,14 @@ def _release_views(engine: Engine) -> dict[AppRelease, ReleaseView]:
             parked[group.release] += len(group.runs)
         else:
             live[group.release] += len(group.runs)
+    reasons = defaultdict[AppRelease | None, set[str]](set)
+    for requirements, reason in state.placement.by_reason:
+        reasons[split_slot_kind(requirements.kind)].add(reason)
     for lane in state.lanes.values():
         own = AppRelease(lane.app, lane.release)
         live[own] += lane.runs
-        if lacks_worker(state, lane):
+        if reason := no_worker_reason(state, lane):
+            reasons[own].add(reason)
             stranded_steps[own] += lane.size
 
     stored = {AppRelease(record.app, record.release) for record in state.releases.values()}
@@ -70,12 +86,13 @@ def _release_views(engine: Engine) -> dict[AppRelease, ReleaseView]:
         views[own] = ReleaseView(
             release=own.release,
             registered_at=None if record is None else record.registered_at,
-            max_steps=sum(dict(member.slots).get(kind, 0) for member in members),
-            running_steps=sum(
-                state.ledger.used(member.id, kind) + state.ledger.abandoned(member.id, kind) for member in members
+            max_steps=sum(
+                dict(member.slots)[group] for member in members for group in serving_kinds(member.slots, kind)
             ),
+            running_steps=sum(state.ledger.occupied(member.id, kind) for member in members),
             live_runs=live[own],
             parked_runs=parked[own],
             steps_without_worker=stranded_steps[own],
+            queues_without_worker=tuple(sorted(set(map(queue_in, reasons[own])) - {""})),
         )
     return views

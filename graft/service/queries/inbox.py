@@ -208,7 +208,7 @@ def _stranded_item(view: StateView, paths: Paths, run: Run, steps: Sequence[Step
     # The function of an async flow may have started long before the last worker left.
     if (app := view.app(release.app)) is not None and app.vacant_since:
         since = max(since, app.vacant_since + view.meta().clock_offset)
-    text = f"{reason.removeprefix(UNPLACEABLE)}; {start_worker_hint(unqualified(release.app))}"
+    text = f"{reason.removeprefix(UNPLACEABLE)}; {start_worker_hint(unqualified(release.app), reason)}"
     return InboxItem(run.id, run.name, path, "no_worker", text, since)
 
 

@@ -14,7 +14,7 @@ from graft.engine.records import Run, RunCounts
 from graft.engine.run_counts import COUNT_RULES, MINUTE_MS, PERIOD_MINUTES, QUEUED, RUNNING, WAITING
 from graft.engine.state import State
 from graft.namespaces import belongs_to
-from graft.service.queries.apps import lacks_worker
+from graft.service.queries.apps import no_worker_reason
 from graft.statuses import FINAL
 
 
@@ -30,7 +30,7 @@ def queue_views(engine: Engine, view: StateView, now: int, namespace: str | None
     parked = _count_by_flow(engine, Topic.AWAITS_CODE)
     unserved = _count_by_flow(engine, Topic.STRANDED)
     for lane in state.lanes.values():
-        if lacks_worker(state, lane):
+        if no_worker_reason(state, lane):
             unserved[lane.flow] += lane.runs
     uncounted = _uncounted_runs(state)
     names = sorted(name for name in {*state.run_counts, *uncounted} if belongs_to(namespace, name))

@@ -25,8 +25,7 @@ from graft.ids import StepKey
 from graft.namespaces import belongs_to, namespace_of, unqualified
 from graft.plan.apps import release_of, start_worker_hint
 from graft.plan.pools import render_rate
-from graft.service.queries.apps import lacks_worker
-from graft.statuses import NO_APP_WORKER
+from graft.service.queries.apps import no_worker_reason
 
 MAX_NAMED: Final = 3
 MAX_HOLDERS: Final = 20
@@ -94,9 +93,10 @@ class WaitInspector:
         if not lanes:
             return ""
         lane = lanes[0]
-        app = unqualified(lane.app)
-        if lacks_worker(s, lane):
-            return f"{NO_APP_WORKER}{app}, release {lane.release}, is connected; {start_worker_hint(app)}"
+        for other in lanes:
+            if reason := no_worker_reason(s, other):
+                subject = "" if len({lane.queue for lane in lanes}) == 1 else "its run is in a backlog, and "
+                return f"{subject}{reason}; {start_worker_hint(unqualified(lane.app), reason)}"
         # With several lanes, the run's record does not say which is this step's.
         for name, count in lane.uses if len(lanes) == 1 else ():
             pool = find_pool(s, name)

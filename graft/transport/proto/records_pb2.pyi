@@ -1304,7 +1304,7 @@ class AppView(_message.Message):
     def __init__(self, name: _Optional[str] = ..., releases: _Optional[_Iterable[_Union[ReleaseView, _Mapping]]] = ..., current: _Optional[str] = ..., current_since: _Optional[int] = ..., vacant_since: _Optional[int] = ...) -> None: ...
 
 class ReleaseView(_message.Message):
-    __slots__ = ("release", "registered_at", "max_steps", "running_steps", "live_runs", "parked_runs", "steps_without_worker")
+    __slots__ = ("release", "registered_at", "max_steps", "running_steps", "live_runs", "parked_runs", "steps_without_worker", "queues_without_worker")
     RELEASE_FIELD_NUMBER: _ClassVar[int]
     REGISTERED_AT_FIELD_NUMBER: _ClassVar[int]
     MAX_STEPS_FIELD_NUMBER: _ClassVar[int]
@@ -1312,6 +1312,7 @@ class ReleaseView(_message.Message):
     LIVE_RUNS_FIELD_NUMBER: _ClassVar[int]
     PARKED_RUNS_FIELD_NUMBER: _ClassVar[int]
     STEPS_WITHOUT_WORKER_FIELD_NUMBER: _ClassVar[int]
+    QUEUES_WITHOUT_WORKER_FIELD_NUMBER: _ClassVar[int]
     release: str
     registered_at: int
     max_steps: int
@@ -1319,10 +1320,11 @@ class ReleaseView(_message.Message):
     live_runs: int
     parked_runs: int
     steps_without_worker: int
-    def __init__(self, release: _Optional[str] = ..., registered_at: _Optional[int] = ..., max_steps: _Optional[int] = ..., running_steps: _Optional[int] = ..., live_runs: _Optional[int] = ..., parked_runs: _Optional[int] = ..., steps_without_worker: _Optional[int] = ...) -> None: ...
+    queues_without_worker: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, release: _Optional[str] = ..., registered_at: _Optional[int] = ..., max_steps: _Optional[int] = ..., running_steps: _Optional[int] = ..., live_runs: _Optional[int] = ..., parked_runs: _Optional[int] = ..., steps_without_worker: _Optional[int] = ..., queues_without_worker: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class WorkerView(_message.Message):
-    __slots__ = ("app", "release", "member", "hostname", "pid", "identity", "since", "max_steps", "running", "is_leaving", "abandoned_threads")
+    __slots__ = ("app", "release", "member", "hostname", "pid", "identity", "since", "max_steps", "running", "is_leaving", "abandoned_threads", "queues")
     APP_FIELD_NUMBER: _ClassVar[int]
     RELEASE_FIELD_NUMBER: _ClassVar[int]
     MEMBER_FIELD_NUMBER: _ClassVar[int]
@@ -1334,6 +1336,7 @@ class WorkerView(_message.Message):
     RUNNING_FIELD_NUMBER: _ClassVar[int]
     IS_LEAVING_FIELD_NUMBER: _ClassVar[int]
     ABANDONED_THREADS_FIELD_NUMBER: _ClassVar[int]
+    QUEUES_FIELD_NUMBER: _ClassVar[int]
     app: str
     release: str
     member: str
@@ -1345,7 +1348,8 @@ class WorkerView(_message.Message):
     running: int
     is_leaving: bool
     abandoned_threads: int
-    def __init__(self, app: _Optional[str] = ..., release: _Optional[str] = ..., member: _Optional[str] = ..., hostname: _Optional[str] = ..., pid: _Optional[int] = ..., identity: _Optional[str] = ..., since: _Optional[int] = ..., max_steps: _Optional[int] = ..., running: _Optional[int] = ..., is_leaving: bool = ..., abandoned_threads: _Optional[int] = ...) -> None: ...
+    queues: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, app: _Optional[str] = ..., release: _Optional[str] = ..., member: _Optional[str] = ..., hostname: _Optional[str] = ..., pid: _Optional[int] = ..., identity: _Optional[str] = ..., since: _Optional[int] = ..., max_steps: _Optional[int] = ..., running: _Optional[int] = ..., is_leaving: bool = ..., abandoned_threads: _Optional[int] = ..., queues: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class CachedView(_message.Message):
     __slots__ = ("node", "run_id", "path", "made_at", "until", "size", "parts")

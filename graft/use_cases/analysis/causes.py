@@ -205,7 +205,7 @@ def _waiting(tree: RunTree, step: StepView) -> Iterator[Cause]:
     elif step.awaits_run:
         yield Cause("run", f"it waits for run {step.other_run}: see `graft explain {step.other_run}`")
     elif step.lacks_worker:
-        yield Cause("worker", f"it continues when a worker connects: {start_worker_hint(tree.view.app)}")
+        yield Cause("worker", f"it continues when a worker connects: {start_worker_hint(tree.view.app, step.reason)}")
     elif step.parks_run and tree.view.is_parked_by_exception:
         yield Cause("person", parked_by_exception_hint(tree.view.run_id, is_app=bool(tree.view.app)))
     elif tree.awaits_release(step):

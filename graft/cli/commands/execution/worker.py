@@ -24,6 +24,13 @@ from graft.use_cases.location import Location
 @click.command("worker")
 @click.argument("target", metavar="MODULE:APP")
 @click.option(
+    "--queue",
+    "queue_lists",
+    multiple=True,
+    metavar="NAME",
+    help="Serve only this queue; repeat it, or use commas (default: the app's queues, or else all).",
+)
+@click.option(
     "--max-steps",
     type=click.IntRange(min=1),
     metavar="N",
@@ -47,6 +54,7 @@ from graft.use_cases.location import Location
 def command(
     ctx: click.Context,
     target: str,
+    queue_lists: tuple[str, ...],
     max_steps: int | None,
     processes: int | None,
     max_tasks: int | None,
@@ -67,10 +75,12 @@ def command(
     from graft.apps.app import parse_drain
     from graft.apps.loading import load_app, load_object
     from graft.apps.standalone import make_lifespan, run_worker
+    from graft.plan.named_queues import parse_queues
 
     if max_tasks is not None and processes is None:
         raise UsageError("--max-tasks applies only to child processes", hint="add --processes N")
     drain_seconds = None if drain is None else parse_drain(drain)
+    queues = parse_queues([name for names in queue_lists for name in names.split(",")] or None)
     tune_memory()
     atexit.unregister(gc.freeze)  # A task may leave a file open that only the garbage collector flushes.
 
@@ -88,6 +98,11 @@ def command(
     with Interrupts() as interrupts, ExitStack() as stack:
         app = load_app(target)
         app.presence.location_override = with_app_location(ctx, location, app.location_arguments)
+        if app.presence.is_entered and (queues or processes):
+            option = "--queue" if queues else "--processes"
+            hint = "let the worker or its --lifespan enter the app"
+            raise UsageError(f"{option} cannot apply, because importing {target} enters the app", hint=hint)
+        app.queues = queues or app.queues
         app.max_steps = max_steps or processes or app.max_steps
         if drain_seconds is not None:
             app.drain_seconds = drain_seconds
@@ -95,9 +110,6 @@ def command(
             from graft.apps.children.messages import Setup
             from graft.apps.children.pool import PoolOptions
 
-            if app.presence.is_entered:
-                hint = "let the worker or its --lifespan enter the app"
-                raise UsageError(f"--processes cannot apply, because importing {target} enters the app", hint=hint)
             setup = Setup(target, lifespan, import_path, app.location, app.release, app._code_digest())
             app.presence.children = PoolOptions(processes, max_tasks, setup, environment, directory, stop_with)
         if probes is not None:

@@ -25,7 +25,7 @@ from graft.member.server.monitoring.spans import ENDS_ATTEMPT, async_node, error
 from graft.namespaces import namespace_of, qualify, unqualified
 from graft.observability.instruments import Labels, Measurements, Registry
 from graft.plan.calls import is_function
-from graft.service.queries.apps import app_views, lacks_worker
+from graft.service.queries.apps import app_views, no_worker_reason
 from graft.service.queries.queues import queue_views
 from graft.statuses import BAD, FINAL
 
@@ -236,7 +236,7 @@ class FlowMetrics(MemberObserver):
             if group.topic == Topic.AWAITS_CODE:
                 gauges[PARKED_RUNS][labels] += len(group.runs)
         for lane in engine.state.lanes.values():
-            if lacks_worker(engine.state, lane):
+            if no_worker_reason(engine.state, lane):
                 gauges[BLOCKED][*self._labels(lane.flow), "no_worker"] += lane.size
 
     def _sample_apps(self, gauges: Measurements) -> None:
