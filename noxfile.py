@@ -201,7 +201,7 @@ def slow(session: nox.Session) -> None:
 @nox.session
 def release(session: nox.Session) -> None:
     """Run what `.ci/run` leaves out: the release tier, longer simulations, other Pythons and the lowest versions."""
-    _sync(session, "--extra=test")
+    _sync(session, "--extra=test", "--group=release")
     for installer in sorted(Path(".ci").glob("install-*")):
         session.run_install(installer.absolute(), external=True)
     session.run("pytest", "-n", "auto", "-m", "release", env={"GRAFT_TEST_SERVERS": "required"})
