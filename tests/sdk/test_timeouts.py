@@ -19,7 +19,6 @@ INVALID = [
     ("30", ValueError, "'30' is not a duration"),
     ("99999w", ValueError, "'99999w' is longer than a century"),
     (math.nan, TypeError, "expected seconds, a timedelta or a string"),
-    (True, TypeError, "expected seconds"),
     ([1], TypeError, "expected seconds"),
 ]
 
@@ -52,7 +51,16 @@ def test_a_handle_has_the_parameters_of_the_protocol(handle, method):
 
 @pytest.mark.parametrize(
     ("timeout", "seconds"),
-    [(None, None), ("1m 30s", 90), (timedelta(hours=1), 3600), (Fraction(1, 2), 0.5), (-1, 0), (math.inf, math.inf)],
+    [
+        (None, None),
+        ("1m 30s", 90),
+        (timedelta(hours=1), 3600),
+        (Fraction(1, 2), 0.5),
+        (-1, 0),
+        (True, 1),
+        (False, 0),
+        (math.inf, math.inf),
+    ],
 )
 def test_a_timeout_is_converted_to_seconds(timeout, seconds):
     assert check_timeout(timeout) == seconds
