@@ -8,7 +8,10 @@ from __future__ import annotations
 
 import os
 import pickle
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -17,7 +20,7 @@ from attrs import frozen
 from graft.errors import GraftError, UsageError
 from graft.platform.interpreter import can_run_trio_thread
 from graft.sdk.client_threads import Endpoint, client_threads, find_endpoint
-from graft.sdk.messages import Call
+from graft.sdk.messages import Call, NoResponse
 from graft.sdk.processes import EngineProcess, engines, notify
 from graft.sdk.simulations import check_not_simulated
 from graft.sdk.waiters import Mailbox, Waiter
@@ -28,6 +31,36 @@ if TYPE_CHECKING:
     from graft.sdk.session import CallerSession
 
 MAX_ENGINES: Final = 3  # that may exit during one call
+
+_deadline: ContextVar[float | None] = ContextVar("graft_call_deadline", default=None)
+
+
+@contextmanager
+def outage_limit(seconds: float | None) -> Iterator[None]:
+    """Make the calls in a block raise NoResponse if no server responds after a caller's `timeout` has passed."""
+    outer = _deadline.get()
+    _deadline.set(None if seconds is None else time.monotonic() + seconds)
+    try:
+        yield
+    finally:
+        _deadline.set(outer)  # `reset` would fail if an abandoned coroutine is closed in another context.
+
+
+@contextmanager
+def request_limit(seconds: float | None, request_id: str) -> Iterator[None]:
+    """Apply `outage_limit` to a request, whose error has to say how to repeat it safely."""
+    try:
+        with outage_limit(seconds):
+            yield
+    except NoResponse as error:
+        advice = f"the request may have arrived, so repeat it with the id {request_id!r}"
+        raise NoResponse(f"{error}; {advice}", error.address) from None
+
+
+def seconds_left() -> float | None:
+    """Return the rest of the enclosing `outage_limit`, or None if there is no limit."""
+    deadline = _deadline.get()
+    return None if deadline is None else max(0.0, deadline - time.monotonic())
 
 
 def session_at(
@@ -57,7 +90,7 @@ class _SessionProxy:
         """Call a method. If its session is lost, repeat the call with the current state of its arguments."""
         location = self._location
         check_not_simulated(location)
-        call = Call(method, arguments, keywords, location.connect_timeout_seconds)
+        call = Call(method, arguments, keywords, location.connect_timeout_seconds, seconds_left())
         endpoint = self._direct_endpoint()
         tried: dict[EngineProcess, None] = {}
         shutdowns = engines.shutdowns

@@ -29,7 +29,7 @@ from graft.sdk.apps import (
     locate_app_file,
 )
 from graft.sdk.arguments import Data, RunName, Server, check_caller, location_arguments, message_of, run_name
-from graft.sdk.calls import session_at
+from graft.sdk.calls import request_limit, seconds_left, session_at
 from graft.sdk.client_threads import client_threads
 from graft.sdk.django_tests import warn_if_test_database_is_active
 from graft.sdk.flow_steps import step_in_flows
@@ -463,7 +463,8 @@ async def _load(
                 location = await confine(waiter, location, given)
             if location.is_remote or os.path.isdir(location.data):  # noqa: ASYNC240 - one stat
                 look_up = partial(session_at(location, waiter, is_app=None).deployed, flow, run_id)
-                if location.connect_timeout_seconds is not None:  # A shared lookup that fails is repeated.
+                # A shared lookup that fails is repeated, which would exceed either limit.
+                if location.connect_timeout_seconds is not None or seconds_left() is not None:
                     return await look_up(), None, location
                 return await waiter.share((location, flow, run_id), look_up), None, location
     loaded = await _compile(waiter, flow)
@@ -626,8 +627,12 @@ async def _request(
     returns: Any,
     options: _StartOptions,
 ) -> Any:
-    handle = await _deliver(waiter, flow, params, name, message, **options)
-    return handle._convert_reply(await handle._session.reply(handle.id, message.id, seconds), message.name, returns)
+    with request_limit(seconds, message.id):
+        handle = await _deliver(waiter, flow, params, name, message, **options)
+    # The start may have had to compile the flow and launch an engine, which does not shorten the wait for the reply.
+    with request_limit(seconds, message.id):
+        reply = await handle._session.reply(handle.id, message.id, seconds, seconds)
+    return handle._convert_reply(reply, message.name, returns)
 
 
 async def _run(

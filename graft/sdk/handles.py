@@ -25,7 +25,7 @@ from graft.programs.results import ResultType
 from graft.safe_text import plain_text
 from graft.sdk.apps import apps_at, check_may_block
 from graft.sdk.arguments import message_of
-from graft.sdk.calls import session_at
+from graft.sdk.calls import outage_limit, request_limit, seconds_left, session_at
 from graft.sdk.messages import Failure, Outputs
 from graft.sdk.processes import notify
 from graft.sdk.results import import_result_module, restore_exception
@@ -89,7 +89,9 @@ class AsyncRun(AsyncHandle[R]):
 
     async def result(self, timeout: Duration | None = None) -> R:  # noqa: ASYNC109 - shared with `Run`
         """Wait for the result. See `Run.result`."""
-        return cast("R", await self._result(check_timeout(timeout), resume=True))
+        seconds = check_timeout(timeout)
+        with outage_limit(seconds):
+            return cast("R", await self._result(seconds, resume=True))
 
     async def _result(self, seconds: float | None, *, resume: bool) -> Any:
         if seconds != 0:
@@ -185,7 +187,9 @@ class AsyncRun(AsyncHandle[R]):
         if after is not None:
             after = check_after(after)
             self._check_may_wait()
-        view = await self._session.state(self.id, after, check_timeout(timeout))
+        seconds = check_timeout(timeout)
+        with outage_limit(seconds):
+            view = await self._session.state(self.id, after, seconds)
         if returns is Any:
             return to_state(view)
         return convert_state(returns, escape(view.fields), Decoder(), run_id=self.id)
@@ -225,7 +229,11 @@ class AsyncRun(AsyncHandle[R]):
         request = operations.Request(
             self.id, message.name, message.data, message.id, changed_fields=message.changed_fields
         )
-        return self._convert_reply(await self._session.request(request, check_timeout(timeout)), name, returns)
+        seconds = check_timeout(timeout)
+        with request_limit(seconds, request.id):
+            await self._session.request(request)
+            reply = await self._session.reply(self.id, request.id, seconds, seconds_left())
+        return self._convert_reply(reply, name, returns)
 
     def _convert_reply(self, reply: ReplyView, name: str, returns: Any) -> Any:
         if returns is Any:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
 from attrs import Factory, frozen
 
-from graft.errors import GraftError
+from graft.errors import GraftError, Unreachable
 from graft.storage.blobs.buffers import Blobs
 
 if TYPE_CHECKING:
@@ -51,6 +51,14 @@ class Call(NamedTuple):
     arguments: tuple[Any, ...]
     keywords: dict[str, Any]
     connect_timeout_seconds: float | None
+    seconds_left: float | None = None  # of the caller's `timeout`
+
+
+class NoResponse(TimeoutError, Unreachable):
+    """A caller's `timeout` has passed while no server responded. Handlers of either base class catch it."""
+
+    def __init__(self, message: str, address: str = "") -> None:
+        Unreachable.__init__(self, message, address=address)
 
 
 class NeedsEngine(Exception):

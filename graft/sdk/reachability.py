@@ -3,6 +3,8 @@
 A deadline for the whole call would also end a healthy wait or a long upload. Shorter timeouts in the client would need
 a connection for each value, and would add up over addresses and requests. So slow calls share a probe instead. It
 outlives them, which lets the client fail over from a silent member even if every caller gives up before that.
+
+A caller's `timeout` uses the same probe, so that `result(timeout=0)` can still fetch a result from a healthy server.
 """
 
 from __future__ import annotations
@@ -17,13 +19,14 @@ from graft.api.protocol import Service
 from graft.client.link import is_transient
 from graft.client.streams import open_background_nursery
 from graft.errors import GraftError, Unreachable
-from graft.sdk.messages import first_error
+from graft.sdk.messages import NoResponse, first_error
 
 T = TypeVar("T")
 
 PROBES_PER_TIMEOUT: Final = 4
 PROBED_RUN: Final = "connection-probe"  # Every caller may read a run, and a missing one is a response too.
 REPEAT_SECONDS: Final = 1.0  # before a call that the client has given up is repeated
+RESPONSE_SECONDS: Final = 1.0  # that servers have to respond, however short a `timeout` is
 
 
 class Reachability:
@@ -61,7 +64,18 @@ class Reachability:
                     return result
                 await trio.sleep(REPEAT_SECONDS)
 
-    async def _watch(self, seconds: float, errors: Sequence[GraftError]) -> NoReturn:
+    async def call_within(self, function: Callable[[], Awaitable[T]], seconds: float) -> T:
+        """Call a function. Raises NoResponse if `seconds` have passed and the cluster does not respond."""
+        async with open_background_nursery() as nursery:
+            nursery.start_soon(self._watch_deadline, seconds)
+            return await function()
+
+    async def _watch_deadline(self, seconds: float) -> NoReturn:
+        await trio.sleep(max(0.0, seconds - RESPONSE_SECONDS))
+        await self._wait_for_silence(RESPONSE_SECONDS)
+        raise NoResponse(f"{', '.join(self._servers)}: no response within the `timeout`", self._servers[0])
+
+    async def _wait_for_silence(self, seconds: float) -> None:
         called_at = trio.current_time()
         interval = seconds / PROBES_PER_TIMEOUT
         while (silence := trio.current_time() - max(called_at, self._responded_at)) < seconds:
@@ -72,6 +86,9 @@ class Reachability:
                 self._is_probing = True
                 self._nursery.start_soon(self._probe)
             await trio.sleep(min(interval, seconds - silence))
+
+    async def _watch(self, seconds: float, errors: Sequence[GraftError]) -> NoReturn:
+        await self._wait_for_silence(seconds)
         if errors:
             raise errors[-1]
         raise Unreachable(

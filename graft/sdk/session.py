@@ -166,9 +166,7 @@ class CallerSession:
     instead of changing a local run that belongs to no app.
     """
 
-    WAITS: Final = frozenset(
-        {"result", "events", "pending_approval", "wait_for_step", "state", "request", "reply", "stream"}
-    )
+    WAITS: Final = frozenset({"result", "events", "pending_approval", "wait_for_step", "state", "reply", "stream"})
     """The methods that are cancelled when the host stops waiting for them."""
 
     def __init__(
@@ -211,10 +209,12 @@ class CallerSession:
             name: value.copy() if isinstance(value, Counter) else value for name, value in call.keywords.items()
         }
         method = partial(getattr(self, call.method), *call.arguments, **keywords)
+        if self._location.is_remote and call.connect_timeout_seconds is not None:
+            method = partial(self._reachability.call, method, call.connect_timeout_seconds)
+        if self._location.is_remote and call.seconds_left is not None:
+            method = partial(self._reachability.call_within, method, call.seconds_left)
         with wait_scope if call.method in self.WAITS else trio.CancelScope():
-            if call.connect_timeout_seconds is None or not self._location.is_remote:
-                return await method()
-            return await self._reachability.call(method, call.connect_timeout_seconds)
+            return await method()
         return None
 
     @cached_property
@@ -647,12 +647,11 @@ class CallerSession:
             raise TimeoutError(f"run {run_id} has published nothing after version {after} in {seconds:g} s")
         return view
 
-    async def request(self, request: Request, seconds: float | None) -> ReplyView:
-        with trio.CancelScope(shield=True):  # like any other operation
-            await self._submit(request)
-        return await self.reply(request.run_id, request.id, seconds)
+    async def request(self, request: Request) -> None:
+        await self._submit(request)
 
-    async def reply(self, run_id: str, id: str, seconds: float | None) -> ReplyView:
+    async def reply(self, run_id: str, id: str, seconds: float | None, seconds_left: float | None) -> ReplyView:
+        """Wait for a reply, for as much of the timeout `seconds` as is left after sending the request."""
         is_explained = False
 
         async def poll(wait_seconds: float) -> ReplyView:
@@ -664,7 +663,7 @@ class CallerSession:
                 is_explained = await self._explain_pending_request(run_id)
             return view
 
-        view = await self._poll(run_id, poll, lambda view: view.status != "pending", seconds)
+        view = await self._poll(run_id, poll, lambda view: view.status != "pending", seconds_left)
         if view is None:
             problem = f"run {run_id} has not replied in {seconds:g} s"
             raise TimeoutError(f"{problem}; the request stands, and repeating it with the id {id!r} waits again")

@@ -1,6 +1,7 @@
 """With a server or an app, the library is an ordinary client in the caller's own process."""
 
 import asyncio
+import pickle
 import select
 import signal
 import socket
@@ -9,6 +10,7 @@ import sys
 import tempfile
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import pytest
 import trio
@@ -18,6 +20,7 @@ from graft.errors import GraftError, UnknownRun, Unreachable, UsageError
 from graft.platform.interpreter import python_executable
 from graft.sdk.processes import engines
 from graft.sdk.reachability import Reachability
+from graft.sdk.waiters import BLOCKING
 from tests.apps.harness import kill_owner, release_directory
 from tests.support.background import background_server
 from tests.support.waiting import until_sync
@@ -151,6 +154,25 @@ def test_connect_timeout_bounds_the_wait_for_a_dead_or_silent_server(is_listenin
             graft.start(flow, connect_timeout=0)
 
 
+@pytest.mark.parametrize("is_listening", [False, True])
+def test_a_timeout_bounds_the_wait_for_a_dead_or_silent_server(is_listening, monkeypatch):
+    monkeypatch.setattr("graft.sdk.reachability.RESPONSE_SECONDS", 0.01)
+    with socket.socket() as listener:
+        listener.bind(("127.0.0.1", 0))
+        if is_listening:
+            listener.listen()
+        app = graft.App("shop", server=f"127.0.0.1:{listener.getsockname()[1]}")
+        run = graft.Run(graft.AsyncRun("a", app.location, None, BLOCKING, is_app=True))
+        with_start = partial(graft.request_with_start, app.flow(echo), "ask", id="a", request_id="q")
+        for call in (run.result, run.state, partial(run.state, after=0), partial(run.request, "ask"), with_start):
+            with pytest.raises(TimeoutError, match="no response within the `timeout`") as caught:
+                call(timeout="20ms")
+            assert isinstance(caught.value, Unreachable)
+    copy = pickle.loads(pickle.dumps(caught.value))
+    assert str(copy).endswith("repeat it with the id 'q'")
+    assert copy.address == app.location.servers[0]
+
+
 class Outage:
     """A service that is down for a period, and whose client gives up after ten seconds."""
 
@@ -176,3 +198,10 @@ async def test_connect_timeout_can_outlast_the_retries_of_the_client(autojump_cl
     service = Outage(0, 30)
     with pytest.raises(UnknownRun):
         await Reachability(service, ["a:1"], nursery).call(service.summary, 60)
+
+
+@pytest.mark.parametrize(("outage", "seconds", "end"), [(0, 5, 5), (0, 0, 1), (100, 0, 101)])
+async def test_a_timeout_interrupts_a_call_only_during_an_outage(autojump_clock, nursery, outage, seconds, end):
+    with pytest.raises(TimeoutError):
+        await Reachability(Outage(outage, 200), ["a:1"], nursery).call_within(trio.sleep_forever, seconds)
+    assert end - 0.25 <= trio.current_time() <= end
