@@ -21,39 +21,46 @@ On PostgreSQL, the function may change the search path or the role. The result i
 has the claim, by its qualified name, and in the role that made the claim.
 
 The protocol is written once, as coroutines. With a synchronous driver they never suspend, so they need no event loop.
-No driver is imported here before the caller has passed one of its connections.
 """
 
 from __future__ import annotations
 
 import hashlib
-import importlib
 import inspect
 import re
-import sys
 import threading
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar, TypeVarTuple, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, TypeVarTuple, cast
 from weakref import WeakKeyDictionary
 
 import msgspec
 
-from graft.errors import GraftError
 from graft.ids import TRANSACTIONS_TABLE
+from graft.sdk.database_drivers import (
+    BODY_HINT,
+    LOCK_CREATION,
+    Driver,
+    TransactionError,
+    adapt,
+    driver_error,
+    is_error,
+    resolve,
+    run_sync,
+)
+from graft.sdk.outbox.table import create_table
 from graft.usercode import Context
 from graft.usercode.by_value.files import without_digests
 from graft.values import CodecError, Decoder, Encoder
-from graft.values.classes import class_name
 from graft.worker.python.current_step import running_step, thread_owner
 from graft.worker.python.typed_values import exact_value, make_decoder
 
 if TYPE_CHECKING:
     from graft.worker.attempt import RunningAttempt
 
-__all__ = ["TransactionError", "ahas_committed", "atransact", "has_committed", "prune", "transact"]
+__all__ = ["TransactionError", "ahas_committed", "atransact", "create_outbox", "has_committed", "prune", "transact"]
 
 T = TypeVar("T")
 Connection = TypeVar("Connection")
@@ -71,7 +78,6 @@ _CREATE: Final = """CREATE TABLE IF NOT EXISTS {table} (
     result TEXT,
     recorded_at BIGINT NOT NULL
 )"""
-_LOCK_CREATION: Final = "SELECT pg_advisory_xact_lock(444300617332)"  # "graft" in ASCII
 _INSERT: Final = (
     "INSERT INTO {table} (id, run_id, step_key, call_digest, result, recorded_at) "
     "VALUES (:id, :run_id, :step_key, :call_digest, :result, :recorded_at) ON CONFLICT (id) "
@@ -93,15 +99,10 @@ _NO_TABLE: Final = ("42P01", f"no such table: {_TABLE}")
 _NO_SAVEPOINT: Final = ("3B001", "no such savepoint")
 _SERIALIZATION_FAILURE: Final = ("40001",)
 
-_BODY_HINT: Final = "return to commit, raise to roll back, and use a savepoint to roll back a part"
 
 _lock: Final = threading.Lock()
 _names: Final[WeakKeyDictionary[Context, set[object]]] = WeakKeyDictionary()  # of calls that run or have succeeded
 _busy_connections: Final[set[object]] = set()  # by `id`
-
-
-class TransactionError(GraftError):
-    """A database step was refused, because it could not be applied exactly once."""
 
 
 def transact(
@@ -134,7 +135,7 @@ def transact(
     Raises:
         TransactionError: An argument or the result is unsuitable, or the record does not match this call.
     """
-    return cast("T", _run_sync(_transact(ctx, _adapt(connection, is_async=False), body, args, name, schema)))
+    return cast("T", run_sync(_transact(ctx, _adapt(connection, is_async=False), body, args, name, schema)))
 
 
 async def atransact(
@@ -165,7 +166,7 @@ def has_committed(ctx: Context, connection: object, /, *, name: str = "", schema
     Raises:
         TransactionError: The caller is not an undo, the connection is unsuitable, or the outcome is unknown.
     """
-    return _run_sync(_has_committed(ctx, _adapt(connection, is_async=False), name, schema))
+    return run_sync(_has_committed(ctx, _adapt(connection, is_async=False), name, schema))
 
 
 async def ahas_committed(ctx: Context, connection: object, /, *, name: str = "", schema: str | None = None) -> bool:
@@ -185,7 +186,16 @@ def prune(connection: object, /, *, older_than: timedelta, schema: str | None = 
     if not isinstance(older_than, timedelta) or older_than <= timedelta(0):
         raise TransactionError(f"`older_than` must be a positive timedelta, not {older_than!r}")
     cutoff = int(time.time() - older_than.total_seconds())
-    return _run_sync(_prune(_adapt(connection, is_async=False), cutoff, schema))
+    return run_sync(_prune(_adapt(connection, is_async=False), cutoff, schema))
+
+
+def create_outbox(connection: object, /) -> None:
+    """Create the table `graft_outbox`, unless it exists. Call this in a migration if workers may not create tables.
+
+    Args:
+        connection: A connection of a kind that `transact` takes. If it is in a transaction, the caller commits that.
+    """
+    create_table(_adapt(connection, is_async=False))
 
 
 # The protocol
@@ -209,7 +219,7 @@ class _TransactionEnded(Exception):
 
 
 async def _transact(
-    ctx: Context, driver: _Driver, body: Callable[..., Any], args: tuple[Any, ...], name: str, schema: str | None
+    ctx: Context, driver: Driver, body: Callable[..., Any], args: tuple[Any, ...], name: str, schema: str | None
 ) -> Any:
     _check_context(ctx)
     _check_body(body)
@@ -240,7 +250,7 @@ async def _transact(
         return result
 
 
-async def _has_committed(ctx: Context, driver: _Driver, name: str, schema: str | None) -> bool:
+async def _has_committed(ctx: Context, driver: Driver, name: str, schema: str | None) -> bool:
     _check_context(ctx)
     if not ctx.undoes_key:
         raise TransactionError("`has_committed` works only in an undo", hint="`transact` already skips a repeat")
@@ -253,20 +263,20 @@ async def _has_committed(ctx: Context, driver: _Driver, name: str, schema: str |
             return record is not None and record.result is not None
 
 
-async def _prune(driver: _Driver, cutoff: int, schema: str | None) -> int:
+async def _prune(driver: Driver, cutoff: int, schema: str | None) -> int:
     statement = _PRUNE.format(table=_table_name(driver, schema))
     with _reserve_connection(driver):
         try:
             async with driver.transaction():
                 return int((await driver.execute(statement, {"cutoff": cutoff})).rowcount)
         except Exception as error:
-            if _is_error(error, _NO_TABLE):
+            if is_error(error, _NO_TABLE):
                 return 0
             raise
 
 
 @asynccontextmanager
-async def _claim(driver: _Driver, table: str, row: dict[str, Any]) -> AsyncIterator[_Record | None]:
+async def _claim(driver: Driver, table: str, row: dict[str, Any]) -> AsyncIterator[_Record | None]:
     """Open a transaction that inserts `row`, and yield None, or else the record that has its id.
 
     The table is created only once it proves to be missing, so a role that may not create tables can use one.
@@ -286,23 +296,23 @@ async def _claim(driver: _Driver, table: str, row: dict[str, Any]) -> AsyncItera
                 return
         except Exception as error:
             # Above READ COMMITTED, the loser of an overlap needs a new snapshot to see the winner's row.
-            if is_claimed or not remaining or not _is_error(error, _NO_TABLE + _SERIALIZATION_FAILURE):
+            if is_claimed or not remaining or not is_error(error, _NO_TABLE + _SERIALIZATION_FAILURE):
                 raise
-            needs_table = _is_error(error, _NO_TABLE)
+            needs_table = is_error(error, _NO_TABLE)
         if needs_table:
             async with driver.transaction():
                 if driver.is_postgresql:  # where concurrent `IF NOT EXISTS` statements collide in the catalog
-                    await driver.execute(_LOCK_CREATION, {})
+                    await driver.execute(LOCK_CREATION, {})
                 await driver.execute(_CREATE.format(table=table), {})
 
 
-async def _fetch_row(driver: _Driver, statement: str, parameters: dict[str, Any]) -> list[Any]:
+async def _fetch_row(driver: Driver, statement: str, parameters: dict[str, Any]) -> list[Any]:
     """Return the columns of a query's first row, or an empty list if it has no rows."""
-    row = await _resolve((await driver.execute(statement, parameters)).fetchone())
+    row = await resolve((await driver.execute(statement, parameters)).fetchone())
     return [column.decode() if isinstance(column, bytes) else column for column in row or ()]
 
 
-def _table_name(driver: _Driver, schema: str | None) -> str:
+def _table_name(driver: Driver, schema: str | None) -> str:
     """Return the table's name in SQL, without any character that a driver could take for a placeholder."""
     if schema is None:
         return _TABLE
@@ -314,16 +324,16 @@ def _table_name(driver: _Driver, schema: str | None) -> str:
     return f'"{schema}".{_TABLE}' if escaped == schema else f'U&"{escaped}".{_TABLE}'
 
 
-async def _read_settings(driver: _Driver) -> _Settings:
+async def _read_settings(driver: Driver) -> _Settings:
     return _Settings(*await _fetch_row(driver, _SELECT_SETTINGS, {})) if driver.is_postgresql else _Settings()
 
 
-async def _switch_role(driver: _Driver, current: str, role: str) -> None:
+async def _switch_role(driver: Driver, current: str, role: str) -> None:
     if role != current:
         await driver.execute(_SET_LOCAL_ROLE, {"role": role})
 
 
-async def _restore_search_path(driver: _Driver, before: _Settings) -> None:
+async def _restore_search_path(driver: Driver, before: _Settings) -> None:
     """Revert a body's `SET search_path`, or else a repeat on this connection would look for the record elsewhere.
 
     Only after the commit can it be told from `SET LOCAL`. No caller can rely on it, since a repeat skips the body.
@@ -333,7 +343,7 @@ async def _restore_search_path(driver: _Driver, before: _Settings) -> None:
             await driver.execute(_SET_SEARCH_PATH, {"search_path": before.search_path})
 
 
-async def _call_body(driver: _Driver, body: Callable[..., Any], args: tuple[Any, ...]) -> Any:
+async def _call_body(driver: Driver, body: Callable[..., Any], args: tuple[Any, ...]) -> Any:
     """Return the body's result. Raises _TransactionEnded, which shows in that a savepoint has disappeared."""
     await driver.execute("SAVEPOINT graft_claim", {})
     try:
@@ -342,20 +352,20 @@ async def _call_body(driver: _Driver, body: Callable[..., Any], args: tuple[Any,
             if inspect.iscoroutine(result):
                 result.close()
             raise TransactionError("`atransact` takes an `async def`, and `transact` takes a `def`")
-        result = await _resolve(result)
+        result = await resolve(result)
     except Exception as error:
-        if not hasattr(_driver_error(error), "sqlite_errorcode"):  # after which SQLite may roll back by itself
+        if not hasattr(driver_error(error), "sqlite_errorcode"):  # after which SQLite may roll back by itself
             try:
                 await driver.execute("ROLLBACK TO graft_claim", {})  # noqa: ASYNC120 - cancellation takes precedence
             except Exception as failure:
-                if _is_error(failure, _NO_SAVEPOINT):
+                if is_error(failure, _NO_SAVEPOINT):
                     raise _TransactionEnded from error
         raise
     await driver.flush()
     try:
         await driver.execute("RELEASE graft_claim", {})
     except Exception as error:
-        if _is_error(error, _NO_SAVEPOINT):
+        if is_error(error, _NO_SAVEPOINT):
             raise _TransactionEnded from None
         raise
     return result
@@ -397,7 +407,7 @@ def _recorded_result(table: str, row: dict[str, Any], record: _Record) -> str:
 def _unknown_outcome(table: str, row: dict[str, Any]) -> TransactionError:
     return TransactionError(
         f"the body of `{row['step_key']}` committed or rolled back by itself, so it may be partly applied",
-        hint=f"in a body, {_BODY_HINT}. Give pandas' `to_sql` a SQLAlchemy connection, since it commits one of "
+        hint=f"in a body, {BODY_HINT}. Give pandas' `to_sql` a SQLAlchemy connection, since it commits one of "
         f"sqlite3. To run the step again, revert its changes and DELETE FROM {table} WHERE id = '{row['id']}'",
     )
 
@@ -462,7 +472,7 @@ def _reserve_name(ctx: Context, name: str) -> Iterator[None]:
 
 
 @contextmanager
-def _reserve_connection(driver: _Driver) -> Iterator[None]:
+def _reserve_connection(driver: Driver) -> Iterator[None]:
     key = id(driver.connection)
     _reserve(_busy_connections, key, "the connection is already in a transaction", hint="open one for each step")
     try:
@@ -478,318 +488,6 @@ def _reserve(reserved: set[object], key: object, message: str, hint: str) -> Non
         reserved.add(key)
 
 
-def _driver_error(error: Exception) -> BaseException:
-    """Return the error that SQLAlchemy or Django has wrapped, or else `error`."""
-    is_django = isinstance(error, getattr(sys.modules.get("django.db"), "Error", ()))
-    original = error.__cause__ if is_django else getattr(error, "orig", None)
-    return original if isinstance(original, BaseException) else error
-
-
-def _is_error(error: Exception, signs: tuple[str, ...]) -> bool:
-    original = _driver_error(error)
-    if original.args and isinstance(fields := original.args[0], dict):  # pg8000 passes on those of the server's message
-        return str(fields.get("C")).startswith(signs)
-    return str(getattr(original, "sqlstate", None) or getattr(original, "pgcode", None) or original).startswith(signs)
-
-
-def _run_sync(coroutine: Coroutine[Any, Any, T]) -> T:
-    try:
-        coroutine.send(None)
-    except StopIteration as stop:
-        return cast("T", stop.value)
-    raise AssertionError("a synchronous driver has suspended")
-
-
-async def _resolve(value: Any) -> Any:
-    return await value if inspect.isawaitable(value) else value
-
-
-# Drivers
-
-
-class _Driver(Protocol):
-    connection: Any
-    is_async: bool
-    is_postgresql: bool
-
-    def transaction(self) -> AbstractAsyncContextManager[None]:
-        """Commit the block, or roll it back if it raises. Raises TransactionError if it would not be atomic."""
-
-    async def execute(self, statement: str, parameters: dict[str, Any]) -> Any:
-        """Execute a statement with `:name` placeholders, and return a cursor whose rows are tuples."""
-
-    async def flush(self) -> None:
-        """Send the writes that the library has buffered."""
-
-
-def _adapt(connection: object, *, is_async: bool) -> _Driver:
-    for module, name, resolve in _PROXIES:
-        if isinstance(connection, getattr(sys.modules.get(module), name, ())):
-            connection = resolve(connection)
-    for module, name, adapter in _DRIVERS:
-        if isinstance(connection, getattr(sys.modules.get(module), name, ())):
-            if name.startswith("Async") != is_async:
-                hint = "`atransact` and `ahas_committed` take async connections, and the other functions do not"
-                raise TransactionError(f"a {name} is {'not ' * is_async}asynchronous", hint=hint)
-            return adapter(connection, is_async)
-    hint = "pass a connection of sqlite3, psycopg 3, SQLAlchemy or Django, or a SQLAlchemy session"
-    raise TransactionError(f"a {class_name(type(connection))} is not a supported connection", hint=hint)
-
-
-def _check_idle(in_transaction: bool) -> None:
-    if in_transaction:
-        hint = "commit first, or move the earlier statements into the body"
-        raise TransactionError("the connection is already in a transaction", hint=hint)
-
-
-def _check_manual_commit(connection: Any) -> None:
-    """Refuse autocommit, in which whatever follows a rollback in the body would be committed without a record."""
-    is_sqlite_autocommit = hasattr(connection, "in_transaction") and connection.isolation_level is None
-    if is_sqlite_autocommit or getattr(connection, "autocommit", None) is True:
-        hint = "connect without `autocommit`, `isolation_level=None` or `isolation_level='AUTOCOMMIT'`"
-        raise TransactionError("the connection is in autocommit mode", hint=hint)
-
-
-def _check_dialect(dialect: str) -> str:
-    if dialect not in ("sqlite", "postgresql"):
-        raise TransactionError(f"the database must be SQLite or PostgreSQL, not {dialect}")
-    return dialect
-
-
-@contextmanager
-def _unprepared(connection: Any) -> Iterator[None]:
-    """Keep psycopg from preparing statements, which a pooler in transaction mode, such as PgBouncer, may lose."""
-    threshold = getattr(connection, "prepare_threshold", None)
-    if threshold is not None:
-        connection.prepare_threshold = None
-    try:
-        yield
-    finally:
-        if threshold is not None:
-            connection.prepare_threshold = threshold
-
-
-def _to_pyformat(statement: str) -> str:
-    return re.sub(r":(\w+)", r"%(\1)s", statement)
-
-
-async def _enter(stack: AsyncExitStack, manager: Any) -> Any:
-    return await stack.enter_async_context(manager) if hasattr(manager, "__aenter__") else stack.enter_context(manager)
-
-
-class _Sqlite:
-    """A sqlite3 connection. The claim begins the transaction, so it holds no lock while it waits for one."""
-
-    is_postgresql = False
-
-    def __init__(self, connection: Any, is_async: bool) -> None:
-        self.connection, self.is_async = connection, is_async
-
-    @asynccontextmanager
-    async def transaction(self) -> AsyncIterator[None]:
-        if getattr(self.connection, "autocommit", None) is False:
-            message = "with `autocommit=False`, a sqlite3 connection is always in a transaction"
-            raise TransactionError(message, hint="connect without `autocommit`")
-        _check_idle(self.connection.in_transaction)
-        _check_manual_commit(self.connection)
-        with self.connection:
-            yield
-
-    async def execute(self, statement: str, parameters: dict[str, Any]) -> Any:
-        cursor = self.connection.cursor()
-        cursor.row_factory = None
-        return cursor.execute(statement, parameters)
-
-    async def flush(self) -> None:
-        pass
-
-
-class _Psycopg:
-    """A psycopg connection. Its transaction block makes `commit()` and `rollback()` raise."""
-
-    is_postgresql = True
-
-    def __init__(self, connection: Any, is_async: bool) -> None:
-        self.connection, self.is_async = connection, is_async
-
-    @asynccontextmanager
-    async def transaction(self) -> AsyncIterator[None]:
-        _check_idle(self.connection.info.transaction_status.name not in ("IDLE", "UNKNOWN"))  # UNKNOWN: it is closed
-        _check_manual_commit(self.connection)
-        if self.connection.info.pipeline_status:
-            raise TransactionError("the connection is in pipeline mode", hint="enter the pipeline in the body")
-        is_complete = False
-        async with AsyncExitStack() as stack:
-            await _enter(stack, self.connection.transaction())
-            yield
-            is_complete = not self.connection.closed
-        if not is_complete:  # the block swallows `psycopg.Rollback`, and exits quietly if the connection is closed
-            raise TransactionError("the transaction was rolled back", hint="raise an exception other than `Rollback`")
-
-    async def execute(self, statement: str, parameters: dict[str, Any]) -> Any:
-        import psycopg
-
-        factory: Any = psycopg.AsyncCursor if self.is_async else psycopg.Cursor  # the connection may have another
-        cursor = factory(self.connection, row_factory=psycopg.rows.tuple_row)
-        with _unprepared(self.connection):
-            return await _resolve(cursor.execute(_to_pyformat(statement), parameters or None))
-
-    async def flush(self) -> None:
-        pass
-
-
-class _Session:
-    """A SQLAlchemy session. Its `begin` block refuses statements after a rollback, and listeners refuse the rest."""
-
-    def __init__(self, connection: Any, is_async: bool) -> None:
-        import sqlalchemy
-
-        self.connection = connection
-        self.is_async = is_async
-        self._session = connection.sync_session if is_async else connection
-        try:
-            self._bind = self._session.bind or self._session.get_bind()  # a subclass may choose, as Flask's does
-        except sqlalchemy.exc.UnboundExecutionError:
-            raise TransactionError("the session has no engine", hint="create it with `Session(engine)`") from None
-        self.is_postgresql = _check_dialect(self._bind.dialect.name) == "postgresql"
-
-    @asynccontextmanager
-    async def transaction(self) -> AsyncIterator[None]:
-        import sqlalchemy
-
-        _check_idle(self._session.in_transaction())
-        _check_idle(isinstance(self._bind, sqlalchemy.Connection) and self._bind.in_transaction())
-        async with AsyncExitStack() as stack:
-            await _enter(stack, self.connection.begin())
-            self._link = await _resolve(self.connection.connection())
-            self._sync_link = self._link.sync_connection if self.is_async else self._link
-            self._transaction = self._session.get_transaction()
-            _check_pooled_connection(self._sync_link)
-            _listen(stack, self._session, "before_commit", self._on_commit)
-            _listen(stack, self._session, "after_begin", self._on_begin)
-            yield
-
-    def _on_commit(self, session: Any) -> None:
-        if not session.in_nested_transaction():
-            raise TransactionError("the body must not commit", hint=_BODY_HINT)
-
-    def _on_begin(self, _session: Any, _transaction: Any, link: Any) -> None:
-        if link is not self._sync_link:
-            self._transaction = None  # in case the body catches the error
-            raise TransactionError("the body must use only one of the session's engines", hint="use a step for each")
-
-    async def execute(self, statement: str, parameters: dict[str, Any]) -> Any:
-        return await _execute_text(self._link, statement, parameters)
-
-    async def flush(self) -> None:
-        _check_active(self._transaction)
-        await _resolve(self.connection.flush())
-
-
-class _Core:
-    """A SQLAlchemy connection. Its `begin` block refuses statements after a rollback, and a listener a commit."""
-
-    def __init__(self, connection: Any, is_async: bool) -> None:
-        self.connection = connection
-        self.is_async = is_async
-        self.is_postgresql = _check_dialect(connection.dialect.name) == "postgresql"
-
-    @asynccontextmanager
-    async def transaction(self) -> AsyncIterator[None]:
-        _check_idle(self.connection.in_transaction())
-        async with AsyncExitStack() as stack:
-            stack.push_async_callback(self._reset)
-            self._transaction = await _enter(stack, self.connection.begin())
-            link = self.connection.sync_connection if self.is_async else self.connection
-            _check_pooled_connection(link)
-            _listen(stack, link, "commit", self._on_commit)
-            yield
-
-    async def _reset(self) -> None:
-        """Make the connection usable again, which it is not after a refused commit."""
-        await _resolve(self.connection.rollback())
-
-    def _on_commit(self, link: Any) -> None:
-        link.connection.rollback()  # SQLAlchemy assumes that a failed commit has ended the transaction
-        raise TransactionError("the body must not commit", hint=_BODY_HINT)
-
-    async def execute(self, statement: str, parameters: dict[str, Any]) -> Any:
-        return await _execute_text(self.connection, statement, parameters)
-
-    async def flush(self) -> None:
-        _check_active(self._transaction)
-
-
-def _check_pooled_connection(link: Any) -> None:
-    """Refuse a SQLAlchemy connection whose driver is in autocommit mode."""
-    pooled = link.connection
-    if link.dialect.name == "postgresql":
-        _check_manual_commit(pooled.dbapi_connection)
-    elif not pooled.driver_connection.in_transaction:  # an engine may emit its own BEGIN
-        _check_manual_commit(pooled.driver_connection)
-
-
-def _check_active(transaction: Any) -> None:
-    if transaction is None or not transaction.is_active:
-        raise TransactionError("the transaction was rolled back", hint=_BODY_HINT)
-
-
-def _listen(stack: AsyncExitStack, target: Any, event: str, listener: Callable[..., None]) -> None:
-    import sqlalchemy
-
-    sqlalchemy.event.listen(target, event, listener)
-    stack.callback(sqlalchemy.event.remove, target, event, listener)
-
-
-async def _execute_text(link: Any, statement: str, parameters: dict[str, Any]) -> Any:
-    import sqlalchemy
-
-    with _unprepared(getattr(link, "sync_connection", link).connection.driver_connection):
-        return await _resolve(link.execute(sqlalchemy.text(statement), parameters))
-
-
-class _Django:
-    """A Django connection. Its `atomic` block turns autocommit off, and makes `commit()` and `rollback()` raise."""
-
-    is_async = False
-
-    def __init__(self, connection: Any, is_async: bool) -> None:
-        self.connection = connection
-        self.is_postgresql = _check_dialect(connection.vendor) == "postgresql"
-
-    @asynccontextmanager
-    async def transaction(self) -> AsyncIterator[None]:
-        _check_idle(not self.connection.get_autocommit())  # `atomic` would then only make a savepoint
-        with importlib.import_module("django.db.transaction").atomic(using=self.connection.alias):
-            if not self.is_postgresql:
-                # Django leaves sqlite3 in autocommit mode, and returns it to that after the block.
-                self.connection.connection.isolation_level = "DEFERRED"
-            yield
-
-    async def execute(self, statement: str, parameters: dict[str, Any]) -> Any:
-        cursor = self.connection.cursor()
-        with _unprepared(self.connection.connection):
-            cursor.execute(_to_pyformat(statement), parameters or None)
-        return cursor
-
-    async def flush(self) -> None:
-        pass
-
-
-_DRIVERS: Final[tuple[tuple[str, str, Callable[[Any, bool], _Driver]], ...]] = (
-    ("sqlite3", "Connection", _Sqlite),
-    ("psycopg", "Connection", _Psycopg),
-    ("psycopg", "AsyncConnection", _Psycopg),
-    ("sqlalchemy.orm", "Session", _Session),
-    ("sqlalchemy.ext.asyncio", "AsyncSession", _Session),
-    ("sqlalchemy", "Connection", _Core),
-    ("sqlalchemy.ext.asyncio", "AsyncConnection", _Core),
-    ("django.db.backends.base.base", "BaseDatabaseWrapper", _Django),
-)
-
-_PROXIES: Final[tuple[tuple[str, str, Callable[[Any], object]], ...]] = (
-    ("sqlalchemy.orm", "scoped_session", lambda sessions: sessions()),
-    ("sqlalchemy.ext.asyncio", "async_scoped_session", lambda sessions: sessions()),
-    ("django.utils.connection", "ConnectionProxy", lambda proxy: sys.modules["django.db"].connections[proxy.alias]),
-)
-"""The objects that stand for another connection in each thread or task, and how to get the caller's."""
+def _adapt(connection: object, *, is_async: bool) -> Driver:
+    hint = "`atransact` and `ahas_committed` take async connections, and the other functions do not"
+    return adapt(connection, is_async=is_async, async_hint=hint)
