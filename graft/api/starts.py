@@ -5,13 +5,19 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from attrs import Factory, evolve, field, frozen
 
 from graft.plan import Plan
 from graft.plan.deployment import RunRetention
 from graft.plan.queueing import Delay, Queueing, Tenant, parse_queueing
+
+TOKENS_SINCE: Final = 14
+"""The first cluster version that supports `Start.token`."""
+
+TOKEN_PREFIX: Final = "@@"
+"""Followed by the token of a start, this addresses the run that it created or found."""
 
 _ALPHABET = "0123456789abcdefghjkmnpqrstvwxyz"  # Crockford's base 32, which avoids look-alike characters
 
@@ -60,6 +66,8 @@ class Start:
         tenant: A name such as a customer's. The runs of a flow take turns by it.
         delay: Keep the run queued for this duration, or until this time.
         context: Strings for the run's tasks, as `ctx.start_context`. A run that exists already keeps its own.
+        token: A unique string. A later start with it does nothing, even after the run has finished or been removed.
+            It is remembered for 30 days, and cannot be combined with `message`.
     """
 
     plan: Plan
@@ -79,6 +87,7 @@ class Start:
     tenant: Tenant | None = None
     delay: Delay | None = None
     context: Mapping[str, str] = field(factory=dict, kw_only=True)
+    token: str = field(default="", kw_only=True)
 
 
 def queueing_of(start: Start) -> Queueing:

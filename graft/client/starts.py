@@ -22,7 +22,7 @@ from attrs import define, field, frozen
 from graft.api.channels import acquire, put, take
 from graft.api.interaction import WAIT_SECONDS
 from graft.api.spilled_values import is_oversized
-from graft.api.starts import Message, Start, new_run_id, queueing_of
+from graft.api.starts import TOKENS_SINCE, Message, Start, new_run_id, queueing_of
 from graft.client.bundles import upload_start
 from graft.client.calls import ClientCalls
 from graft.client.link import is_transient
@@ -241,6 +241,7 @@ class StartRequests:
             retention=retention_message(start.retention),
             message=None if start.message is None else _start_message(start.message),
             alias=start.alias,
+            token=start.token,
             context=dict(stored_context(start.context)) if start.context else None,
             **queueing_of(start)._asdict(),
         )
@@ -294,6 +295,8 @@ class StartRequests:
             since = QUEUEING_SINCE
         if has_custom_keys(start.context):
             since = CONTEXT_SINCE
+        if start.token:
+            since = TOKENS_SINCE
         if self._version < since:
             self._version = (await calls("Cluster", "Status", pb.StatusRequest())).cluster_version
         if self._version < since:

@@ -161,6 +161,8 @@ class StartRun(Command):
     delay_ms: Annotated[int, Since(14)] = 0  # the run stays queued for this long
     due_wall: Annotated[int, Since(14)] = 0  # or until this time (Unix ms)
     context: Annotated[StoredContext, Since(14)] = ()
+    token: Annotated[str, Since(14)] = ""  # see `graft.engine.registries.start_tokens`
+    joined_run: Annotated[int, Since(14)] = 0  # if set, the token is recorded for this run, and none is created
 
 
 class PeerStart(NamedTuple):

@@ -147,6 +147,7 @@ from graft.engine.registries import (
     quotas,
     receipts,
     schedules,
+    start_tokens,
     tokens,
     triggers,
 )
@@ -267,6 +268,10 @@ class Engine:
     def _start(self, command: StartRun, overlap: Concurrency | None = None, may_repeat: bool = False) -> str | None:
         """Start a run. `overlap` is the policy of the schedule that fired it, if any."""
         s = self.state
+        if accepted := start_tokens.accepted_run(s, command):
+            start_tokens.record(s, command, accepted)
+            self._result = accepted
+            return start_tokens.ACCEPTED
         key = id_key(command.run_id)
         existing = s.known_ids.get(key, 0)
         self._result = existing
@@ -292,6 +297,7 @@ class Engine:
         run.no_cache, run.home, run.started_by = command.no_cache, command.leader, command.started_by
         run.alias = command.alias
         aliases.take(s, run)
+        start_tokens.record(s, command, run.no)
         if command.audit:
             audit.append(s, CHANGES, *command.audit)
         for ordinal, results in command.reused_items:

@@ -37,7 +37,7 @@ from graft.engine.commands import (
 )
 from graft.engine.operations import answers, peers
 from graft.engine.records import alias_message_key, anomaly_key, id_key
-from graft.engine.registries import aliases, apps, cache, triggers
+from graft.engine.registries import aliases, apps, cache, start_tokens, triggers
 from graft.engine.state import State
 from graft.engine.steps import DOUBT_RULES
 from graft.plan.calls import decode_activation
@@ -107,6 +107,8 @@ def required_loads(s: State, command: Command) -> list[Want]:
                 loads.append(Want("plan", command.plan))
             if isinstance(command, StartRun):
                 loads += _recipients(s, aliases.keys_of(command))
+                if command.token and (key := start_tokens.token_key(command.token)) not in s.known_ids:
+                    loads.append(Want("id", key))
         case FireTrigger(plan=plan):
             loads += [Want("id", key) for key in triggers.keys_of(command) if key not in s.known_ids]
             loads += [Want("plan", plan)] if plan not in s.plans else []

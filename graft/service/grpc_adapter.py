@@ -187,6 +187,7 @@ class _StartHandlers:
             message=_start_message(request),
             context=dict(request.context),
             alias=request.alias,
+            token=request.token,
             wait_seconds=min(MAX_WAIT_SECONDS, max(0.0, request.wait_seconds)),
         )
         start = with_queueing(start, Queueing(request.priority, request.tenant, request.delay_ms, request.due_wall))

@@ -26,6 +26,7 @@ from graft.api.protocol import OnMemberLost, ignore_lost
 from graft.api.runs import MAX_AWAITED_RUNS
 from graft.api.spilled_values import is_oversized, spill_start
 from graft.api.validation import (
+    RUN_ID,
     check_nodes,
     validate_alias,
     validate_base,
@@ -36,6 +37,7 @@ from graft.api.validation import (
 from graft.engine.driver.blob_owners import not_owned
 from graft.engine.driver.state.paths import split_item
 from graft.errors import RunConflict, UsageError
+from graft.ids import RUN_ID
 from graft.namespaces import DEFAULT_NAMESPACE, unqualified, validate_namespace
 from graft.plan.apps import split_app_base
 from graft.plan.spilled import MAX_ENTRY_BYTES, spill
@@ -331,6 +333,10 @@ class LocalService(StateReader):
         start = evolve(start, plan=plan, params=params, run_id=run_id, schedule=self._stored(start.schedule))
         if start.alias:
             start = evolve(start, alias=self._stored(validate_alias(start.alias)))
+        if start.token:
+            if start.message is not None or not RUN_ID.fullmatch(start.token):
+                raise UsageError("the `token` of a start must have the form of a run id, and excludes a `message`")
+            start = evolve(start, token=self._stored(start.token))
         if start.alias and start.message is not None:
             await self._catch_up()  # The message goes straight to a run that this member believes to have the alias.
         await self._accept_base(start.base)

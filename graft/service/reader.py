@@ -16,6 +16,7 @@ from graft.api.interaction import MAX_WAIT_SECONDS, REACTION_SECONDS, PublishedV
 from graft.api.run_query import RunPage, RunQuery
 from graft.api.runs import AWAITS_WORKER
 from graft.api.spilled_values import load_run, load_step, load_value
+from graft.api.starts import TOKEN_PREFIX
 from graft.engine.operations.interaction import request_number
 from graft.engine.records import STATE_TOPIC, STREAM_TOPIC
 from graft.errors import RunConflict
@@ -63,7 +64,9 @@ class StateReader(ABC):
         return stored_name(self.namespace, name)
 
     def _stored_run(self, run: str, answer_id: str = "") -> str:
-        """Return the stored id of the run that an id or an `@NAME` addresses."""
+        """Return the stored id of the run that an id, an `@NAME` or an `@@TOKEN` addresses."""
+        if run.startswith(TOKEN_PREFIX):
+            return self._history.resolve_token(self._stored(run.removeprefix(TOKEN_PREFIX)))
         if run.startswith(ALIAS_PREFIX):
             return self._history.resolve_alias(self._stored(run.removeprefix(ALIAS_PREFIX)), answer_id)
         return self._stored(run)

@@ -18,7 +18,7 @@ from attrs import evolve
 from msgspec.structs import replace
 
 from graft.api.bundles import absolute_base
-from graft.api.starts import Message, Start, new_run_id, queueing_of
+from graft.api.starts import TOKENS_SINCE, Message, Start, new_run_id, queueing_of
 from graft.engine.commands import AppendAudit, FirstSignal, StartRun
 from graft.engine.driver.host import Host
 from graft.engine.driver.state.answers import encode_message, request_id, signal_name
@@ -31,7 +31,7 @@ from graft.engine.engine import request_digest
 from graft.engine.graph import plan_graph
 from graft.engine.operations.answers import CLOSED, is_closed
 from graft.engine.records import REOPEN_TOPIC, Run
-from graft.engine.registries import aliases
+from graft.engine.registries import aliases, start_tokens
 from graft.engine.scheduler.admission import EXISTS
 from graft.errors import ErrorCode, RunConflict, UnknownRun, UsageError, too_old
 from graft.namespaces import unqualified
@@ -81,6 +81,8 @@ class StartOperations:
             raise too_old(self._host.driver.version, QUEUEING_SINCE)
         if self._host.driver.version < CONTEXT_SINCE and has_custom_keys(start.context):
             raise too_old(self._host.driver.version, CONTEXT_SINCE)
+        if start.token and self._host.driver.version < TOKENS_SINCE:
+            raise too_old(self._host.driver.version, TOKENS_SINCE)
         if hash is None:
             hash = self._plans.hash_of(start.plan)
         own_plan = start.plan
@@ -95,6 +97,8 @@ class StartOperations:
         command, applied = await self._submit(start, hash, by, backfill)
         if applied.refused == EXISTS:
             self._check_is_repeat(command, start, named)
+            if start.token:
+                await self._join(start, command, applied.result)
             if start.message is not None:
                 await self._deliver(command.run_id, start.message, by)
         return command.run_id
@@ -124,7 +128,7 @@ class StartOperations:
             holder = host.view.run(applied.result)
             advice = None if holder is None else aliases.failure_hint(holder.id)
             raise RunConflict(applied.refused, hint=advice, code=ErrorCode.ALIAS_FAILED)
-        elif applied.refused not in (EXISTS, aliases.TAKEN, aliases.DELIVERED, aliases.PASSING):
+        elif applied.refused not in (EXISTS, aliases.TAKEN, aliases.DELIVERED, aliases.PASSING, start_tokens.ACCEPTED):
             hint = None
             if start.plan.root.concurrency is not None:
                 hint = "`graft resources` shows which runs hold the key"
@@ -175,6 +179,7 @@ class StartOperations:
             if host.driver.version >= StartRun.field_versions["leader"] and not host.driver.is_alone
             else "",
             context=stored_context(start.context) if host.driver.version >= CONTEXT_SINCE else (),
+            token=start.token,
             **queueing_of(start)._asdict(),
             **host.stamp(),
         )
@@ -187,6 +192,19 @@ class StartOperations:
         if run.name != start.plan.stored_name:
             return False
         return has_params(self._host.view.params(run.no, 0), start.plan, self._stored_params(run.id, start), named)
+
+    # Starts with a token
+
+    async def _join(self, start: Start, command: StartRun, run_no: int) -> str:
+        """Record that an existing run stands for a start, and return the id of the run that then has its token."""
+        command = replace(command, joined_run=run_no, **self._host.stamp())
+        applied = await self._plans.submit_with_plan(start.plan, command, None, keeps_pools=True)
+        return self._accepted_id(command, applied)
+
+    def _accepted_id(self, command: StartRun, applied: Applied) -> str:
+        """Return the id of the run that has a start's token, or the requested id if that run has been removed."""
+        run = self._host.view.run(applied.result)
+        return command.run_id if run is None else run.id
 
     # Starts by id
 
@@ -231,6 +249,8 @@ class StartOperations:
                 command, applied = await self._submit(start, hash, by)
                 if applied.refused is None:
                     return command.run_id
+                if applied.refused == start_tokens.ACCEPTED:
+                    return self._accepted_id(command, applied)
                 if applied.refused == aliases.PASSING:
                     await self._wait_for_successor(applied.result)
                     continue
@@ -239,6 +259,8 @@ class StartOperations:
                     continue  # It has been removed since.
                 if applied.refused != aliases.DELIVERED:
                     self._check_is_alias_of(run, start, named)
+                if start.token:
+                    return await self._join(start, command, run.no)
                 if applied.refused == EXISTS and run.status in FINAL:
                     return run.id  # An earlier try of this start has created it.
             if start.message is None or await self._try_to_deliver(run, start.message, by, deadline):

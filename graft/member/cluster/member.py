@@ -169,6 +169,7 @@ class ClusterMember:
             self.space.lead,
             self.sweeper.lead,
             self.sweeper.expire_results_periodically,
+            self.sweeper.expire_tokens_periodically,
             self.pruner.lead,
             self.expiry.lead,
             self.runs.quotas.lead,

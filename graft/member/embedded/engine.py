@@ -245,6 +245,7 @@ async def _open_engine(
                     for duty in (space.lead, sweeper.lead, sweeper.expire_results_periodically, Pruner(host).lead):
                         nursery.start_soon(run_forever, duty)
                     nursery.start_soon(run_forever, expiry.lead)
+                    nursery.start_soon(run_forever, sweeper.expire_tokens_periodically)
                     for task in (expiry.run, TriggerWatcher(host).lead, host.continue_flows):
                         nursery.start_soon(task)
                     nursery.start_soon(run_forever, engine.quotas.lead)  # clears those that `graft serve` left

@@ -7,12 +7,16 @@ first, so no number of refused ones holds them up.
 
 from __future__ import annotations
 
+import os
 import time
 import zlib
 from collections.abc import Sequence
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from graft.sdk.database_drivers import LOCK_CREATION, Driver, TransactionError, is_error, run_sync
+
+if TYPE_CHECKING:
+    from graft.use_cases.location import Location
 
 TABLE: Final = "graft_outbox"
 BATCH_SIZE: Final = 100
@@ -30,7 +34,7 @@ _CREATE: Final = """CREATE TABLE IF NOT EXISTS {table} (
     retry_at BIGINT DEFAULT 0,
     error TEXT
 )"""
-_CREATE_INDEX: Final = f"CREATE INDEX IF NOT EXISTS {TABLE}_due ON {TABLE} (app, namespace, retry_at, id)"
+_INDEXES: Final = {"due": "app, namespace, retry_at, id", "run": "run_id"}
 _INSERT: Final = (
     f"INSERT INTO {TABLE} (app, namespace, token, flow, run_id, payload, created_at) "
     "VALUES (:app, :namespace, :token, :flow, :run_id, :payload, :now)"
@@ -65,6 +69,13 @@ class Row(NamedTuple):
     error: str | None = None
 
 
+def recipient_at(app: str, location: Location) -> Recipient:
+    """Return the recipient of an app's starts. A test has its own, so it shares no rows with real workers."""
+    if location.is_temporary:
+        return Recipient(app, f"{location.namespace}@{os.path.basename(location.data)}")
+    return Recipient(app, location.namespace)
+
+
 def create_table(driver: Driver) -> None:
     """Create the table if it is missing. A role that may not create tables can use an existing one."""
     if driver.is_postgresql:
@@ -81,7 +92,8 @@ def create_table(driver: Driver) -> None:
         if driver.is_postgresql:  # where concurrent `IF NOT EXISTS` statements collide in the catalog
             _execute(driver, LOCK_CREATION)
         _execute(driver, _CREATE.format(table=TABLE, id_type=id_type))
-        _execute(driver, _CREATE_INDEX)
+        for name, columns in _INDEXES.items():
+            _execute(driver, f"CREATE INDEX IF NOT EXISTS {TABLE}_{name} ON {TABLE} ({columns})")
 
 
 async def insert(driver: Driver, recipient: Recipient, row: Row) -> None:

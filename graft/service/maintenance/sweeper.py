@@ -1,4 +1,4 @@
-"""Cleanup of removed runs and expired cache entries.
+"""Cleanup of removed runs, and of expired cache entries and start tokens.
 
 Removing a run hides it immediately. The leader then deletes its rows in batches and drops unused plans. Each member
 deletes its own step logs when it applies the removal, and checks for missed removals at start-up and after installing a
@@ -8,15 +8,17 @@ snapshot.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import islice
 from typing import Final
 
 import trio
 
-from graft.engine.commands import DropPlans, ForgetResults, SweepRun
+from graft.engine.commands import DropPlans, ForgetResults, SweepRun, UpdateReceipts
 from graft.engine.driver.host import Host
 from graft.engine.driver.observer import MemberObserver
 from graft.engine.driver.state.cached_results import DELETE_BATCH_SIZE
 from graft.engine.operations.removal import pinned_plans
+from graft.engine.registries import start_tokens
 from graft.engine.scheduler.pools import declared, is_cluster_pool, is_shared_in_use
 from graft.errors import Rejected
 from graft.worker.logs.store import LogStore
@@ -25,6 +27,7 @@ SWEPT_ROWS: Final = 1000  # per command
 SWEPT_RUNS: Final = 512  # per round; fewer than finish meanwhile would leave a growing backlog
 ROUND_ROWS: Final = 16_000  # shared by the runs of a round
 EXPIRY_INTERVAL_SECONDS: Final = 3600.0  # between scans for expired cache entries
+TOKEN_INTERVAL_SECONDS: Final = 86_400.0  # between scans for expired start tokens
 SCANNED_LOGS_PER_REMOVAL: Final = 10  # on average, however many runs are retained
 CHECKPOINT_INTERVAL: Final = 200  # runs or logs between checkpoints
 
@@ -110,6 +113,22 @@ class Sweeper(MemberObserver):
                 expired.append((key, result.created_at))
         for start in range(0, len(expired), DELETE_BATCH_SIZE):
             await host.propose(ForgetResults(tuple(expired[start : start + DELETE_BATCH_SIZE]), **host.stamp()))
+
+    async def expire_tokens_periodically(self) -> None:
+        """Delete old start tokens while this member is the leader. Raises Rejected."""
+        while True:
+            await self.expire_tokens(self._host.engine.state.meta.wall)
+            await trio.sleep(TOKEN_INTERVAL_SECONDS)
+
+    async def expire_tokens(self, wall_ms: int) -> None:
+        host = self._host
+        prefix = start_tokens.PREFIX
+        rows = host.view.pages("keys", prefix, prefix + b"\xff" * 32, group=prefix)
+        while batch := list(islice(rows, DELETE_BATCH_SIZE)):
+            expired = tuple(key for key, data in batch if start_tokens.is_expired(int.from_bytes(data, "big"), wall_ms))
+            if expired:
+                await host.propose(UpdateReceipts(expired, renew=False, **host.stamp()))
+            await trio.lowlevel.checkpoint()
 
     async def _sweep(self) -> None:
         """Sweep several runs concurrently, so that their commands share a write batch."""

@@ -47,6 +47,7 @@ from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
 from graft.engine.graph import level_in
 from graft.engine.records import NONE, Run, Scope, Step
+from graft.engine.registries import start_tokens
 from graft.engine.run_counts import RUNNING
 from graft.errors import StoreCorrupt, UnknownRun, unknown_step
 from graft.interfaces import BlobStore, Reader
@@ -383,6 +384,14 @@ class RunReader:
         run = self._view.run_by_alias(alias, answer_id)
         if run is None:
             raise UnknownRun(f"no run has the alias `{unqualified(alias)[:200]}`", hint="see `graft runs`")
+        return run.id
+
+    def resolve_token(self, token: str) -> str:
+        """Return the id of the run that the start with a token has created or found."""
+        data = self._view.get("keys", start_tokens.token_key(token))
+        run = None if data is None else self._view.run(start_tokens.run_of(int.from_bytes(data, "big")))
+        if run is None:
+            raise UnknownRun(f"no run has the token `{unqualified(token)[:200]}`", hint="see `graft runs`")
         return run.id
 
     def status(self, run_id: str) -> str:
