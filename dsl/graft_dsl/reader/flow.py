@@ -539,7 +539,7 @@ class _FlowReader:
         if node.of is not None and key == "executor":  # hooks stay local, so they can report an engine's failure
             return node.of.kind != "on" and self.defaults[node.kind][key] not in LOCAL_EXECUTORS
         if node.of is not None and key == "queue":  # An undo or a check follows its step instead.
-            return node.of.kind == "on" or "queue" not in node.step.keys
+            return node.of.kind not in MODIFIERS[key].kinds
         if node.of is not None:
             return is_inner_key(node.kind, key) and (node.name, key) != ("check", "skip_on")
         effect = node.keys.get("effect", self.defaults[node.kind].get("effect"))

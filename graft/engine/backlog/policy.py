@@ -22,7 +22,8 @@ from graft.engine.graph import Requirements, Uses
 from graft.engine.operations import releases
 from graft.engine.records import Lane, Run
 from graft.engine.state import State, app_requirements
-from graft.plan.apps import AppRelease
+from graft.plan.apps import AppRelease, slot_kind
+from graft.plan.named_queues import DEFAULT_QUEUE, serving_kinds
 from graft.statuses import FINAL
 
 WINDOW: Final = 128
@@ -274,6 +275,12 @@ class Policy:
         requirements = _requirements(lane, release)
         return s.placement.peek(requirements, s.members, s.meta.config).has_slot(s.ledger, requirements.kind)
 
+    def _has_dedicated_workers(self, app: str, release: str) -> bool:
+        """Return whether some workers skip the default queue. Only a run's function can tell if it needs them."""
+        kind = slot_kind(app, release, is_function=False)
+        slots = [entry for member in self.state.members.values() if member.live for entry in member.slots]
+        return serving_kinds(slots, kind) != serving_kinds(slots, kind, DEFAULT_QUEUE)
+
     def _refills(self, backlogs: dict[Queue, list[Lane]], now: int) -> Iterator[tuple[int, ...]]:
         """Yield the runs to wake for each window that needs any, the least recently refilled first."""
         shelf = self.state.shelf
@@ -287,7 +294,9 @@ class Policy:
                 yield runs
             elif not any(self._has_worker(lane, queue.release) for lane in lanes):
                 window.advanced_at = now
-            elif not queue.uses and now - window.advanced_at >= STALL_MS:
+            elif not queue.uses and (
+                now - window.advanced_at >= STALL_MS or self._has_dedicated_workers(lanes[0].app, queue.release)
+            ):
                 # The window is full of runs that wait for the other kind of slot, which these may never need.
                 unblocked = [lane for lane in lanes if self._has_free_slot(lane, queue.release)]
                 if unblocked:

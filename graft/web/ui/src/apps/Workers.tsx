@@ -14,6 +14,7 @@ const COLUMNS: Column<Schemas["WorkerView"]>[] = [
         <strong>
           {worker.hostname}:{worker.pid}
         </strong>
+        {Boolean(worker.queues?.length) && <span className="muted">Queues: {worker.queues?.join(", ")}</span>}
         {worker.is_leaving && <Badge tone="warning">Draining</Badge>}
         {Boolean(worker.abandoned_threads) && (
           <Badge tone="warning">Abandoned threads: {worker.abandoned_threads}</Badge>
