@@ -50,6 +50,7 @@ class BatchedWaits:
         self._queue: deque[_Wait] = deque()
         self._calls = 0
         self._is_sending = False
+        self._paused_until = -math.inf
         self._failed_at = -math.inf
 
     async def wait(self, run_id: str, *, for_log: bool = False) -> RunOutcome | None:
@@ -69,19 +70,21 @@ class BatchedWaits:
     def _start_sending(self) -> None:
         if self._queue and not self._is_sending:
             self._is_sending = True
-            self._nursery.start_soon(self._send_queue)
+            self._nursery.start_soon(self._send_batch)
 
-    async def _send_queue(self) -> None:
-        while self._queue:
-            waits = [self._queue.popleft() for _ in range(min(len(self._queue), MAX_AWAITED_RUNS))]
-            if waits := [wait for wait in waits if not wait.done.is_set()]:
-                pause = max(len(waits) * PAUSE_PER_RUN_SECONDS, self._calls * PAUSE_PER_CALL_SECONDS)
-                self._calls += 1
-                self._nursery.start_soon(self._call, waits)
-                await trio.sleep(pause)
+    async def _send_batch(self) -> None:
+        if trio.current_time() < self._paused_until:
+            await trio.sleep_until(self._paused_until)
+        waits = [self._queue.popleft() for _ in range(min(len(self._queue), MAX_AWAITED_RUNS))]
         self._is_sending = False
+        self._start_sending()
+        if waits := [wait for wait in waits if not wait.done.is_set()]:
+            pause = max(len(waits) * PAUSE_PER_RUN_SECONDS, self._calls * PAUSE_PER_CALL_SECONDS)
+            self._paused_until = trio.current_time() + pause
+            await self._call(waits)
 
     async def _call(self, waits: list[_Wait]) -> None:
+        self._calls += 1
         period = LONG_CALL_SECONDS if self._calls <= MAX_LONG_CALLS else SHORT_CALL_SECONDS
         try:
             outcomes = await self._service.wait_many(

@@ -8,6 +8,7 @@ grants that name one, so such a grant never gives more access on an older member
 from __future__ import annotations
 
 from collections.abc import Collection
+from functools import lru_cache
 from typing import Final
 
 from graft.namespaces import DEFAULT_NAMESPACE, NAMESPACE
@@ -36,6 +37,11 @@ def roles_in(grants: Collection[str], namespace: str) -> frozenset[str]:
 
     The namespace's own operator counts as an author, so `operator` in the result always means the cluster's.
     """
+    return _roles_in(frozenset(grants), namespace)
+
+
+@lru_cache(maxsize=256)
+def _roles_in(grants: frozenset[str], namespace: str) -> frozenset[str]:
     applicable = (grant for grant in grants if scope_of(grant) in (None, namespace))
     return frozenset("author" if grant.startswith("operator@") else role_of(grant) for grant in applicable)
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import math
 import os
 import socket
 import ssl
@@ -86,6 +85,7 @@ class ClientCall(CallStream):
     Attributes:
         going_away: Set when the server or a proxy retires the connection. An endless call should then be reopened.
         was_reset: Whether the stream was aborted while its connection stayed open, as a proxy does to enforce a limit.
+        deadline: The Trio time at which the iterator stops waiting, for a call that no cancel scope bounds.
     """
 
     def __init__(
@@ -104,7 +104,7 @@ class ClientCall(CallStream):
         self._namespace, self._superseded, self._opening = namespace, superseded, opening
         self._address = address
         self._seconds = seconds
-        self._deadline = math.inf if seconds is None else trio.current_time() + seconds
+        self.deadline: float | None = None
         self._release: Callable[[], None] = lambda: None
         self._sending = trio.CancelScope()
 
@@ -217,10 +217,10 @@ class ClientCall(CallStream):
             raise self._translate(error) from None
 
     async def _wait_readable(self) -> None:
-        if self._seconds is None:
+        if self.deadline is None:
             await super()._wait_readable()
             return
-        with trio.move_on_at(self._deadline) as scope:
+        with trio.move_on_at(self.deadline) as scope:
             await super()._wait_readable()
         if scope.cancelled_caught:
             self._finish(self._unreachable("deadline exceeded"))
@@ -395,6 +395,8 @@ class Channel:
                 call = ClientCall(
                     self._protocol, self.address, spec, timeout, self._namespace, self._superseded, self._opening
                 )
+                if timeout is not None:
+                    call.deadline = trio.current_time() + timeout
                 self._nursery.start_soon(call.send, request)
                 with closing(call):
                     yield call
@@ -455,6 +457,8 @@ class Channel:
 
     async def ensure_connected(self) -> None:
         """Connect if necessary. Raises Unreachable or Denied."""
+        if self._is_connected():
+            return
         with trio.move_on_after(self._limits.call_timeout_seconds) as scope:
             await self._connect()
         if scope.cancelled_caught:

@@ -42,6 +42,7 @@ from graft.transport.grpclib_adapter import (
     max_inbound_window,
     partial_frame,
 )
+from graft.transport.header_cache import CachingDecoder, CachingEncoder
 from graft.transport.limits import Limits
 from graft.transport.methods import PACKAGE
 from graft.transport.sockets import SocketTransport
@@ -176,6 +177,8 @@ class GraftProtocol(H2Protocol):
         limits = self.limits
         h2_class = ClientConnection if self.h2_config.client_side else UntracedConnection
         h2 = h2_class(config=self.h2_config)
+        h2.encoder = CachingEncoder()
+        h2.decoder = CachingDecoder()
         h2.local_settings = Settings(
             client=self.h2_config.client_side,
             initial_values={

@@ -36,12 +36,17 @@ class FlowThread:
     def call_soon(self, function: Callable[[], Any], deliver: Deliver) -> None:
         """Queue a call, whose outcome the thread passes to `deliver`. Raises RuntimeError if it cannot start."""
         assert not self.is_stopped, "the call would never be made"
+        # A new thread that finds its call waiting saves two thread switches.
+        self._jobs.put((function, deliver))
         if not self._is_started:
             thread = threading.Thread(target=self._run, name="graft flow", daemon=True)
-            # The empty context keeps the thread from belonging to the attempt that happens to start it.
-            Context().run(thread.start)
+            try:
+                # The empty context keeps the thread from belonging to the attempt that happens to start it.
+                Context().run(thread.start)
+            except RuntimeError:
+                self._jobs.get_nowait()
+                raise
             self._is_started = True
-        self._jobs.put((function, deliver))
 
     def stop(self) -> None:
         """Let the thread exit after the calls that are queued."""
