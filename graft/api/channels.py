@@ -55,3 +55,17 @@ async def acquire(semaphore: trio.Semaphore) -> None:
         semaphore.acquire_nowait()
     except trio.WouldBlock:
         await semaphore.acquire()
+
+
+class EagerSemaphore:
+    """A semaphore for `async with`, which yields to the scheduler only if it is exhausted."""
+
+    def __init__(self, value: int) -> None:
+        self._semaphore = trio.Semaphore(value)
+
+    async def __aenter__(self) -> None:
+        await trio.lowlevel.checkpoint_if_cancelled()
+        await acquire(self._semaphore)
+
+    async def __aexit__(self, *exception: object) -> None:
+        self._semaphore.release()

@@ -97,6 +97,8 @@ def queueing_of(start: Start) -> Queueing:
 
 def with_queueing(start: Start, queueing: Queueing) -> Start:
     """Return a start with the given `priority`, `tenant` and `delay`."""
+    if queueing == queueing_of(start):
+        return start
     return evolve(start, priority=queueing.priority, tenant=queueing.tenant, delay=queueing.delay)
 
 

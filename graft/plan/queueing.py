@@ -46,6 +46,8 @@ DEFAULT_QUEUEING: Final = Queueing()
 
 def parse_queueing(priority: object = None, tenant: object = None, delay: object = None) -> Queueing:
     """Validate a caller's options, where None stands for the default. Raises UsageError."""
+    if priority is None and tenant is None and delay is None:
+        return DEFAULT_QUEUEING
     queueing = Queueing(_parse_priority(priority), _parse_tenant(tenant))
     if delay is None:
         return queueing

@@ -639,10 +639,13 @@ def read_json(text: str, *, wrappers: int = 0) -> Any:
     return value
 
 
+_STRICT_ENCODER = json.JSONEncoder(allow_nan=False, ensure_ascii=False, default=lambda _: None)
+
+
 def _check_json(value: Any) -> None:
     """Raise ValueError for non-finite numbers and lone surrogates, which JSON cannot represent."""
     try:
-        json.dumps(value, allow_nan=False, ensure_ascii=False, default=lambda _: None).encode()
+        _STRICT_ENCODER.encode(value).encode()
     except UnicodeEncodeError:
         raise ValueError("not valid Unicode text") from None
     except ValueError:

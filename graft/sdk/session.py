@@ -9,7 +9,7 @@ import os
 import re
 from collections import Counter
 from collections.abc import Awaitable, Callable, Hashable, Iterable
-from contextlib import aclosing, suppress
+from contextlib import aclosing, nullcontext, suppress
 from contextvars import ContextVar
 from functools import cached_property, partial
 from pathlib import Path
@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import trio
 from attrs import define, evolve
 
+from graft.api.channels import EagerSemaphore
 from graft.api.deployed_flows import deployed_start
 from graft.api.interaction import WAIT_SECONDS, PublishedView, ReplyView, StreamPage
 from graft.api.json_records import walk_steps
@@ -194,7 +195,8 @@ class CallerSession:
         self._batches = BatchedWaits(service, nursery)
         self._monitor = RunMonitor(service, self._watch, nursery, self._batches.wait)
         self._lookups = _SharedLookups()
-        self._starts, self._fetches = trio.Semaphore(MAX_STARTS), trio.Semaphore(MAX_FETCHES)
+        self._starts = EagerSemaphore(MAX_STARTS)
+        self._fetches = trio.Semaphore(MAX_FETCHES)
         self._resumes = trio.Semaphore(MAX_RESUMES)
         self._followers, self._polls = trio.Semaphore(MAX_WATCHES), trio.Semaphore(MAX_POLLS)
 
@@ -213,7 +215,7 @@ class CallerSession:
             method = partial(self._reachability.call, method, call.connect_timeout_seconds)
         if self._location.is_remote and call.seconds_left is not None:
             method = partial(self._reachability.call_within, method, call.seconds_left)
-        with wait_scope if call.method in self.WAITS else trio.CancelScope():
+        with wait_scope if call.method in self.WAITS else nullcontext():
             return await method()
         return None
 

@@ -41,11 +41,11 @@ class OutcomeReader(MemberObserver):
     async def wait(self, run_ids: Sequence[str], log_run_ids: Sequence[str], seconds: float) -> list[RunOutcome]:
         """Return the outcomes that there are, or wait up to `seconds` for the first. See `Client.wait_many`."""
         deadline = trio.current_time() + seconds
+        unfinished: dict[str, int] = {}
         while True:
-            unfinished: dict[str, int] = {}
             finished: list[str] = []
             for run_id in dict.fromkeys([*run_ids, *log_run_ids]):
-                if (run := self._find(run_id)) is None or run.status in FINAL:
+                if (run := self._find(run_id, unfinished.pop(run_id, None))) is None or run.status in FINAL:
                     finished.append(run_id)
                 else:
                     unfinished[run_id] = run.no
@@ -69,7 +69,11 @@ class OutcomeReader(MemberObserver):
         finally:
             del self._waits[event]
 
-    def _find(self, run_id: str) -> Run | None:
+    def _find(self, run_id: str, known_number: int | None) -> Run | None:
+        """Return a run. With the number from an earlier round, one that is in memory needs no read of the store."""
+        run = None if known_number is None else self._host.engine.state.runs.get(known_number)
+        if run is not None and run.id == run_id:
+            return run
         number = self._host.view.run_no(run_id)
         if number is None:
             return None
