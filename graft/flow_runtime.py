@@ -5,11 +5,12 @@ Calling a task as a plain function also comes here, so each operation imports on
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, NoReturn
 
 import graft
 from graft.async_flows.current import running, running_loop
+from graft_dsl.python.app_tasks import as_flow
 from graft_dsl.python.runtime import Runtime
 from graft_dsl.python.steps import FlowFile, FlowFunction, Planned, Task
 
@@ -19,6 +20,18 @@ class GraftRuntime(Runtime[Task[..., Any], FlowFunction, FlowFile, Planned[Any]]
 
     def run_flow(self, flow: FlowFunction | FlowFile, params: dict[str, Any]) -> Any:
         return graft.run(flow, params)
+
+    def enqueue(self, target: Any, args: tuple[Any, ...], kwargs: dict[str, Any], options: Mapping[str, Any]) -> object:
+        from graft.sdk.enqueueing import enqueue
+
+        return enqueue(as_flow(target), args, kwargs, options)
+
+    def aenqueue(
+        self, target: Any, args: tuple[Any, ...], kwargs: dict[str, Any], options: Mapping[str, Any]
+    ) -> Awaitable[Any]:
+        from graft.sdk.enqueueing import aenqueue
+
+        return aenqueue(as_flow(target), args, kwargs, options)
 
     def validators_of(self, flow: FlowFunction) -> object:
         from graft.use_cases.flows.validated_params import validators_of

@@ -35,7 +35,7 @@ def coerce_params(flow: Plan | Iterable[Param], raw: Mapping[str, Any], *, from_
             problems += violations
         elif param.default is not None:
             values[name] = msgspec.json.decode(param.default)
-        else:
+        elif param.is_required:
             doc = f": {param.doc}" if param.doc else ""
             problems.append(f"`{name}` is missing ({render_type(param.type)}){doc}")
     if problems:

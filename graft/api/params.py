@@ -50,7 +50,7 @@ def param_view(param: Param) -> ParamView:
         name=param.name,
         type=render_type(param.type),
         kind=head(inner),
-        required=param.default is None,
+        required=param.is_required,
         nullable=head(param.type) in ("optional", "any", "none"),
         default=None if param.default is None or param.secret else json.loads(param.default),
         doc=param.doc,

@@ -137,7 +137,7 @@ def validate_values(params: Iterable[Param], raw: Mapping[str, Any], heading: st
                 fields[name] = "; ".join(errors)
         elif param.default is not None:
             values[name] = msgspec.json.decode(param.default)
-        else:
+        elif param.is_required:
             problems.append(f"`{name}` is missing ({render_type(param.type)})")
             fields[name] = "a value is required"
     if problems:

@@ -27,6 +27,7 @@ from graft.sdk.waiters import BLOCKING, EVENT_LOOP, complete
 from graft.use_cases.location import Location
 from graft_dsl.grammar.names import flow_name
 from graft_dsl.python.app_flows import AppFlowDecorator
+from graft_dsl.python.app_tasks import AppTaskDecorator, TaskFlow
 
 if TYPE_CHECKING:
     from graft.apps.attachment import ReleaseOffer
@@ -64,7 +65,7 @@ class App:
             without a `queue` are in "default".
         drain: How long leaving waits for running steps before it cancels them: seconds, or a duration such as "1m".
         retention: Which finished runs to keep, for the flows that do not set their own: `{"age": "30d"}`,
-            `{"keep": 10_000}` or both. By default, no run is ever deleted.
+            `{"keep": 10_000}` or both. By default, only the runs of `App.task` are ever deleted.
 
     Raises:
         UsageError: If an argument is invalid.
@@ -127,17 +128,34 @@ class App:
         """The decorator that declares a flow of this app. It takes the options of `graft.flow`."""
         return AppFlowDecorator(self._add_flow, self._flow_defaults)
 
+    @property
+    def task(self) -> AppTaskDecorator:
+        """The decorator that declares a task which `enqueue` can start alone, as a run with one step.
+
+        It takes the options of `graft.task`, and `schedules`, `retention` and the pools (`resources`) of `graft.flow`.
+
+        Example::
+
+            @app.task(retry=Retry(5), timeout="30s")
+            def send(user_id: int, subject: str) -> str: ...
+
+
+            run = send.using(delay="1h").enqueue(7, "Welcome")
+        """
+        return AppTaskDecorator(self._add_flow, self._flow_defaults)
+
     def _add_flow(self, flow: FlowFunction) -> None:
         from graft.use_cases.flows.flow_objects import base_of
 
         options = flow.options()
         name = str(options.get("name") or options.get("name_") or flow_name(flow.function.__name__))
-        self._check_not_entered(f"the flow `{name}`")
+        self._check_not_entered(f"the {_kind_of(flow)} `{name}`")
         if (other := self._flows.get(name)) is not None:
             code = other.function.__code__
             raise UsageError(
-                f"the app {self.name} already has a flow `{name}`, at {code.co_filename}:{code.co_firstlineno}",
-                hint='rename one of them, or use `@app.flow(name="…")`',
+                f"the app {self.name} already has a {_kind_of(other)} `{name}`, "
+                f"at {code.co_filename}:{code.co_firstlineno}",
+                hint=f'rename one of them, or use `@app.{_kind_of(flow)}(name="…")`',
             )
         flow.app = self
         self._flows[name] = flow
@@ -190,7 +208,7 @@ class App:
 
     @property
     def flows(self) -> Mapping[str, FlowFunction]:
-        """The app's flows, by name."""
+        """The app's flows, by name, with a one-step flow for each of its tasks."""
         return MappingProxyType(self._flows)
 
     @property
@@ -306,6 +324,10 @@ class AppTest:
 
     async def __aexit__(self, *exception: object) -> None:
         await self._app.presence.end_test(EVENT_LOOP)  # noqa: ASYNC102 - it shields itself
+
+
+def _kind_of(flow: FlowFunction) -> str:
+    return "task" if isinstance(flow, TaskFlow) else "flow"
 
 
 def _check_retention(retention: object) -> dict[str, Any]:

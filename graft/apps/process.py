@@ -22,13 +22,14 @@ from graft.apps.calls import CLOSED_POLL_SECONDS, AsyncioLoop, Call, EventLoop, 
 from graft.apps.invocation import AroundStep, Invocation
 from graft.apps.logs import FailedScopes, log_failure, log_warning
 from graft.apps.refusals import check_node
-from graft.apps.targets import APP_MODULE, Targets
+from graft.apps.targets import Targets
 from graft.async_flows.execution import Execution
 from graft.errors import UsageError
 from graft.ids import KeyParts
 from graft.plan import Node
 from graft.plan.actions import PythonAction
 from graft.plan.apps import REPLAY
+from graft.plan.task_runs import APP_MODULE
 from graft.plan.validators import is_validator
 from graft.statuses import LOST_MEMBER
 from graft.usercode import Context, PythonFunction, TargetProblem

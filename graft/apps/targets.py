@@ -5,6 +5,7 @@ the program, and there is no registry of the functions that have been seen:
 
 =========================================  =====================================================================
 `__app__:order`                            A flow of the app, by its name, so that it can move to another module
+`__app__:send`                             Likewise a task of the app, when it is started alone
 `__app__:order.validators.cart`            The validator of one of its params
 `shop.tasks:charge`                        What a module has under that name, which may also be `__main__`
 `test_shop:test_order.locals.charge`       A nested function that the app's flows refer to through their closures
@@ -25,7 +26,6 @@ from __future__ import annotations
 
 import importlib
 import inspect
-import re
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
@@ -39,15 +39,16 @@ from graft.apps.refusals import check_plan
 from graft.errors import UsageError
 from graft.plan import Node, Plan
 from graft.plan.actions import PythonAction
+from graft.plan.task_runs import APP_MODULE, target_name
 from graft.usercode.functions import PythonFunction, inspect_function
 from graft.usercode.importer import TargetProblem, split_target
 from graft.usercode.param_validators import ParamValidator
 from graft.values.classes import load_module
+from graft_dsl.python.app_tasks import TaskFlow
 from graft_dsl.python.methods import is_bound_method, method_refusal
 from graft_dsl.python.options import Configured
 from graft_dsl.python.steps import FlowFunction, Task, task_modules
 
-APP_MODULE: Final = "__app__"
 NAMESAKES_LABEL: Final = "graft.namesakes"
 _VALIDATORS: Final = ".validators."
 _LOCALS: Final = "locals"
@@ -62,7 +63,7 @@ class Targets:
     """The functions of an app, given its flows by name. This is its `AppCode`, which any thread may use."""
 
     def __init__(self, flows: Mapping[str, FlowFunction]) -> None:
-        self._flows = {re.sub(r"\W|^(?=\d)", "_", name): flow for name, flow in flows.items()}
+        self._flows = {target_name(name): flow for name, flow in flows.items()}
 
         # The object that each target named when it was last looked up, and the result of inspecting it.
         self._inspected: dict[str, tuple[object, PythonFunction]] = {}
@@ -123,6 +124,10 @@ class Targets:
     def _find_moved(self, action: PythonAction, node: Node, problem: TargetProblem) -> object:
         """Return the function that an action's missing one has become, or raise a TargetProblem."""
         module, _, name = action.target.partition(":")
+        if module == APP_MODULE and action.role == "call":
+            missing = _Missing(f"this release has no task `{name}`", type=problem.type)
+            missing.hint = f'if it has been renamed, keep its name with `@app.task(name="{name}")`'
+            raise missing
         definitions = {} if module == APP_MODULE else self._definitions(name)
         namesakes = set(dict(node.labels).get(NAMESAKES_LABEL, "").split())
         candidates = [found for other, found in definitions.items() if other not in namesakes]
@@ -191,6 +196,8 @@ class Targets:
         owner, _, param = name.partition(_VALIDATORS)
         if module == APP_MODULE:
             found = self._flows.get(owner, _MISSING)
+            if isinstance(found, TaskFlow):
+                found = found.task
         elif _LOCALS in owner.split("."):
             candidates = self._nested.get(f"{module}:{owner}", [])
             found = candidates[0] if len(candidates) == 1 else _MISSING
@@ -296,7 +303,9 @@ def _nested_name(function: Any) -> str:
 
 def _references(value: object) -> Iterator[object]:
     """Yield the values through which an object can lead to a nested function."""
-    if isinstance(value, (Task, FlowFunction)):
+    if isinstance(value, TaskFlow):
+        yield value.task
+    elif isinstance(value, (Task, FlowFunction)):
         yield from value.options().values()
         yield from _captured(inspect.unwrap(value.function))
     elif isinstance(value, FunctionType):

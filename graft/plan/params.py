@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Any
 
-from attrs import frozen
+from attrs import astuple, frozen, has
 
 from graft.plan.patterns import MatchLimitExceeded, PatternError, compile_pattern
 from graft.plan.quantities import render_measure
@@ -15,7 +15,7 @@ from graft.plan.trees import Type
 
 @frozen
 class Param:
-    """One parameter of a flow. `type` is a type tree; `default` is JSON text, None when it is required."""
+    """One parameter of a flow. `type` is a type tree; `default` is JSON text, None if it has none."""
 
     name: str
     type: Type
@@ -26,6 +26,11 @@ class Param:
     max: float | int | None = None
     values: tuple[Any, ...] = ()
     secret: bool = False
+    is_optional: bool = False  # a run may lack it, since the default is in the function of its task
+
+    @property
+    def is_required(self) -> bool:
+        return self.default is None and not self.is_optional
 
 
 def limit_problems(param: Param, value: Any) -> list[str]:
@@ -79,3 +84,15 @@ def _quote(value: Any) -> str:
 def _join_options(values: Iterable[Any]) -> str:
     *first, last = map(_quote, values)
     return f"{', '.join(first)} or {last}" if first else last
+
+
+def params_read(part: Any) -> Iterator[str]:
+    """Yield the names of the params that the expressions in a part of a plan read."""
+    match part:
+        case ("attr", ("var", "params"), name):
+            yield name
+        case tuple():
+            for item in part:
+                yield from params_read(item)
+        case _ if has(type(part)):
+            yield from params_read(astuple(part, recurse=False))

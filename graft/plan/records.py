@@ -283,6 +283,7 @@ class Block:
     state: tuple[StateField, ...] = ()  # shared state
     places: tuple[str, ...] = ()  # node names by ordinal after an upgrade (`graft.plan.migration`)
     fail_fast: bool = True  # of a flow; a group has `Node.fail_fast`
+    is_task: bool = False  # it is that of a task that is started alone (`graft.plan.task_runs`)
 
 
 @frozen

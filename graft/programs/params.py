@@ -9,19 +9,20 @@ from __future__ import annotations
 import sys
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from attrs import frozen
 
 from graft.errors import InvalidParams
-from graft.expressions.dataflow import PlanDataflow
+from graft.expressions.dataflow import PlanDataflow, uses_pickle
 from graft.plan import Param
 from graft.plan.calls import is_async
 from graft.plan.defaults import encode_summary, with_changed_fields
 from graft.plan.python_types import STORED_AS, class_kind, field_values, is_array, is_model, is_zoned, value_type
 from graft.plan.spilled import INLINE_BYTES, spill
-from graft.plan.tags import PARAM, escape, escape_input, has_tags, tags_in
+from graft.plan.tags import HINT, PARAM, escape, escape_input, has_tags, make_tag, tags_in
+from graft.plan.types import convert
 from graft.plan.validators import validated_params
 from graft.programs.param_checks import check_param, invalid_params, malformed_params
 from graft.programs.records import Program
@@ -30,6 +31,7 @@ from graft.usercode.by_value.origins import is_importable
 from graft.usercode.losses import find_losses
 from graft.usercode.param_validators import ParamValidator, is_same
 from graft.usercode.structuring import is_pydantic_type
+from graft.usercode.task_params import task_params
 from graft.usercode.typed_arguments import classes_in
 from graft.values import CodecError, Encoder
 from graft.values.defaults import changed_fields, default_paths, has_records
@@ -37,12 +39,15 @@ from graft.values.encoding import has_pandas_scalars
 from graft.values.hints import SCALARS, Hinter, is_easily_lost, is_json
 from graft.values.json_data import to_json
 from graft.values.params import mark_param
+from graft_dsl.python.app_tasks import TaskFlow
 from graft_dsl.python.declared_types import resolved_hints
 from graft_dsl.python.recording import iter_nodes
 from graft_dsl.python.steps import FlowFunction
 
 if TYPE_CHECKING:
     from graft.plan.python_types import ValuePath
+
+MAX_SUMMARY_BYTES: Final = 1024  # of each typed argument of a task
 
 
 @frozen
@@ -67,6 +72,8 @@ def convert_params(
 
     Without `checks_early`, the validators are left to the run, unless an instance has to travel as JSON.
     """
+    if program.plan.root.is_task:
+        return _convert_arguments(program, flow, params, store)
     forms, typed = _json_forms(program, params, store)
     function = flow if isinstance(flow, FlowFunction) else None
     problems = malformed_params(program.plan, program.param_types, forms)
@@ -94,6 +101,51 @@ def convert_params(
             defaults = set(default_paths(value)) if is_marked else set()
             typed[name] = _spill(stored, store, encode_summary(forms[name], defaults) if is_small else b"")
     return ConvertedParams(forms, typed, invalid_params(program.plan, problems))
+
+
+def _convert_arguments(
+    program: Program, flow: object, params: Mapping[str, Any], store: BlobPayloads | None
+) -> ConvertedParams:
+    """Convert the params of a task, which gets them as they are. Without the task itself, JSON is input to convert."""
+    from graft_dsl import coerce_params
+
+    declared = {param.name: param for param in program.plan.root.params}
+    encoder = Encoder(store, pickle=uses_pickle(program.plan), marks_defaults=True)
+    plain = {}
+    typed = {}
+    for name, value in params.items():
+        try:
+            stored = encoder.exact(value)
+        except CodecError as error:
+            raise InvalidParams(f"the argument `{name}`{error.path} {error.message}", hint=error.hint) from None
+        except RecursionError:
+            raise InvalidParams(f"the argument `{name}` contains itself or is nested too deeply") from None
+        if name in declared and has_tags(stored):
+            typed[name] = _spill(stored, store, _summary_of(value))
+        elif name in declared and isinstance(flow, TaskFlow) and not _survives_as_json(flow, declared[name], stored):
+            typed[name] = _spill(make_tag(HINT, type="builtins:object", value=stored), store, _summary_of(value))
+        else:
+            plain[str(name)] = stored
+    others = [param for param in declared.values() if param.name not in typed]
+    return ConvertedParams(coerce_params(others if typed else program.plan, plain, from_text=False), typed, None)
+
+
+def _survives_as_json(flow: TaskFlow, param: Param, value: Any) -> bool:
+    """Return whether neither the service nor a worker would convert or refuse a JSON argument."""
+    try:
+        is_unchanged = msgspec.json.encode(convert(param.type, value)) == msgspec.json.encode(value)
+    except ValueError:
+        return False
+    return is_unchanged and task_params(flow.task.function).is_plain(param.name, value)
+
+
+def _summary_of(value: Any) -> bytes:
+    """Return the JSON form by which a small argument is displayed and compared, if it has one."""
+    try:
+        summary = encode_summary(to_json(value, "the argument"), set(default_paths(value)))
+    except InvalidParams:
+        return b""
+    return summary if len(summary) <= MAX_SUMMARY_BYTES else b""
 
 
 def _with_changed_fields(stored: Any | None, form: Any, value: Any, validator: ParamValidator | None) -> Any | None:

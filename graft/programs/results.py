@@ -63,7 +63,7 @@ class ResultType:
 
     @classmethod
     def of(cls, compiled: Compiled, function: FlowFunction | None) -> ResultType:
-        if is_async(compiled.plan.root):  # its result is stored exactly
+        if is_async(compiled.plan.root) or compiled.plan.root.is_task:  # its result is stored exactly
             return cls(..., is_exact=True)
         inferred = compiled.declared.lowering.analyze(ANY).result
         if function is None:

@@ -10,7 +10,7 @@ import time
 from collections.abc import Hashable
 from functools import lru_cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from attrs import evolve, frozen
 
@@ -22,6 +22,7 @@ from graft.programs.records import Program
 from graft.programs.results import ResultType
 from graft.sdk.messages import pop_message
 from graft.sdk.processes import child_command, host_state, notify
+from graft_dsl.python.app_tasks import AppTask
 from graft_dsl.python.steps import FlowFile, FlowFunction
 
 if TYPE_CHECKING:
@@ -29,7 +30,7 @@ if TYPE_CHECKING:
     from graft.use_cases.location import LocationArguments
     from graft_dsl import Compiled
 
-Flow = FlowFunction | FlowFile | str | os.PathLike[str]
+Flow = FlowFunction | AppTask[..., Any] | FlowFile | str | os.PathLike[str]
 MAX_CACHED: Final = 64
 MAX_CACHED_OBJECTS: Final = 512  # enough for all flows of an app
 
@@ -65,14 +66,14 @@ class LoadedFlow:
 
 
 def already_loaded(flow: object) -> LoadedFlow | None:
-    """Return a flow that needs no new trace: an async flow of an app, whose plan depends only on its declaration.
+    """Return a flow that needs no new trace: an app's task or async flow, whose plan depends only on its declaration.
 
     The function of a DAG runs when it is traced, and may read globals, so it is traced for every start.
     """
     if not isinstance(flow, FlowFunction) or flow.app is None:
         return None
     loaded = _flow_object(flow).cached
-    if loaded is None or not is_async(loaded.program.plan.root):
+    if loaded is None or not (is_async(loaded.program.plan.root) or loaded.program.plan.root.is_task):
         return None
     return loaded if _has_current_release(flow, loaded) else None
 

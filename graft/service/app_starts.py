@@ -9,10 +9,9 @@ Schedules, triggers and flows start the deployed plan in the first place.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, Protocol, TypeVar
 
-import attrs
 from attrs import evolve
 
 from graft.api.starts import Start
@@ -24,6 +23,7 @@ from graft.errors import InvalidParams
 from graft.plan import Plan
 from graft.plan.apps import is_same_app, release_key, release_of
 from graft.plan.calls import is_async
+from graft.plan.params import params_read
 from graft.plan.targets import partial_hooks
 
 
@@ -66,9 +66,12 @@ def on_current_release(host: Host, start: Start, hash: str, named: Collection[st
     graph = host.view.plan(version.plan)
     assert graph is not None, "the plan of a deployed version is never dropped"
     current = graph.plan
+    if start.plan.root.is_task and current.root.is_task and set(params_read(current.root.nodes)) <= start.params.keys():
+        # Its node takes any params, and the worker that binds them decides whether it can continue.
+        return evolve(start, plan=current)
     is_partial = start.given or start.excluded or start.plan.up_to
     params = None if is_partial else _accepted_params(current, start, named)
-    missing = set(_params_read((current.root.concurrency, current.hooks))) - start.params.keys()
+    missing = set(params_read((current.root.concurrency, current.hooks))) - start.params.keys()
     prefers_own_params = is_async(current.root) and current.root.params != start.plan.root.params
     if params is not None and (missing or not prefers_own_params):
         return evolve(start, plan=current, params=params)
@@ -122,15 +125,3 @@ def _with_settings(own: Plan, current: Plan, *, is_upcoming: bool) -> Plan:
 def _overlay(own: tuple[Named, ...], current: tuple[Named, ...]) -> tuple[Named, ...]:
     """Return the declarations of both plans. For a name that they share, that is the current one."""
     return tuple({declaration.name: declaration for declaration in (*own, *current)}.values())
-
-
-def _params_read(part: Any) -> Iterator[str]:
-    """Yield the names of the params that the expressions in a part of a plan read."""
-    match part:
-        case ("attr", ("var", "params"), name):
-            yield name
-        case tuple():
-            for item in part:
-                yield from _params_read(item)
-        case _ if attrs.has(type(part)):
-            yield from _params_read(attrs.astuple(part, recurse=False))

@@ -23,6 +23,7 @@ from types import FrameType, ModuleType
 from typing import Any, Final
 
 from graft.errors import import_hint
+from graft_dsl.python.app_tasks import AppTask
 from graft_dsl.python.documents import Inspection, write_documents
 from graft_dsl.python.locations import WHOLE, Positions, WrittenDocument, WrittenLocation, WrittenProblem
 from graft_dsl.python.recording import CallSite, Recording, iter_nodes
@@ -137,6 +138,9 @@ def _record_flow(module: ModuleType, name: str, display_name: str) -> Recording:
     if name:
         if name in functions:
             return functions[name].recorded({})
+        if isinstance(task := vars(module).get(name), AppTask):
+            hint = f"once a worker has registered it, start it by its name: `graft run {task.flow.options()['name']}`"
+            raise Misuse(f"{quoted(name)} is a task of an app, not a flow", hint, code="GR604")
         guess = closest(name, functions)
         exists = hasattr(module, name)
         raise Misuse(

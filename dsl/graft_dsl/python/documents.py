@@ -274,7 +274,8 @@ class _Writer:
         code = function.function.__code__
         where = WrittenLocation(code.co_filename, (code.co_firstlineno,) * 2 + (0, 0), None, function.function.__name__)
         self.places |= {(): where, ("nodes",): where, ("outputs",): attrs.evolve(where, argument="return")}
-        self.lint(function, where)
+        if self.flow.has_source:
+            self.lint(function, where)
         self.declared = declared_types(function)
         table: dict[str, Any] = {"graft": 1, "name": flow_name(function.function.__name__)}
         if doc := inspect.getdoc(function.function):

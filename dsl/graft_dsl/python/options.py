@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from typing import Any, Literal, NoReturn, TypedDict
+from typing import Any, Final, Literal, NoReturn, TypedDict
 
+from graft.errors import UsageError
 from graft.plan.durations import Duration
+from graft.plan.queueing import Delay, Tenant
 from graft_dsl.python.recording import in_async_flow, recording
 from graft_dsl.python.references import Misuse, Reference
 from graft_dsl.python.runtime import get_runtime
@@ -68,21 +70,68 @@ class StepOptions(TypedDict, total=False):
     with_: Table
 
 
+class RunOptions(StepOptions, total=False):
+    """The keywords of `using` for an app's task or flow. The further ones, and `priority`, apply to `enqueue`."""
+
+    alias: str | None
+    connection: Any
+    delay: Delay | None
+    id: str | None
+    tenant: Tenant | None
+
+
+_START_ONLY: Final = RunOptions.__optional_keys__ - StepOptions.__optional_keys__
+_START_OPTIONS: Final = _START_ONLY | {"priority"}
+
+
 class Configured:
-    """A task or flow with step options for its calls, as returned by `using`.
+    """A task or flow with options for its calls or its starts, as returned by `using`.
 
     Attributes:
         target: The task or flow.
-        keywords: The options, spelled with the trailing underscore that tells them from the target's own parameters.
     """
 
     def __init__(self, target: Any, params: Collection[str], options: Mapping[str, Any]) -> None:
         # Code that inspects what a task refers to follows `__wrapped__`.
         self.target = self.__wrapped__ = target
-        self.keywords = {_keyword_of(option, params): value for option, value in options.items()}
+        self._options = options
+        known = (RunOptions if target.is_enqueueable else StepOptions).__optional_keys__
+        self._keywords = {
+            _keyword_of(option, params, known): value
+            for option, value in options.items()
+            if not (target.is_enqueueable and option in _START_ONLY)
+        }
+
+    @property
+    def keywords(self) -> dict[str, Any]:
+        """The options of a step, with the trailing underscore that tells them from the target's own parameters."""
+        self._refuse_start_options()
+        return self._keywords
+
+    def _refuse_start_options(self) -> None:
+        if unused := _START_ONLY.intersection(self._options):
+            _refuse(f"`{min(unused)}` is an option of a start, not of a call", "use `.enqueue(…)` or `.aenqueue(…)`")
+
+    def enqueue(self, /, *args: Any, **kwargs: Any) -> Any:
+        """Start a run with these arguments, and return its `Run` as soon as the start is durable."""
+        return get_runtime().enqueue(self.target, args, kwargs, self._start_options())
+
+    def aenqueue(self, /, *args: Any, **kwargs: Any) -> Any:
+        """Start a run like `enqueue`, under asyncio or Trio, or in an async flow."""
+        return get_runtime().aenqueue(self.target, args, kwargs, self._start_options())
+
+    def _start_options(self) -> Mapping[str, Any]:
+        if not self.target.is_enqueueable:
+            hint = "declare it with `@app.task` or `@app.flow`; `graft.start` starts any flow"
+            raise UsageError("only the tasks and flows of an app can be enqueued", hint=hint)
+        if unused := self._options.keys() - _START_OPTIONS:
+            hint = f"a run takes that from the decorator; a start takes {', '.join(sorted(_START_OPTIONS))}"
+            _refuse(f"`{min(unused)}` is an option of a step, not of a start", hint)
+        return self._options
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
         if recording.get() is None and not in_async_flow():
+            self._refuse_start_options()
             return self.target(*args, **kwargs)
         return self.target(*args, **self.keywords | kwargs)
 
@@ -117,9 +166,8 @@ def find_unfilled_undo(undo: Any, params_of: Callable[[Any], Collection[str]]) -
             return
 
 
-def _keyword_of(option: str, params: Collection[str]) -> str:
+def _keyword_of(option: str, params: Collection[str], known: Collection[str]) -> str:
     """Return the keyword that sets `option` in a call of a function with these parameters."""
-    known = StepOptions.__optional_keys__
     if option not in known:
         guess = closest(option, sorted(known))
         if option in params or guess is None:

@@ -6,7 +6,7 @@ import. `graft.flow_runtime.GraftRuntime` implements those operations.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import cache
 from typing import Any, Never, NoReturn, Protocol, TypeVar, cast
 
@@ -26,6 +26,14 @@ class Runtime(Protocol[TaskT_contra, FlowT_contra, FileT_contra, StepT_contra]):
 
     def run_flow(self, flow: FlowT_contra | FileT_contra, params: dict[str, Any]) -> Any:
         """Run a flow to its end, and return its result."""
+
+    def enqueue(self, target: Any, args: tuple[Any, ...], kwargs: dict[str, Any], options: Mapping[str, Any]) -> object:
+        """Start a run of an app's task or flow, and return its handle."""
+
+    def aenqueue(
+        self, target: Any, args: tuple[Any, ...], kwargs: dict[str, Any], options: Mapping[str, Any]
+    ) -> Awaitable[Any]:
+        """Return the coroutine, or in an async flow the step, that does so."""
 
     def validators_of(self, flow: FlowT_contra) -> object:
         """Return the targets of the steps that validate a flow's params, as attributes."""

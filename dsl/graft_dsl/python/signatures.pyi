@@ -13,8 +13,9 @@ from asyncio import Future
 from collections.abc import Coroutine, Generator, Mapping
 from typing import Any, Generic, ParamSpec, Protocol, TypeAlias, TypeVar, Unpack, overload
 
-from graft import Context
-from graft_dsl.python.options import StepOptions
+from graft import AsyncRun, Context, Run
+from graft_dsl.python.app_tasks import AppTask
+from graft_dsl.python.options import RunOptions, StepOptions
 from graft_dsl.python.references import Reference
 from graft_dsl.python.steps import FlowFunction, Planned, Task
 
@@ -251,13 +252,33 @@ class _Call(_Target[P, Item], Generic[P, Result, Item]):
     @overload
     def __call__(self, *args: Any, with_: Any, **kwargs: Any) -> Result: ...
 
+class _Start(_Target[P, Item]):
+    @overload
+    def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> Run[Item]: ...
+    @overload
+    def enqueue(self: _TakesContext[Q], /, *args: Q.args, **kwargs: Q.kwargs) -> Run[Item]: ...
+    @overload
+    async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> AsyncRun[Item]: ...
+    @overload
+    async def aenqueue(self: _TakesContext[Q], /, *args: Q.args, **kwargs: Q.kwargs) -> AsyncRun[Item]: ...
+
+class ConfiguredStart(ConfiguredCall[P, Result, Item], _Start[P, Item]):
+    """The result of `using` for a flow or an app's task."""
+
+class _CallOrStart(_Call[P, Result, Item], _Start[P, Item]):
+    def using(self, **options: Unpack[RunOptions]) -> ConfiguredStart[P, Result, Item]:
+        """Set the options of the call, `map` or `enqueue` that follows: `send.using(delay="1h").enqueue(7)`."""
+
+class TypedAppTask(_CallOrStart[P, Planned[R], R], AppTask[P, R]):  # type: ignore[misc]
+    """An app's task whose function has the parameters `P` and returns `R`."""
+
 class TypedTask(_Call[P, Planned[R], R], Task[P, R]):  # type: ignore[misc]
     """A task whose function has the parameters `P` and returns `R`."""
 
-class AsyncFlow(_Call[P, Planned[R], R], FlowFunction):
+class AsyncFlow(_CallOrStart[P, Planned[R], R], FlowFunction):
     """An `async def` flow that has the parameters `P` and returns `R`."""
 
-class DagFlow(_Call[P, Any, Any], FlowFunction):
+class DagFlow(_CallOrStart[P, Any, Any], FlowFunction):
     """A `def` flow that has the parameters `P`."""
 
 # No type can remove a `ctx` that is not the first parameter, so these protocols recognize such functions, whose calls

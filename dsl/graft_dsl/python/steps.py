@@ -25,7 +25,7 @@ from graft.plan.python_types import is_array
 from graft_dsl.python.carried_variables import ScopeWatch, reject_carried, reject_self_feeding
 from graft_dsl.python.carry import CarriedValues
 from graft_dsl.python.error_policy import read_error_policy
-from graft_dsl.python.options import Configured, StepOptions, without_using
+from graft_dsl.python.options import Configured, RunOptions, StepOptions, without_using
 from graft_dsl.python.recording import (
     Argument,
     AttachedCall,
@@ -373,6 +373,7 @@ class Task(Generic[P, R]):
     """
 
     function: Callable[P, Any]
+    is_enqueueable = False
 
     def __init__(self, function: Callable[P, Any], keys: dict[str, Argument]) -> None:
         functools.update_wrapper(self, function)
@@ -574,9 +575,21 @@ class FlowFunction:
             return _run(self, args, kwargs)
         return self._plan(args, kwargs)
 
-    def using(self, /, **options: Unpack[StepOptions]) -> Any:
-        """Set step options for the sub-flow. See `Task.using`."""
+    def using(self, /, **options: Unpack[RunOptions]) -> Any:
+        """Set step options for the sub-flow, like `Task.using`, or the options of the `enqueue` that follows."""
         return Configured(self, self.params, options)
+
+    @property
+    def is_enqueueable(self) -> bool:
+        return self.app is not None
+
+    def enqueue(self, /, *args: Any, **kwargs: Any) -> Any:
+        """Start a run of an app's flow with these arguments, and return its `Run` as soon as the start is durable."""
+        return self.using().enqueue(*args, **kwargs)
+
+    def aenqueue(self, /, *args: Any, **kwargs: Any) -> Any:
+        """Start a run like `enqueue`, under asyncio or Trio, or in an async flow."""
+        return self.using().aenqueue(*args, **kwargs)
 
     def map(self, items: Any = _NO_ITEMS, /, *args: Any, **kwargs: Any) -> Planned[list[Any]]:
         """Run the sub-flow once per item. See `Task.map`."""
@@ -648,6 +661,8 @@ class FlowFunction:
 
 class FlowFile:
     """A TOML flow, returned by `flow("file.toml")`. Calling it declares a sub-flow."""
+
+    is_enqueueable = False
 
     def __init__(self, name: str) -> None:
         if not name.endswith(".toml"):

@@ -24,6 +24,7 @@ from graft.plan.durations import Duration
 from graft.plan.peers import ALIAS_PREFIX, PARAM_PREFIX
 from graft.plan.queueing import parse_queueing
 from graft_dsl.grammar.names import flow_name
+from graft_dsl.python.app_tasks import as_flow
 from graft_dsl.python.references import Reference
 from graft_dsl.python.steps import FlowFile, FlowFunction
 
@@ -224,6 +225,7 @@ def _required_address(id: object, alias: object) -> dict[str, str]:
 
 
 def _check_flow(flow: object) -> StartableFlow:
+    flow = as_flow(flow)
     if isinstance(flow, (FlowFunction, FlowFile)):
         return flow
     if isinstance(flow, (str, os.PathLike)):

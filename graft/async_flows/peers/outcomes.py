@@ -22,6 +22,7 @@ from graft.plan.peers import PeerFailure
 from graft.programs.exceptions import run_failure
 from graft.usercode.replies import convert_reply, convert_state
 from graft.values import CodecError, Decoder
+from graft_dsl.python.app_tasks import TaskFlow
 from graft_dsl.python.steps import FlowFunction
 
 USAGE_ERRORS: Final[dict[str, type[UsageError]]] = {
@@ -53,6 +54,8 @@ def restore_result(spec: StepSpec, target: PeerCall, stored: Any, decoder: Decod
 def _restore_outputs(flow: StartableFlow | None, outputs: Any, decoder: Decoder, services: Services) -> Any:
     if flow is None or is_deployed(flow):
         return restore_unknown_result(outputs, decoder)
+    if isinstance(flow, TaskFlow):
+        return decoder.decode(outputs["result"])
     if isinstance(flow, FlowFunction) and flow.is_async:
         return restore_flow_result(flow, outputs, decoder)
     # The outputs of a DAG are JSON, and only the compiler knows the types of its expressions.

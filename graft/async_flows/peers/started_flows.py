@@ -34,11 +34,13 @@ from graft.plan.signature import Signature
 from graft.programs.flow_files import find_flow
 from graft.programs.param_checks import param_types
 from graft.programs.results import ResultType
+from graft.programs.task_plans import compile_task
 from graft.programs.tracing import build_in_process, inspection, python_target
 from graft.usercode.importer import TargetProblem
 from graft.usercode.signatures import resolved_signature, signature
 from graft.values import Decoder
 from graft_dsl.compiler import Compiled, compile_documents, compile_file
+from graft_dsl.python.app_tasks import TaskFlow
 from graft_dsl.python.builder import build_object
 from graft_dsl.python.steps import FlowFile, FlowFunction
 
@@ -119,6 +121,9 @@ class _Compilation:
     def _compile_object(
         self, flow: FlowFunction, base: Path, target_of: Callable[[Any], str], app_name: str
     ) -> Compiled:
+        if isinstance(flow, TaskFlow):
+            return compile_task(flow, base, target_of)
+
         @functools.cache
         def note_target(task: Callable[..., Any]) -> str:
             target = target_of(task)

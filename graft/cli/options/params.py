@@ -206,9 +206,9 @@ def describe(param: Param) -> str:
         facts.append(f"at least {render_measure(param.type, param.min)}")
     if param.max is not None:
         facts.append(f"at most {render_measure(param.type, param.max)}")
-    if param.default is None:
+    if param.is_required:
         facts.append("required")
-    elif not param.secret:
+    elif param.default is not None and not param.secret:
         facts.append(f"default: {_shown_default(base_type(param.type), param.default)}")
     return " ".join(part for part in (" ".join(param.doc.split()), f"[{'; '.join(facts)}]" if facts else "") if part)
 

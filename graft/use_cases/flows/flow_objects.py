@@ -22,6 +22,7 @@ from attrs import evolve
 from graft.errors import GraftError
 from graft.plan import Plan, encode
 from graft.plan.corrections import without_corrections
+from graft.programs.task_plans import compile_task
 from graft.programs.tracing import inspection
 from graft.syntax_trees import parse_module
 from graft.use_cases.flows.python_flows import flow_builder, lazy_inspector
@@ -36,6 +37,7 @@ from graft.usercode.by_value.origins import (
 )
 from graft.usercode.source_tracking import is_project_code
 from graft_dsl import Compiled, compile_documents, render_graph
+from graft_dsl.python.app_tasks import TaskFlow
 from graft_dsl.python.builder import build_object
 
 
@@ -173,6 +175,8 @@ def compile_in_process(
     flow: FlowFunction, base: Path, target_of: Callable[[Any], str], splice: SimOverride | None = None
 ) -> Compiled:
     """Compile a flow, given the function that names its tasks, and optionally a replacement for its `[sim]`."""
+    if isinstance(flow, TaskFlow):
+        return compile_task(flow, base, target_of)
     hooks, functions = inspection(), {}
 
     @functools.cache

@@ -18,6 +18,7 @@ from attrs import evolve
 from graft.plan.actions import PythonAction
 from graft.plan.calls import ARGUMENTS
 from graft.plan.defaults import DEFAULTS_ARGUMENT, with_marks
+from graft.plan.task_runs import ALL_PARAMS, APP_MODULE, takes_all_params, target_name
 from graft.usercode import ArgumentProblem, Context, NodeResult, PythonFunction, Skip, TargetProblem, resolve
 from graft.usercode.by_value.files import is_by_value
 from graft.usercode.by_value.run_copies import copy_for_run
@@ -30,6 +31,7 @@ from graft.usercode.path_prediction import (
     predict_stored_paths,
 )
 from graft.usercode.secret import wrap_secrets
+from graft.usercode.task_params import InvalidArgument, task_params
 from graft.values import Decoder, Encoder
 from graft.worker.cache.retained_reads import (
     forget_modules,
@@ -267,12 +269,13 @@ async def bind_arguments(
     resolver = attempt.resources.code.resolver(attempt.assignment.base)
     constructed = constructed_arguments(function, attempt.assignment.dataflow, resolver)
     state = _shared_state(attempt, function)
+    if takes_all_params(action):
+        bind = partial(_bind_params, attempt, function, arguments, secret)
+    elif is_exact:
+        bind = partial(_bind_exactly, arguments, secret)
+    else:
+        bind = partial(function.bind, arguments, secret, state, constructed)
     try:
-        bind = (
-            partial(_bind_exactly, arguments, secret)
-            if is_exact
-            else partial(function.bind, arguments, secret, state, constructed)
-        )
         bound = await with_decoder(attempt, [arguments, state], bind)
         if is_exact and attempt.assignment.is_check:
             in_worker = partial(resolve_target, attempt) if attempt.resources.code.app_code is None else resolver
@@ -304,6 +307,33 @@ def _bind_exactly(arguments: dict[str, Any], secret: tuple[str, ...], decoder: D
     decoder = decoder or Decoder()
     bound = {name: decoder.decode(value) for name, value in arguments.items()}
     return bound | {name: wrap_secrets(bound[name]) for name in secret}
+
+
+def _bind_params(
+    attempt: RunningAttempt,
+    function: PythonFunction,
+    arguments: dict[str, Any],
+    secret: tuple[str, ...],
+    decoder: Decoder | None,
+) -> dict[str, Any]:
+    """Return the arguments of a task that was started alone, or those of them that its check names."""
+    assignment = attempt.assignment
+    task = function
+    if assignment.is_check:
+        try:
+            task = attempt.resources.code.resolver(assignment.base)(f"{APP_MODULE}:{target_name(assignment.flow)}")
+        except TargetProblem as problem:
+            raise ArgumentProblem(problem.message) from None
+    params = task_params(task.function)
+    try:
+        values = params.decode(arguments[ALL_PARAMS], decoder or Decoder())
+    except InvalidArgument as error:
+        raise StepFailure("python.ValueError", str(error)) from None
+    if not assignment.is_check:
+        return params.to_call(values)
+    own = {name: value for name, value in arguments.items() if name != ALL_PARAMS}
+    named = {name: value for name, value in params.by_name(values).items() if name in function.params}
+    return named | _bind_exactly(own, secret, decoder)
 
 
 async def prepare_call(

@@ -17,6 +17,7 @@ from graft.plan.actions import PythonAction
 from graft.plan.defaults import with_changed_fields
 from graft.plan.python_types import is_zoned
 from graft.plan.tags import has_tags, view
+from graft.plan.task_runs import takes_all_params
 from graft.plan.validators import is_validator
 from graft.usercode.by_value.files import is_by_value
 from graft.usercode.by_value.run_copies import copy_for_run
@@ -137,7 +138,9 @@ async def with_decoder(attempt: RunningAttempt, inputs: Any, use: Callable[[Any]
     """Call `use` with a decoder, or with None if `inputs` have no tags. Raises StepFailure."""
     if not has_tags(inputs):
         return use(None)
-    is_call = getattr(attempt.assignment.node.action, "role", "") == "call"  # its flow has written its arguments
+    action = attempt.assignment.node.action
+    # A flow has written the arguments of its call, but anybody who may start a run has written its params.
+    is_call = getattr(action, "role", "") == "call" and not takes_all_params(action)
     decoder = make_decoder(attempt, pickle=is_call or attempt.assignment.dataflow.allows_pickle)
     try:
         return await _in_thread(attempt, lambda: use(decoder))

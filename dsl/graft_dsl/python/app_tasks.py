@@ -1,0 +1,121 @@
+"""The decorator `@app.task`, and the one-step flow as which its task is started alone.
+
+`graft.programs.task_plans` compiles that flow.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Coroutine, Mapping
+from types import FunctionType
+from typing import TYPE_CHECKING, Any, Final, ParamSpec, Protocol, TypeVar, overload
+
+from graft.errors import UsageError
+from graft.plan.task_runs import STAR_ARGS, STAR_KWARGS
+from graft_dsl.grammar.names import flow_name
+from graft_dsl.python.recording import Argument, Recording, call_site
+from graft_dsl.python.references import Misuse
+from graft_dsl.python.steps import FlowFunction, Task
+
+if TYPE_CHECKING:
+    from graft_dsl.python.signatures import HasLaterContext, TypedAppTask
+
+P = ParamSpec("P")
+R = TypeVar("R")
+T = TypeVar("T")
+
+RUN_OPTIONS: Final = ("schedules", "retention", "resources")
+"""The options that belong to the task's runs instead of its step. `resources` declares pools, as on a flow."""
+
+
+class AppTask(Task[P, R]):
+    """A function decorated with `App.task`: a task that can also be started alone."""
+
+    flow: TaskFlow
+    is_enqueueable = True
+
+    def enqueue(self, /, *args: Any, **kwargs: Any) -> Any:
+        """Start a run of the task with these arguments, and return its `Run` as soon as the start is durable."""
+        return self.using().enqueue(*args, **kwargs)
+
+    def aenqueue(self, /, *args: Any, **kwargs: Any) -> Any:
+        """Start a run like `enqueue`, under asyncio or Trio, or in an async flow."""
+        return self.using().aenqueue(*args, **kwargs)
+
+
+class TaskFlow(FlowFunction):
+    """The entry of a task among the flows of its app. Its `function` only stands for the task's."""
+
+    def __init__(self, task: AppTask[..., Any], keys: dict[str, Argument]) -> None:
+        super().__init__(stand_in(task.function), keys)
+        self.task = task
+
+    def recorded(self, flows: dict[int, Recording | None]) -> Recording:
+        raise Misuse(f"`{self.task.step_name}` is a task, not a flow", "call it from a flow", code="GR604")
+
+
+def stand_in(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Return an empty function with the name, the docstring, the globals and the location of another."""
+    inner = inspect.unwrap(function)
+    code = _empty.__code__.replace(co_filename=inner.__code__.co_filename, co_firstlineno=inner.__code__.co_firstlineno)
+    empty = FunctionType(code, inner.__globals__, function.__name__)
+    empty.__doc__ = function.__doc__
+    return empty
+
+
+def _empty() -> None:
+    pass
+
+
+def as_flow(target: T | AppTask[..., Any]) -> T | TaskFlow:
+    """Return the flow of an app's task, and anything else as it is."""
+    return target.flow if isinstance(target, AppTask) else target
+
+
+class _Decorator(Protocol):
+    @overload
+    def __call__(self, function: HasLaterContext, /) -> TypedAppTask[..., Any]: ...
+    @overload
+    def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> TypedAppTask[P, R]: ...
+    @overload
+    def __call__(self, function: Callable[P, R], /) -> TypedAppTask[P, R]: ...
+
+
+class AppTaskDecorator:
+    """A decorator that works like `task`, and passes the flow of each task that it declares to `add`."""
+
+    def __init__(self, add: Callable[[FlowFunction], None], defaults: Mapping[str, Any]) -> None:
+        self._add = add
+        self._defaults = defaults
+
+    @overload
+    def __call__(self, function: HasLaterContext, /) -> TypedAppTask[..., Any]: ...
+    @overload
+    def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> TypedAppTask[P, R]: ...
+    @overload
+    def __call__(self, function: Callable[P, R], /) -> TypedAppTask[P, R]: ...
+    @overload
+    def __call__(self, /, **keys: Any) -> _Decorator: ...
+    def __call__(self, function: Any = None, /, **keys: Any) -> Any:
+        site = call_site()
+        options = {key: Argument(value, site, key) for key, value in {**self._defaults, **keys}.items()}
+
+        def decorate(function: Any) -> AppTask[..., Any]:
+            _check_function(function)
+            step_keys = {key: option for key, option in options.items() if key not in RUN_OPTIONS}
+            task: AppTask[..., Any] = AppTask(function, step_keys)
+            run_keys = {key: option for key, option in options.items() if key in RUN_OPTIONS}
+            task.flow = TaskFlow(task, run_keys | {"name": Argument(flow_name(task.step_name), site, "name")})
+            self._add(task.flow)
+            return task
+
+        return decorate if function is None else decorate(function)
+
+
+def _check_function(function: Any) -> None:
+    is_function = callable(function) and inspect.isfunction(inspect.unwrap(function))
+    if isinstance(function, (Task, FlowFunction)) or not is_function:
+        hint = 'put it above a `def`, instead of `@task`, and pass options by keyword: `@app.task(name="…")`'
+        raise UsageError("`@app.task` can only decorate a function", hint=hint)
+    for name in {STAR_ARGS, STAR_KWARGS} & inspect.signature(function).parameters.keys():
+        raise UsageError(f"the parameter `{name}` of `{function.__name__}` has a reserved name", hint="rename it")

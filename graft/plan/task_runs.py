@@ -1,0 +1,33 @@
+"""The plan of a task that is started alone: a block with `is_task`, whose only node calls the function.
+
+The node does not name its arguments, but passes all the params of its run as `ALL_PARAMS`. So it does not depend on the
+function's signature, and a run can take the plan of another release without a change to its params.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from graft.plan.actions import Action, PythonAction
+from graft.plan.trees import Tree
+
+STAR_ARGS: Final = "star_args"
+STAR_KWARGS: Final = "star_kwargs"
+"""The params for `*args` and `**kwargs`, whatever the function calls them."""
+
+ALL_PARAMS: Final = "*"
+ALL_PARAMS_ENTRY: Final[tuple[Tree, Tree]] = (("const", ALL_PARAMS), ("var", "params"))
+
+APP_MODULE: Final = "__app__"
+"""The module in the target of an app's flow or task, which a worker finds by its name in the app."""
+
+
+def takes_all_params(action: Action) -> bool:
+    """Return whether an action calls a task that was started alone, or its check."""
+    return isinstance(action, PythonAction) and ALL_PARAMS_ENTRY in action.with_
+
+
+def target_name(name: str) -> str:
+    """Return the name of an app's flow or task as it follows `APP_MODULE` in a target."""
+    return re.sub(r"\W|^(?=\d)", "_", name)

@@ -1,0 +1,61 @@
+"""`enqueue` and `aenqueue`, which spell `graft.start` and `graft.astart` with the function's own arguments."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Awaitable, Mapping
+from typing import Any
+
+from graft.errors import UsageError
+from graft.plan.queueing import parse_queueing
+from graft.sdk.arguments import run_name
+from graft.sdk.functions import _start, astart
+from graft.sdk.handles import AsyncRun, Run
+from graft.sdk.waiters import BLOCKING, EVENT_LOOP, Waiter, complete
+from graft.use_cases.location import LocationArguments
+from graft.usercode.task_params import task_params
+from graft_dsl.python.app_tasks import TaskFlow
+from graft_dsl.python.recording import in_async_flow
+from graft_dsl.python.steps import FlowFunction
+
+
+def enqueue(flow: FlowFunction, args: tuple[Any, ...], kwargs: dict[str, Any], options: Mapping[str, Any]) -> Run:
+    """Start a run, given the `options` of `using`."""
+    if in_async_flow():
+        hint = f"use `await {flow.function.__name__}.aenqueue(…)`, which is a step"
+        raise UsageError("an async flow cannot call `enqueue`, since a replay would repeat it", hint=hint)
+    return Run(complete(start_enqueued(BLOCKING, flow, _params_of(flow, args, kwargs), options)))
+
+
+def aenqueue(
+    flow: FlowFunction, args: tuple[Any, ...], kwargs: dict[str, Any], options: Mapping[str, Any]
+) -> Awaitable[AsyncRun]:
+    """Return the coroutine that starts a run or, in an async flow, the step."""
+    params = _params_of(flow, args, kwargs)
+    if not in_async_flow():
+        return start_enqueued(EVENT_LOOP, flow, params, options)
+    options = dict(options)
+    if options.pop("connection", None) is not None:
+        raise UsageError("a flow cannot pass `connection`", hint="enqueue in the task that has the transaction")
+    return astart(flow, params, **options)
+
+
+async def start_enqueued(
+    waiter: Waiter, flow: FlowFunction, params: dict[str, Any], options: Mapping[str, Any]
+) -> AsyncRun:
+    """Start a run for any `enqueue` outside the function of a flow."""
+    name = run_name(options.get("id"), options.get("alias"))
+    queueing = parse_queueing(options.get("priority"), options.get("tenant"), options.get("delay"))
+    if options.get("connection") is not None:
+        raise UsageError("`connection` needs an app with an outbox")
+    return await _start(waiter, flow, params, name, LocationArguments(None, None, None), None, queueing)
+
+
+def _params_of(flow: FlowFunction, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
+    """Return the params for a call's arguments. Raises TypeError like the call itself."""
+    if isinstance(flow, TaskFlow):
+        return task_params(flow.task.function).from_call(args, kwargs)
+    try:
+        return inspect.Signature(list(flow.params.values())).bind(*args, **kwargs).arguments
+    except TypeError as error:
+        raise TypeError(f"{flow.function.__name__}(): {error}") from None
