@@ -48,6 +48,7 @@ from graft.use_cases.data_directory import LAST
 from graft.use_cases.flows.executors import EXECUTOR_VARIABLE, choose_executor
 from graft.use_cases.location import Location, LocationArguments
 from graft.worker.python.current_step import calling_run
+from graft_dsl.python.app_tasks import as_flow
 
 if TYPE_CHECKING:
     from graft.api.runs import RunSummary
@@ -482,9 +483,12 @@ async def _compile(waiter: Waiter, flow: Flow) -> LoadedFlow:
 
 
 def _resolve_name(flow: Flow, given: LocationArguments) -> Flow:
-    """Replace the name of an entered app's flow with that flow, unless the call has a location of its own."""
+    """Replace the name of an entered app's flow with that flow, unless the call has a location of its own.
+
+    An app's task is replaced with its one-step flow.
+    """
     if not isinstance(flow, str) or given.has_address:
-        return flow
+        return as_flow(flow)
     return find_entered_flow(flow) or flow
 
 
