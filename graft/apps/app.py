@@ -5,6 +5,7 @@ This module holds the declarations. `presence` has the state of an app that is e
 
 from __future__ import annotations
 
+import inspect
 import math
 from collections.abc import Callable, Collection, Mapping
 from datetime import timedelta
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
     from graft.apps.attachment import ReleaseOffer
     from graft.apps.invocation import AroundStep
     from graft.apps.process import Guest
+    from graft.apps.relay import Relay
     from graft.apps.targets import Targets
     from graft.apps.worker_thread import Loop
     from graft_dsl.python.steps import FlowFunction
@@ -66,6 +68,8 @@ class App:
         drain: How long leaving waits for running steps before it cancels them: seconds, or a duration such as "1m".
         retention: Which finished runs to keep, for the flows that do not set their own: `{"age": "30d"}`,
             `{"keep": 10_000}` or both. By default, only the runs of `App.task` are ever deleted.
+        outbox: A function that returns a new, synchronous connection to your database. With it, workers relay the
+            starts that `using(connection=…)` has added to your transactions.
 
     Raises:
         UsageError: If an argument is invalid.
@@ -97,13 +101,21 @@ class App:
         queues: Collection[str] | None = None,
         drain: Duration = DEFAULT_DRAIN_SECONDS,
         retention: Mapping[str, int | str | timedelta] | None = None,
+        outbox: Callable[[], object] | None = None,
     ) -> None:
         check_app_name(name)
         if release is not None:
             check_release(release)
         if type(max_steps) is not int or max_steps < 1:
             raise UsageError(f"`max_steps` must be a positive integer, not {max_steps!r:.80}")
+        # A connection of sqlite3 is callable too.
+        if outbox is not None and (
+            not callable(outbox) or hasattr(outbox, "cursor") or inspect.iscoroutinefunction(outbox)
+        ):
+            hint = "for example, `outbox=lambda: psycopg.connect(DSN)` or `outbox=engine.connect`"
+            raise UsageError("`outbox` must be a `def` function that returns a new database connection", hint=hint)
         self.name = name
+        self.outbox = outbox
         self.max_steps = max_steps
         self.queues = parse_queues(queues)
         self.drain_seconds = parse_drain(drain)
@@ -274,6 +286,24 @@ class App:
         return ReleaseOffer(
             self.name, self.release, flows, self.max_steps, is_named=self._release is not None, queues=self.queues
         )
+
+    def relay(self, location: Location) -> Relay | None:
+        """Return the relay for a worker in `location`, or None if the app has no outbox."""
+        if self.outbox is None:
+            return None
+        from graft.apps.relay import Outbox, Relay
+
+        return Relay(Outbox(self.name, self.flows, location), self.outbox)
+
+    def relay_outbox(self, connection: object) -> int:
+        """Start the runs whose outbox rows a synchronous connection sees, delete the rows, and return their number.
+
+        This is for tests, since workers relay by themselves. If the connection is in a transaction, that stays open,
+        and its own rows are started too, even if it later rolls back.
+        """
+        from graft.apps.relay import Outbox
+
+        return Outbox(self.name, self.flows, self.location).relay_all(connection)
 
     # Entering
 

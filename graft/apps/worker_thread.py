@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from graft.apps.children.parent import ParentLink
     from graft.apps.children.pool import PoolOptions
     from graft.apps.process import Guest
+    from graft.apps.relay import Relay
     from graft_dsl.python.steps import FlowFunction
 
 Loop: TypeAlias = asyncio.AbstractEventLoop | trio.lowlevel.TrioToken | None
@@ -52,6 +53,7 @@ class Declarations(Protocol):
     def flows(self) -> Mapping[str, FlowFunction]: ...
     def guest(self, loop: Loop, *, is_guarded: bool = False) -> Guest: ...
     def offer(self) -> ReleaseOffer: ...
+    def relay(self, location: Location) -> Relay | None: ...
 
 
 def current_loop() -> Loop:
@@ -216,6 +218,8 @@ class WorkerThread:
                     pool = ChildPool(self._children, attachment.worker_settings().file_dir)
                     await nursery.start(pool.run)
                     worker.relay = pool
+                if (relay := self._app.relay(self._location)) is not None:
+                    await nursery.start(relay.run, lambda: not self.unready_reason())
                 await nursery.start(attachment.run, worker)
                 if not self._started.done():
                     self._warn_about_storage()

@@ -9,7 +9,7 @@ from typing import Any
 from graft.errors import UsageError
 from graft.plan.queueing import parse_queueing
 from graft.sdk.arguments import run_name
-from graft.sdk.functions import _start, astart
+from graft.sdk.functions import _prepare, _start, astart
 from graft.sdk.handles import AsyncRun, Run
 from graft.sdk.waiters import BLOCKING, EVENT_LOOP, Waiter, complete
 from graft.use_cases.location import LocationArguments
@@ -46,9 +46,12 @@ async def start_enqueued(
     """Start a run for any `enqueue` outside the function of a flow."""
     name = run_name(options.get("id"), options.get("alias"))
     queueing = parse_queueing(options.get("priority"), options.get("tenant"), options.get("delay"))
-    if options.get("connection") is not None:
-        raise UsageError("`connection` needs an app with an outbox")
-    return await _start(waiter, flow, params, name, LocationArguments(None, None, None), None, queueing)
+    given = LocationArguments(None, None, None)
+    if (connection := options.get("connection")) is not None:
+        handle, insert = await _prepare(waiter, flow, params, name, given, None, queueing, connection=connection)
+        await insert()
+        return handle
+    return await _start(waiter, flow, params, name, given, None, queueing)
 
 
 def _params_of(flow: FlowFunction, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:

@@ -503,6 +503,7 @@ async def _prepare(
     message: Message | None = None,
     *,
     is_awaited: bool = False,
+    connection: object = None,
 ) -> tuple[AsyncRun, Callable[[], Awaitable[None]]]:
     """Return the handle of a run, and the function that starts it. With an alias, that also sets the handle's id."""
     check_caller()
@@ -525,6 +526,12 @@ async def _prepare(
 
     handle = AsyncRun(run_id, location, loaded, waiter, is_app=program.is_app)
     context = capture_context(flow) if program.is_app else {}
+    if connection is not None:
+        from graft.sdk.outbox.writing import write_start
+        from graft_dsl.python.steps import FlowFunction
+
+        assert isinstance(flow, FlowFunction), "only `enqueue` takes a connection"
+        return handle, partial(write_start, connection, handle, flow, params or {}, name.alias or "", queueing, context)
 
     async def submit() -> None:
         session = handle._session

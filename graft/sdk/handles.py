@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+import time
 from collections import Counter, deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import nullcontext, suppress
@@ -10,7 +11,7 @@ from datetime import UTC, datetime
 from functools import cache, partial
 from pathlib import Path
 from types import ModuleType
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, cast, overload
 from uuid import UUID
 
 from graft.api import operations
@@ -54,6 +55,8 @@ else:
 
 T = TypeVar("T")
 
+RELAY_SECONDS: Final = 30.0  # how long a handle waits for its start to leave the outbox
+
 
 class AsyncRun(AsyncHandle[R]):
     """A `Run` whose methods are coroutines, for asyncio and Trio. `astart` and `aget_run` return one.
@@ -66,6 +69,7 @@ class AsyncRun(AsyncHandle[R]):
     ) -> None:
         self.id = id
         self._is_app = is_app
+        self._outbox_token = ""  # set until a start in a transaction is known to have been relayed
         self._location, self._flow, self._waiter = location, flow, waiter
         self._printed: Counter[str] = Counter()  # log lines, by step
         self._since = datetime.now(UTC).isoformat(timespec="milliseconds")  # earlier ones are not shown
@@ -82,6 +86,27 @@ class AsyncRun(AsyncHandle[R]):
         if self._is_app and self._waiter is BLOCKING:
             check_may_block(self._location)
 
+    async def _wait_for_relay(self, seconds: float | None = None) -> float | None:
+        """Wait for a start that is in the outbox, and return what is left of a timeout.
+
+        It asks for the token, because another run may have the id of a start that was rolled back or refused.
+        """
+        token = self._outbox_token
+        if not token:
+            return seconds
+        started_at = time.monotonic()
+        limit = RELAY_SECONDS if seconds is None else min(seconds, RELAY_SECONDS)
+        run_id = await self._session.wait_for_token(token, limit)
+        if run_id is None:
+            problem = f"run {self.id} has not arrived from the outbox in {limit:g} s"
+            hint = "its transaction must commit, and a worker must run; a refusal is in the column graft_outbox.error"
+            if limit == seconds:
+                raise TimeoutError(f"{problem}: {hint}")
+            raise UnknownRun(f"{problem}, or has been removed since", hint=hint)
+        self.id = run_id
+        self._outbox_token = ""
+        return None if seconds is None else max(0.0, round(started_at + seconds - time.monotonic(), 3))
+
     def _print(self, line: LogLine) -> None:
         self._printed[line.path] += 1
         if line.time >= self._since:
@@ -96,6 +121,7 @@ class AsyncRun(AsyncHandle[R]):
     async def _result(self, seconds: float | None, *, resume: bool) -> Any:
         if seconds != 0:
             self._check_may_wait()
+        seconds = await self._wait_for_relay(seconds)
         # The log records of an entered app's tasks have already reached this process's handlers.
         printed = None if self._is_app and apps_at(self._location) else self._printed
         with transfer_space(is_app=self._is_app) if self._location.is_remote else nullcontext() as downloads:
@@ -130,20 +156,28 @@ class AsyncRun(AsyncHandle[R]):
 
     async def status(self) -> str:
         """Return the current status. See `Run.status`."""
+        await self._wait_for_relay()
         return str((await self._session.summary(self.id)).condition)
 
     def events(self, *, follow: bool = False) -> AsyncIterator[EventView]:
         """Iterate over the history with `async for`. See `Run.events`."""
         if follow:
             self._check_may_wait()
-        return _Events(lambda after: self._session.events(self.id, after, follow))
+
+        async def fetch(after: int) -> list[EventView]:
+            await self._wait_for_relay()
+            return await self._session.events(self.id, after, follow)
+
+        return _Events(fetch)
 
     async def cancel(self, reason: str = "") -> None:
         """Request cancellation. See `Run.cancel`."""
+        await self._wait_for_relay()
         await self._session.submit(operations.Cancel(self.id, reason=reason))
 
     async def retry(self, step: str | None = None, *, force: bool = False) -> None:
         """Run failed steps again. See `Run.retry`."""
+        await self._wait_for_relay()
         await self._session.retry(self.id, step, self._flow.program if self._flow else None, force)
 
     async def approve(self, step: str | None = None, data: Any = None, *, reason: str = "") -> None:
@@ -168,10 +202,12 @@ class AsyncRun(AsyncHandle[R]):
             raise TypeError("`step` must be the name of a step; pass the fields of a form as `data`")
         if not step:
             self._check_may_wait()
+        await self._wait_for_relay()
         return step or await self._session.pending_approval(self.id)
 
     async def signal(self, name: str | UUID, data: Any = None, *, id: str | None = None) -> None:
         """Send a signal. See `Run.signal`."""
+        await self._wait_for_relay()
         payload = to_json(data, "`data`")
         id = id or secrets.token_hex(8)
         await self._session.submit(operations.Signal(self.id, name, payload, id, changed_fields=changed_fields(data)))
@@ -189,6 +225,7 @@ class AsyncRun(AsyncHandle[R]):
             self._check_may_wait()
         seconds = check_timeout(timeout)
         with outage_limit(seconds):
+            seconds = await self._wait_for_relay(seconds)
             view = await self._session.state(self.id, after, seconds)
         if returns is Any:
             return to_state(view)
@@ -226,11 +263,12 @@ class AsyncRun(AsyncHandle[R]):
         """Send a request, and return its reply. See `Run.request`."""
         message = message_of(name, data, id, is_request=True)
         self._check_may_wait()
-        request = operations.Request(
-            self.id, message.name, message.data, message.id, changed_fields=message.changed_fields
-        )
         seconds = check_timeout(timeout)
-        with request_limit(seconds, request.id):
+        with request_limit(seconds, message.id):
+            await self._wait_for_relay(seconds)
+            request = operations.Request(
+                self.id, message.name, message.data, message.id, changed_fields=message.changed_fields
+            )
             await self._session.request(request)
             reply = await self._session.reply(self.id, request.id, seconds, seconds_left())
         return self._convert_reply(reply, name, returns)
@@ -244,7 +282,12 @@ class AsyncRun(AsyncHandle[R]):
         """Iterate over the stream with `async for`. See `Run.stream`."""
         if follow:
             self._check_may_wait()
-        return _Stream(lambda offset: self._session.stream(self.id, offset, follow), check_after(after), follow)
+
+        async def fetch(offset: int) -> StreamPage:
+            await self._wait_for_relay()
+            return await self._session.stream(self.id, offset, follow)
+
+        return _Stream(fetch, check_after(after), follow)
 
 
 class _Stream(AsyncIterator[StreamItem]):
@@ -289,13 +332,15 @@ class Run(Generic[R]):
     is a run whose result has the type `R`.
 
     A `timeout` is a number of seconds, a `timedelta` or a string such as `"3d"`.
-
-    Attributes:
-        id: The id of the run, for `get_run` and the command line.
     """
 
     def __init__(self, run: AsyncRun[R]) -> None:
-        self.id, self._run = run.id, run
+        self._run = run
+
+    @property
+    def id(self) -> str:
+        """The id of the run, for `get_run` and the command line."""
+        return self._run.id
 
     def __repr__(self) -> str:
         return f"<graft.Run {self.id}>"

@@ -46,6 +46,7 @@ from graft.programs.records import Program
 from graft.sdk.adoption import adopt_runs
 from graft.sdk.batched_waits import BatchedWaits
 from graft.sdk.messages import AliasStart, Call, Failure, NeedsEngine, Outputs, ReplyKind
+from graft.sdk.outbox import session as outbox
 from graft.sdk.transfers import prepare_transfer
 from graft.service.queries.history import FILES
 from graft.statuses import APPROVAL, BAD, FINAL
@@ -167,7 +168,9 @@ class CallerSession:
     instead of changing a local run that belongs to no app.
     """
 
-    WAITS: Final = frozenset({"result", "events", "pending_approval", "wait_for_step", "state", "reply", "stream"})
+    WAITS: Final = frozenset(
+        {"result", "events", "pending_approval", "wait_for_step", "state", "reply", "stream", "wait_for_token"}
+    )
     """The methods that are cancelled when the host stops waiting for them."""
 
     def __init__(
@@ -415,6 +418,12 @@ class CallerSession:
         # The run has closed the signal, and can finish only if it is running. Other starts do not wait for that.
         await self._resume(await self._service.resolve_alias(start.alias))
         return await self._join_or_create(evolve(request, wait_seconds=WAIT_SECONDS), is_app=program.is_app)
+
+    async def start_batch(self, batch: list[outbox.RelayedStart]) -> dict[str, GraftError]:
+        return await outbox.start_batch(self._service, batch)
+
+    async def wait_for_token(self, token: str, seconds: float) -> str | None:
+        return await outbox.wait_for_token(self._service, token, seconds)
 
     async def _join_or_create(self, start: Start, *, is_app: bool) -> str:
         run_id = await self._service.start_run(start)

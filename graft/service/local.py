@@ -26,7 +26,6 @@ from graft.api.protocol import OnMemberLost, ignore_lost
 from graft.api.runs import MAX_AWAITED_RUNS
 from graft.api.spilled_values import is_oversized, spill_start
 from graft.api.validation import (
-    RUN_ID,
     check_nodes,
     validate_alias,
     validate_base,

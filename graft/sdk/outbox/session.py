@@ -1,0 +1,67 @@
+"""The outbox's part of a `CallerSession`: starting a batch of rows, and waiting until one has been started."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+import trio
+
+from graft.api.protocol import Service
+from graft.api.starts import TOKEN_PREFIX, Start
+from graft.errors import GraftError, UnknownRun
+
+FIRST_POLL_SECONDS: Final = 0.02
+MAX_POLL_SECONDS: Final = 0.5
+
+RelayedStart = tuple[Start, dict[str, bytes]]
+"""A start with a token, and the blobs of its params."""
+
+
+async def start_batch(service: Service, batch: Sequence[RelayedStart]) -> dict[str, GraftError]:
+    """Start runs, and return the refusals by token. Raises the error if Graft is unavailable.
+
+    Starts that may share a concurrency key, an alias or an id keep their order. The others are concurrent.
+    """
+    from graft.client.link import is_transient  # lazy: it imports gRPC
+
+    refusals: dict[str, GraftError] = {}
+    outages: list[GraftError] = []
+
+    async def start_in_order(group: list[RelayedStart]) -> None:
+        for start, blobs in group:
+            try:
+                if blobs:
+                    await service.send_values(blobs)
+                await service.start_run(start)
+            except GraftError as error:
+                if is_transient(error):
+                    outages.append(error)
+                    return
+                refusals[start.token] = error
+
+    groups: defaultdict[str | None, list[RelayedStart]] = defaultdict(list)
+    for start, blobs in batch:
+        key = start.plan.name if start.plan.root.concurrency else start.alias or start.run_id
+        groups[key].append((start, blobs))
+    async with trio.open_nursery() as nursery:
+        for group in groups.values():
+            nursery.start_soon(start_in_order, group)
+    if outages:
+        raise outages[0]
+    return refusals
+
+
+async def wait_for_token(service: Service, token: str, seconds: float) -> str | None:
+    """Return the id of the run that has a token, or None if there is none after `seconds`."""
+    deadline = trio.current_time() + seconds
+    interval = FIRST_POLL_SECONDS
+    while True:
+        with suppress(UnknownRun):
+            return (await service.summary(TOKEN_PREFIX + token)).run_id
+        if trio.current_time() >= deadline:
+            return None
+        await trio.sleep_until(min(deadline, trio.current_time() + interval))
+        interval = min(MAX_POLL_SECONDS, 1.5 * interval)

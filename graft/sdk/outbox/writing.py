@@ -1,0 +1,82 @@
+"""The caller's side of the outbox, which validates a start and inserts it without contacting Graft."""
+
+from __future__ import annotations
+
+import secrets
+import time
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any, Final
+
+from graft.api.starts import TOKEN_PREFIX
+from graft.api.validation import validate_params
+from graft.errors import InvalidParams, UsageError
+from graft.plan.queueing import Queueing
+from graft.plan.spilled import is_spilled
+from graft.sdk.database_drivers import adapt
+from graft.sdk.outbox.payloads import Payload, encode_payload
+from graft.sdk.outbox.table import Row, insert, recipient_at
+from graft.sdk.params import prepare_params, prepare_plain_params
+from graft.sdk.waiters import BLOCKING
+
+if TYPE_CHECKING:
+    from graft.programs.records import Program
+    from graft.sdk.handles import AsyncRun
+    from graft_dsl.python.steps import FlowFunction
+
+_ASYNC_HINT: Final = "`aenqueue` takes an async connection or session, and `enqueue` takes the others"
+
+
+async def write_start(
+    connection: object,
+    handle: AsyncRun,
+    flow: FlowFunction,
+    params: Mapping[str, Any],
+    alias: str,
+    queueing: Queueing,
+    context: dict[str, str],
+) -> None:
+    """Insert the start of a prepared handle in a connection's transaction. Raises UsageError or TransactionError."""
+    app = flow.app
+    if app is None or getattr(app, "outbox", None) is None:
+        raise UsageError(
+            "`connection` needs an outbox, and this app has none",
+            hint="pass `App(outbox=connect)` a function that connects to the same database",
+        )
+    driver = adapt(connection, is_async=handle._waiter is not BLOCKING, async_hint=_ASYNC_HINT)
+    assert handle._flow is not None, "a flow object is always compiled"
+    program = handle._flow.program
+    _check_no_secrets(program, params)
+
+    blobs: dict[str, bytes] = {}
+    sent = prepare_plain_params(program, flow, params)
+    if sent is None:
+        sent = await handle._waiter.compute(lambda: prepare_params(program, flow, params, blobs))
+    if sent.error is not None:
+        raise sent.error
+    values = {name: value for name, value in sent.params.items() if name in params}
+    validate_params(program.plan, values)
+    payload = Payload(
+        params={name: value for name, value in values.items() if not is_spilled(value)},
+        references={name: bytes(value).decode() for name, value in values.items() if is_spilled(value)},
+        blobs=blobs,
+        alias=alias,
+        priority=queueing.priority,
+        tenant=queueing.tenant,
+        due_wall=time.time_ns() // 1_000_000 + queueing.delay_ms if queueing.delay_ms else queueing.due_wall,
+        context=context,
+    )
+
+    row = Row(secrets.token_hex(16), program.plan.name, handle.id, encode_payload(payload))
+    await insert(driver, recipient_at(app.name, handle._location), row)
+    handle._outbox_token = row.token
+    if alias:  # Only the relay finds out whether another run has the alias.
+        handle.id = TOKEN_PREFIX + row.token
+
+
+def _check_no_secrets(program: Program, params: Mapping[str, Any]) -> None:
+    for param in program.plan.root.params:
+        if param.secret and param.name in params:
+            raise InvalidParams(
+                f"the param `{param.name}` is secret, and the outbox would store it unencrypted",
+                hint="let the task look the secret up, or start the run without `connection`",
+            )
