@@ -24,7 +24,7 @@ from graft.plan.quantities import MAX_DURATION_MS, duration_ms
 from graft.plan.types import parse_duration
 from graft.sdk.arguments import Data, Server, location_arguments
 from graft.sdk.start_context import StartHook, check_start_hook
-from graft.sdk.waiters import BLOCKING, EVENT_LOOP, complete
+from graft.sdk.waiters import BLOCKING, EVENT_LOOP, Waiter, complete
 from graft.use_cases.location import Location
 from graft_dsl.grammar.names import flow_name
 from graft_dsl.python.app_flows import AppFlowDecorator
@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from graft.apps.relay import Relay
     from graft.apps.targets import Targets
     from graft.apps.worker_thread import Loop
+    from graft.sdk.handles import AsyncRun
     from graft_dsl.python.steps import FlowFunction
 
 DEFAULT_MAX_STEPS: Final = 32
@@ -250,6 +251,14 @@ class App:
 
         self._targets = self._targets or Targets(self._flows)
         return self._targets.target_of(task)
+
+    async def start_enqueued(
+        self, waiter: Waiter, flow: FlowFunction, params: dict[str, Any], options: Mapping[str, Any]
+    ) -> AsyncRun:
+        """Start a run for `enqueue`. The app of a framework overrides this to join the caller's transaction."""
+        from graft.sdk.enqueueing import start_enqueued
+
+        return await start_enqueued(waiter, flow, params, options)
 
     def guest(self, loop: Loop, *, is_guarded: bool = False) -> Guest:
         """Describe this release to a worker that runs async tasks on `loop`."""

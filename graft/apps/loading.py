@@ -45,7 +45,7 @@ def load_object(target: str) -> Any:
         if isinstance(error, ModuleNotFoundError) and f"{name}.".startswith(f"{error.name}."):
             hint = f"searched {directory} and the environment of {sys.executable}"
             raise UsageError(f"there is no module {error.name}", hint=hint) from None
-        raise _import_error(name, error) from None
+        raise import_error(name, error) from None
     if not hasattr(module, attribute):
         raise UsageError(f"{name} has no attribute `{attribute}`", hint=did_you_mean(attribute, vars(module)) or None)
     return getattr(module, attribute)
@@ -68,7 +68,7 @@ def _set_up_django() -> None:
         if not importlib.import_module("django.apps").apps.ready:
             importlib.import_module("django").setup()
     except (Exception, SystemExit) as error:
-        raise _import_error(f"the Django project {settings} ({DJANGO_SETTINGS_VARIABLE})", error) from None
+        raise import_error(f"the Django project {settings} ({DJANGO_SETTINGS_VARIABLE})", error) from None
 
 
 def _module_of(file: Path) -> tuple[str, str]:
@@ -81,7 +81,8 @@ def _module_of(file: Path) -> tuple[str, str]:
     return str(directory), name.removesuffix(".__init__")
 
 
-def _import_error(module: str, error: BaseException) -> UsageError:
+def import_error(module: str, error: BaseException) -> UsageError:
+    """Return the error for a module of the user's that has raised while it was imported."""
     frames = [frame for frame in traceback.extract_tb(error.__traceback__) if frame.name == "<module>"]
     hint = f"raised by {frames[-1].filename}:{frames[-1].lineno}" if frames else None
     if needs_django_setup(error) and not names_django_project():

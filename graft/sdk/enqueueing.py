@@ -16,7 +16,7 @@ from graft.use_cases.location import LocationArguments
 from graft.usercode.task_params import task_params
 from graft_dsl.python.app_tasks import TaskFlow
 from graft_dsl.python.recording import in_async_flow
-from graft_dsl.python.steps import FlowFunction
+from graft_dsl.python.steps import FlowFunction, FlowOwner
 
 
 def enqueue(flow: FlowFunction, args: tuple[Any, ...], kwargs: dict[str, Any], options: Mapping[str, Any]) -> Run:
@@ -24,7 +24,7 @@ def enqueue(flow: FlowFunction, args: tuple[Any, ...], kwargs: dict[str, Any], o
     if in_async_flow():
         hint = f"use `await {flow.function.__name__}.aenqueue(…)`, which is a step"
         raise UsageError("an async flow cannot call `enqueue`, since a replay would repeat it", hint=hint)
-    return Run(complete(start_enqueued(BLOCKING, flow, _params_of(flow, args, kwargs), options)))
+    return Run(complete(_app_of(flow).start_enqueued(BLOCKING, flow, _params_of(flow, args, kwargs), options)))
 
 
 def aenqueue(
@@ -33,7 +33,7 @@ def aenqueue(
     """Return the coroutine that starts a run or, in an async flow, the step."""
     params = _params_of(flow, args, kwargs)
     if not in_async_flow():
-        return start_enqueued(EVENT_LOOP, flow, params, options)
+        return _app_of(flow).start_enqueued(EVENT_LOOP, flow, params, options)
     options = dict(options)
     if options.pop("connection", None) is not None:
         raise UsageError("a flow cannot pass `connection`", hint="enqueue in the task that has the transaction")
@@ -52,6 +52,11 @@ async def start_enqueued(
         await insert()
         return handle
     return await _start(waiter, flow, params, name, given, None, queueing)
+
+
+def _app_of(flow: FlowFunction) -> FlowOwner:
+    assert flow.app is not None, "only the tasks and flows of an app can be enqueued"
+    return flow.app
 
 
 def _params_of(flow: FlowFunction, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:

@@ -636,6 +636,9 @@ class CallerSession:
             self._resumed_flows.add(name)
         return run_ids
 
+    async def view(self, run_id: str) -> RunView:
+        return await self._service.get(run_id)
+
     async def summary(self, run_id: str) -> RunSummary:
         return await self._service.summary(run_id)
 

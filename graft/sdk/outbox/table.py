@@ -125,6 +125,13 @@ def due_rows(driver: Driver, recipient: Recipient) -> list[Row]:
     return rows
 
 
+def find_payload(driver: Driver, recipient: Recipient, run_id: str) -> tuple[str, str] | None:
+    """Return the flow and the payload of a start that has yet to be relayed."""
+    select = f"SELECT flow, payload FROM {TABLE} WHERE run_id = :run_id AND app = :app AND namespace = :namespace"
+    rows = _execute(driver, select, **recipient._asdict(), run_id=run_id).fetchall()
+    return tuple(rows[0]) if rows else None
+
+
 def delete(driver: Driver, rows: Sequence[Row]) -> None:
     if rows:
         ids = ", ".join(f"{row.id:d}" for row in rows)

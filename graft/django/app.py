@@ -11,28 +11,34 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import trio
+from asgiref.sync import ThreadSensitiveContext, sync_to_async
+from django.apps import apps
+from django.conf import settings
+from django.db import DEFAULT_DB_ALIAS, connections
+from django.db.backends.base.base import BaseDatabaseWrapper
+from django.utils.connection import ConnectionProxy
 
 from graft.apps import app as generic
 from graft.apps import logger
+from graft.django.discovery import backends_of, import_modules, parse_discover
+from graft.django.transactions import open_transactions, start_on_commit
+from graft.errors import UsageError
+from graft.sdk.simulations import is_simulated
+from graft.sdk.waiters import BLOCKING, Waiter, complete
 from graft.usercode import Context
-
-try:
-    from asgiref.sync import ThreadSensitiveContext, sync_to_async
-    from django.conf import settings
-    from django.db import connections
-    from django.db.backends.base.base import BaseDatabaseWrapper
-except ModuleNotFoundError as error:
-    raise ModuleNotFoundError("graft.django needs Django: pip install django", name=error.name) from error
 
 if TYPE_CHECKING:
     from graft.apps.attachment import ReleaseOffer
-
-__all__ = ["App"]
+    from graft.apps.relay import Relay
+    from graft.sdk.handles import AsyncRun
+    from graft.use_cases.location import Location
+    from graft_dsl.python.steps import FlowFunction
 
 TURN_POLL_SECONDS: Final = 0.005  # threads and event loops share the lock, so a loop cannot block on it
 DEFAULT_POOL_SIZE: Final = 4  # psycopg's `min_size`, which is also the default of `max_size`
@@ -43,29 +49,128 @@ SMALL_POOL: Final = (
 
 
 class App(generic.App):
-    """A `graft.App` whose tasks can use Django's ORM, sync or async. It takes the same arguments.
+    """A `graft.App` whose tasks can use Django's ORM, sync or async.
 
     Each step opens its own database connections, which are closed when it ends. Under `testing()`, steps use the
     test's connection if another one could not see its data, as in a `TestCase`. They then run one at a time.
 
+    Inside `atomic`, `enqueue` starts its run only if the transaction commits.
+
+    Args:
+        name: Identifies the app in its namespace.
+        discover: The modules to import from each installed application. True stands for `["tasks", "flows"]`.
+        outbox: The alias of the database whose transactions store their starts, or True for the default one.
+        **options: The other arguments of `graft.App`.
+
     Example::
 
-        app = graft.django.App("shop")
+        app = graft.django.App("shop", discover=True, outbox=True)
 
-        @task
+        @app.task
         def book(cents: int) -> int:
             return Entry.objects.create(cents=cents).pk
-
-        @app.flow
-        async def pay(cents: int) -> int:
-            return await book(cents)
     """
 
-    def __init__(self, name: str, **options: Any) -> None:
-        super().__init__(name, **options)
+    def __init__(
+        self, name: str, *, discover: bool | Sequence[str] = False, outbox: bool | str = False, **options: Any
+    ) -> None:
+        database = _parse_outbox(outbox)
+        super().__init__(name, outbox=None if database is None else lambda: connections[database], **options)
+        self.outbox_database = database
+        self._modules = parse_discover(discover)
+        self._has_discovered = False
+        self._backend_tasks: dict[str, Any] = {}
+        self._backend_lock = threading.Lock()
         self._test = _TestConnections(())
         self.around_step(lambda _: _StepScope(self._test))
         self.around_step(self._async_orm_thread)
+
+    # Discovery
+
+    def _discover(self) -> None:
+        """Complete the declarations on first use. The constructor cannot, since the modules import the app."""
+        if self._has_discovered or not apps.ready:
+            return
+        if self.outbox_database is not None and self.outbox_database not in connections:
+            raise UsageError(f"`outbox`: the setting DATABASES has no database {self.outbox_database!r}")
+        import_modules(self._modules)
+        self._declare_backends()
+        self._has_discovered = True
+
+    def _declare_backends(self) -> None:
+        if apps.ready and not self.presence.is_entered:
+            for backend in backends_of(self):
+                backend.declare_queues()
+
+    def declare_once(self, function: Callable[..., Any], name: str, **options: Any) -> Any:
+        """Return a task for a backend, of which Django creates one in each thread."""
+        with self._backend_lock:
+            if name not in self._backend_tasks:
+                # The app's directory is that of the user's code, not Graft's.
+                directory = self._directory
+                self._backend_tasks[name] = self.task(name=name, **options)(function)
+                self._directory = directory
+            return self._backend_tasks[name]
+
+    @property
+    def flows(self) -> Mapping[str, FlowFunction]:
+        """The app's flows and tasks by name, including those that it discovers."""
+        self._discover()
+        return super().flows
+
+    def _code_digest(self) -> str:
+        """Cover the discovered modules, so that a web process and a worker agree on the release."""
+        self._discover()
+        return super()._code_digest()
+
+    # Transactions
+
+    async def start_enqueued(
+        self, waiter: Waiter, flow: FlowFunction, params: dict[str, Any], options: Mapping[str, Any]
+    ) -> AsyncRun:
+        """Start a run for `enqueue`, or tie its start to the caller's transaction."""
+        options = dict(options)
+        connection = options.pop("connection", None)
+        if connection is not None:
+            self._check_connection(connection)
+        start = partial(self._start_in_transaction, flow, params, options, needs_outbox=connection is not None)
+        if waiter is not BLOCKING and _is_on_asyncio():
+            # The transaction of async code belongs to the thread in which the ORM runs its queries.
+            handle = await sync_to_async(start)()
+        else:
+            handle = start()
+        if handle is None:
+            return await super().start_enqueued(waiter, flow, params, options)
+        handle._waiter = waiter
+        return handle
+
+    def _start_in_transaction(
+        self, flow: FlowFunction, params: dict[str, Any], options: Mapping[str, Any], needs_outbox: bool
+    ) -> AsyncRun | None:
+        """Use the outbox or wait for the commit. Return None if the run can start now."""
+        self._discover()
+        location = self.location
+        wrappers = open_transactions(is_tested=location.is_temporary)
+        with_outbox = [wrapper for wrapper in wrappers if wrapper.alias == self.outbox_database]
+        if with_outbox or needs_outbox:
+            is_relayed = not (location.is_temporary or is_simulated(location) or any(map(_is_in_test_case, wrappers)))
+            if is_relayed:
+                options = {**options, "connection": connections[self.outbox_database]}
+                return complete(super().start_enqueued(BLOCKING, flow, params, options))
+            wrappers = with_outbox
+        return start_on_commit(wrappers, location, flow, params, options) if wrappers else None
+
+    def _check_connection(self, connection: object) -> None:
+        is_django = isinstance(connection, (BaseDatabaseWrapper, ConnectionProxy))
+        if not is_django or getattr(connection, "alias", "") != self.outbox_database:
+            hint = "set `outbox` to the alias of its database, or leave `connection` out to start on commit"
+            raise UsageError("`connection` is not Django's connection to the app's outbox", hint=hint)
+
+    def relay(self, location: Location) -> Relay | None:
+        """Return a worker's relay. A test starts on commit instead, since a relay may not see its rows."""
+        return None if location.is_temporary else super().relay(location)
+
+    # Workers
 
     @asynccontextmanager
     async def _async_orm_thread(self, _: Context) -> AsyncIterator[None]:
@@ -83,6 +188,10 @@ class App(generic.App):
 
     def offer(self) -> ReleaseOffer:
         """Describe this release like any app, and warn about the connection pools that its steps can exhaust."""
+        if self._modules and not apps.ready:
+            hint = "set DJANGO_SETTINGS_MODULE for a command, or enter the app after `django.setup()` has returned"
+            raise UsageError(f"the app {self.name} cannot discover its tasks, since Django is not set up", hint=hint)
+        self._discover()
         for alias, size in _pool_sizes():
             if size < self.max_steps:
                 logger.warning(SMALL_POOL, alias, size, self.name, self.max_steps)
@@ -90,6 +199,7 @@ class App(generic.App):
 
     def testing(self) -> generic.AppTest:
         """Enter the app on a private, temporary engine, with the databases of the current Django test."""
+        self._declare_backends()  # The test may have overridden `TASKS`.
         return _DjangoTest(self)
 
 
@@ -198,6 +308,15 @@ class _DjangoTest(generic.AppTest):
         finally:
             self._app._test = _TestConnections(())
             test.stop_sharing()
+
+
+def _parse_outbox(outbox: object) -> str | None:
+    """Return the alias of the outbox's database, or None. Raises UsageError."""
+    if isinstance(outbox, bool):
+        return DEFAULT_DB_ALIAS if outbox else None
+    if not isinstance(outbox, str):
+        raise UsageError(f"`outbox` of a Django app must be True or the alias of a database, not {outbox!r:.80}")
+    return outbox
 
 
 def _pool_sizes() -> Iterator[tuple[str, int]]:

@@ -1,0 +1,290 @@
+"""A backend for Django's tasks framework, on the background tasks of an app.
+
+Each queue is one task of the app, which imports and calls the Django task that its params name. One per Django task
+would not work: Django has no registry of them, a caller can choose any queue, and priorities must compare across tasks.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import secrets
+import traceback
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from datetime import UTC, datetime
+from functools import cached_property
+from typing import Any, Final
+
+import msgspec
+from django.conf import settings
+from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
+from django.db import connections
+from django.utils import timezone
+from django.utils.module_loading import import_string
+
+from graft.api.runs import EventView, RunView
+from graft.django.app import App
+from graft.django.frameworks import FRAMEWORKS, Framework, framework_of
+from graft.errors import UnknownRun
+from graft.ids import RUN_ID
+from graft.plan import ErrorRecord
+from graft.sdk.calls import session_at
+from graft.sdk.database_drivers import adapt
+from graft.sdk.outbox.payloads import decode_payload
+from graft.sdk.outbox.table import find_payload, recipient_at
+from graft.sdk.waiters import BLOCKING, complete
+from graft.statuses import FINAL
+from graft.usercode import Context
+
+TASK_OPTIONS: Final = ("retry", "timeout", "retention")
+MAX_ID_PREFIX: Final = 30  # Django promises ids of fewer than 64 characters.
+ENGINE_ERROR: Final = "graft.RunFailed"  # the class of a failure without an exception, such as a timeout
+
+
+class _Call(msgspec.Struct, frozen=True):
+    """The stored form of an enqueued task. Times are Unix seconds."""
+
+    backend: str
+    queue: str
+    priority: int
+    run_after: float | None
+    enqueued_at: float
+    arguments: str  # the JSON of the pair of `args` and `kwargs`
+
+
+class Backend(FRAMEWORKS[0].base_backend):  # type: ignore[misc,valid-type]
+    """Runs the tasks of `django.tasks` and `django_tasks` on the workers of a `graft.django.App`.
+
+    Example::
+
+        TASKS = {"default": {"BACKEND": "graft.django.Backend", "OPTIONS": {"app": "mysite.jobs.app"}}}
+    """
+
+    runs_on_graft = True
+    supports_async_task = True
+    supports_defer = True
+    supports_get_result = True
+    supports_priority = True
+
+    @cached_property
+    def _framework(self) -> Framework:
+        """The implementation that has created this instance."""
+        owners = (framework for framework in FRAMEWORKS if self in framework.backends.all(initialized_only=True))
+        return next(owners, FRAMEWORKS[0])
+
+    @property
+    def task_class(self) -> Any:
+        return self._framework.base.Task
+
+    @cached_property
+    def app(self) -> App:
+        """The app that the settings name. It is imported late, since packages declare tasks while Django is set up."""
+        if unknown := sorted(self.options.keys() - {"app", *TASK_OPTIONS}):
+            raise self._misconfigured(f"unknown option {unknown[0]!r}; the options are app, {', '.join(TASK_OPTIONS)}")
+        if not self.queues:
+            raise self._misconfigured("QUEUES must list every queue, because workers register them in advance")
+        path = self.options.get("app")
+        if not isinstance(path, str):
+            raise self._misconfigured('name a `graft.django.App`, as in "OPTIONS": {"app": "mysite.jobs.app"}')
+        try:
+            app = import_string(path.replace(":", "."))
+        except ImportError as error:
+            raise self._misconfigured(f"cannot import the app {path}: {error}") from error
+        if not isinstance(app, App):
+            raise self._misconfigured(f"{path} is not a `graft.django.App`")
+        return app
+
+    def _misconfigured(self, problem: str) -> Any:
+        return ImproperlyConfigured(f"TASKS[{self.alias!r}]: {problem}")
+
+    def check(self, **_: object) -> list[Any]:
+        """Return the problems of the settings, for `manage.py check`."""
+        try:
+            self.app  # noqa: B018 - it validates them
+        except ImproperlyConfigured as error:
+            return [checks.Error(str(error), id="graft.E001")]
+        return []
+
+    def declare_queues(self) -> dict[str, Any]:
+        """Return the app's task for each queue, after declaring those that it lacks."""
+        options = {name: self.options[name] for name in TASK_OPTIONS if name in self.options}
+        return {
+            queue: self.app.declare_once(run_django_task, self._task_name(queue), queue=queue, **options)
+            for queue in sorted(self.queues)
+        }
+
+    def _task_name(self, queue: str) -> str:
+        """Return an identifier that no other queue has, such as `django_default_mail`."""
+        parts = (re.sub(r"[^A-Za-z0-9]", lambda match: f"__{ord(match[0]):x}", part) for part in (self.alias, queue))
+        return "_".join(("django", *parts))
+
+    def validate_task(self, task: Any) -> None:
+        framework_of(task).base_backend.validate_task(self, task)
+
+    def enqueue(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+        """Start a run, or inside `atomic` arrange for that, and return its `TaskResult`."""
+        self.validate_task(task)
+        framework = framework_of(task)
+        try:
+            _import_task(task.module_path)
+        except (ImportError, TypeError) as error:
+            problem = f"workers could not import the task {task.module_path}: put `@task` above its `def`"
+            raise framework.invalid_task(problem) from error
+        due = task.run_after
+        if due is not None and timezone.is_naive(due):
+            due = timezone.make_aware(due, timezone.get_default_timezone())
+        call = _Call(
+            backend=self.alias,
+            queue=task.queue_name,
+            priority=int(task.priority),
+            run_after=None if due is None else due.timestamp(),
+            enqueued_at=datetime.now(UTC).timestamp(),
+            arguments=json.dumps(framework.normalize_json([args, kwargs])),
+        )
+        prefix = re.sub(r"\W", "", task.name, flags=re.ASCII).lstrip("_")[:MAX_ID_PREFIX] or "task"
+        run_id = f"{prefix}-{secrets.token_hex(16)}"
+        start = self.declare_queues()[call.queue].using(id=run_id, priority=call.priority, delay=due)
+        start.enqueue(task.module_path, msgspec.to_builtins(call))
+        result = _ready_result(run_id, task, call)
+        framework.signals.task_enqueued.send(type(self), task_result=result)
+        return result
+
+    def get_result(self, result_id: str) -> Any:
+        """Return the current `TaskResult` of a run. Raises TaskResultDoesNotExist."""
+        result_id = str(result_id)
+        missing = self._framework.missing_result(result_id)
+        if not RUN_ID.fullmatch(result_id):
+            raise missing
+        run = self._find_run(result_id)
+        if run is None:
+            if (params := self._find_in_outbox(result_id)) is not None:
+                return _restore_result(result_id, **params)
+            # The relay may have moved it between the two reads.
+            run = self._find_run(result_id)
+        if run is None:
+            raise missing
+        events = complete(session_at(self.app.location, BLOCKING, is_app=True).events(result_id, 0, False))
+        return _with_progress(_restore_result(result_id, **run.params), run, events)
+
+    def _find_run(self, run_id: str) -> RunView | None:
+        try:
+            run = complete(session_at(self.app.location, BLOCKING, is_app=True).view(run_id))
+        except UnknownRun:
+            return None
+        is_ours = run.app == self.app.name and run.name in map(self._task_name, self.queues)
+        # An id may come from a URL, so an address such as `last` must not reveal another caller's result.
+        return run if is_ours and run.run_id == run_id else None
+
+    def _find_in_outbox(self, run_id: str) -> dict[str, Any] | None:
+        """Return the params of a start that has yet to be relayed."""
+        if self.app.outbox_database is None or self.app.location.is_temporary:
+            return None
+        driver = adapt(connections[self.app.outbox_database], is_async=False, async_hint="")
+        found = find_payload(driver, recipient_at(self.app.name, self.app.location), run_id)
+        if found is None or found[0] not in map(self._task_name, self.queues):
+            return None
+        return decode_payload(found[1]).params
+
+
+def run_django_task(ctx: Context, task: str, call: dict[str, Any]) -> str:
+    """Call a task of Django's tasks framework, and return its result as JSON."""
+    result = _restore_result(ctx.run_id, task, call)
+    framework = framework_of(result.task)
+    statuses = framework.base.TaskResultStatus
+    sender = type(result.task.get_backend())
+    now = timezone.now()
+    worker_ids = _worker_ids(ctx.attempt)
+    result = replace(result, status=statuses.RUNNING, started_at=now, last_attempted_at=now, worker_ids=worker_ids)
+    context = [framework.base.TaskContext(task_result=result)] if result.task.takes_context else []
+    try:
+        framework.signals.task_started.send(sender, task_result=result)
+        returned = json.dumps(framework.normalize_json(result.task.call(*context, *result.args, **result.kwargs)))
+    except BaseException as error:
+        class_path = f"{type(error).__module__}.{type(error).__qualname__}"
+        errors = [framework.base.TaskError(exception_class_path=class_path, traceback=traceback.format_exc())]
+        result = replace(result, status=statuses.FAILED, finished_at=timezone.now(), errors=errors)
+        framework.signals.task_finished.send_robust(sender, task_result=result)
+        raise
+    # A receiver's error must not fail, and so repeat, a task that has succeeded.
+    result = _with_return_value(replace(result, finished_at=timezone.now()), returned)
+    framework.signals.task_finished.send_robust(sender, task_result=result)
+    return returned
+
+
+def _import_task(path: str) -> Any:
+    """Return the task with a dotted path. Raises TypeError for anything else, so params cannot name any function."""
+    task = import_string(path)
+    framework_of(task)
+    return task
+
+
+def _restore_result(run_id: str, task: str, call: dict[str, Any]) -> Any:
+    """Return the `TaskResult` that `enqueue` has returned, given the params of its run."""
+    stored = msgspec.convert(call, _Call)
+    configured = _import_task(task).using(
+        backend=stored.backend,
+        queue_name=stored.queue,
+        priority=stored.priority,
+        run_after=None if stored.run_after is None else _datetime(stored.run_after),
+    )
+    return _ready_result(run_id, configured, stored)
+
+
+def _ready_result(run_id: str, task: Any, call: _Call) -> Any:
+    base = framework_of(task).base
+    args, kwargs = json.loads(call.arguments)
+    return base.TaskResult(
+        task=task,
+        id=run_id,
+        backend=call.backend,
+        args=args,
+        kwargs=kwargs,
+        status=base.TaskResultStatus.READY,
+        enqueued_at=_datetime(call.enqueued_at),
+        started_at=None,
+        last_attempted_at=None,
+        finished_at=None,
+        worker_ids=[],
+        errors=[],
+    )
+
+
+def _with_progress(result: Any, run: RunView, events: Sequence[EventView]) -> Any:
+    """Add a run's attempts and its outcome to the result that it had when it was enqueued."""
+    base = framework_of(result.task).base
+    if attempts := [event for event in events if event.path and event.what == "running"]:
+        result = replace(
+            result,
+            started_at=_datetime(attempts[0].at / 1000),
+            last_attempted_at=_datetime(attempts[-1].at / 1000),
+            worker_ids=_worker_ids(attempts[-1].attempt),
+        )
+    if run.status not in FINAL or run.ended_at is None:
+        is_running = any(step.status == "running" for step in run.steps)
+        return replace(result, status=base.TaskResultStatus.RUNNING) if is_running else result
+    result = replace(result, finished_at=_datetime(run.ended_at / 1000))
+    if run.status == "succeeded":
+        (returned,) = run.outputs.values()
+        return _with_return_value(result, returned)
+    error = run.error.representative() if run.error else ErrorRecord(run.status, f"{run.status} {run.reason}")
+    class_path = error.classes[0].removeprefix("python.").replace(":", ".") if error.classes else ENGINE_ERROR
+    errors = [base.TaskError(exception_class_path=class_path, traceback=f"{error.title}\n{error.detail}".strip())]
+    return replace(result, status=base.TaskResultStatus.FAILED, errors=errors)
+
+
+def _with_return_value(result: Any, returned: str) -> Any:
+    result = replace(result, status=framework_of(result.task).base.TaskResultStatus.SUCCESSFUL)
+    object.__setattr__(result, "_return_value", json.loads(returned))
+    return result
+
+
+def _worker_ids(attempts: int) -> list[str]:
+    """Return one entry per attempt, which is how Django counts them. A run's history does not name its workers."""
+    return ["graft"] * attempts
+
+
+def _datetime(unix_seconds: float) -> datetime:
+    time = datetime.fromtimestamp(unix_seconds, UTC)
+    return time if settings.USE_TZ else time.astimezone(timezone.get_default_timezone()).replace(tzinfo=None)

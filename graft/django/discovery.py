@@ -1,0 +1,59 @@
+"""The parts of an app that a project's settings name: modules of its installed applications, and task backends."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from importlib import import_module
+from typing import TYPE_CHECKING, Final
+
+from django.apps import apps
+from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
+from django.utils.module_loading import import_string, module_has_submodule
+
+from graft.apps.loading import import_error
+from graft.errors import UsageError
+
+if TYPE_CHECKING:
+    from graft.django.backend import Backend
+
+DEFAULT_MODULES: Final = ("tasks", "flows")
+
+
+def parse_discover(discover: object) -> tuple[str, ...]:
+    """Return the names of the modules to import. Raises UsageError."""
+    if isinstance(discover, bool):
+        return DEFAULT_MODULES if discover else ()
+    if isinstance(discover, (list, tuple)) and all(map(_is_module_name, discover)):
+        return tuple(discover)
+    raise UsageError(f'`discover` must be True or a list of module names, such as ["tasks"], not {discover!r:.80}')
+
+
+def _is_module_name(name: object) -> bool:
+    return isinstance(name, str) and all(part.isidentifier() for part in name.split("."))
+
+
+def import_modules(names: Sequence[str]) -> None:
+    """Import these modules of each installed application that has them. Raises UsageError if one fails."""
+    for config in apps.get_app_configs():
+        for name in names:
+            module = f"{config.name}.{name}"
+            try:
+                if module_has_submodule(config.module, name):
+                    import_module(module)
+            except Exception as error:
+                raise import_error(module, error) from error
+
+
+def backends_of(app: object) -> Iterator[Backend]:
+    """Yield the backends in the setting `TASKS` that run their tasks on an app. Raises UsageError."""
+    for alias, params in getattr(settings, "TASKS", {}).items():
+        try:
+            backend_class = import_string(params["BACKEND"])
+            # The package imports our backend lazily, so there may be no class to compare with.
+            if getattr(backend_class, "runs_on_graft", False) and (backend := backend_class(alias, params)).app is app:
+                yield backend
+        except ImportError as error:
+            raise UsageError(f"TASKS[{alias!r}]: {error}") from None
+        except ImproperlyConfigured as error:
+            raise UsageError(str(error)) from None
