@@ -32,7 +32,7 @@ AsyncFunction = Callable[[], Awaitable[Any]]
 class Call:
     """A function that runs elsewhere, in a copy of the context that created this. Any thread may use it."""
 
-    def __init__(self, is_abandoned: Callable[[], bool] = lambda: False) -> None:
+    def __init__(self, is_abandoned: Callable[[], bool] | None = None) -> None:
         self.context = copy_context()
         self.is_cancelled = False
         self.was_interrupted = False  # The cancellation has reached the function.
@@ -53,7 +53,7 @@ class Call:
 
     @property
     def is_finished(self) -> bool:
-        if self._is_abandoned():
+        if self._is_abandoned is not None and self._is_abandoned():
             self.lose()
         return self._future.done()
 
@@ -75,6 +75,8 @@ class Call:
         """Wait under Trio until the call has finished."""
         finished = trio.Event()
         self._future.add_done_callback(_notifier(finished))
+        if self._is_abandoned is None and not self.is_finished:
+            await finished.wait()
         while not self.is_finished:
             with trio.move_on_after(CLOSED_POLL_SECONDS):
                 await finished.wait()

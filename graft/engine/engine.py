@@ -28,6 +28,7 @@ from graft.engine import (
     run_counts,
     scopes,
     steps,
+    task_results,
     threads,
     uncertainty,
     write_back,
@@ -325,15 +326,20 @@ class Engine:
         if step is not None and reclaims.try_detach(self.state, step, command):
             return None
         rejection = steps.settle(self.state, step, command)
-        if command.cache_key and rejection is None and step is not None:
-            cache.store_result(self.state, step, command, replaced)
+        if rejection is None and step is not None:
+            if command.cache_key:
+                cache.store_result(self.state, step, command, replaced)
+            task_results.conclude(self.state, step, command.value)
         return rejection
 
     def _succeed(self, successes: list[Success]) -> None:
         s = self.state
         for success in successes:
-            if steps.settle(s, s.steps.get(success.key), as_settled(success)) is not None:
+            step = s.steps.get(success.key)
+            if step is None or steps.settle(s, step, as_settled(success)) is not None:
                 self._result.append(success.id)
+            else:
+                task_results.conclude(s, step, success.value)
             scopes.run_agenda(s)
 
     def _decided(self, command: Decided) -> str | None:

@@ -55,6 +55,8 @@ MAX_UNBATCHED: Final = 8
 """The number of outcomes in flight at which later ones wait and are batched, as in Nagle's algorithm (RFC 896)."""
 MAX_BATCH_SIZE: Final = 128  # attempts per log entry
 MAX_BATCH_BYTES: Final = 64 << 10  # result bytes per log entry
+MAX_BATCH_RUNS: Final = 8
+"""The runs per log entry. Workers get no new attempt until an entry is fully applied, and each run prolongs that."""
 REPLACED_ITEM: Final = "for an item that a retry or an upgrade replaced; the current item is not undone yet either"
 
 STOPPED_TYPES: Final = frozenset(
@@ -421,10 +423,12 @@ class Attempts:
         if isinstance(first, AttemptSettled):
             return first
         successes, limit = [first], MAX_BATCH_SIZE if waiting and self.may_batch() else 1
+        runs = {first.run}
         while waiting and len(successes) < limit:
             next_size, result = waiting[0]
             size += next_size
-            if size > MAX_BATCH_BYTES or isinstance(result, AttemptSettled):
+            runs.add(result.run)
+            if size > MAX_BATCH_BYTES or len(runs) > MAX_BATCH_RUNS or isinstance(result, AttemptSettled):
                 break
             waiting.popleft()
             self._waiting_bytes -= next_size

@@ -18,7 +18,7 @@ from graft.raft.driver.proposals import Proposal, Proposals
 from graft.raft.driver.state_machine import StateMachine
 
 MAX_SLICE_ENTRIES: Final = 256  # a typical entry takes tens of microseconds
-MAX_SLICE_SECONDS: Final = 0.02  # but one that expands a map or finishes many attempts takes milliseconds
+MAX_SLICE_SECONDS: Final = 0.004  # but one that expands a map or finishes many attempts takes milliseconds
 
 
 class Applier:
