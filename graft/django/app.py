@@ -26,7 +26,7 @@ from django.utils.connection import ConnectionProxy
 
 from graft.apps import app as generic
 from graft.apps import logger
-from graft.django.discovery import backends_of, import_modules, parse_discover
+from graft.django.discovery import declare_backends, import_modules, parse_discover
 from graft.django.transactions import open_transactions, start_on_commit
 from graft.errors import UsageError
 from graft.sdk.simulations import is_simulated
@@ -99,8 +99,7 @@ class App(generic.App):
 
     def _declare_backends(self) -> None:
         if apps.ready and not self.presence.is_entered:
-            for backend in backends_of(self):
-                backend.declare_queues()
+            declare_backends(self)
 
     def declare_once(self, function: Callable[..., Any], name: str, **options: Any) -> Any:
         """Return a task for a backend, of which Django creates one in each thread."""

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from importlib import import_module
-from typing import TYPE_CHECKING, Final
+from typing import Any, Final
 
 from django.apps import apps
 from django.conf import settings
@@ -12,10 +12,8 @@ from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import import_string, module_has_submodule
 
 from graft.apps.loading import import_error
-from graft.errors import UsageError
-
-if TYPE_CHECKING:
-    from graft.django.backend import Backend
+from graft.errors import InvalidFlow, UsageError
+from graft.use_cases.flows.flow_objects import compile_object
 
 DEFAULT_MODULES: Final = ("tasks", "flows")
 
@@ -45,15 +43,28 @@ def import_modules(names: Sequence[str]) -> None:
                 raise import_error(module, error) from error
 
 
-def backends_of(app: object) -> Iterator[Backend]:
-    """Yield the backends in the setting `TASKS` that run their tasks on an app. Raises UsageError."""
-    for alias, params in getattr(settings, "TASKS", {}).items():
+def declare_backends(app: object) -> None:
+    """Declare the queues of the backends in the setting `TASKS` that name an app. Raises UsageError."""
+    for alias, params in _task_settings().items():
         try:
             backend_class = import_string(params["BACKEND"])
             # The package imports our backend lazily, so there may be no class to compare with.
             if getattr(backend_class, "runs_on_graft", False) and (backend := backend_class(alias, params)).app is app:
-                yield backend
+                # Compiling here blames an invalid option on the setting, instead of on a line of Graft.
+                for task in backend.declare_queues().values():
+                    compile_object(task.flow)
+        except InvalidFlow as error:
+            problem: Any = error.diagnostics[0]
+            raise UsageError(f"TASKS[{alias!r}]: {problem.message}", hint=problem.suggestion) from None
         except ImportError as error:
             raise UsageError(f"TASKS[{alias!r}]: {error}") from None
         except ImproperlyConfigured as error:
             raise UsageError(str(error)) from None
+
+
+def _task_settings() -> dict[str, Any]:
+    """Return the backends by alias. Before Django 6, a project may use the name `TASKS` for something else."""
+    setting = getattr(settings, "TASKS", None)
+    if not isinstance(setting, dict):
+        return {}
+    return {alias: params for alias, params in setting.items() if isinstance(params, dict) and "BACKEND" in params}
