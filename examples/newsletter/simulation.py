@@ -6,14 +6,14 @@ from django.core.mail import DNS_NAME
 from django.core.management import call_command
 
 settings.configure(
-    INSTALLED_APPS=["news"],
+    INSTALLED_APPS=["graft.django", "news"],
     # A relative path leads to the simulation's copy of this directory.
     DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "simulation.sqlite3"}},
     EMAIL_BACKEND="django.core.mail.backends.console.EmailBackend",
 )
 django.setup()
 
-from news.flows import app, onboard, send_issue, sweep  # noqa: E402
+from news.flows import app, delete_inactive, mail, send_issue  # noqa: E402
 from news.models import Issue, Subscriber  # noqa: E402
 
 
@@ -26,6 +26,6 @@ def set_up():
 
 @app.flow(sim={"setup": "simulation:set_up"})
 async def newsletter() -> None:
-    await onboard(1)
+    await mail(1, "Welcome")
     await send_issue(1)
-    await sweep()
+    await delete_inactive()

@@ -1,4 +1,4 @@
-"""The shop's flows. Their tasks run in the processes that enter `app`."""
+"""The shop's flow and tasks, which run in the processes that enter `app`."""
 
 import asyncio
 import logging
@@ -6,14 +6,19 @@ import os
 from types import SimpleNamespace
 
 import httpx2
-from psycopg import AsyncConnection
+from psycopg import AsyncConnection, Connection
 from pydantic import BaseModel, PositiveInt
 
 import graft
 from graft import Context, Retry, signal, task
 from graft.database import ahas_committed, atransact
 
-app = graft.App("shop", release=os.environ.get("GIT_SHA"), retention={"age": "30d"})
+app = graft.App(
+    "shop",
+    release=os.environ.get("GIT_SHA"),
+    outbox=lambda: Connection.connect(os.environ["DATABASE_URL"]),
+    retention={"age": "30d"},
+)
 clients = SimpleNamespace()  # The lifespan sets `payments`.
 logger = logging.getLogger("shop")
 
@@ -22,6 +27,7 @@ SIMULATION = {
     "services": {"DATABASE_URL": "postgresql"},
     "http": {"http://payments.test": {"app": "provider:api"}},
     "setup": "simulation:set_up",
+    "params": {"cart": {"item": "mug", "card": "visa"}},
 }
 
 
@@ -86,9 +92,9 @@ async def charge(ctx: Context, card: str, cents: int) -> str:
         return await asyncio.Future()
 
 
-@task(retry=Retry(10))
-async def refund(ctx: Context) -> None:
-    await clients.payments.refund(ctx.run_id)
+@app.task(retry=Retry(10))
+async def refund(order_id: str) -> None:
+    await clients.payments.refund(order_id)
 
 
 @task(retry=DATABASE_RETRY)
@@ -97,30 +103,25 @@ async def record_sale(ctx: Context, cents: int, tracking: str) -> None:
         await db.execute("INSERT INTO sales VALUES (%s, %s, %s) ON CONFLICT DO NOTHING", (ctx.run_id, cents, tracking))
 
 
-@app.flow(sim=SIMULATION | {"params": {"cart": {"item": "mug", "card": "visa"}}})
+@app.flow(sim=SIMULATION)
 async def order(cart: Cart) -> str:
     """Reserve and charge for a cart, and wait for the warehouse to ship it."""
     cents = await reserve(cart).undo(restock, cart)
     if graft.patched("screen-orders"):  # Orders that had passed this point before it was added skip it.
         await screen(cents)
-    receipt = await charge(cart.card, cents).undo(refund)
+    receipt = await charge(cart.card, cents).undo(refund, graft.info().run_id)
     graft.publish(receipt=receipt)
     tracking = await signal("shipped", returns=str, timeout="14d")
     await record_sale(cents, tracking)
     return tracking
 
 
-@task(retry=DATABASE_RETRY)
-async def find_low_stock() -> list[str]:
+@app.task(schedules=[{"cron": "0 6 * * *"}], retry=DATABASE_RETRY)
+async def check_stock() -> list[str]:
+    """Report the items to reorder."""
     async with await connect() as db:
         cursor = await db.execute("SELECT item FROM stock WHERE available < 5 ORDER BY item")
         items = [item for (item,) in await cursor.fetchall()]
     if items:
         logger.warning("low on stock: %s", ", ".join(items))
     return items
-
-
-@app.flow(schedules=[{"cron": "0 6 * * *"}], sim=SIMULATION)
-async def check_stock() -> list[str]:
-    """Report the items to reorder."""
-    return await find_low_stock()

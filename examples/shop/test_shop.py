@@ -1,6 +1,7 @@
 """Run with `pytest`. Each test gets its own schema in the database at `DATABASE_URL`, and a mock payment client."""
 
 import os
+import threading
 import uuid
 from pathlib import Path
 from unittest import mock
@@ -91,5 +92,16 @@ def test_a_large_order_is_screened_out(client, payments):
     payments.charge.assert_not_awaited()
 
 
+def test_a_reversed_sale_is_refunded(client, db, payments):
+    refunded = threading.Event()
+    payments.refund.side_effect = lambda order_id: refunded.set()
+    db.execute("INSERT INTO sales VALUES ('o1', 1598, 'T1')")
+    assert client.delete("/sales/o1").status_code == 202
+    assert client.delete("/sales/o1").status_code == 404
+
+    assert refunded.wait(60)
+    payments.refund.assert_awaited_once_with("o1")
+
+
 def test_low_stock_is_reported(client):
-    assert check_stock() == ["kettle"]
+    assert check_stock.enqueue().result() == ["kettle"]

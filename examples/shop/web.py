@@ -4,9 +4,9 @@ import os
 from contextlib import asynccontextmanager
 
 import httpx2
-from fastapi import Body, FastAPI
+from fastapi import Body, FastAPI, HTTPException
 from fastapi.responses import JSONResponse
-from flows import Cart, app, clients, order
+from flows import Cart, app, clients, connect, order, refund
 from payments import Payments
 
 import graft
@@ -31,7 +31,7 @@ def refuse(request, error):
 
 @api.put("/orders/{id}", status_code=202)
 async def place(id: str, cart: Cart) -> None:
-    await graft.astart(order, {"cart": cart}, id=id)
+    await order.using(id=id).aenqueue(cart)
 
 
 @api.get("/orders/{id}")
@@ -50,3 +50,13 @@ async def ship(id: str, tracking: str = Body(embed=True)) -> None:
 async def cancel(id: str) -> None:
     run = await graft.aget_run(id, order)
     await run.cancel("cancelled by the customer")
+
+
+@api.delete("/sales/{id}", status_code=202)
+async def reverse_sale(id: str) -> None:
+    """Delete the sale of a shipped order and enqueue its refund, in one transaction."""
+    async with await connect() as db:
+        deleted = await db.execute("DELETE FROM sales WHERE order_id = %s", (id,))
+        if not deleted.rowcount:
+            raise HTTPException(404)
+        await refund.using(connection=db).aenqueue(id)

@@ -1,5 +1,6 @@
 """The Django example: its own tests, and its jobs in Gunicorn."""
 
+import json
 import shutil
 import signal
 import socket
@@ -45,7 +46,8 @@ def gunicorn(project):
         )
 
     def post(path, form):
-        build_opener(ProxyHandler({})).open(url + path, form.encode(), DEFAULT_TIMEOUT_SECONDS).close()
+        with build_opener(ProxyHandler({})).open(url + path, form.encode(), DEFAULT_TIMEOUT_SECONDS) as response:
+            return json.load(response)
 
     with server:
         try:
@@ -65,16 +67,17 @@ def test_jobs_run_in_gunicorn_and_survive_a_restart(project):
     manage(project, "migrate")
     manage(project, "makemigrations", "--check")
     with gunicorn(project) as post:
-        post("/subscribers", "email=ada@example.com")
+        ada = post("/subscribers", "email=ada@example.com")
         until_sync(lambda: "Subject: Welcome" in project.read("log"))
     with gunicorn(project) as post:
-        post("/subscribers", "email=bob@example.com")
-        post("/issues", "subject=Hello")
-        done = project.python("import graft; print(graft.get_run('issue-1').result())")
+        bob = post("/subscribers", "email=bob@example.com")
+        issue = post("/issues", "subject=Hello")
+        until_sync(lambda: project.read("log").count("Subject: ") == 4)
+        done = project.python(f"import graft; print(graft.get_run({issue['run']!r}).result())")
         assert done.stdout == "2\n"
-        for run in ("onboard-1", "onboard-2"):
-            until_sync(lambda run=run: "sleeping" in project.graft("show", run)[1])
-        assert "sweep" in project.graft("schedule", "ls")[1]
+        for subscriber in (ada, bob):
+            assert "delayed" in project.graft("show", subscriber["tips"])[1]
+        assert "delete_inactive" in project.graft("schedule", "ls")[1]
     log = project.read("log")
     assert log.count("Subject: Welcome") == 2
     assert log.count("Subject: Hello") == 2

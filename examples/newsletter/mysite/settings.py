@@ -1,4 +1,4 @@
-"""Settings for a demonstration. Graft needs none."""
+"""Settings for a demonstration."""
 
 from pathlib import Path
 
@@ -7,7 +7,7 @@ OUT.mkdir(exist_ok=True)
 
 SECRET_KEY = "not a secret"
 ALLOWED_HOSTS = ["localhost", "127.0.0.1"]
-INSTALLED_APPS = ["news"]
+INSTALLED_APPS = ["graft.django", "news"]  # `graft.django` has the migration of the outbox table.
 ROOT_URLCONF = "news.urls"
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 TIME_ZONE = "UTC"

@@ -6,7 +6,6 @@ from django.db import models
 class Subscriber(models.Model):
     email = models.EmailField(unique=True)
     is_active = models.BooleanField(default=True)
-    welcomed_at = models.DateTimeField(null=True)
 
     objects = models.Manager()
 

@@ -1,4 +1,4 @@
-"""Two views, each of which starts a run when its transaction has committed."""
+"""Two views, whose jobs start if and only if their transaction commits."""
 
 from django import forms
 from django.db import transaction
@@ -6,7 +6,7 @@ from django.http import JsonResponse
 from django.urls import path
 from django.views.decorators.http import require_POST
 
-from .flows import start_issue, start_onboarding
+from .flows import mail, send_issue
 from .models import Issue, Subscriber
 
 
@@ -25,10 +25,11 @@ def subscribe(request):
     if not form.is_valid():
         return JsonResponse(form.errors, status=400)
     subscriber, is_new = Subscriber.objects.get_or_create(email=form.cleaned_data["email"])
-    if is_new:
-        # If the start fails, `robust` logs the error and the request succeeds. `start_missed` makes up for it.
-        transaction.on_commit(lambda: start_onboarding(subscriber.pk), robust=True)
-    return JsonResponse({"subscriber": subscriber.pk})
+    if not is_new:
+        return JsonResponse({"subscriber": subscriber.pk})
+    welcome = mail.using(priority=10).enqueue(subscriber.pk, "Welcome")
+    tips = mail.using(delay="3d").enqueue(subscriber.pk, "Three tips")
+    return JsonResponse({"subscriber": subscriber.pk, "welcome": welcome.id, "tips": tips.id})
 
 
 @require_POST
@@ -38,8 +39,8 @@ def publish(request):
     if not form.is_valid():
         return JsonResponse(form.errors, status=400)
     issue = Issue.objects.create(subject=form.cleaned_data["subject"])
-    transaction.on_commit(lambda: start_issue(issue.pk), robust=True)
-    return JsonResponse({"issue": issue.pk})
+    run = send_issue.enqueue(issue.pk)
+    return JsonResponse({"issue": issue.pk, "run": run.id})
 
 
 urlpatterns = [path("subscribers", subscribe), path("issues", publish)]
