@@ -31,7 +31,7 @@ async def place(request: Request) -> JSONResponse:
     """Start an order. Its id is the run's id, so a repeated request starts nothing."""
     order_id = request.path_params["id"]
     try:
-        await graft.astart(order, {"cents": request.path_params["cents"]}, id=order_id)
+        await order.using(id=order_id).aenqueue(request.path_params["cents"])
     except RunConflict:
         return JSONResponse({"error": "this order exists with another amount"}, status_code=409)
     return JSONResponse({"id": order_id}, status_code=202)
