@@ -15,6 +15,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Final
 
+import msgspec
 import trio
 
 from graft.api.inspection import FINISHED, INCOMPATIBLE, NeededFunction, RunCheck, TrialInput
@@ -28,11 +29,13 @@ from graft.plan.actions import PythonAction
 from graft.plan.apps import REPLAY, AppRelease
 from graft.plan.codec import decode_node
 from graft.plan.spilled import MAX_JSON_BYTES, decode_stored
+from graft.plan.task_runs import APP_MODULE, STAR_ARGS, STAR_KWARGS, takes_all_params
 from graft.service.replay_checks import judge_trials
 from graft.storage.blobs import BlobDirectory
 from graft.use_cases.flows.values import download_blob
 from graft.use_cases.live_checks import check_runs, unfinished_app_runs
-from graft.usercode import TargetProblem
+from graft.usercode import ArgumentProblem, PythonFunction, TargetProblem
+from graft.usercode.task_params import task_params
 from graft.worker.assignment import Assignment, Outcome
 from graft.worker.page_requests import follow_pages
 from graft.worker.settings import WorkerSettings
@@ -94,8 +97,7 @@ class _Checker:
                 function = self._targets.resolve_action(action, node)
             except TargetProblem as problem:
                 return ErrorRecord(REPLAY, problem.message, problem.hint, needed.path)
-            names = _argument_names(action)
-            if names is not None and (problems := function.call_problems(dict.fromkeys(names))):
+            if problems := _argument_problems(action, function):
                 return ErrorRecord(REPLAY, problems[0], "\n".join(problems[1:]), needed.path)
         return None
 
@@ -140,6 +142,27 @@ class _Checker:
                 return outcome
             copied.add(outcome.lacks)
             await download_blob(self._reader, outcome.lacks, self._blobs)
+
+
+def _argument_problems(action: PythonAction, function: PythonFunction) -> Sequence[str]:
+    """Return why a function would reject the stored arguments of an action."""
+    if not takes_all_params(action):
+        names = _argument_names(action)
+        return () if names is None else function.call_problems(dict.fromkeys(names))
+    if action.target.partition(":")[0] != APP_MODULE:
+        # This is the check of a task, which picks its arguments.
+        return ()
+    texts = {name[1]: text[1] for name, text in action.with_[2:]}
+    known = {name: msgspec.json.decode(text) for name, text in texts.items() if text is not None}
+    params = task_params(function.function)
+    try:
+        for name, value in known.items():
+            params.check_type(name, value)
+        if {STAR_ARGS, STAR_KWARGS}.isdisjoint(texts.keys() - known.keys()):
+            params.to_call(texts | known)
+    except ArgumentProblem as problem:
+        return problem.args
+    return ()
 
 
 def _argument_names(action: PythonAction) -> list[str] | None:

@@ -248,6 +248,11 @@ def become_ready(s: State, step: Step) -> None:
         s.agenda.append((CHECK, step))
         return
     start_total_timeout(s, step, node)
+    evaluate(s, step, node, level)
+
+
+def evaluate(s: State, step: Step, node: Node, level: int) -> None:
+    """Request the decision for a ready step, or advance it if it needs none."""
     if needs_decision(node, level):
         s.effects.append(decide(s, step))
     else:

@@ -10,6 +10,8 @@ import re
 from typing import Final
 
 from graft.plan.actions import Action, PythonAction
+from graft.plan.params import params_read
+from graft.plan.records import Block
 from graft.plan.trees import Tree
 
 STAR_ARGS: Final = "star_args"
@@ -31,3 +33,8 @@ def takes_all_params(action: Action) -> bool:
 def target_name(name: str) -> str:
     """Return the name of an app's flow or task as it follows `APP_MODULE` in a target."""
     return re.sub(r"\W|^(?=\d)", "_", name)
+
+
+def required_by_options(block: Block) -> set[str]:
+    """Return the params without which the options of a task cannot be evaluated."""
+    return {param.name for param in block.params if param.is_required}.intersection(params_read(block.nodes))

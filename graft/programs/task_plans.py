@@ -13,8 +13,7 @@ from contextvars import Context
 from pathlib import Path
 from typing import Any, Final
 
-import msgspec
-from attrs import evolve
+from attrs import asdict, evolve, has
 
 from graft.errors import UsageError
 from graft.plan import Node, Param
@@ -61,7 +60,8 @@ def compile_task(flow: TaskFlow, base: Path, target_of: Callable[[Any], str]) ->
 
     (node,) = compiled.plan.root.nodes
     _check_attached(node, functions, params)
-    declared = _with_needed_defaults(params, node)
+    declared = _declared_params(params, node)
+    node = _with_defaults(node, params, node.name)
     root = evolve(compiled.plan.root, nodes=(_as_call(node, has_params=True),), params=declared, is_task=True)
     return evolve(compiled, plan=evolve(compiled.plan, blocks=(root,)))
 
@@ -105,19 +105,34 @@ def _record(flow: TaskFlow, params: TaskParams) -> Recording:
     return recorded
 
 
-def _with_needed_defaults(params: TaskParams, node: Node) -> tuple[Param, ...]:
-    """Return the params, with the defaults of those that an option reads, since the leader evaluates it."""
-    declared = dict(params.declared)
-    for name in set(params_read(node)) & params.annotations.keys():
-        default = params.signature.parameters[name].default
-        if default is inspect.Parameter.empty:
-            declared[name] = evolve(declared[name], is_optional=False)
-        elif type(default) in (str, int, float, bool, type(None)) and params.is_plain(name, default):
-            declared[name] = evolve(declared[name], default=msgspec.json.encode(default).decode(), is_optional=False)
-        else:
-            hint = "give it no default, or a string, a number or None that matches its annotation"
-            raise UsageError(f"an option of the task `{node.name}` cannot read the default of `{name}`", hint=hint)
-    return tuple(declared.values())
+def _with_defaults(part: Any, params: TaskParams, task: str) -> Any:
+    """Return a part of a node whose expressions have the defaults of the params that they read, which no run stores."""
+    match part:
+        case ("attr", ("var", "params"), name) if params.declared[name].is_optional:
+            default = (
+                params.signature.parameters[name].default if name in params.annotations else inspect.Parameter.empty
+            )
+            if default is inspect.Parameter.empty:
+                return part
+            if type(default) not in (str, int, float, bool, type(None)):
+                hint = "give it no default, or a string, a number or None"
+                raise UsageError(f"an option of the task `{task}` cannot read the default of `{name}`", hint=hint)
+            return ("if", ("compare", ("const", name), (("in", ("var", "params")),)), part, ("const", default))
+        case _ if type(part) is tuple:
+            return tuple(_with_defaults(item, params, task) for item in part)
+        case _ if has(type(part)):
+            fields = asdict(part, recurse=False)
+            return evolve(part, **{key: _with_defaults(value, params, task) for key, value in fields.items()})
+    return part
+
+
+def _declared_params(params: TaskParams, node: Node) -> tuple[Param, ...]:
+    """Return the params of the plan. One that an option reads needs a value or a default, even behind a decorator."""
+    defaulted = {name for name, param in params.signature.parameters.items() if param.default is not param.empty}
+    needed = set(params_read(node)) - defaulted
+    return tuple(
+        evolve(param, is_optional=False) if name in needed else param for name, param in params.declared.items()
+    )
 
 
 def _check_attached(node: Node, functions: dict[str, Any], params: TaskParams) -> None:

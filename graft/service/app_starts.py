@@ -25,6 +25,7 @@ from graft.plan.apps import is_same_app, release_key, release_of
 from graft.plan.calls import is_async
 from graft.plan.params import params_read
 from graft.plan.targets import partial_hooks
+from graft.plan.task_runs import required_by_options
 
 
 class _Named(Protocol):
@@ -66,7 +67,7 @@ def on_current_release(host: Host, start: Start, hash: str, named: Collection[st
     graph = host.view.plan(version.plan)
     assert graph is not None, "the plan of a deployed version is never dropped"
     current = graph.plan
-    if start.plan.root.is_task and current.root.is_task and set(params_read(current.root.nodes)) <= start.params.keys():
+    if start.plan.root.is_task and current.root.is_task and required_by_options(current.root) <= start.params.keys():
         # Its node takes any params, and the worker that binds them decides whether it can continue.
         return evolve(start, plan=current)
     is_partial = start.given or start.excluded or start.plan.up_to

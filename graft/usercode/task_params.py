@@ -98,15 +98,21 @@ class TaskParams:
     def _decode(self, name: str, stored: Any, decoder: Decoder) -> Any:
         if has_tags(stored) or self.is_plain(name, stored):
             return decoder.decode(stored)
-        try:
-            convert(self.declared[name].type, stored)
-        except ValueError as error:
-            # This release would have refused the start, so another has accepted it.
-            raise ArgumentProblem(f"the argument `{name}` of `{self._name}` has another type: {error}") from None
+        self.check_type(name, stored)
         try:
             return ParamValidator("", name, self.annotations[name], _KINDS.empty).validate(stored, decoder)
         except ValueError as error:
             raise InvalidArgument(f"invalid param `{name}`: {error}") from None
+
+    def check_type(self, name: str, value: Any) -> None:
+        """Raise ArgumentProblem if this release would refuse a JSON value in a start, which another has accepted."""
+        if self.is_plain(name, value):
+            return
+        try:
+            convert(self.declared[name].type, value)
+        except ValueError as error:
+            problem = f"in this release, the parameter `{name}` of `{self._name}` has another type: {error}"
+            raise ArgumentProblem(problem, "accept both types while runs have the old one") from None
 
     def to_call(self, params: Mapping[str, Any]) -> dict[str, Any]:
         """Return the arguments for `PythonFunction.call`. Raises ArgumentProblem if the function rejects them."""

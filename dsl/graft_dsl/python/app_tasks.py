@@ -27,6 +27,9 @@ T = TypeVar("T")
 RUN_OPTIONS: Final = ("schedules", "retention", "resources")
 """The options that belong to the task's runs instead of its step. `resources` declares pools, as on a flow."""
 
+_KEEP_ALL: Final = {"keep": 2**31 - 1}
+"""The policy for `retention={}`. Without any, the runs of a task expire."""
+
 
 class AppTask(Task[P, R]):
     """A function decorated with `App.task`: a task that can also be started alone."""
@@ -98,7 +101,10 @@ class AppTaskDecorator:
     def __call__(self, /, **keys: Any) -> _Decorator: ...
     def __call__(self, function: Any = None, /, **keys: Any) -> Any:
         site = call_site()
-        options = {key: Argument(value, site, key) for key, value in {**self._defaults, **keys}.items()}
+        keys = {**self._defaults, **keys}
+        if keys.get("retention") == {}:
+            keys["retention"] = _KEEP_ALL
+        options = {key: Argument(value, site, key) for key, value in keys.items()}
 
         def decorate(function: Any) -> AppTask[..., Any]:
             _check_function(function)

@@ -13,9 +13,10 @@ from typing import Final, NamedTuple, Protocol
 
 from graft.engine.backlog import rows
 from graft.engine.effects import Change
-from graft.engine.graph import PlanGraph
+from graft.engine.graph import PlanGraph, plan_graph
 from graft.engine.journal import Journal
 from graft.engine.records import Run, Scope, Step, decode_record, run_key
+from graft.plan import decode
 
 MAX_HEADS: Final = 4096
 
@@ -131,6 +132,14 @@ class Shelf:
         data = self._stored("runs", run_key(no)) if self.has(no) else None
         run = None if data is None else decode_record("runs", data)
         return run if isinstance(run, Run) else None
+
+    def plan(self, hash: str) -> PlanGraph:
+        """Read a plan that is pinned, and that a drain has evicted or a restart has not loaded."""
+        data = self._stored("plans", bytes.fromhex(hash))
+        try:
+            return plan_graph(decode(data or b""), hash)
+        except Exception as error:
+            raise ReadFailed(error) from error
 
     def load(self, run: int) -> None:
         try:

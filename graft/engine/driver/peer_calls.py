@@ -302,7 +302,7 @@ class _Call:
 
     def _exact_params(self, plan: Plan) -> dict[str, Any]:
         """Return the params that a deployed flow takes in their exact form."""
-        if not is_async(plan.root):
+        if not (is_async(plan.root) or plan.root.is_task):
             return {}
         validated = validated_params(plan.root)
         exact = {}

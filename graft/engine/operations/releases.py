@@ -2,6 +2,7 @@
 
 A move changes only the run's base, and has its async flows replay. The plan stays, and with it the params, the timeout,
 the hooks and the approvals. An attempt in progress finishes on the release that it started on (`Step.release`).
+Only a task that was started alone also takes the new plan (`graft.engine.operations.task_options`).
 
 Moves are lazy, so a release costs nothing per sleeping run, and one that is withdrawn in time never sees them. A run
 moves to the current release when it needs a worker and its own release has none, or when a user asks for it.
@@ -15,6 +16,7 @@ from __future__ import annotations
 
 from graft.engine import batches, calls, steps
 from graft.engine.commands import MoveRun
+from graft.engine.operations import task_options
 from graft.engine.records import NONE, Release, Run, Step
 from graft.engine.scheduler import fairness
 from graft.engine.scheduler.wait_index import PARKED
@@ -113,6 +115,7 @@ def _move(s: State, run: Run, release: Release, why: str = "") -> None:
     for scope in s.scopes_of_run(run.no):
         if scope.history is not None and scope.status != "ended":
             calls.replay(s, scope)
+    task_options.follow_release(s, run)
 
 
 # Steps that a release cannot continue
@@ -156,6 +159,7 @@ def handle_refusal(s: State, item: tuple[Step, ErrorRecord]) -> None:
     step.is_resumed = False
     if has_moved:
         steps.refund(s, step, f"{MOVED}{s.release_name(run)}")
+        task_options.follow_release(s, run)
         return
     step.error = error
     has_raised = s.scope_of(step).parking is not None and is_function(s.node_of(step))

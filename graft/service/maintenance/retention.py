@@ -2,7 +2,8 @@
 
 The policy comes from the flow (`graft.plan.deployment`) or else from the leader's settings. Each pass is a stateless
 scan, newest first, so leader changes and partial passes are harmless. Successful and unsuccessful runs are counted
-separately, so that frequent successes do not evict last night's failure.
+separately, so that frequent successes do not evict last night's failure. Without either policy, only the runs of tasks
+that were started alone expire.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Sequence
+from functools import lru_cache
 from typing import Final
 
 import trio
@@ -20,6 +22,7 @@ from graft.engine.driver.observer import MemberObserver
 from graft.engine.driver.state.view import RunHead, StateView
 from graft.engine.records import Run
 from graft.ids import HOOK_MARK
+from graft.plan.apps import split_app_base
 from graft.plan.deployment import KEEP_ALL, RunRetention
 from graft.statuses import FINAL
 
@@ -31,6 +34,11 @@ IDLE_FACTOR: Final = 50  # ratio of idle time to scan time
 URGENT_IDLE_FACTOR: Final = 4  # the same while the store is filling up
 SCANS_PER_FINISHED_RUN: Final = 10  # limits the cost of early passes when many runs are retained
 CHECKPOINT_INTERVAL: Final = 200  # runs between checkpoints
+MAX_KNOWN_PLANS: Final = 4096  # of which the pruner remembers whether they belong to a task
+
+_DAY_MS: Final = 86_400_000
+SUCCESSFUL_TASKS: Final = RunRetention(age_ms=7 * _DAY_MS)
+UNSUCCESSFUL_TASKS: Final = RunRetention(age_ms=30 * _DAY_MS)
 
 
 def removal_batches(view: StateView, runs: Sequence[Run]) -> list[Sequence[Run]]:
@@ -61,6 +69,7 @@ class Pruner(MemberObserver):
         self._retained = 0  # runs that the last pass left
         self._removal_seconds = 0.0  # the part of the last pass that was not spent on scanning
         self._progress = trio.lowlevel.ParkingLot()
+        self._is_task = lru_cache(MAX_KNOWN_PLANS)(self._read_is_task)
         host.observers.append(self)
 
     def run_removed(self, run_id: str, plans: Sequence[str] = ()) -> None:
@@ -101,12 +110,26 @@ class Pruner(MemberObserver):
         stored = self._host.engine.state.retentions
         return {name: RunRetention(policy.keep, policy.age_ms) for name, policy in stored.items()}
 
+    def _read_is_task(self, plan: str) -> bool:
+        graph = self._host.view.plan(plan)
+        return graph is not None and graph.plan.root.is_task
+
+    def _has_tasks(self) -> bool:
+        state = self._host.engine.state
+        return any(self._is_task(flow.plan) for release in state.releases.values() for flow in release.flows)
+
+    def _default_for(self, run: RunHead) -> RunRetention:
+        if self.default != KEEP_ALL or split_app_base(run.base) is None or not self._is_task(run.plan):
+            return self.default
+        return SUCCESSFUL_TASKS if run.status == "succeeded" else UNSUCCESSFUL_TASKS
+
     async def prune(self, finished_by: float = math.inf) -> None:
         """Scan all runs once, removing in batches the expired ones that had finished by the given time."""
         host = self._host
         rules = self._policies()
         self._removal_seconds = 0.0
-        if (not rules and self.default == KEEP_ALL) or host.driver.version < RemoveRuns.since_version:
+        has_policy = rules or self.default != KEEP_ALL or self._has_tasks()
+        if not has_policy or host.driver.version < RemoveRuns.since_version:
             return
         now, newer, expired = host.orchestrator.time.clock(), Counter[tuple[str, bool]](), list[RunHead]()
         self._retained = 0
@@ -116,7 +139,8 @@ class Pruner(MemberObserver):
                 await trio.lowlevel.checkpoint()
             if run.status not in FINAL or HOOK_MARK in run.id:  # hooks are removed with their parent
                 continue
-            rule, kind = rules.get(run.name, self.default), (run.name, run.status == "succeeded")
+            rule = rules.get(run.name) or self._default_for(run)
+            kind = (run.name, run.status == "succeeded")
             newer[kind] += 1
             is_expired = 0 < rule.keep < newer[kind] or 0 < rule.age_ms <= now - run.ended_wall
             if is_expired and run.ended_wall <= finished_by:

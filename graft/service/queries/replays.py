@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 import msgspec
+from attrs import evolve
 
 from graft.api.inspection import NeededFunction, ReplayOutline, TrialInput
 from graft.engine.driver.state.values import Values
@@ -25,6 +26,8 @@ from graft.plan.apps import split_app_base
 from graft.plan.codec import encode_node
 from graft.plan.hooks import step_name
 from graft.plan.migration import nodes_of
+from graft.plan.spilled import decode_stored, is_spilled, with_json_forms
+from graft.plan.task_runs import ALL_PARAMS_ENTRY, STAR_ARGS, STAR_KWARGS
 from graft.plan.undo_blocks import SUFFIX
 from graft.statuses import FINAL
 from graft.worker.inputs import names_read
@@ -105,6 +108,8 @@ class _NeededFunctions:
 
         for ordinal in ordinals:
             node = graph.nodes[ordinal]
+            if graph.block.is_task and scope.no == 0:
+                node = self._with_params(node)
             step = steps.get(ordinal)
             plan = self._values.plan_of(scope, ordinal).plan
             path = self._values.paths.path(scope.run, scope.no, ordinal)
@@ -118,6 +123,17 @@ class _NeededFunctions:
         for ordinal in steps.keys() if scope.node != NONE else steps.keys() & ordinals:
             if steps[ordinal].child != NONE:
                 yield self._values.scope(scope.run, steps[ordinal].child)
+
+    def _with_params(self, node: Node) -> Node:
+        """Add the run's params to the arguments of its task: each as JSON text, or as None if it is in a blob."""
+        stored = decode_stored(self._view.params(self._run.no, 0) or b"{}")
+        stored |= with_json_forms({name: stored[name] for name in (STAR_ARGS, STAR_KWARGS) if name in stored})
+        entries = [
+            (("const", name), ("const", None if is_spilled(value) else msgspec.json.encode(value).decode()))
+            for name, value in stored.items()
+        ]
+        assert isinstance(node.action, PythonAction)
+        return evolve(node, action=evolve(node.action, with_=("dict", ALL_PARAMS_ENTRY, *entries)))
 
     def _add_node(self, plan: Plan, block: Block, node: Node, path: str, *, with_inner: bool = True) -> None:
         """Add the function of a node that has yet to finish, with those of its check, its undo and its inner nodes."""
