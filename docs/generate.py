@@ -455,7 +455,7 @@ PYTHON_API = {
         (
             "Database steps",
             "graft.database",
-            "transact atransact has_committed ahas_committed prune TransactionError",
+            "transact atransact has_committed ahas_committed prune create_outbox TransactionError",
         ),
     ),
     "runs": (

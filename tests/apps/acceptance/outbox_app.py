@@ -2,12 +2,12 @@
 
 import os
 import random
-import time
 from functools import partial
 
 import psycopg
 
 import graft
+from tests.support.waiting import pause_sync
 
 connect = partial(psycopg.connect, os.environ.get("ORDERS_DSN", ""))
 app = graft.App("orders", outbox=connect)
@@ -29,6 +29,6 @@ def call(total):
                 db.execute("INSERT INTO orders VALUES (%s)", [n])
                 name = rng.choice([{}, {"id": f"order-{n}"}, {"alias": f"order-{n}"}])
                 ship.using(connection=db, **name).enqueue(n)
-                time.sleep(rng.uniform(0, 0.15))  # Transactions overlap, and most kills interrupt one.
+                pause_sync(rng.uniform(0, 0.15))  # Transactions overlap, and most kills interrupt one.
                 if rng.random() < 0.3:
                     raise psycopg.Rollback

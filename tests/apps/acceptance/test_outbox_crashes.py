@@ -3,6 +3,7 @@
 Finished runs are removed as the test proceeds, as by a short retention, so their ids cannot hide a repeated start.
 """
 
+import os
 import random
 import shutil
 import subprocess
@@ -51,7 +52,7 @@ class Processes:
         arguments = ["-m", "graft", "worker", "outbox_app:app"]
         if name in CALLERS:
             arguments = ["-c", f"import outbox_app; outbox_app.call({TRANSACTIONS})"]
-        variables = environment(PGAPPNAME=name, **self._variables)
+        variables = environment(PGAPPNAME=name, PYTHONPATH=os.pathsep.join(sys.path), **self._variables)
         self.running[name] = subprocess.Popen([sys.executable, *arguments], cwd=self._directory, env=variables)
 
     def are_calling(self):
