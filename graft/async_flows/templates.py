@@ -43,6 +43,7 @@ from graft_dsl.compiler import Compiled, compile_documents
 from graft_dsl.diagnostics import Diagnostic
 from graft_dsl.grammar.names import sanitize_name
 from graft_dsl.python import expression, secret
+from graft_dsl.python.app_tasks import AppTask
 from graft_dsl.python.documents import write_documents
 from graft_dsl.python.locations import WrittenDocument
 from graft_dsl.python.methods import is_bound_method, method_refusal
@@ -145,6 +146,14 @@ def template_of(
 
 def _inherited_keys(flow: FlowFunction) -> dict[str, Argument]:
     return {key: option for key, option in flow.keys.items() if key in INHERITED_KEYS}
+
+
+def _with_pools_of(target: object, keys: dict[str, Argument]) -> dict[str, Argument]:
+    """Add the pools that an app's task declares to the keys of its caller, whose own declarations win."""
+    if not isinstance(target, AppTask) or (pools := target.flow.keys.get("resources")) is None:
+        return keys
+    own = keys["resources"].value if "resources" in keys else {}
+    return keys | {"resources": evolve(pools, value={**pools.value, **own})}
 
 
 def compile_call(flow: FlowFunction, task: Task[..., Any], base: Path) -> Plan:
@@ -263,7 +272,7 @@ class _Compilation:
     def compile_declaration(self, flow: FlowFunction, keys: dict[str, Argument], secrets: Secrets) -> Compiled:
         # The stub has the flow's globals, in which the compiler looks up the names in annotations.
         function = FunctionType(_empty.__code__, inspect.unwrap(flow.function).__globals__, "call")
-        recorded = Recording(FlowFunction(function, keys), {})
+        recorded = Recording(FlowFunction(function, _with_pools_of(self._spec.target, keys)), {})
         recording.set(recorded)
         for name, source in secrets.items():
             secret(name, **source)

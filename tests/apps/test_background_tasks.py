@@ -16,7 +16,7 @@ import trio
 import graft
 from graft import Context, Retry
 from graft.errors import InvalidFlow, InvalidParams, RunConflict, UsageError
-from tests.support.waiting import until_sync
+from tests.support.waiting import pause, until_sync
 
 app = graft.App("jobs")
 calls = []
@@ -97,6 +97,24 @@ def stamp(key):
 @app.task(resources={"api": {"limit": 1}}, uses={"api": 1}, concurrency={"key": graft.expression("params.account")})
 def limited(account: str = "main"):
     return account
+
+
+@app.task(resources={"line": {"limit": 1, "shared": True}}, uses={"line": 1}, event_loop="trio")
+async def exclusive(number):
+    calls.append("enter")
+    await pause(0.02)
+    calls.append("leave")
+
+
+@app.task(resources={"own": {"limit": 1}}, uses={"own": 1})
+def pooled():
+    return "done"
+
+
+@app.flow
+async def awaits_pooled():
+    await exclusive.map([1, 2])
+    return await pooled()
 
 
 @app.task
@@ -198,6 +216,12 @@ def test_a_result_is_cached_by_its_arguments():
 
 def test_an_option_can_read_a_param_with_a_default():
     assert limited.enqueue().result() == "main"
+
+
+def test_a_task_brings_its_pools_to_a_flow():
+    runs = [awaits_pooled.enqueue(), exclusive.enqueue(0)]
+    assert [run.result() for run in runs] == ["done", None]
+    assert [call for call in calls if call in ("enter", "leave")] == ["enter", "leave"] * 3
 
 
 def test_a_task_can_enqueue_and_be_called():
