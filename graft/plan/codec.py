@@ -258,6 +258,7 @@ def _block_document(block: Block) -> dict[str, Any]:
     return _stored_fields(block) | {
         "nodes": [_node_document(node) for node in block.nodes],
         "finals": [_node_document(node) for node in block.finals],
+        "params": [_stored_fields(param) for param in block.params],
     }
 
 
@@ -274,7 +275,10 @@ def _node_document(node: Node) -> dict[str, Any]:
 
 
 def _action_document(action: Action) -> dict[str, Any]:
-    return _stored_fields(action) | {"kind": action.kind}
+    document = _stored_fields(action) | {"kind": action.kind}
+    if "fields" in document:
+        document["fields"] = [_stored_fields(field) for field in document["fields"]]
+    return document
 
 
 def _stored_fields(record: Any) -> dict[str, Any]:
