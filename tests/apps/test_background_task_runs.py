@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager
 from datetime import date
 from uuid import UUID
 
+import httpx
 import pytest
 import trio
 from msgspec.structs import replace
@@ -19,6 +20,8 @@ from graft.service.maintenance.retention import Pruner
 from tests.apps.attached import Workers, finished, open_standalone, result_of, step_of
 from tests.apps.harness import kill_owner
 from tests.support.waiting import until, until_sync
+from tests.support.web_auth import bearer
+from tests.support.web_cluster import web_cluster
 
 DAY_MS = 86_400_000
 
@@ -217,3 +220,15 @@ def test_a_task_survives_a_crash_and_reads_as_a_run(project):
     assert project.python("import graft; print(graft.get_run('first').result())").stdout == "Hi 2030\n"
     assert "2030-01-02" in project.graft("show", "first")[1]
     assert "graft run send" in project.graft("run", "jobs.py:send")[2]
+
+
+@pytest.mark.release
+def test_a_request_starts_a_task(project):
+    project.write("jobs.py", "import graft\napp = graft.App('mail')\n@app.task\ndef add(a: int, b=2): return a + b")
+    with web_cluster(project.directory, "a") as cluster:
+        project.worker("jobs:app", GRAFT_SERVER=cluster.servers)
+        url = f"{cluster.urls['a']}/api/v1"
+        with httpx.Client(base_url=url, headers=bearer(cluster.token), timeout=60, trust_env=False) as http:
+            assert "`a` is missing" in http.post("/flows/add/runs", json={}).text
+            http.post("/flows/add/runs", json={"run_id": "sum", "params": {"a": 1}}).raise_for_status()
+        assert graft.get_run("sum", server=cluster.servers).result() == 3
