@@ -62,7 +62,7 @@ def test_wagtail_updates_its_indexes_and_deletes_files_on_a_worker(project):
 
     project.worker("cms.jobs:app", DJANGO_SETTINGS_MODULE="conf")
     project.python(SET_UP + "    app.relay_outbox(connection)", DJANGO_SETTINGS_MODULE="conf")
-    runs = [run["run_id"] for run in json.loads(project.graft("runs", "--json")[1])]
+    runs = [json.loads(line)["run"] for line in project.graft("runs", "--json")[1].splitlines()]
     check = f"""
     from django_tasks import default_task_backend
 
