@@ -258,3 +258,13 @@ def test_an_invalid_declaration_is_refused(function, options, message):
 
     with pytest.raises((InvalidFlow, UsageError), match=message):
         declare()
+
+
+@pytest.mark.parametrize("option", ["countdown", "eta", "task_id"])
+def test_an_unknown_option_of_using_lists_those_of_a_start(option):
+    @graft.App("hints").task
+    def remind():
+        pass
+
+    with pytest.raises(TypeError, match=f"unknown option `{option}`; a start takes alias, connection, delay, id,"):
+        remind.using(**{option: 1})

@@ -82,6 +82,7 @@ class RunOptions(StepOptions, total=False):
 
 _START_ONLY: Final = RunOptions.__optional_keys__ - StepOptions.__optional_keys__
 _START_OPTIONS: Final = _START_ONLY | {"priority"}
+_START_HINT: Final = f"a start takes {', '.join(sorted(_START_OPTIONS))}"
 
 
 class Configured:
@@ -125,7 +126,7 @@ class Configured:
             hint = "declare it with `@app.task` or `@app.flow`; `graft.start` starts any flow"
             raise UsageError("only the tasks and flows of an app can be enqueued", hint=hint)
         if unused := self._options.keys() - _START_OPTIONS:
-            hint = f"a run takes that from the decorator; a start takes {', '.join(sorted(_START_OPTIONS))}"
+            hint = f"a run takes that from the decorator; {_START_HINT}"
             _refuse(f"`{min(unused)}` is an option of a step, not of a start", hint)
         return self._options
 
@@ -170,6 +171,8 @@ def _keyword_of(option: str, params: Collection[str], known: Collection[str]) ->
     """Return the keyword that sets `option` in a call of a function with these parameters."""
     if option not in known:
         guess = closest(option, sorted(known))
+        if guess is None and option not in params and _START_ONLY.issubset(known):
+            _refuse(f"`using()` got the unknown option `{option}`", _START_HINT)
         if option in params or guess is None:
             hint = "pass the function's arguments in the call that follows: `.using(timeout=…)(x)`"
         else:
