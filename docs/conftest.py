@@ -4,12 +4,14 @@ Each page runs top to bottom in a temporary directory that contains a copy of `e
 
 =======================  ===============================================================================
 ``sh``                   runs in bash and must exit with 0, or with N for ``sh exit=N``
+``sh stdout``            likewise, but only its stdout is compared, without the progress on stderr
 ``sh terminal``          runs in the background, as if in a second terminal
 ``sh until=TEXT``        likewise, but the next block waits until this one prints TEXT
 ``sh not-run``           is skipped
-``text``                 must match the previous ``sh`` block's stdout and stderr; `…` is a wildcard
+``text``                 must match the previous ``sh`` block's output; `…` is a wildcard
 ``LANGUAGE file=PATH``   is written to PATH
 ``toml config``          must pass `graft config check`
+``<!-- test: CMD -->``   runs unseen, in place of what a reader does by hand, such as editing or waiting
 =======================  ===============================================================================
 
 Other blocks are ignored. At the end of the page, background blocks receive SIGINT, then SIGKILL if necessary.
@@ -46,6 +48,7 @@ STOP_SECONDS = 20
 SHELL = ["bash", "-euo", "pipefail", "-c"]
 JOB_CONTROL = re.compile(r"(?<![&>])&(?![&>])|\b(kill|timeout) ")
 FIXED_PORT = re.compile(r"127\.0\.0\.1:\d{4}")
+HIDDEN_COMMAND = re.compile(r"^ *<!-- test: (.+?) -->$", re.MULTILINE | re.DOTALL)
 fences = RawFencedCodeBlockLexer(re.compile(r"(?P<language>\w+)[ \t]*(?P<attributes>[^\n]*)\n"))
 
 
@@ -72,6 +75,11 @@ def parse_blocks(document: Document) -> Iterator[Region]:
         yield region
 
 
+def parse_hidden_commands(document: Document) -> Iterator[Region]:
+    for match in HIDDEN_COMMAND.finditer(document.text):
+        yield Region(match.start(), match.end(), match[1], run_shell, lexemes={"attributes": ""})
+
+
 def write_file(example: Example) -> None:
     path = example.namespace["directory"] / example.region.lexemes["attributes"].removeprefix("file=")
     path.parent.mkdir(parents=True, exist_ok=True)
@@ -79,20 +87,24 @@ def write_file(example: Example) -> None:
 
 
 def run_shell(example: Example) -> None:
-    expected = int(example.region.lexemes["attributes"].removeprefix("exit=") or 0)
+    attributes = example.region.lexemes["attributes"]
+    stdout_only = attributes.startswith("stdout")
+    expected = int(attributes.removeprefix("stdout").strip().removeprefix("exit=") or 0)
     result = subprocess.run(
         [*SHELL, example.parsed],
         cwd=example.namespace["directory"],
         env=make_environment(example.namespace["directory"], fork=not JOB_CONTROL.search(example.parsed)),
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
+        stderr=subprocess.PIPE if stdout_only else subprocess.STDOUT,
         timeout=TIMEOUT_SECONDS,
         text=True,
     )
     example.namespace["output"] = result.stdout
     if result.returncode != expected:
-        raise AssertionError(f"exit code {result.returncode}, expected {expected}:\n{result.stdout}")
+        raise AssertionError(
+            f"exit code {result.returncode}, expected {expected}:\n{result.stderr or ''}{result.stdout}"
+        )
 
 
 def open_terminal(example: Example) -> None:
@@ -197,5 +209,9 @@ def tear_down(namespace: dict[str, Any]) -> None:
 
 
 pytest_collect_file = Sybil(
-    parsers=[parse_blocks], patterns=["*.md"], excludes=["_build/**"], setup=set_up, teardown=tear_down
+    parsers=[parse_blocks, parse_hidden_commands],
+    patterns=["*.md"],
+    excludes=["_build/**"],
+    setup=set_up,
+    teardown=tear_down,
 ).pytest()
