@@ -20,6 +20,7 @@ from unittest import mock
 import msgspec
 import pytest
 import trio
+from attrs import evolve
 
 from graft.api.access import Receipt
 from graft.api.starts import Start
@@ -63,7 +64,7 @@ from graft.statuses import MAY_STILL_RUN
 from graft_dsl import Compiled, compile_file, compile_text
 from tests.async_flows import test_children, test_entities, test_expiry, test_parking, test_predictions
 from tests.async_flows.sites import Site, probe
-from tests.engine import test_backlog, test_peers, test_reclaims, test_releases, test_threads
+from tests.engine import test_backlog, test_named_queues, test_peers, test_reclaims, test_releases, test_threads
 from tests.engine.test_deployments import DAILY, HOURLY, NEW, activate, deploy, revision
 from tests.engine.test_jobs import job, started
 from tests.engine.trigger_scenario import triggers
@@ -441,6 +442,41 @@ async def backlog(base: Path) -> None:
     assert shop.state.lanes
 
 
+async def named_queues(base: Path) -> None:
+    """Serve the default queue past a backlog of another, then share that backlog between two groups of workers."""
+    await trio.lowlevel.checkpoint()
+    group = test_named_queues.group
+    shop = test_backlog.Shop()
+    test_named_queues.offer(shop, {group("default"): 1})
+    shop.fill(12, test_named_queues.MAIL)
+    shop.fill(2)
+    shop.work()
+    assert len(shop.ended) == 2
+    test_named_queues.offer(shop, {group(): 1, group("mail"): 1})
+    shop.work(until=lambda: len(shop.ended) == 5)
+    assert test_named_queues.running(shop) == {("send", group()): 1, ("send", group("mail")): 1}
+
+
+def task_plan(**options: Any) -> Plan:
+    plan = flow(task("send", **options))
+    outputs = ("dict", (("const", "result"), ("var", "send.out")))
+    return evolve(plan, blocks=(evolve(plan.root, is_task=True, outputs=outputs),))
+
+
+async def task_runs(base: Path) -> None:
+    """Give queued tasks the queue and the timeouts of a new release, and end one in the entry of its result."""
+    await trio.lowlevel.checkpoint()
+    shop = test_backlog.Shop(task_plan())
+    shop.fill(3)
+    shop.plan = shop.add_plan(task_plan(queue="mail", total_timeout_ms=2 * HOUR, queue_timeout_ms=HOUR))
+    shop.connect(1, "B")
+    shop.lead()
+    (key,) = shop.attempts
+    assert shop.state.runs[key[0]].plan == shop.plan
+    shop.settle(key, value=b"7")
+    assert shop.ended == {"r1": "succeeded"}
+
+
 async def peers(base: Path) -> None:
     """Start and await a run with an alias, close a signal, and refuse a second start and a late signal."""
     await trio.lowlevel.checkpoint()
@@ -543,6 +579,8 @@ TOGETHER: Final = {
     "late_results": late_results,
     "reclaims": reclaims,
     "claims": claims,
+    "named_queues": named_queues,
+    "task_runs": task_runs,
     "peers": peers,
     "releases": releases,
     "streams": streams,
