@@ -22,7 +22,7 @@ from contextlib import (
 from typing import Any, Final, Protocol, TypeVar, cast
 
 from graft.errors import GraftError
-from graft.values.classes import class_name
+from graft.values.classes import class_name, instance_phrase
 
 T = TypeVar("T")
 
@@ -88,10 +88,10 @@ def adapt(connection: object, *, is_async: bool, async_hint: str) -> Driver:
     for module, name, adapter in _DRIVERS:
         if isinstance(connection, getattr(sys.modules.get(module), name, ())):
             if name.startswith("Async") != is_async:
-                raise TransactionError(f"a {name} is {'not ' * is_async}asynchronous", hint=async_hint)
+                raise TransactionError(f"{instance_phrase(name)} is {'not ' * is_async}asynchronous", hint=async_hint)
             return adapter(connection, is_async)
     hint = "pass a connection of sqlite3, psycopg 3, SQLAlchemy or Django, or a SQLAlchemy session"
-    raise TransactionError(f"a {class_name(type(connection))} is not a supported connection", hint=hint)
+    raise TransactionError(f"{instance_phrase(class_name(type(connection)))} is not a supported connection", hint=hint)
 
 
 def _check_idle(in_transaction: bool) -> None:

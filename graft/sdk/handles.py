@@ -336,11 +336,21 @@ class Run(Generic[R]):
 
     def __init__(self, run: AsyncRun[R]) -> None:
         self._run = run
+        self._assigned_id: str | None = None
 
     @property
     def id(self) -> str:
         """The id of the run, for `get_run` and the command line."""
-        return self._run.id
+        # The id of a start in a transaction changes once it has been relayed.
+        return self._run.id if self._assigned_id is None else self._assigned_id
+
+    @id.setter
+    def id(self, id: str) -> None:
+        self._assigned_id = id
+
+    @id.deleter
+    def id(self) -> None:
+        self._assigned_id = None
 
     def __repr__(self) -> str:
         return f"<graft.Run {self.id}>"

@@ -23,6 +23,7 @@ from graft.usercode.secret import Secret, wrap_secrets
 from graft.usercode.structuring import IsInstance, converter, copy_json, restorer
 from graft.usercode.typed_arguments import convert_typed
 from graft.values import Decoder
+from graft.values.classes import instance_phrase
 
 CONTEXT_NAME = "ctx"
 _KINDS = inspect.Parameter
@@ -194,7 +195,9 @@ def inspect_function(target: str, function: Any) -> PythonFunction:
     flow = function if is_task and getattr(function, "is_async", False) else None
     function = getattr(function, "__graft_function__", function)  # unwrap a `@task`
     if not callable(function):
-        raise TargetProblem(f"`{target}` is a {type(function).__name__}, not a function", type="python.TypeError")
+        raise TargetProblem(
+            f"`{target}` is {instance_phrase(type(function).__name__)}, not a function", type="python.TypeError"
+        )
     if isinstance(function, type):
         return _from_class(target, inspect_class(target, function), is_task)
     try:

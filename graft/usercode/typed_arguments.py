@@ -31,6 +31,7 @@ from graft.usercode.losses import (
 )
 from graft.usercode.structuring import UNIONS, IsInstance, Structurer, at_location, is_pydantic_type, validate_pydantic
 from graft.values import CodecError, Decoder
+from graft.values.classes import instance_phrase
 from graft.values.params import unmarked
 from graft.values.record_codecs import removed_field
 
@@ -218,7 +219,7 @@ class TypedStructurer(Structurer):
         members = typing.get_args(bare) if typing.get_origin(bare) in UNIONS else (bare,)
         if any(not typing.get_args(member) and _satisfies(decoded, member) for member in members):
             return decoded
-        raise _mismatch(bare, f"a {type(value).__name__} that does not fit", location)
+        raise _mismatch(bare, f"{instance_phrase(type(value).__name__)} that does not fit", location)
 
 
 def _may_name_a_base(annotation: Any, reference: str) -> bool:

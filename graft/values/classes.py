@@ -42,6 +42,11 @@ def class_name(cls: type) -> str:
     return f"{cls.__module__}.{cls.__qualname__}".removeprefix("builtins.")
 
 
+def instance_phrase(name: str) -> str:
+    """Return the name of a class with its indefinite article: `an int`, `an Order`, `a UUID`."""
+    return f"{'an' if name.lstrip('_')[:1].lower() in 'aeio' else 'a'} {name}"
+
+
 def prefer_imported_modules() -> None:
     """Stop taking the script for a module that has also been imported, because this process runs an app's steps.
 

@@ -21,7 +21,7 @@ from graft.plan.calls import HISTORY_VERSION
 from graft.plan.python_types import ITERATED, ValuePath, field_values, is_array
 from graft.plan.tags import MAX_ARRAY_ITEMS, TAG, Body, make_tag, tag_body, view, wrap
 from graft.values.class_descriptions import description_of, loss_of
-from graft.values.classes import class_name, class_reference, sent_with
+from graft.values.classes import class_name, class_reference, instance_phrase, sent_with
 from graft.values.payloads import PayloadStore, PayloadWriter
 from graft.values.registry import NO_CODEC_HINT, CodecError, builtin_codecs, registered
 from graft.values.subclasses import as_built_in, is_subclass_without_codec
@@ -261,7 +261,9 @@ class Encoder:
                 if is_array(value):
                     self._arrays[id(tag[TAG])] = tag, value
                 return tag
-            error = CodecError(f"is a {class_name(cls)} that is not JSON serializable", hint=NO_CODEC_HINT)
+            error = CodecError(
+                f"is {instance_phrase(class_name(cls))} that is not JSON serializable", hint=NO_CODEC_HINT
+            )
         except CodecError as inner:
             error = inner
         except (TypeError, ValueError, ArithmeticError, NotImplementedError) as reason:
@@ -317,4 +319,4 @@ class Encoder:
 
 
 def _failure(value: Any, reason: Exception) -> CodecError:
-    return CodecError(f"is a {class_name(type(value))} that cannot be stored: {reason}")
+    return CodecError(f"is {instance_phrase(class_name(type(value)))} that cannot be stored: {reason}")

@@ -28,7 +28,7 @@ import msgspec
 
 from graft.plan.python_types import field_annotations
 from graft.plan.tags import HINT, make_tag, tag_body
-from graft.values.classes import class_name, class_reference
+from graft.values.classes import class_name, class_reference, instance_phrase
 from graft.values.encoding import Encoder, string_form
 from graft.values.registry import CodecError
 
@@ -135,7 +135,7 @@ class Hinter:
         if cls in _COLLECTIONS or (field_annotations(cls) is not None and not _is_lossy_class(cls)):
             return {"type": class_reference(cls)}
         if issubclass(cls, (dict, *_COLLECTIONS)):
-            raise CodecError(f"is a {class_name(cls)} that cannot be stored with its class")
+            raise CodecError(f"is {instance_phrase(class_name(cls))} that cannot be stored with its class")
         return {"state": self._encoder.exact(value)}
 
 

@@ -17,6 +17,7 @@ import msgspec
 from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
 from graft.plan.tags import escape_json, for_validation
 from graft.plan.types import problems
+from graft.values.classes import instance_phrase
 from graft.values.encoding import needs_tags, string_form
 from graft.worker.failures import StepFailure
 
@@ -205,13 +206,15 @@ def _encoding_failure(value: Any, error: Exception) -> StepFailure:
     if match := _find(value, _has_invalid_key, "", set(), containers=True):
         path, table = match
         key = next(item for item in table if _is_unserializable({item: None}))
-        title = f"the result{path} has the key {key!r}, a {_type_name(key)}: JSON keys must be strings"
+        title = f"the result{path} has the key {key!r}, {instance_phrase(_type_name(key))}: JSON keys must be strings"
         return StepFailure("output_schema", title, "convert the keys to strings, or return a list of pairs")
     path, culprit = _find(value, _is_unserializable, "", set()) or ("", value)
     kind = _type_name(culprit)
     hint = JSON_HINT if _children(culprit) is None and isinstance(error, TypeError) else str(error)
     return StepFailure(
-        "output_schema", f"the result{path} is {UNENCODABLE.get(kind, f'a {kind}')} that is not JSON serializable", hint
+        "output_schema",
+        f"the result{path} is {UNENCODABLE.get(kind, instance_phrase(kind))} that is not JSON serializable",
+        hint,
     )
 
 

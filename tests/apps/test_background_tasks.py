@@ -15,7 +15,9 @@ import trio
 
 import graft
 from graft import Context, Retry
+from graft.cli.render.deployments import _describe_param
 from graft.errors import InvalidFlow, InvalidParams, RunConflict, UsageError
+from graft.usercode.task_params import task_params
 from tests.support.waiting import pause, until_sync
 
 app = graft.App("jobs")
@@ -241,7 +243,6 @@ def with_secret(token: Annotated[str, graft.Param(secret=True)]):
 @pytest.mark.parametrize(
     ("function", "options", "message"),
     [
-        (release, {"retries": 3}, "retries"),
         (release, {"when": False}, "cannot have `when`"),
         (release, {"executor": "process"}, "cannot have `executor`"),
         (release, {"undo": find_charge}, "the undo of the task `release` needs the argument `amount`"),
@@ -258,6 +259,34 @@ def test_an_invalid_declaration_is_refused(function, options, message):
 
     with pytest.raises((InvalidFlow, UsageError), match=message):
         declare()
+
+
+@pytest.mark.parametrize(
+    ("option", "hint"),
+    [
+        ("bind", "`self` with `ctx`"),
+        ("max_retries", "retry=Retry("),
+        ("timout", "did you mean `timeout`"),
+        ("delay", "release.using(delay="),
+        ("acks_late", "the options include"),
+    ],
+)
+def test_an_unknown_option_is_refused_at_decoration(option, hint):
+    with pytest.raises(UsageError, match=f"`release` has the unknown option `{option}`") as caught:
+        graft.App("other").task(**{option: True})(release)
+    assert hint in caught.value.hint
+
+
+def test_the_id_of_a_handle_can_be_assigned():
+    run = echo.enqueue(1)
+    run.id = "label"
+    assert run.id == "label"
+    assert run.result() == 1
+
+
+def test_an_optional_param_is_described_without_a_default():
+    amount = task_params(typed.function).declared["amount"]
+    assert _describe_param(amount).endswith(" (optional)")
 
 
 @pytest.mark.parametrize("option", ["countdown", "eta", "task_id"])

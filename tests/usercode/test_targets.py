@@ -90,7 +90,7 @@ def step(c: Context, frame: DataFrame, n: int) -> DataFrame: ...
             "python.AttributeError",
         ),
         ("NAME:Thing", "`NAME:Thing` is a class without `execute`", "python.TypeError"),
-        ("NAME:number", "`NAME:number` is a int, not a function", "python.TypeError"),
+        ("NAME:number", "`NAME:number` is an int, not a function", "python.TypeError"),
     ],
 )
 def test_invalid_targets_are_explained(tmp_path: Path, name: str, target: str, message: str, type: str) -> None:

@@ -45,7 +45,7 @@ async def test_isolated(bench: Bench, capfd: pytest.CaptureFixture[str]) -> None
         *for_release(
             ("steps:leave", {}, "python.SystemExit", "SystemExit: 3"),
             ("steps:plain", {}, "python.TypeError", "steps:plain requires `a`, missing from `with`"),
-            ("steps:odd", {}, "output_schema", "the result.lines[1].price is a object that is not JSON serializable"),
+            ("steps:odd", {}, "output_schema", "the result.lines[1].price is an object that is not JSON serializable"),
             ("steps:big", {}, "too_large", "the result is 2000002 bytes; the limit is 1048576"),
             ("steps:quit", {"code": 7}, "python.SystemExit", "SystemExit: 7"),
         ),

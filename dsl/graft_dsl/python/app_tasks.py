@@ -12,10 +12,13 @@ from typing import TYPE_CHECKING, Any, Final, ParamSpec, Protocol, TypeVar, over
 
 from graft.errors import UsageError
 from graft.plan.task_runs import STAR_ARGS, STAR_KWARGS
+from graft_dsl.grammar.foreign_syntax import SYNONYMS
 from graft_dsl.grammar.names import flow_name
+from graft_dsl.python.options import RunOptions, StepOptions
 from graft_dsl.python.recording import Argument, Recording, call_site
 from graft_dsl.python.references import Misuse
 from graft_dsl.python.steps import FlowFunction, Task
+from graft_dsl.suggest import closest
 
 if TYPE_CHECKING:
     from graft_dsl.python.signatures import HasLaterContext, TypedAppTask
@@ -108,6 +111,8 @@ class AppTaskDecorator:
 
         def decorate(function: Any) -> AppTask[..., Any]:
             _check_function(function)
+            for key in keys:
+                _check_option(key, function.__name__)
             step_keys = {key: option for key, option in options.items() if key not in RUN_OPTIONS}
             task: AppTask[..., Any] = AppTask(function, step_keys)
             run_keys = {key: option for key, option in options.items() if key in RUN_OPTIONS}
@@ -116,6 +121,24 @@ class AppTaskDecorator:
             return task
 
         return decorate if function is None else decorate(function)
+
+
+def _check_option(option: str, task: str) -> None:
+    known = {key.rstrip("_") for key in StepOptions.__optional_keys__}.union(RUN_OPTIONS)
+    if option.rstrip("_") in known:
+        return
+    guess = SYNONYMS.get(option) or closest(option, sorted(known))
+    if option == "bind":
+        hint = "remove it, and replace the parameter `self` with `ctx`, which has `ctx.run_id` and `ctx.attempt`"
+    elif option in RunOptions.__optional_keys__:
+        hint = f"that is an option of a start: `{task}.using({option}=…).enqueue(…)`"
+    elif guess == "retry":
+        hint = "use `retry=Retry(…)`, whose `attempts` include the first one"
+    elif guess in known:
+        hint = f"did you mean `{guess}`?"
+    else:
+        hint = "the options include `name`, `retry`, `timeout`, `queue`, `priority`, `effect` and `schedules`"
+    raise UsageError(f"the task `{task}` has the unknown option `{option}`", hint=hint)
 
 
 def _check_function(function: Any) -> None:

@@ -10,11 +10,12 @@ from attrs import asdict
 
 from graft import formatting
 from graft.api.deployments import DeploymentSummary, DeploymentView, FiringView, TriggerView
-from graft.api.params import ParamView, param_view
+from graft.api.params import param_view
 from graft.api.timestamps import iso
 from graft.cli.render.plans import change_lines
 from graft.cli.render.styles import Span
 from graft.engine.driver.state.reasons import display_reason
+from graft.plan import Param
 from graft.plan.apps import split_app_base
 from graft.use_cases.analysis.deployment_changes import VersionChange
 from graft.use_cases.analysis.plan_diff import PlanChange
@@ -91,7 +92,7 @@ def deployment_lines(deployment: DeploymentView, schedules: Sequence[str]) -> It
         yield [(f"  app {release.app}, release {release.release}", "dim")]
     yield from ([(f"  {line}", "")] for line in plan.doc.splitlines())
     sections = {
-        "Params": [_describe_param(param_view(param)) for param in plan.root.params],
+        "Params": [_describe_param(param) for param in plan.root.params],
         "Schedules": schedules,
         "Triggers": trigger_lines(deployment),
         "Versions": [
@@ -105,8 +106,12 @@ def deployment_lines(deployment: DeploymentView, schedules: Sequence[str]) -> It
             yield from ([], [(title, "bold")], *([(f"  {line}", "")] for line in lines))
 
 
-def _describe_param(param: ParamView) -> str:
+def _describe_param(declared: Param) -> str:
+    param = param_view(declared)
     default = "" if param.required or param.secret else f" = {json.dumps(param.default, ensure_ascii=False)}"
+    if declared.is_optional:
+        # Only the task's function knows the default.
+        default = " (optional)"
     return f"{param.name}: {param.type}{' (secret)' * param.secret}{default}  {param.doc}".rstrip()
 
 
