@@ -158,7 +158,7 @@ class Runs(RunReader):
 
     def wall_time(self) -> int:
         """Return this member's Unix time in milliseconds."""
-        return self._host.environment.clock.wall()
+        return self._host.wall_time()
 
     async def prepare_namespace(self, namespace: str) -> None:
         """Prepare for a write to a namespace. Raises Rejected if the cluster version is too old."""

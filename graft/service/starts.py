@@ -170,7 +170,7 @@ class StartOperations:
             tuple(sorted((ordinals[name], msgspec.json.encode(value)) for name, value in nodes.items())),
             tuple(sorted(ordinals[name] for name in start.excluded)),
             tuple(sorted((ordinals[name], msgspec.json.encode(by_key)) for name, by_key in items.items())),
-            concurrency_key(plan, run_id, start.params, host.environment.clock.wall()),
+            concurrency_key(plan, run_id, start.params, host.wall_time()),
             start.schedule,
             start.moment,
             start.no_cache and has_cache(plan),

@@ -39,20 +39,25 @@ class WallTime:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
+        self.skipped_ms = 0  # how far a test has moved this clock ahead of the system's
         self.begin(0, 0)
 
     def begin(self, wall: int, offset: int) -> None:
         """Resume from the stored wall time and clock offset, both in ms."""
         self._offset = offset
         self._started_at = self._clock.boottime()
-        self._origin = max(wall, self._clock.wall() - offset)
+        self._origin = max(wall, self._clock.wall() + self.skipped_ms - offset)
+
+    def skip(self, ms: int) -> None:
+        self._origin += ms
+        self.skipped_ms += ms
 
     def now(self) -> int:
         return self._origin + int((self._clock.boottime() - self._started_at) * 1000)
 
     def new_offset(self) -> int | None:
         """Return the new offset if the system clock has jumped. Each jump is reported once."""
-        offset = self._clock.wall() - self.now()
+        offset = self._clock.wall() + self.skipped_ms - self.now()
         step = offset - self._offset
         if abs(step) < STEP_MS:
             return None
@@ -102,6 +107,21 @@ class EngineTime:
         """Return the timestamps for a new command."""
         return {"now": self.now(), "wall": self._wall_time.now()}
 
+    def skip(self, ms: int) -> None:
+        """Move engine time and wall time forward. See `Host.skip_time`."""
+        assert ms >= 0, "time never moves back"
+        self._engine_origin += ms
+        self._wall_time.skip(ms)
+
+    @property
+    def skipped_ms(self) -> int:
+        return self._wall_time.skipped_ms
+
+    @property
+    def is_caught_up(self) -> bool:
+        """True if every timer that is due has fired."""
+        return not self._is_in_flight and self._seconds_until(self._engine.next_timer()) > 0
+
     def poll(self) -> list[Order]:
         """Report due timers and system clock jumps to the engine."""
         orders = self.check_clock()
@@ -141,7 +161,10 @@ class EngineTime:
 
     def _seconds_left(self) -> float:
         """Return the seconds until the next timer."""
-        engine_due, wall_due = self._next_timers
+        return self._seconds_until(self._next_timers)
+
+    def _seconds_until(self, timers: Timers) -> float:
+        engine_due, wall_due = timers
         remaining = math.inf
         if engine_due is not None:
             remaining = (engine_due - self.now()) / 1000

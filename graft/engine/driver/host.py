@@ -27,6 +27,7 @@ from graft.engine.commands import (
     Command,
     ConfirmStopped,
     RegisterMember,
+    RenewHolds,
     ReportJobs,
     SucceedAttempts,
     decode_command,
@@ -247,6 +248,7 @@ class Host:
         # This returns a level and a warning for the workers of apps, while the store is filling up.
         self.space_warning: Callable[[], tuple[int, str] | None] = lambda: None
         self.snapshots_installed = 0
+        self.has_run_own_steps = False  # as opposed to those of apps, which run in their workers
         self.task_ended_at = -math.inf  # when the latest outcome of a task was applied, on the monotonic clock
         self.namespace_variables: dict[str, Mapping[str, str]] = {}  # the secrets that an operator has configured
         self.job_runner: JobRunner | None = None
@@ -283,6 +285,21 @@ class Host:
     def stamp(self) -> dict[str, Any]:
         """Return the timestamps for a new command."""
         return self.orchestrator.time.stamp()
+
+    def wall_time(self) -> int:
+        """Return this member's Unix time in milliseconds, including what a test has skipped."""
+        return self.environment.clock.wall() + self.orchestrator.time.skipped_ms
+
+    def skip_time(self, ms: int) -> None:
+        """Move the time of runs forward, in the private engine of a test. The timers that become due fire soon after.
+
+        Raft and the heartbeats of workers stay on real time. A hold is a lease in engine time, so it is renewed before
+        its timer can fire.
+        """
+        self.orchestrator.time.skip(ms)
+        if held := tuple(key for key, step in self.engine.state.steps.items() if step.awaits_thread):
+            self.submitter.submit(RenewHolds(held, **self.stamp()))
+        self._leader_wakeup.set()
 
     # Leadership
 
@@ -506,6 +523,7 @@ class Host:
         if assignment in self._overflow:  # A snapshot repeats orders, even for spilled results.
             return
         if assignment.app is None:
+            self.has_run_own_steps = True
             # This goes above the worker hosts, because a function does not share a process with its tasks there.
             self._continuations.start(self._worker.start, assignment, self._settled)
         else:
