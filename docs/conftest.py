@@ -14,7 +14,8 @@ Each page runs top to bottom in a temporary directory that contains a copy of `e
 ``<!-- test: CMD -->``   runs unseen, in place of what a reader does by hand, such as editing or waiting
 =======================  ===============================================================================
 
-Other blocks are ignored. At the end of the page, background blocks receive SIGINT, then SIGKILL if necessary.
+Other blocks are ignored. `$TERMINAL_1` is the process group of the first background block, and so on.
+At the end of the page, background blocks receive SIGINT, then SIGKILL if necessary.
 `graft` runs in the tests' fork server, except in background blocks and in blocks that control jobs.
 """
 
@@ -90,10 +91,13 @@ def run_shell(example: Example) -> None:
     attributes = example.region.lexemes["attributes"]
     stdout_only = attributes.startswith("stdout")
     expected = int(attributes.removeprefix("stdout").strip().removeprefix("exit=") or 0)
+    environment = make_environment(example.namespace["directory"], fork=not JOB_CONTROL.search(example.parsed))
+    for number, (process, _) in enumerate(example.namespace["terminals"], start=1):
+        environment[f"TERMINAL_{number}"] = str(process.pid)
     result = subprocess.run(
         [*SHELL, example.parsed],
         cwd=example.namespace["directory"],
-        env=make_environment(example.namespace["directory"], fork=not JOB_CONTROL.search(example.parsed)),
+        env=environment,
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE if stdout_only else subprocess.STDOUT,

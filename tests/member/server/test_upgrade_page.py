@@ -87,8 +87,7 @@ async def test_documented_procedure_upgrades_a_cluster(tmp_path: Path, monkeypat
             for line in per_machine.splitlines():
                 await machine.run(line)
         plan, done = [await machine.run(line) for line in for_the_cluster.splitlines()]
-        expected = re.sub(r"(?<!-)\b2\b", str(CLUSTER_VERSION + 1), printed)
-        expected = re.sub(r"(?<!-)\b1\b", str(CLUSTER_VERSION), expected)
+        expected = printed.replace("OLD", str(CLUSTER_VERSION)).replace("NEW", str(CLUSTER_VERSION + 1))
         assert done == expected
         assert plan == "".join(expected.splitlines(keepends=True)[:2])
         assert {status.cluster_version for status in (await fleet.settled()).values()} == {CLUSTER_VERSION + 1}
