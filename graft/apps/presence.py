@@ -9,10 +9,8 @@ lifespan does, the test's worker is replaced by one on that code's event loop un
 from __future__ import annotations
 
 import os
-import shutil
 import tempfile
 import threading
-from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 from weakref import WeakSet
 
@@ -140,7 +138,7 @@ class Presence:
             await self._stop_worker(waiter, 0)
         finally:
             self._unregister()
-            _discard(location.data)
+            engines.discard(location.data)
 
     def _register(self, location: Location) -> None:
         self._entry = EnteredApp(self._app.name, location, self._app.flows, self._is_on_loop)
@@ -192,16 +190,6 @@ class Presence:
         self._entry = None
         self._worker = None
         self._is_in_block = False
-
-
-def _discard(directory: str) -> None:
-    """Delete a test's directory. It is renamed first, so that no waiting call starts another engine in it."""
-    discarded = f"{directory}-discarded"
-    with suppress(OSError):
-        os.rename(directory, discarded)
-    engines.kill(directory)
-    for path in (discarded, directory):
-        shutil.rmtree(path, ignore_errors=True)
 
 
 def _loop_for(waiter: Waiter) -> Loop:

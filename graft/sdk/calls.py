@@ -6,7 +6,6 @@ serves the rest, and whatever a client thread has had to give up. Every call is 
 
 from __future__ import annotations
 
-import os
 import pickle
 import time
 from collections.abc import Callable, Iterator
@@ -17,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from attrs import frozen
 
-from graft.errors import GraftError, UsageError
+from graft.errors import GraftError
 from graft.platform.interpreter import can_run_trio_thread
 from graft.sdk.client_threads import Endpoint, client_threads, find_endpoint
 from graft.sdk.messages import Call, NoResponse
@@ -95,9 +94,6 @@ class _SessionProxy:
         tried: dict[EngineProcess, None] = {}
         shutdowns = engines.shutdowns
         while True:
-            if location.is_temporary and not os.path.isdir(location.data):  # noqa: ASYNC240 - one stat
-                hint = "use its handle inside that block"
-                raise UsageError("this run was deleted when `app.testing()` ended", hint=hint)
             mailbox = None if self._waiter is None else self._waiter.mailbox()
             deliver = _discard if mailbox is None else mailbox.put
             if endpoint is None:

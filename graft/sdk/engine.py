@@ -8,6 +8,7 @@ import pickle
 import signal
 import socket
 import sys
+import tempfile
 import threading
 import time
 from contextlib import suppress
@@ -24,15 +25,18 @@ from graft.namespaces import stored_name
 from graft.platform.wall_clock import SWITCH_SECONDS
 from graft.sdk.messages import (
     DETACHED,
+    DISCARD,
     IDLE_SECONDS,
     NOTICE,
     READ_BYTES,
     RETIRE,
+    EngineSetup,
     ReplyKind,
     caller_error,
     encode,
     first_error,
     pop_message,
+    receive_message,
 )
 from graft.sdk.session import CallerSession, Reply
 from graft.use_cases.connection import HOOK_SECONDS, OwnerService, run_in_loop, with_service
@@ -89,12 +93,33 @@ class _Engine:
         self._notices: list[str] = []
         self._accepted, self._backlog = trio.open_memory_channel[int](math.inf)
         self._connections: list[_Connection] = []
-        self._used_at, self._idle_seconds = time.monotonic(), IDLE_SECONDS
+        self._used_at = time.monotonic()
+        self._idle_seconds = math.inf if location.is_temporary else IDLE_SECONDS  # A test's clock is only in memory.
+        self._until_discarded = trio.CancelScope()
+        self._service: Service | None = None
         self._answered = 0
         self._directory: int | None = None
         self._is_closing = threading.Event()
 
-    async def run(self, interrupts: Interrupts) -> int:
+    async def run(self, interrupts: Interrupts) -> bool:
+        """Serve the location, and return whether the host has discarded it and this process can serve another."""
+        with self._until_discarded:
+            await self._open_and_serve(interrupts)
+            return False
+        with suppress(trio.WouldBlock):
+            while True:
+                os.close(self._backlog.receive_nowait())
+        if self._directory is not None:
+            os.close(self._directory)
+        return True
+
+    def _discard(self) -> None:
+        # A step that has run here may have left modules and threads behind, which the next test must not see.
+        if not isinstance(self._service, OwnerService) or self._service.has_run_own_steps():
+            os._exit(exit_codes.INTERRUPTED)
+        self._until_discarded.cancel()
+
+    async def _open_and_serve(self, interrupts: Interrupts) -> int:
         token = trio.lowlevel.current_trio_token()
         threading.Thread(target=self._read_control, args=(token,), name="graft control", daemon=True).start()
         try:
@@ -114,6 +139,9 @@ class _Engine:
         with suppress(trio.RunFinishedError):
             with suppress(ConnectionError):
                 while (message := socket.recv_fds(self._control, 1, 1))[0]:
+                    if message[0] == DISCARD:
+                        token.run_sync_soon(self._discard)
+                        return
                     if message[0] == RETIRE:
                         self._idle_seconds = 0.0
                         token.run_sync_soon(self._resumed_flows.clear)  # its successor adopts their runs
@@ -131,6 +159,7 @@ class _Engine:
 
     async def _serve(self, service: Service) -> int:
         """Serve calls until the control socket closes. If the owner exits, the host repeats its calls."""
+        self._service = service
         answered = self._answered
         if self._directory is None and not self._location.is_remote:
             self._directory = os.open(self._location.data, os.O_RDONLY)
@@ -243,13 +272,32 @@ class _Engine:
             await reply("error", error)
 
 
+def _inherit(setup: EngineSetup) -> None:
+    """Give this process the state that it would have if the host had only just started it."""
+    os.environ.clear()
+    os.environ.update(setup.variables)
+    os.chdir(setup.directory)
+    sys.path[:] = setup.import_path
+    tempfile.tempdir = None
+    time.tzset()
+
+
+async def _run_engines(control: socket.socket, interrupts: Interrupts) -> int:
+    """Serve one location, or those of successive tests."""
+    setup = receive_message(control)
+    while setup is not None and await _Engine(control, setup.location, setup.resumed_flows).run(interrupts):
+        control.sendall(DISCARD)
+        await trio.lowlevel.wait_readable(control)
+        if (setup := receive_message(control)) is not None:
+            _inherit(setup)
+    return exit_codes.SUCCEEDED
+
+
 def main() -> None:
     sys.argv[:] = ["graft", "library"]  # recorded in the lock file, where other processes read it
     sys.setswitchinterval(SWITCH_SECONDS)
-    control, buffer = take_channel(), bytearray()
+    control = take_channel()
     control.setblocking(True)
-    while (arguments := pop_message(buffer)) is None:
-        buffer += control.recv(1) or sys.exit()  # reading further would discard the socket of the first call
     with suppress(KeyboardInterrupt), Interrupts() as interrupts:
-        run_in_loop(lambda: _Engine(control, *arguments).run(interrupts), interrupts)
+        run_in_loop(partial(_run_engines, control, interrupts), interrupts)
     signal.alarm(math.ceil(BLOCKED_SECONDS))  # a thread that a task left behind must not keep the host waiting

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import copy
 import pickle
+import socket
 import struct
 import threading
 import traceback
@@ -24,9 +25,11 @@ if TYPE_CHECKING:
     from graft.api.starts import Message
     from graft.plan.queueing import Queueing
     from graft.programs.exceptions import RunFailed
+    from graft.use_cases.location import Location
 
 CALL: Final = b"c"  # on the control socket, along with the socket of a new connection
 RETIRE: Final = b"r"  # on the control socket: exit as soon as there is no work
+DISCARD: Final = b"x"  # on the control socket: close a test's store. It is echoed if the process can open another.
 DETACHED: Final = b"d"  # the response to closing it, if the engine stays for the runs of other processes
 NOTICE: Final = b"n"  # before that response, followed by a line for the user
 IDLE_SECONDS: Final = 300.0  # without work, before an engine process or a client thread exits
@@ -52,6 +55,19 @@ class Call(NamedTuple):
     keywords: dict[str, Any]
     connect_timeout_seconds: float | None
     seconds_left: float | None = None  # of the caller's `timeout`
+
+
+class EngineSetup(NamedTuple):
+    """The first message on the control socket, and the next one after `DISCARD`.
+
+    It has the state of the host that a new process would inherit, which a reused one takes from here.
+    """
+
+    location: Location
+    resumed_flows: set[str]
+    variables: dict[str, str]
+    directory: str
+    import_path: list[str]
 
 
 class NoResponse(TimeoutError, Unreachable):
@@ -119,6 +135,19 @@ def encode(message: object) -> bytes:
     """Return `message` as a length-prefixed frame."""
     data = pickle.dumps(message, pickle.HIGHEST_PROTOCOL)
     return _LENGTH.pack(len(data)) + data
+
+
+def receive_message(channel: socket.socket) -> Any | None:
+    """Return the next message, or None at the end. Reading further would discard a descriptor that follows it."""
+    buffer = bytearray()
+    while (message := pop_message(buffer)) is None:
+        size = _LENGTH.size
+        if len(buffer) >= size:
+            size += _LENGTH.unpack_from(buffer)[0]
+        if not (data := channel.recv(size - len(buffer))):
+            return None
+        buffer += data
+    return message
 
 
 def pop_message(buffer: bytearray) -> Any | None:

@@ -3,6 +3,10 @@
 A child inherits the host's variables, working directory and import path. When one of them changes, the next call gets
 a new child, and the old one exits once its runs have finished. A child also exits when its control socket closes, so
 it needs no signal and notices a `kill -9` of the host.
+
+The child of an `app.testing()` block is reused, because imports are most of its cost. It opens a new engine on a new
+store for each test, so there is no list of state to reset. Rejected: an engine in a thread of the host, where a test's
+mocks of time would reach Raft and the timers.
 """
 
 from __future__ import annotations
@@ -11,6 +15,7 @@ import atexit
 import itertools
 import os
 import select
+import shutil
 import socket
 import subprocess
 import sys
@@ -23,13 +28,26 @@ from functools import partial
 from pathlib import Path
 from typing import IO, Final
 
+from graft.errors import UsageError
 from graft.platform.interpreter import python_executable
-from graft.sdk.messages import CALL, DETACHED, NOTICE, READ_BYTES, RETIRE, Deliver, encode, pop_message
+from graft.sdk.messages import (
+    CALL,
+    DETACHED,
+    DISCARD,
+    NOTICE,
+    READ_BYTES,
+    RETIRE,
+    Deliver,
+    EngineSetup,
+    encode,
+    pop_message,
+)
 from graft.storage.lock import LOCK, read_lock_owner
 from graft.use_cases.location import Location
 from graft.worker.debugging.terminal import terminal_variables
 
 MAX_WARM: Final = 3  # engines that stay alive without work
+DISCARD_MS: Final = 5000  # for a test's engine to close, before its process is killed instead of reused
 MAX_DIAGNOSTIC_BYTES: Final = 4000
 
 
@@ -168,7 +186,27 @@ class EngineProcess:
                 stderr=self._output,
                 start_new_session=True,
             )
-            self.control.sendall(encode((location, resumed_flows)))
+        self.open(location, resumed_flows)
+
+    def open(self, location: Location, resumed_flows: set[str]) -> None:
+        """Make a new child serve a location, or one that has discarded its last. `submit` notices if it has exited."""
+        directory = "/"
+        with suppress(FileNotFoundError):
+            directory = os.getcwd()
+        import_path = [os.path.abspath(entry) for entry in sys.path]
+        setup = EngineSetup(location, resumed_flows, os.environ | terminal_variables(), directory, import_path)
+        with suppress(ConnectionError):
+            self.control.sendall(encode(setup))
+
+    def discard(self) -> bool:
+        """Close the store of a test, and return whether the child can open another."""
+        self._connection = None  # Its thread ends when the child closes the other end.
+        with suppress(OSError):
+            self.control.send(DISCARD)
+            poller = select.poll()
+            poller.register(self.control, select.POLLIN)
+            return bool(poller.poll(DISCARD_MS)) and self.control.recv(1) == DISCARD
+        return False
 
     def submit(self, request: bytes, deliver: Deliver) -> Callable[[], None]:
         """Start a call, and return the function that cancels it. Raises ConnectionError if the engine has stopped."""
@@ -234,6 +272,7 @@ class EnginePool:
         self._lock = threading.RLock()
         self._engines: dict[tuple[Location, Hashable], EngineProcess] = {}  # least recently used first
         self._exiting: list[EngineProcess] = []
+        self._spares: list[EngineProcess] = []  # left by tests that have ended
         self._resumed_flows: dict[Location, set[str]] = {}  # whose runs the newest engine of each location adopts
         self.shutdowns = 0
 
@@ -253,6 +292,9 @@ class EnginePool:
         # A test of an app may patch the environment at any time, but its steps do not run in the engine.
         key = location, None if location.is_temporary else host_state()
         with self._lock:
+            if location.is_temporary and not os.path.isdir(location.data):
+                hint = "use its handle inside that block"
+                raise UsageError("this run was deleted when `app.testing()` ended", hint=hint)
             engine = self._engines[key] = self._engines.pop(key) if key in self._engines else self._start(location)
             try:
                 return engine, engine.submit(request, deliver)
@@ -265,10 +307,17 @@ class EnginePool:
         for age, (key, engine) in enumerate(reversed(list(self._engines.items())), 1):
             if engine.has_exited():
                 self._exiting.append(self._engines.pop(key))
+            elif key[0].is_temporary:
+                continue
             elif key[0] == location or (age >= MAX_WARM and key[0] not in self._resumed_flows):
                 engine.retire()
         self._reap()
-        return EngineProcess(location, self._resumed_flows.get(location, set()))
+        resumed_flows = self._resumed_flows.get(location, set())
+        if not (location.is_temporary and self._spares):
+            return EngineProcess(location, resumed_flows)
+        engine = self._spares.pop()
+        engine.open(location, resumed_flows)
+        return engine
 
     def _reap(self) -> None:
         for engine in [engine for engine in self._exiting if engine.has_exited()]:
@@ -283,22 +332,31 @@ class EnginePool:
             while self._engines:
                 self._exiting.append(engine := self._engines.popitem()[1])
                 engine.stop()
+            while self._spares:
+                self._exiting.append(engine := self._spares.pop())
+                engine.kill()
             self._reap()
 
-    def kill(self, directory: str) -> None:
-        """Kill the engines of a data directory that has been discarded."""
+    def discard(self, directory: str) -> None:
+        """Close the engines of a test's directory, and delete it before a waiting call can start another in it."""
         with self._lock:
             for key in [key for key in self._engines if key[0].data == directory]:
-                self._exiting.append(engine := self._engines.pop(key))
-                engine.kill()
+                engine = self._engines.pop(key)
+                self._exiting.append(engine)
+                if key[0].is_temporary and engine.discard():
+                    self._spares.append(self._exiting.pop())
+                else:
+                    engine.kill()
+            shutil.rmtree(directory, ignore_errors=True)
             self._reap()
 
     def release(self) -> None:
         """Forget all engines without stopping them."""
         self._lock = threading.RLock()  # another thread may have held it during a fork
-        for engine in (*self._engines.values(), *self._exiting):
+        for engine in (*self._engines.values(), *self._exiting, *self._spares):
             engine.release()
         self._engines, self._exiting = {}, []
+        self._spares = []
         self._resumed_flows = {}
 
 

@@ -134,6 +134,10 @@ class OwnerService(LocalService):
                     await self._resume_peer(run, self._caller)
         await self.departure.settle(notify)
 
+    def has_run_own_steps(self) -> bool:
+        """Return whether any step has run elsewhere than on the worker of an app."""
+        return self._host.has_run_own_steps
+
     def has_app_steps(self) -> bool:
         """Return whether the worker of an app is running a step for this process."""
         return any(worker.running for worker in self._host.attached_workers())
