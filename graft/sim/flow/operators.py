@@ -7,6 +7,7 @@ they only answer approvals and send signals.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -50,6 +51,7 @@ class Operators:
         self._simulation, self._seed, self._steps, self._known = simulation, seed, steps, known
         self.cluster: FlowCluster
         self.confirm: Callable[[StepKey], bool] = lambda key: True  # whether to send an answer that is due
+        self.hold: Callable[[str, Callable[[], None]], bool] = lambda path, deliver: False  # see `Pacer.hold`
         self.unblocked: list[str] = []
         self.retries_exceptions = True  # whether a run that an exception has parked gets help
         self.gaps: set[Gap] = set()
@@ -95,11 +97,13 @@ class Operators:
             value = msgspec.json.encode(form_answer(action, path, payload, "ann", orchestrator.values.clock))
             answer = AnswerWait(key[0], path, key[1], key[2], value=value, note="approved by ann")
         verb = f"sends {describe_signal(action.signal)} to" if action.signal else "rejects" if failure else "approves"
-        self.cluster.after(delay, self._answer, self._history, f"{verb} `{label}`", key, answer)
+        self.cluster.after(delay, self._answer, self._history, verb, label, key, answer)
 
-    def _answer(self, history: int, action: str, key: StepKey, answer: AnswerWait) -> None:
+    def _answer(self, history: int, verb: str, path: str, key: StepKey, answer: AnswerWait) -> None:
+        if self.hold(path, partial(self._answer, history, verb, path, key, answer)):
+            return
         if history == self._history and self.confirm(key):
-            self._perform(action, answer)
+            self._perform(f"{verb} `{path}`", answer)
 
     def discard_answers(self) -> None:
         """Discard the scheduled answers after a forced failover, which may have lost their steps."""

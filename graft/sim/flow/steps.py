@@ -359,6 +359,7 @@ class MockWorker:
         self._simulation, self._seed, self._usage, self._programs = simulation, seed, usage, programs
         self._known = known
         self.effects, self.world = EffectLedger(), world
+        self.hold: Callable[[str, Callable[[], None]], bool] = lambda path, deliver: False  # see `Pacer.hold`
         self.running: dict[tuple[str, StepKey, int], MockAttempt] = {}
         self._frozen: dict[AttemptHost, list[partial[None]]] = {}  # calls that wait for the thaw
         self.called = set[str]()  # the steps that ran real code
@@ -459,7 +460,7 @@ class MockWorker:
             outcome = self._failure(attempt) if attempt.error else outcome
         if attempt.end_delay_us:
             self.cluster.after(attempt.end_delay_us, self.finish, attempt, outcome)
-        elif not attempt.is_finished:
+        elif not attempt.is_finished and not self.hold(attempt.path, partial(self.finish, attempt, outcome)):
             self._settle(attempt, outcome)
 
     def _simulate(self, attempt: MockAttempt, mock: Mock, *, has_effect: bool) -> None:
@@ -473,7 +474,11 @@ class MockWorker:
         if has_effect and (effect_us < duration_us or attempt.outcome is not None):
             effect_us = effect_us if attempt.outcome is None else 0
             self.cluster.after(attempt.start_delay_us + effect_us, self._take_effect, attempt)
-        self.cluster.after(attempt.start_delay_us + duration_us + attempt.end_delay_us, self.finish, attempt)
+        self.cluster.after(attempt.start_delay_us + duration_us + attempt.end_delay_us, self._finish_mock, attempt)
+
+    def _finish_mock(self, attempt: MockAttempt) -> None:
+        if not self.hold(attempt.path, partial(self.finish, attempt)):
+            self.finish(attempt)
 
     def _try_cache(self, attempt: MockAttempt) -> bool:
         """Look the attempt up in the cache, and schedule its completion on a hit."""

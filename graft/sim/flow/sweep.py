@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import signal
 from collections import Counter
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator
 from contextlib import contextmanager
 from functools import cached_property, partial
 from itertools import islice, zip_longest
@@ -28,6 +28,7 @@ from graft.plan.sim_settings import (
     REGION_FAULTS,
     RUN_FAULTS,
     SLOW,
+    TASK_CRASH,
     TASK_FAULTS,
     VARIED,
     Mock,
@@ -50,7 +51,16 @@ from graft.sim.flow.review.trials import busiest_run, failure_trials, review_tri
 from graft.sim.flow.scenarios import draw_trial, key_gaps, prepare_scenario, run_baseline
 from graft.sim.flow.steps import known_name, task_name
 from graft.sim.flow.targeted.selection import draw_targeted, sample_points
-from graft.sim.flow.task_faults import END, TASK_FAULT_NOUNS, TaskPoint, named_faults, sampling_ranks, step_error
+from graft.sim.flow.targeted.timeouts import timed_out_runs
+from graft.sim.flow.task_faults import (
+    CONCURRENT_RUNS,
+    END,
+    TASK_FAULT_NOUNS,
+    TaskPoint,
+    named_faults,
+    sampling_ranks,
+    step_error,
+)
 from graft.sim.flow.vacuity import invariant_gaps
 from graft.sim.flow.variant_search import SLOW_ERRORS, Variants
 from graft.sim.flow.verdict.invented import explain_failure
@@ -163,19 +173,47 @@ class FlowSimulator:
         """One trial for each way to disturb a real task, in the order in which seeds take them."""
         if not self.baseline.coverage.real:
             return []
-        points, trials = list[TaskPoint](), dict[str, FlowTrial]()
-        for trial, profile in self._courses():
-            known = {point.site for point in points}
+        repeats = [kind for kind in (DUPLICATE_RUN, *[OVERLAPPING_RUNS] * OVERLAPS) if kind in self.kinds]
+        whole_runs = [_with_faults(self.baseline.trial, named_faults([kind])) for kind in repeats]
+        inside = self._point_trials(self._courses())
+        return [trial for pair in zip_longest(inside, whole_runs) for trial in pair if trial is not None]
+
+    @cached_property
+    def timeout_trials(self) -> list[FlowTrial]:
+        """The same for the tasks that run only after a timeout. They are additional, so no seed changes its meaning."""
+        if not self.scenario.simulation.has_real_steps or self.scenario.cluster.setup.tier is HeapTier:
+            return []
+        usual = self._busiest_run
+        runs = timed_out_runs(
+            self.scenario, usual, self.kinds, lambda run, fault: self._probe(_with_faults(run.trial, [fault]))
+        )
+        earlier = self._courses() if self.task_trials else ()
+        known = {site for _, profile in earlier for _, site in profile.task_points}
+        return self._point_trials(((run.trial, run.course) for run in (usual, *runs)), known)
+
+    def _point_trials(
+        self, courses: Iterable[tuple[FlowTrial, RunProfile]], known_sites: Collection[str] = ()
+    ) -> list[FlowTrial]:
+        """Return a trial for each point at a new site, based on the first course that reaches that site."""
+        points: list[TaskPoint] = []
+        trials: dict[str, FlowTrial] = {}
+        for trial, profile in courses:
+            known = {point.site for point in points}.union(known_sites)
             for fault, site in profile.task_points:
                 is_chosen = fault.kind in self.kinds or (fault.operation == END and LOST_REPLY in self.kinds)
                 if is_chosen and site not in known and fault.name not in trials:
                     points.append(TaskPoint(fault, site))
                     trials[fault.name] = _with_faults(trial, [fault])
         ranks = sampling_ranks(points)
-        repeats = [kind for kind in (DUPLICATE_RUN, *[OVERLAPPING_RUNS] * OVERLAPS) if kind in self.kinds]
-        whole_runs = [_with_faults(self.baseline.trial, named_faults([kind])) for kind in repeats]
-        inside = [trials[name] for name in sorted(trials, key=ranks.__getitem__)]
-        return [trial for pair in zip_longest(inside, whole_runs) for trial in pair if trial is not None]
+        return [trials[name] for name in sorted(trials, key=ranks.__getitem__)]
+
+    def _concurrent_trials(self) -> list[FlowTrial]:
+        """Return the advisory trials of concurrent runs, if the tasks share a database and no seed overlaps them."""
+        has_database = self.scenario.simulation.environment.services and self._busiest_run.coverage.real
+        if not has_database or TASK_CRASH not in self.kinds or OVERLAPPING_RUNS in self.kinds:
+            return []
+        trial = _with_faults(self.baseline.trial, named_faults([CONCURRENT_RUNS]))
+        return [evolve(trial, seed=seed) for seed in range(OVERLAPS)]
 
     def _courses(self) -> Iterator[tuple[FlowTrial, RunProfile]]:
         """Yield the baseline, and the runs that may reach other tasks: the variants, and those with a failed step."""
@@ -224,6 +262,9 @@ class FlowSimulator:
         trials = [_with_faults(trial, [fault]) for trial, fault in sample_points(courses, self.kinds)]
         if busiest.coverage.real:
             trials += review_trials(busiest, self.failed_runs, self.kinds)
+        # A saved seed stands for a position in this list, so new kinds of trial go last.
+        trials += self.timeout_trials
+        trials += self._concurrent_trials()
         return [evolve(trial, drawn_from=seed, is_additional=True) for seed, trial in enumerate(trials)]
 
     def sweep_trials(self, seeds: Iterable[int]) -> Iterator[FlowTrial]:
@@ -276,6 +317,8 @@ class FlowSimulator:
 
     def check(self, result: FlowResult, *, is_sampled: bool) -> FlowResult:
         """Apply the checks that follow a run. If `is_sampled`, a history is skipped if a similar one has passed."""
+        if result.trial.is_advisory:
+            return result
         if self.hash_seeds is not None and not result.findings:
             problem = self.hash_seeds.check(result.histories, is_sampled=is_sampled)
             if problem is not None:
@@ -362,13 +405,14 @@ class FlowSimulator:
         for kind, count in counts.items():
             if untried := count["of"] - count["tried"]:
                 text = f"{untried} of {counted(count['of'], TASK_FAULT_NOUNS[kind])} in real tasks"
-                gaps.append(Gap("real", kind, text, f"use --seeds {self.seeds_for_tasks} to try them all"))
+                seeds = max(self.seeds_for_tasks, len(self.targeted_trials) if self.timeout_trials else 0)
+                gaps.append(Gap("real", kind, text, f"use --seeds {seeds} to try them all"))
         report = report_coverage(nodes, covered, gaps)
         never_ran = (*report.never_ran, *(gap.subject for gap in unreached))
         return evolve(report, never_ran=never_ran, task_faults=counts, tasks=tasks)
 
     def _task_fault_counts(self, covered: FlowCoverage) -> dict[str, dict[str, int]]:
-        faults = [trial.faults[-1] for trial in self.task_trials]
+        faults = [trial.faults[-1] for trial in (*self.task_trials, *self.timeout_trials)]
         names = {kind: {fault.name for fault in faults if fault.kind == kind} for kind in TASK_FAULTS}
         return {kind: {"tried": len(own & covered.task_faults), "of": len(own)} for kind, own in names.items() if own}
 

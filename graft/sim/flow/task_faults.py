@@ -11,7 +11,15 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
-from graft.plan.sim_settings import CANCEL, LATE_ERROR, NO_ANSWER, REQUEST_FAILURE, RUN_FAULTS, TASK_CRASH
+from graft.plan.sim_settings import (
+    CANCEL,
+    LATE_ERROR,
+    NO_ANSWER,
+    OVERLAPPING_RUNS,
+    REQUEST_FAILURE,
+    RUN_FAULTS,
+    TASK_CRASH,
+)
 from graft.sim.faults import Fault
 from graft.sim.rng import stream
 
@@ -29,6 +37,9 @@ SLOW_EFFECTS: Final = "slow@effects"  # all tasks pause before each effect
 SLOW_BRANCH: Final = "slow@cleanup"  # a step starts late, and the cleanup that overtakes it is slow to return
 LATE_SIGNAL: Final = "late_signal"  # one more signal arrives during a step that follows the last wait
 TIMINGS: Final = (SLOW_START, SLOW_END, SLOW_EFFECTS, SLOW_BRANCH, LATE_SIGNAL)
+
+CONCURRENT_RUNS: Final = "concurrent_runs"
+"""The name of the fault `overlapping_runs` when the user has not asked for it, and it can only give tips."""
 
 REFUSED: Final = "refused"
 UNAVAILABLE: Final = "503"
@@ -70,6 +81,10 @@ def step_error(path: str) -> Fault:
     return Fault("step_error", name=f"{path}:step_error", step=path, times=PERMANENT)
 
 
+def step_timeout(path: str) -> Fault:
+    return Fault(TIMEOUT, name=f"{path}:{TIMEOUT}", step=path, times=PERMANENT)
+
+
 def no_answer(path: str) -> Fault:
     return Fault(NO_ANSWER, name=f"{path}:{NO_ANSWER}", step=path, times=PERMANENT)
 
@@ -96,6 +111,8 @@ def named_faults(names: Iterable[str]) -> Iterator[Fault]:
             yield task_fault(match[1], match[2])
         elif path and kind == "step_error":
             yield step_error(path)
+        elif path and kind == TIMEOUT:
+            yield step_timeout(path)
         elif path and kind == LATE_ERROR:
             yield late_error(path)
         elif path and kind in (CANCEL, CANCEL_AT_END):
@@ -106,6 +123,8 @@ def named_faults(names: Iterable[str]) -> Iterator[Fault]:
             yield timing_fault(path, kind)
         elif name in RUN_FAULTS:
             yield Fault(name, name=name)
+        elif name == CONCURRENT_RUNS:
+            yield Fault(OVERLAPPING_RUNS, name=name)
 
 
 def sampling_ranks(points: Iterable[TaskPoint]) -> dict[str, tuple[int, int, int]]:

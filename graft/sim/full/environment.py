@@ -24,6 +24,7 @@ from graft.expressions.trees import walk
 from graft.ids import HOOK_MARK
 from graft.plan.actions import PythonAction
 from graft.plan.sim_settings import LOST_REPLY, OVERLAPPING_RUNS, TASK_CRASH, TASK_FAULTS
+from graft.sim.flow.arrivals import Arrivals
 from graft.sim.flow.coverage import Gap
 from graft.sim.flow.interfaces import NotSimulated
 from graft.sim.flow.invariants import Finding
@@ -77,6 +78,7 @@ class Script:
         retry_seconds: The time that passes on the clocks of tasks before a repeat.
         sequences: The generated ids that are used up when each call starts.
         keeps_order: The order is that of sample 0, and the run gets the messages of one with a slow step.
+        arrivals: The results and messages whose order and times it repeats.
     """
 
     sample: int = 0
@@ -84,6 +86,7 @@ class Script:
     retry_seconds: float = 2.0
     sequences: Mapping[CallKey, Sequences] = Factory(dict)
     keeps_order: bool = False
+    arrivals: Arrivals = Factory(Arrivals)
 
 
 @frozen(eq=False)
@@ -107,6 +110,7 @@ class FinishedRun:
     events: Counter[str]
     published: Any
     expiring: frozenset[str]
+    arrivals: Arrivals
 
 
 class RunEnvironment:
@@ -150,7 +154,8 @@ class RunEnvironment:
         self._undo_fakes = set[Gap]()
         if script is not None:
             world.review.is_enabled = False
-            world.review.limits_messages = script.keeps_order and world.scenario.is_endless
+            world.review.limits_messages |= script.keeps_order and world.scenario.is_endless
+            world.pacer.follow(script.arrivals)
         if script is not None and world.run_fault:
             world.takes_turns, world.runs = True, world.runs[:: -1 if script.sample % 2 else 1]
 
@@ -490,7 +495,8 @@ class RunEnvironment:
     def finish(self) -> None:
         """Record the final state of the run, while the sandbox is still open."""
         is_disturbed = len(self.calls) > len(self.latest) or any(call.disturbance for call in self.calls)
-        is_compared = self._is_reference or is_disturbed or bool(self.world.run_fault or self.world.review.timing)
+        has_points = not (self._is_reference or is_disturbed or self.world.run_fault)
+        is_compared = not has_points or self.world.review.timing is not None
         observer = None if self.sandbox.view is None else self.observer
         with unconfined():
             expiring = [] if self.services is None or observer is None else self.services.expiring_keys()
@@ -508,12 +514,13 @@ class RunEnvironment:
             self.world.review.events,
             self.world.report_of(self.world.latest).state,
             frozenset(expiring),
+            self.world.pacer.arrivals,
         )
         self.world.covered.raised.update(call.name for call in self.latest.values() if call.error)
         for name in {call.name for call in self.calls if call.has_started_program}:
             text = f"`{name}` runs a program, which was interrupted only before and after"
             self.world.covered.gaps.add(Gap("real", name, text))
-        if not is_compared and self.world.trial.only is not None and self.sandbox.view is not None:
+        if has_points and self.world.trial.only is not None and self.sandbox.view is not None:
             self._survey(self.sandbox.view)
 
     def _survey(self, view: ScratchView) -> None:

@@ -5,7 +5,8 @@ the same steps failed or were cancelled, and the same waits expired. So a failur
 the references keep the faults that set the course, such as the error that starts the undos.
 
 A few cached samples clear most runs. Before a difference is reported, two more references repeat the run's own order of
-steps, clock readings, random numbers and generated ids: those of the first attempts, and those of the last.
+steps, clock readings, random numbers and generated ids: those of the first attempts, and those of the last. If the run
+had other messages or another winner of a race than its references, new references repeat its arrivals too.
 """
 
 from __future__ import annotations
@@ -32,8 +33,11 @@ from graft.plan.sim_settings import (
 )
 from graft.safe_text import one_line
 from graft.sim.flow.advice import Symptom
+from graft.sim.flow.arrivals import Arrivals
 from graft.sim.flow.coverage import Gap
 from graft.sim.flow.invariants import Finding
+from graft.sim.flow.review.records import Tip
+from graft.sim.flow.task_faults import CONCURRENT_RUNS, SLOW_END
 from graft.sim.flow.world import FlowTrial
 from graft.sim.full.calls import TaskCall
 from graft.sim.full.comparison import Comparison, Difference, compare, excerpt
@@ -78,6 +82,14 @@ _RUN_FIXES: Final = {
     False: "check and act in one transaction or under a unique constraint, or give the flow a `concurrency` key",
 }
 """The usual fix, by whether the runs took turns."""
+_RACE_FIXES: Final = {
+    "postgresql": "take a row lock with `select … for update` (Django's `select_for_update()`, SQLAlchemy's "
+    "`with_for_update()`) in the transaction that writes, or update in one statement; a new row needs a unique "
+    "constraint instead. A `concurrency` key also keeps the runs apart",
+    "redis": "read and write in one command, such as INCR or SET NX, or in one Lua script. A `concurrency` key also "
+    "keeps the runs apart",
+}
+"""The usual fix for a race between runs, such as a lost update, by the kind of service."""
 
 
 class RecoveryCheck:
@@ -103,18 +115,44 @@ class RecoveryCheck:
         if not (samples := [sample for sample in samples if actual.course and sample.course == actual.course]):
             self._note_failures()
             return
-        self._world.covered.retried.update(call.name for call in self._run.calls if call.previous is not None)
-        if self._falls_back():
+        comparison = Comparison() if self._falls_back() else self._judge(samples)
+        if comparison is None:
             return
+        self._world.covered.retried.update(call.name for call in self._run.calls if call.previous is not None)
+        self._note_gaps(comparison)
+        for finding in map(self._finding, comparison.differences[:1]):
+            if self._world.trial.is_advisory:
+                self._world.review.add(Tip(CONCURRENT_RUNS, "", finding.text.replace("\n", "; "), finding.hint, ""))
+            else:
+                yield finding
+
+    def _judge(self, samples: Sequence[FinishedRun]) -> Comparison | None:
+        """Compare the run with references that had the same input. Return None if there are none."""
+        arrivals = self._run.finished.arrivals
+        peers = [sample for sample in samples if sample.arrivals.has_same_messages(arrivals)]
+        if self._world.trial.is_advisory and len(peers) < len(samples):
+            return None
+        if self._world.run_fault:
+            return self._compare(samples)
+        if all(sample.arrivals.matches(arrivals) for sample in samples):
+            return self._confirm(samples, Arrivals())
+        if peers:
+            comparison = self._confirm(peers, Arrivals())
+            if not (comparison.differences or comparison.unstable):
+                return comparison
+        paced = self._references([Script(sample, arrivals=arrivals) for sample in range(SAMPLES)])
+        # A single reference does not show which values vary.
+        return self._confirm(paced, arrivals) if len(paced) > 1 else None
+
+    def _confirm(self, samples: Sequence[FinishedRun], arrivals: Arrivals) -> Comparison:
+        """Compare the run with samples and, if it differs, also with its own references, which follow `arrivals`."""
         comparison = self._compare(samples)
-        if comparison.differences and (more := self._own_references()):
+        if comparison.differences and (more := self._own_references(arrivals)):
             comparison = self._compare([*samples, *more])
             if any(not entry.growth and has_timestamp(entry.extra) for entry in comparison.differences):
                 sleep(1)  # Databases read the real clock, and the references so far may all have read the same second.
-                comparison = self._compare([*samples, *more, *self._own_references()])
-        self._note_gaps(comparison)
-        for difference in comparison.differences[:1]:
-            yield self._finding(difference)
+                comparison = self._compare([*samples, *more, *self._own_references(arrivals)])
+        return comparison
 
     # References
 
@@ -131,6 +169,7 @@ class RecoveryCheck:
             if fault.name in world.injected and fault.step and not fault.operation
             if fault.kind == NO_ANSWER or (has_failed and (fault.kind != LOST_REPLY or fault.step not in real))
         ]
+        faults += (fault for fault in trial.faults if fault.operation == SLOW_END and fault.name in world.injected)
         drawn = [
             name
             for name in world.injected
@@ -153,19 +192,30 @@ class RecoveryCheck:
             del cache[next(iter(cache))]
         return samples
 
-    def _own_references(self) -> list[FinishedRun]:
-        trial = evolve(self._reference_trial(), seed=self._world.trial.seed)
+    def _own_references(self, arrivals: Arrivals) -> list[FinishedRun]:
         first = [call for call in self._run.calls if call.previous is None]
         last = [call for call in self._run.calls if self._run.latest[call.key] is call]
         scripts = [
             Script(
                 calls={call.key: (call.number, call.started_at) for call in calls},
                 sequences={call.key: self._run.sequences.get(call, {}) for call in calls},
+                arrivals=arrivals,
             )
             for calls in (first, last)
         ]
-        runs = [self._rerun(trial, script) for script in scripts if not self._world.run_fault]
-        return [run for run in runs if run.course == self._run.finished.course]
+        return self._references(scripts)
+
+    def _references(self, scripts: Sequence[Script]) -> list[FinishedRun]:
+        """Run scripts with the run's own seed, and return the runs that are comparable with it."""
+        actual = self._run.finished
+        trial = evolve(self._reference_trial(), seed=self._world.trial.seed)
+        references = []
+        for script in scripts:
+            run = self._rerun(trial, script)
+            has_same_input = run.arrivals.has_same_messages(actual.arrivals) and run.arrivals.matches(script.arrivals)
+            if has_same_input and run.course == actual.course:
+                references.append(run)
+        return references
 
     # Verdicts
 
@@ -277,7 +327,10 @@ class RecoveryCheck:
                 if target in effect.text
             )
             text = "\n".join([f"{subject} {problem}", *map(self._text, list(writers)[-2:])])
-            return Finding(rule, "", text, _RUN_FIXES[rule == DUPLICATE_RUN] + ignore, values=values)
+            fix = _RUN_FIXES[rule == DUPLICATE_RUN]
+            if rule != DUPLICATE_RUN:
+                fix = _RACE_FIXES.get(self._service_of(difference), fix)
+            return Finding(rule, "", text, fix + ignore, values=values)
         calls, steps = [self._suspects[name] for name in names], join_names([f"`{name}`" for name in names])
         is_request = self._has_failed_request(calls[0]) and difference.growth <= 0
         claim = f"{steps} mishandles a failed request" if is_request else f"{steps} is not safe to retry"

@@ -27,7 +27,8 @@ _BETWEEN_STEPS: Final = (
     "read and write in one atomic step, hold an `asyncio.Lock` from the read to the write, or await the steps in order"
 )
 _INSIDE_STEPS: Final = (
-    "read and write in one statement or under a lock, such as `update … set n = n + 1`, or run the steps one at a time"
+    "read and write in one statement, such as `update … set n = n + 1`, or under a lock, such as the row lock of "
+    "`select … for update`, or run the steps one at a time"
 )
 
 

@@ -254,6 +254,20 @@ def test_overlapping_runs_lose_an_update_unless_they_lock_the_row(shop, style, l
         assert (again.findings, again.trace_hash) == (result.findings, result.trace_hash)
 
 
+@pytest.mark.release
+@pytest.mark.parametrize("lock", ["", " for update"])
+def test_concurrent_runs_are_tried_by_default_and_only_give_a_tip(shop, lock):
+    single_run = """invariants = [{ at_end = "effects('load') <= 1" }]"""
+    simulator = shop(INCREMENT["sync"], f"LOCK = {lock!r}", sim=single_run)
+    trials = [trial for trial in simulator.targeted_trials if trial.is_advisory]
+    results = [simulator.run_seed(trial.seed, trial.only) for trial in trials[:6]]
+    assert {result.struck for result in results} == {("concurrent_runs",)}
+    assert not any(result.findings or result.coverage.gaps for result in results)
+    tips = [tip for result in results for tip in result.remarks]
+    assert bool(tips) == (not lock)
+    assert all("row lock" in tip.fix for tip in tips)
+
+
 DEADLOCK = """
     first = 1 + len(STARTED) % 2
     STARTED.append(first)

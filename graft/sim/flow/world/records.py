@@ -25,6 +25,7 @@ from graft.sim.flow.models import ServiceModel
 from graft.sim.flow.review.records import Remark
 from graft.sim.flow.runs import RunReport, RunStart
 from graft.sim.flow.steps import StepShape
+from graft.sim.flow.task_faults import CONCURRENT_RUNS
 from graft.sim.flow.variants import Variant
 
 if TYPE_CHECKING:
@@ -84,6 +85,11 @@ class FlowTrial:
     @property
     def fails_on_purpose(self) -> bool:
         return self.variant is not None and self.variant.fails
+
+    @property
+    def is_advisory(self) -> bool:
+        """True if it adds a run that the user has not asked for, and so must not fail the simulation."""
+        return CONCURRENT_RUNS in self.names and self.takes(CONCURRENT_RUNS)
 
     def takes(self, what: str) -> bool:
         return self.only is None or what in self.only

@@ -31,6 +31,7 @@ from graft.plan.sim_settings import (
     LATE_ERROR,
     LOST_REPLY,
     NO_ANSWER,
+    OVERLAPPING_RUNS,
     REAL_KINDS,
     REGION_FAULTS,
     RUN_FAULTS,
@@ -41,6 +42,7 @@ from graft.service.queries.waits import WaitInspector
 from graft.sim.active import simulations
 from graft.sim.faults import Fault, PowerOff
 from graft.sim.flow.advice import Symptom, SymptomLog
+from graft.sim.flow.arrivals import Pacer
 from graft.sim.flow.cluster import MAX_EVENTS, FlowCluster
 from graft.sim.flow.cooperation.calls import REORDERED, CallObserver, Mailbox
 from graft.sim.flow.cooperation.coordinator import Coordinator
@@ -56,6 +58,7 @@ from graft.sim.flow.jobs import MockExecutors
 from graft.sim.flow.models import ServiceModels
 from graft.sim.flow.operators import Operators
 from graft.sim.flow.regions import RegionFaults
+from graft.sim.flow.review.records import Tip
 from graft.sim.flow.review.reviewer import Reviewer
 from graft.sim.flow.runs import RunReport, RunStart, SimulatedRun, display_run, duplicate
 from graft.sim.flow.steps import (
@@ -70,7 +73,7 @@ from graft.sim.flow.steps import (
 from graft.sim.flow.targeted import late_errors
 from graft.sim.flow.targeted.cancellation import Canceller
 from graft.sim.flow.targeted.selection import ASSUMPTIONS
-from graft.sim.flow.task_faults import PERMANENT, TaskPoint, late_error
+from graft.sim.flow.task_faults import CONCURRENT_RUNS, PERMANENT, TaskPoint, late_error
 from graft.sim.flow.variants import VariedResults
 from graft.sim.flow.world.records import FlowResult, FlowTrial, Scenario, TraceLine
 from graft.sim.flow.world.step_coverage import CoverageRecorder
@@ -113,7 +116,8 @@ class FlowWorld:
         self._failures = StepFailures(scenario, trial, self.operators.unblocked, self.checker.measures)
         self.fired, self.injected = Counter[str](), list[str]()
         self.steps.unrunnable = {gap.subject for gap in (*scenario.mocked, *trial.mocked)}
-        self.run_fault = next((name for name in trial.names if name in RUN_FAULTS and trial.takes(name)), "")
+        kinds = (fault.kind for fault in trial.faults if trial.takes(fault.name))
+        self.run_fault = next((kind for kind in kinds if kind in RUN_FAULTS), "")
         self.runs = list(map(SimulatedRun, self._starts()))
         self.takes_turns = self.run_fault == DUPLICATE_RUN  # each run starts when the previous one has finished
         self._has_several_runs = len(self.runs) > 1
@@ -163,6 +167,9 @@ class FlowWorld:
         self.review = Reviewer(scenario.simulation, self.steps, self.checker, faults, self.log)
         self.review.is_enabled = scenario.program is None or scenario.checks_replay
         self.review.limits_messages = self.review.timing is not None and scenario.is_endless
+        self.pacer = Pacer(lambda: self.cluster.now_us - self.started_us, self.cluster.after)
+        self.steps.hold = self.pacer.hold
+        self.operators.hold = self.pacer.hold
 
     def _command_applied(self, command: Command) -> None:
         self.interactions.command_applied(command)
@@ -464,6 +471,9 @@ class FlowWorld:
         journal = None if record.history is None else values.journal(record)
         if journal is not None and (named := journal.calls.get(key[2])) is not None:
             self.checker.locations[path] = named.call.line
+            if status in FINAL:
+                message = known_name(path, self.scenario.simulation.results) if path in self.prompted else ""
+                self.pacer.call_ended(path, status, message)
             if status == "succeeded" and not named.call.template:
                 self.log(f"the timer {self._label(path)} fires")
             elif named.call.template and isinstance(values.call_node(record, key[2]).action, PeerAction):
@@ -680,7 +690,8 @@ class FlowWorld:
             self.log(f"mocked values: {self.trial.variant.text}")
         if self.run_fault:
             self.fired[self.run_fault] += 1
-            self.log(RUN_FAULTS[self.run_fault].partition(",")[0], fault=self.run_fault)
+            name = CONCURRENT_RUNS if self.trial.is_advisory else self.run_fault
+            self.log(RUN_FAULTS[self.run_fault].partition(",")[0], fault=name)
         self._set_up(iter(self.scenario.setup))
         cluster.heap.after(POLL_US, self._poll)
 
@@ -1031,6 +1042,27 @@ _TRACED_STATUSES: Final = {
 
 
 def run_trial(scenario: Scenario, trial: FlowTrial) -> FlowResult:
+    """Run a trial. An advisory one yields only tips, since the flow's invariants and fakes may assume a single run."""
+    if not trial.is_advisory:
+        return _run_until_complete(scenario, trial)
+    try:
+        result = _run_until_complete(scenario, trial)
+    except UsageError as error:
+        result = _run_until_complete(scenario, evolve(trial, only=frozenset()))
+        message = f"concurrent runs could not be simulated: {error.message}"
+        tip = Tip(CONCURRENT_RUNS, "", message, f"use `--faults {OVERLAPPING_RUNS}` for the details", "")
+        result = evolve(result, trial=trial, struck=(CONCURRENT_RUNS,), remarks=(tip,))
+    return evolve(
+        result,
+        findings=(),
+        seen=frozenset(),
+        coverage=FlowCoverage(real=result.coverage.real),
+        symptoms=frozenset(symptom for symptom in result.symptoms if symptom.kind == "second_run"),
+        remarks=tuple(tip for tip in result.remarks if isinstance(tip, Tip) and tip.rule == CONCURRENT_RUNS),
+    )
+
+
+def _run_until_complete(scenario: Scenario, trial: FlowTrial) -> FlowResult:
     """Run a trial, and start again with whatever it shows to be needed.
 
     That is a mock for a step that only `runs_all` has made real and that cannot run, or the knowledge that a run sends
