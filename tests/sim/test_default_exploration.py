@@ -7,7 +7,7 @@ from tests.sim.test_review import review, simulator_of, unconfined  # noqa: F401
 
 RELEASE = pytest.mark.release
 EXPIRY = """
-    @task(timeout="5s")
+    @task(timeout="2h")
     def ask() -> None: ...
 
     @task

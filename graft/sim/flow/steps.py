@@ -41,6 +41,7 @@ from graft.sim.flow.cooperation.interaction import Streams
 from graft.sim.flow.interfaces import AttemptHost, KnownSteps
 from graft.sim.flow.mock_values import ValueUsage, example_value
 from graft.sim.flow.models import Declined, ServiceModels, StepEffect
+from graft.sim.flow.task_faults import TIMED_OUT
 from graft.sim.flow.variants import VariedResults
 from graft.sim.rng import SplitMix, stream
 from graft.statuses import OutcomeStatus
@@ -360,6 +361,7 @@ class MockWorker:
         self._known = known
         self.effects, self.world = EffectLedger(), world
         self.hold: Callable[[str, Callable[[], None]], bool] = lambda path, deliver: False  # see `Pacer.hold`
+        self.timed_out = set[StepKey]()  # the steps with the fault `TIMED_OUT`
         self.running: dict[tuple[str, StepKey, int], MockAttempt] = {}
         self._frozen: dict[AttemptHost, list[partial[None]]] = {}  # calls that wait for the thaw
         self.called = set[str]()  # the steps that ran real code
@@ -404,6 +406,9 @@ class MockWorker:
             if known.took_us is not None:
                 self.cluster.after(known.took_us, self.finish, attempt, known.outcome)
             return
+        if failure == TIMED_OUT:
+            self.timed_out.add(assignment.key)
+            failure = "timeout"
         if failure.startswith("http.4") and any(effect.key == assignment.idempotency_key for effect in effects.all):
             failure = ""  # the service replays its first response for a known key
         late_error = error_after_effect(failure, node)

@@ -38,6 +38,9 @@ SLOW_BRANCH: Final = "slow@cleanup"  # a step starts late, and the cleanup that 
 LATE_SIGNAL: Final = "late_signal"  # one more signal arrives during a step that follows the last wait
 TIMINGS: Final = (SLOW_START, SLOW_END, SLOW_EFFECTS, SLOW_BRANCH, LATE_SIGNAL)
 
+TIMED_OUT: Final = "timed_out"
+"""A step's timeout that expires in flow time. The timer of a real worker cannot be skipped, and may take hours."""
+
 CONCURRENT_RUNS: Final = "concurrent_runs"
 """The name of the fault `overlapping_runs` when the user has not asked for it, and it can only give tips."""
 
@@ -82,7 +85,7 @@ def step_error(path: str) -> Fault:
 
 
 def step_timeout(path: str) -> Fault:
-    return Fault(TIMEOUT, name=f"{path}:{TIMEOUT}", step=path, times=PERMANENT)
+    return Fault(TIMED_OUT, name=f"{path}:{TIMED_OUT}", step=path, times=PERMANENT)
 
 
 def no_answer(path: str) -> Fault:
@@ -111,7 +114,7 @@ def named_faults(names: Iterable[str]) -> Iterator[Fault]:
             yield task_fault(match[1], match[2])
         elif path and kind == "step_error":
             yield step_error(path)
-        elif path and kind == TIMEOUT:
+        elif path and kind == TIMED_OUT:
             yield step_timeout(path)
         elif path and kind == LATE_ERROR:
             yield late_error(path)

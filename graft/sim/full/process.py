@@ -445,6 +445,14 @@ class TrioProcess:
 
     # Steps
 
+    def _awaits_timer(self, assignment: Assignment) -> bool:
+        """Return whether an attempt's timeout must come from the production worker."""
+        environment = self._shared.environment
+        if environment is not None and assignment.key in environment.world.steps.timed_out:
+            return False
+        # The timeout with which a flow's function fails is that of a step which it has awaited.
+        return not is_function(assignment.node)
+
     async def _handle_step(self, attempt: RunningAttempt, action: Any) -> Any:
         """Handle a step of any kind. Timeouts are left to the production worker."""
         if not self.alive:  # cancellation has not been delivered yet
@@ -457,8 +465,7 @@ class TrioProcess:
             if external.called is not None:
                 return await self._call(attempt, action, external)
             await external.ended.wait()
-            # The timeout with which a flow's function fails is that of a step which it has awaited.
-            if external.outcome is None or (_is_timeout(external.outcome) and not is_function(assignment.node)):
+            if external.outcome is None or (_is_timeout(external.outcome) and self._awaits_timer(assignment)):
                 await trio.sleep_forever()
             assert external.outcome is not None
             if self._shared.settings.stores_artifacts and external.outcome.status == "succeeded":
