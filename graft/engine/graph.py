@@ -16,6 +16,7 @@ from graft.plan.calls import is_async
 from graft.plan.computed_limits import limits_at
 from graft.plan.hooks import hook_plan
 from graft.plan.joins import RULES
+from graft.plan.memo import plan_memo
 from graft.plan.named_queues import DEFAULT_QUEUE
 from graft.plan.placement import anchor_names
 from graft.plan.pools import CLUSTER_PREFIX, SHARED_PREFIX, has_prefix, key_text
@@ -151,6 +152,11 @@ class PlanGraph:
 
 
 def plan_graph(plan: Plan, hash: str) -> PlanGraph:
+    # The graph keeps its plan alive, so the id is not reused.
+    return plan_memo.call((id(plan), hash), _plan_graph, plan, hash)
+
+
+def _plan_graph(plan: Plan, hash: str) -> PlanGraph:
     paths = _paths(plan)
     blocks = [_block_graph(*pair) for pair in zip(plan.blocks, paths, strict=True)]
     for number, nodes in enumerate(undoable(plan.blocks)):

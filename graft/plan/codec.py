@@ -32,6 +32,7 @@ from graft.plan.actions import (
 from graft.plan.artifacts import SCRATCH_VARIABLE, WORKSPACES_SINCE
 from graft.plan.hooks import ANOMALY_EVENT, ANOMALY_SINCE
 from graft.plan.joins import RULES
+from graft.plan.memo import plan_memo
 from graft.plan.params import Param
 from graft.plan.pools import SHARED_POOLS_SINCE, Concurrency, DeclaredPool
 from graft.plan.records import Block, Cache, Catch, DeclaredSecret, ForEach, Node, Plan, Repeat, Retry
@@ -158,6 +159,10 @@ def decode(data: bytes) -> Plan:
         PlanFormatUnknown: If the format is newer than this release supports.
         PlanError: If the data is not a valid plan.
     """
+    return plan_memo.call(bytes(data), _decode, data)
+
+
+def _decode(data: bytes) -> Plan:
     try:
         document = msgspec.json.decode(data)
         version = document["format"]

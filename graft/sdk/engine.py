@@ -22,6 +22,7 @@ from graft.api.protocol import Service
 from graft.errors import GraftError, Unreachable
 from graft.ids import HOOK_MARK
 from graft.namespaces import stored_name
+from graft.plan.memo import plan_memo
 from graft.platform.wall_clock import SWITCH_SECONDS
 from graft.sdk.messages import (
     DETACHED,
@@ -285,6 +286,7 @@ def _inherit(setup: EngineSetup) -> None:
 async def _run_engines(control: socket.socket, interrupts: Interrupts) -> int:
     """Serve one location, or those of successive tests."""
     setup = receive_message(control)
+    plan_memo.is_enabled = setup is not None and setup.location.is_temporary
     while setup is not None and await _Engine(control, setup.location, setup.resumed_flows).run(interrupts):
         control.sendall(DISCARD)
         await trio.lowlevel.wait_readable(control)

@@ -80,9 +80,15 @@ class DeploymentOperations:
             self.validate(evolve(flow, plan=plan))
             retention = (flow.retention.keep, flow.retention.age_ms)
             registered.append(ReleaseFlow(self._plans.hash_of(plan), *_encode_rules(flow), retention))
+        # Without followers, the plans can share one write to the log, instead of waiting for one each.
+        is_batched = self._host.environment.transport is None
         while True:
             for plan, record in zip(plans, registered, strict=True):
-                await self._plans.ensure_registered(plan, record.plan, None, keeps_pools=True)
+                if is_batched:
+                    self._plans.register_nowait(plan)
+                else:
+                    await self._plans.ensure_registered(plan, record.plan, None, keeps_pools=True)
+            is_batched = False  # If one of them is rejected, the next pass raises its error.
             command = RegisterRelease(app, release, tuple(registered), note, may_take_over, **self._host.stamp())
             applied = await self._host.submitter.request(command)
             refusal = applied.refused

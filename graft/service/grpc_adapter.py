@@ -37,6 +37,7 @@ from graft.ids import short_hash
 from graft.plan import Plan, plan_hash
 from graft.plan.codec import encode_for_client, hash_of_encoded
 from graft.plan.deployment import RunRetention, decode_schedule, decode_trigger
+from graft.plan.memo import plan_memo
 from graft.plan.queueing import Queueing
 from graft.plan.validators import has_validators
 from graft.security.grants import roles_in
@@ -275,7 +276,8 @@ async def _remove(service: LocalService, request: pb.RemoveRequest) -> Sequence[
 
 
 def decode_deploy(request: pb.DeployRequest) -> Deploy:
-    plan, retention = decode_untrusted_plan(request.plan), _retention(request) or RunRetention()
+    plan = plan_memo.call(request.plan, decode_untrusted_plan, request.plan)
+    retention = _retention(request) or RunRetention()
     rules = tuple(map(decode_schedule, request.schedules)), tuple(map(decode_trigger, request.triggers))
     return Deploy(plan, request.base, request.source, *rules, retention)
 

@@ -55,6 +55,12 @@ class PlanRegistry:
         if not self._is_registered(plan, hash, retention, keeps_pools=keeps_pools):
             await self.register(plan, retention, keeps_pools=keeps_pools)
 
+    def register_nowait(self, plan: Plan) -> None:
+        """Submit a plan of an app unless it is stored. On a standalone member, it precedes every later command."""
+        data, hash = self._encoded(plan)
+        if not self._is_registered(plan, hash, None, keeps_pools=self._can_keep_pools):
+            self._host.submitter.submit(RegisterPlan(data, None, self._can_keep_pools, **self._host.stamp()))
+
     @property
     def _can_keep_pools(self) -> bool:
         return self._host.driver.version >= RegisterPlan.field_versions["keeps_pools"]
