@@ -18,10 +18,11 @@ from graft.apps.releases import default_release, source_digest
 from graft.errors import UsageError
 from graft.import_aliases import keep_released_names
 from graft.plan.apps import app_base, check_app_name, check_release
-from graft.plan.durations import Duration
+from graft.plan.durations import Duration, to_seconds
 from graft.plan.named_queues import parse_queues
 from graft.plan.quantities import MAX_DURATION_MS, duration_ms
 from graft.plan.types import parse_duration
+from graft.sdk.app_tests import ActiveTest, active_tests
 from graft.sdk.arguments import Data, Server, location_arguments
 from graft.sdk.start_context import StartHook, check_start_hook
 from graft.sdk.waiters import BLOCKING, EVENT_LOOP, Waiter, complete
@@ -31,6 +32,7 @@ from graft_dsl.python.app_flows import AppFlowDecorator
 from graft_dsl.python.app_tasks import AppTaskDecorator, TaskFlow
 
 if TYPE_CHECKING:
+    from graft.api.runs import RunView
     from graft.apps.attachment import ReleaseOffer
     from graft.apps.invocation import AroundStep
     from graft.apps.process import Guest
@@ -330,39 +332,127 @@ class App:
     async def __aexit__(self, *exception: object) -> None:
         await self.presence.leave(EVENT_LOOP)  # noqa: ASYNC102 - it shields itself
 
-    def testing(self) -> AppTest:
+    # Tests
+
+    def testing(self, *, eager: bool = False) -> AppTest:
         """Return a context manager, for `with` or `async with`, that enters the app on a private, temporary engine.
 
         Inside it, the library's functions use that engine for the app's runs, whatever `data` and `GRAFT_SERVER` are.
         Schedules do not fire, and I/O in a flow function is an error. The code under test may enter the app again.
+
+        Args:
+            eager: Make each start outside a task `settle` before it returns, like Celery's eager mode. It also skips up
+                to 100 delays, sleeps and backoffs, but never a timeout.
 
         Example::
 
             with app.testing(), mock.patch("shop.payments.client"):
                 assert graft.run(order, {"cart": cart}) == "paid"
         """
-        return AppTest(self)
+        return AppTest(self, is_eager=eager)
+
+    def settle(self) -> None:
+        """Under `testing`, relay the outbox and wait until no run can proceed without a message or the passing of time.
+
+        Each call raises the oldest failure that neither the test nor another run has received yet.
+
+        Raises:
+            RunFailed: If a run has failed or timed out.
+            RunBlocked: If a run is parked, or needs an operator for another reason.
+        """
+        complete(self._active_test("settle").advance(BLOCKING, 0))
+
+    async def asettle(self) -> None:
+        """Wait like `settle`, under asyncio or Trio."""
+        await self._active_test("asettle").advance(EVENT_LOOP, 0)
+
+    def advance(self, duration: Duration) -> None:
+        """Under `testing`, move the engine's clock forward, and fire timers, delays, retries and deadlines in order.
+
+        The runs settle before each timer. Once the whole duration has passed, this raises like `settle`.
+
+        Args:
+            duration: Seconds, a `timedelta` or a string such as "14d".
+        """
+        complete(self._active_test("advance").advance(BLOCKING, _parse_advance(duration)))
+
+    async def aadvance(self, duration: Duration) -> None:
+        """Move the clock like `advance`, under asyncio or Trio."""
+        await self._active_test("aadvance").advance(EVENT_LOOP, _parse_advance(duration))
+
+    def runs(self) -> list[RunView]:
+        """Under `testing`, return the runs that the test has started, directly or not, oldest first.
+
+        Each is a snapshot with `run_id`, `name`, `params` and `status`. This relays the outbox, but does not settle.
+        """
+        return complete(self._active_test("runs").runs(BLOCKING))
+
+    async def aruns(self) -> list[RunView]:
+        """List the runs like `runs`, under asyncio or Trio."""
+        return await self._active_test("aruns").runs(EVENT_LOOP)
+
+    def _active_test(self, method: str) -> ActiveTest:
+        test = active_tests.get(self.location.data)
+        if test is None:
+            raise UsageError(f"`{method}` is only for tests", hint="call it inside `with app.testing():`")
+        return test
+
+    async def _relay_in_test(self, waiter: Waiter) -> None:
+        """Start the runs in the outbox now, instead of at the worker's next poll."""
+        if (connect := self.outbox) is not None:
+            from graft.apps.relay import Outbox
+
+            outbox = Outbox(self.name, self.flows, self.location)
+            await waiter.compute(lambda: outbox.relay_committed(connect))
 
 
 class AppTest:
     """The context manager that `App.testing` returns."""
 
-    def __init__(self, app: App) -> None:
+    def __init__(self, app: App, *, is_eager: bool = False) -> None:
+        if type(is_eager) is not bool:
+            raise UsageError(f"`eager` must be True or False, not {is_eager!r:.80}")
         self._app = app
+        self._is_eager = is_eager
+        self._directory = ""
 
     def __enter__(self) -> App:
-        complete(self._app.presence.start_test(BLOCKING))
+        complete(self._start(BLOCKING))
         return self._app
 
     def __exit__(self, *exception: object) -> None:
-        complete(self._app.presence.end_test(BLOCKING))
+        complete(self._end(BLOCKING))
 
     async def __aenter__(self) -> App:
-        await self._app.presence.start_test(EVENT_LOOP)
+        await self._start(EVENT_LOOP)
         return self._app
 
     async def __aexit__(self, *exception: object) -> None:
-        await self._app.presence.end_test(EVENT_LOOP)  # noqa: ASYNC102 - it shields itself
+        await self._end(EVENT_LOOP)  # noqa: ASYNC102 - it shields itself
+
+    async def _start(self, waiter: Waiter) -> None:
+        await self._app.presence.start_test(waiter)
+        location = self._app.location
+        self._directory = location.data
+        active_tests[location.data] = ActiveTest(location, self._app._relay_in_test, is_eager=self._is_eager)
+
+    async def _end(self, waiter: Waiter) -> None:
+        try:
+            await self._app.presence.end_test(waiter)
+        finally:
+            active_tests.pop(self._directory, None)
+
+
+def _parse_advance(duration: Duration) -> int:
+    """Return the argument of `advance` in milliseconds. Raises UsageError."""
+    try:
+        milliseconds = to_seconds(duration) * 1000
+    except (TypeError, ValueError, OverflowError) as error:
+        raise UsageError(f"`advance`: {error}") from None
+    if not 0 <= milliseconds <= MAX_DURATION_MS:
+        problem = "negative" if milliseconds < 0 else "too long"
+        raise UsageError(f"`advance`: the duration {duration!r:.80} is {problem}", hint='pass one such as "14d"')
+    return math.ceil(milliseconds)
 
 
 def _kind_of(flow: FlowFunction) -> str:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import nullcontext, suppress
+from contextlib import closing, nullcontext, suppress
 from functools import cache
 from typing import TYPE_CHECKING, Final
 
@@ -60,6 +60,14 @@ class Outbox:
             total += accepted
             if not has_more:
                 return total
+
+    def relay_committed(self, connect: Callable[[], object]) -> None:
+        """Relay the due rows through a new connection."""
+        driver = adapt(connect(), is_async=False, async_hint=_SYNC_HINT)
+        with closing(driver.connection):
+            table.create_table(driver)
+            self.relay_all(driver.connection)
+            driver.connection.commit()
 
     def relay_batch(self, driver: Driver) -> tuple[int, bool]:
         """Relay one batch. Return how many rows Graft has accepted, and whether new ones may remain."""

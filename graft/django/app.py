@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -29,9 +29,13 @@ from graft.apps import logger
 from graft.django.discovery import declare_backends, import_modules, parse_discover
 from graft.django.transactions import open_transactions, start_on_commit
 from graft.errors import UsageError
+from graft.sdk.app_tests import ActiveTest, active_tests
+from graft.sdk.database_drivers import adapt
+from graft.sdk.outbox.table import create_table
 from graft.sdk.simulations import is_simulated
 from graft.sdk.waiters import BLOCKING, Waiter, complete
 from graft.usercode import Context
+from graft.worker.python.current_step import calling_run
 
 if TYPE_CHECKING:
     from graft.apps.attachment import ReleaseOffer
@@ -151,6 +155,11 @@ class App(generic.App):
         location = self.location
         wrappers = open_transactions(is_tested=location.is_temporary)
         with_outbox = [wrapper for wrapper in wrappers if wrapper.alias == self.outbox_database]
+        if (test := active_tests.get(location.data)) is not None:
+            if test.is_eager and all(map(_is_in_test_case, wrappers)):
+                return None  # A `TestCase` never commits, and steps see its rows.
+            if with_outbox:
+                return self._write_in_test(test, with_outbox[0], flow, params, options)
         if with_outbox or needs_outbox:
             is_relayed = not (location.is_temporary or is_simulated(location) or any(map(_is_in_test_case, wrappers)))
             if is_relayed:
@@ -159,6 +168,45 @@ class App(generic.App):
             wrappers = with_outbox
         return start_on_commit(wrappers, location, flow, params, options) if wrappers else None
 
+    def _write_in_test(
+        self,
+        test: ActiveTest,
+        wrapper: BaseDatabaseWrapper,
+        flow: FlowFunction,
+        params: dict[str, Any],
+        options: Mapping[str, Any],
+    ) -> AsyncRun:
+        """Add a start to the outbox. It is relayed on commit, when the test settles, or when its handle is used."""
+        with self._test.exclusive_use():
+            _create_outbox(wrapper)
+            handle = complete(super().start_enqueued(BLOCKING, flow, params, {**options, "connection": wrapper}))
+        self._test.has_used_outbox = True
+        handle._relay = self._relay_in_test
+        if wrapper.in_atomic_block:
+            wrapper.on_commit(lambda: complete(test.start(BLOCKING, partial(self._relay_in_test, BLOCKING))))
+        return handle
+
+    async def _relay_in_test(self, waiter: Waiter) -> None:
+        """Relay through the caller's connection, since no other sees the rows of a `TestCase`."""
+        if not self._test.has_used_outbox:
+            return  # The test may count its queries, or be forbidden to make any.
+        if waiter is not BLOCKING and _is_on_asyncio():
+            await sync_to_async(self._relay_unless_in_transaction)()
+        else:
+            self._relay_unless_in_transaction()
+
+    def _relay_unless_in_transaction(self) -> None:
+        wrapper = connections[self.outbox_database]
+        with self._test.exclusive_use():
+            if wrapper not in open_transactions(is_tested=True):
+                _create_outbox(wrapper)
+                self.relay_outbox(wrapper)
+
+    @property
+    def _may_have_outbox_rows(self) -> bool:
+        """False if the app has no outbox, or is in a test that has not used it."""
+        return self.outbox_database is not None and (self._test.has_used_outbox or not self.location.is_temporary)
+
     def _check_connection(self, connection: object) -> None:
         is_django = isinstance(connection, (BaseDatabaseWrapper, ConnectionProxy))
         if not is_django or getattr(connection, "alias", "") != self.outbox_database:
@@ -166,7 +214,7 @@ class App(generic.App):
             raise UsageError("`connection` is not Django's connection to the app's outbox", hint=hint)
 
     def relay(self, location: Location) -> Relay | None:
-        """Return a worker's relay. A test starts on commit instead, since a relay may not see its rows."""
+        """Return a worker's relay. A test relays by itself, since another connection may not see its rows."""
         return None if location.is_temporary else super().relay(location)
 
     # Workers
@@ -196,10 +244,10 @@ class App(generic.App):
                 logger.warning(SMALL_POOL, alias, size, self.name, self.max_steps)
         return super().offer()
 
-    def testing(self) -> generic.AppTest:
+    def testing(self, *, eager: bool = False) -> generic.AppTest:
         """Enter the app on a private, temporary engine, with the databases of the current Django test."""
         self._declare_backends()  # The test may have overridden `TASKS`.
-        return _DjangoTest(self)
+        return _DjangoTest(self, is_eager=eager)
 
 
 class _TestConnections:
@@ -209,6 +257,7 @@ class _TestConnections:
         self._wrappers = wrappers
         self.turn = threading.Lock()
         self.has_ended = False
+        self.has_used_outbox = False
         for wrapper in wrappers:
             wrapper.inc_thread_sharing()
 
@@ -216,6 +265,10 @@ class _TestConnections:
         """Return the connections that steps must use instead of their own."""
         # Others cannot see the rows of a `TestCase`, and do not wait for the locks of an in-memory database.
         return [wrapper for wrapper in self._wrappers if _is_in_test_case(wrapper) or _is_in_memory(wrapper)]
+
+    def exclusive_use(self) -> AbstractContextManager[object]:
+        """Return a context manager that keeps steps off the shared connections. A step has its turn already."""
+        return self.turn if self.shared() and calling_run() is None else nullcontext()
 
     def end(self, timeout_seconds: float) -> None:
         """Wait for a step whose thread still uses the connections, since it would write into the next test."""
@@ -316,6 +369,11 @@ def _parse_outbox(outbox: object) -> str | None:
     if not isinstance(outbox, str):
         raise UsageError(f"`outbox` of a Django app must be True or the alias of a database, not {outbox!r:.80}")
     return outbox
+
+
+def _create_outbox(wrapper: BaseDatabaseWrapper) -> None:
+    """Create the table, as a real worker would, in a test database that was set up without migrations."""
+    create_table(adapt(wrapper, is_async=False, async_hint=""))
 
 
 def _pool_sizes() -> Iterator[tuple[str, int]]:

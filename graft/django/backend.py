@@ -179,7 +179,7 @@ class Backend(FRAMEWORKS[0].base_backend):  # type: ignore[misc,valid-type]
 
     def _find_in_outbox(self, run_id: str) -> dict[str, Any] | None:
         """Return the params of a start that has yet to be relayed."""
-        if self.app.outbox_database is None or self.app.location.is_temporary:
+        if not self.app._may_have_outbox_rows:
             return None
         driver = adapt(connections[self.app.outbox_database], is_async=False, async_hint="")
         found = find_payload(driver, recipient_at(self.app.name, self.app.location), run_id)

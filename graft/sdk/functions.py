@@ -19,6 +19,7 @@ from graft.plan.durations import Duration, check_timeout
 from graft.plan.queueing import Delay, Queueing, Tenant, parse_queueing
 from graft.platform.wall_clock import now_ms
 from graft.programs.records import Program
+from graft.sdk.app_tests import active_tests
 from graft.sdk.apps import (
     apps_at,
     declared_location,
@@ -561,6 +562,8 @@ async def _prepare(
                     context=context,
                 )
 
+    if (test := active_tests.get(location.data)) is not None:
+        return handle, partial(test.start, waiter, submit)
     return handle, submit
 
 

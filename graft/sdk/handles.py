@@ -17,7 +17,7 @@ from uuid import UUID
 from graft.api import operations
 from graft.api.handles import AsyncHandle
 from graft.api.interaction import PublishedState, ReplyView, StreamItem, StreamPage, check_after, to_state
-from graft.errors import UnknownRun
+from graft.errors import UnknownRun, UsageError
 from graft.expressions.dataflow import uses_pickle
 from graft.import_aliases import keep_released_names
 from graft.plan.durations import Duration, check_timeout
@@ -70,6 +70,8 @@ class AsyncRun(AsyncHandle[R]):
         self.id = id
         self._is_app = is_app
         self._outbox_token = ""  # set until a start in a transaction is known to have been relayed
+        # In a test whose worker has no relay, this relays the outbox instead.
+        self._relay: Callable[[Waiter], Awaitable[None]] | None = None
         self._location, self._flow, self._waiter = location, flow, waiter
         self._printed: Counter[str] = Counter()  # log lines, by step
         self._since = datetime.now(UTC).isoformat(timespec="milliseconds")  # earlier ones are not shown
@@ -96,7 +98,13 @@ class AsyncRun(AsyncHandle[R]):
             return seconds
         started_at = time.monotonic()
         limit = RELAY_SECONDS if seconds is None else min(seconds, RELAY_SECONDS)
+        if self._relay is not None:
+            await self._relay(self._waiter)
+            limit = 0
         run_id = await self._session.wait_for_token(token, limit)
+        if run_id is None and self._relay is not None:
+            problem = f"run {self.id} was enqueued in a transaction, and starts only when that commits"
+            raise UsageError(problem, hint="use its handle after the `atomic` block; the log reports a refused start")
         if run_id is None:
             problem = f"run {self.id} has not arrived from the outbox in {limit:g} s"
             hint = "its transaction must commit, and a worker must run; a refusal is in the column graft_outbox.error"

@@ -63,6 +63,7 @@ from graft.use_cases.working_directory import directory_warnings
 
 if TYPE_CHECKING:
     from graft.sdk.reachability import Reachability
+    from graft.sdk.settling import Settler
 
 T = TypeVar("T")
 Reply = Callable[[ReplyKind, object], Awaitable[None]]
@@ -112,6 +113,16 @@ def _is_other_version(run: RunView, program: Program) -> bool:
 def _conflict(run_id: str, difference: str) -> RunConflict:
     hint = f"choose another `id`, or use `graft.get_run({run_id!r})` for the existing run"
     return RunConflict(f"run {run_id} already exists with {difference}", hint=hint)
+
+
+def _settler_for(service: Service, location: Location) -> Settler | None:
+    """Return a settler if the service is the private engine of a test."""
+    if not location.is_temporary:
+        return None
+    from graft.sdk.settling import Settler  # lazy: both import the engine
+    from graft.use_cases.connection import OwnerService
+
+    return Settler(service, location.flags) if isinstance(service, OwnerService) else None
 
 
 @define
@@ -169,7 +180,17 @@ class CallerSession:
     """
 
     WAITS: Final = frozenset(
-        {"result", "events", "pending_approval", "wait_for_step", "state", "reply", "stream", "wait_for_token"}
+        {
+            "result",
+            "events",
+            "pending_approval",
+            "wait_for_step",
+            "state",
+            "reply",
+            "stream",
+            "wait_for_token",
+            "wait_until_idle",
+        }
     )
     """The methods that are cancelled when the host stops waiting for them."""
 
@@ -202,6 +223,7 @@ class CallerSession:
         self._fetches = trio.Semaphore(MAX_FETCHES)
         self._resumes = trio.Semaphore(MAX_RESUMES)
         self._followers, self._polls = trio.Semaphore(MAX_WATCHES), trio.Semaphore(MAX_POLLS)
+        self._settler = _settler_for(service, location)
 
     async def handle(self, call: Call, reply: Reply, wait_scope: trio.CancelScope) -> Any:
         """Return the result of a call, or None if it is one of `WAITS` and `wait_scope` is cancelled.
@@ -636,6 +658,34 @@ class CallerSession:
             self._resumed_flows.add(name)
         return run_ids
 
+    @property
+    def _own_settler(self) -> Settler:
+        if self._settler is None:
+            raise UsageError("another process has taken over the engine of `app.testing()`")
+        return self._settler
+
+    async def wait_until_idle(self) -> int:
+        return await self._own_settler.wait_until_idle()
+
+    async def skip_to_timer(self, limit_ms: int) -> int:
+        return self._own_settler.skip_to_timer(limit_ms)
+
+    async def skip_delay(self) -> int | None:
+        return self._own_settler.skip_delay()
+
+    async def take_failure(self) -> Failure | None:
+        return await self._own_settler.take_failure()
+
+    async def all_runs(self) -> list[RunView]:
+        """Return the runs of a test, oldest first."""
+        run_ids = [run.run_id async for run in self._service.find(RunQuery())]
+        return [await self._service.get(run_id) for run_id in reversed(run_ids)]
+
+    def _blocked_error(self, item: InboxItem) -> RunBlocked:
+        if self._settler is not None:
+            self._settler.observe_block(item)
+        return RunBlocked(item, self._location.flags)
+
     async def view(self, run_id: str) -> RunView:
         return await self._service.get(run_id)
 
@@ -698,7 +748,7 @@ class CallerSession:
         for item in await self._service.inbox(run.run_id) if run.is_parked else ():
             if item.kind == "exception":
                 if self._location.is_temporary:
-                    raise RunBlocked(item, self._location.flags)
+                    raise self._blocked_error(item)
                 await _notify(f"run {run_id} is parked, so the request waits: {item.ask}")
                 return True
         return False
@@ -811,6 +861,8 @@ class CallerSession:
             subject = f"run {run_id}: " if warning in view.notices else ""
             await _notify(f"warning: {subject}{warning}")
         if view.status != "succeeded":
+            if self._settler is not None:
+                self._settler.observe_failure(view.run_id, view.generation)
             return Failure(failure_of(view), view.exception, Path(view.flow_base))
         stored = view.hinted_outputs or view.outputs
         return await self._outputs(stored, view.flow_base, may_return_pickles(view.plan), downloads)
@@ -869,7 +921,7 @@ class CallerSession:
                 blocked = await self._blocked_runs([run_id, *awaited])
                 item = max(blocked.values(), key=self._is_failure, default=None)
                 if item is not None and self._is_failure(item):
-                    raise RunBlocked(item, self._location.flags)
+                    raise self._blocked_error(item)
                 own = blocked.get(run_id)
                 await _notify(f"run {run_id} is waiting: {waiting if own is None else own.ask}")
         return run

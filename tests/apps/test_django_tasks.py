@@ -30,11 +30,17 @@ JOBS = """
     app = graft.django.App("site", **{"discover": True, "outbox": True} | getattr(settings, "APP", {}))
 """
 TASKS = """
+    from django.db import transaction
     from jobs import app
 
     @app.task
     def echo(value):
         return value
+
+    @app.task
+    def forward(value):
+        with transaction.atomic():
+            echo.using(id="forwarded", delay="1h").enqueue(value)
 """
 # Nothing discovers this module, so workers import it on demand.
 PORTABLE = """
@@ -80,7 +86,7 @@ TESTS = """
     from graft.errors import InvalidParams, UnknownRun, UsageError
     from jobs import app
     from mail.portable import Bounced, bounce, flaky, framework, pair, plain
-    from mail.tasks import echo
+    from mail.tasks import echo, forward
 
     def finished(result):
         list(graft.get_run(result.id).events(follow=True))
@@ -181,6 +187,14 @@ TESTS = """
             self.assertRaises(UsageError, graft.django.App, "site", discover="tasks")
             self.assertRaises(UsageError, graft.django.App, "site", outbox=print)
 
+    class Eager(TransactionTestCase):
+        def test_a_start_settles_on_commit(self):
+            with app.testing(eager=True):
+                with transaction.atomic():
+                    forward.enqueue(1)
+                    self.assertEqual(app.runs(), [])
+                self.assertEqual([run.status for run in app.runs()], ["succeeded"] * 2)
+
     class InTransaction(TestCase):
         def test_only_the_blocks_of_the_tested_code_defer_a_start(self):
             with app.testing():
@@ -188,6 +202,26 @@ TESTS = """
                 with self.captureOnCommitCallbacks(execute=True), transaction.atomic():
                     run = echo.enqueue(2)
                 self.assertEqual(run.result(), 2)
+
+        def test_settling_relays_the_outbox_through_the_test_connection(self):
+            with app.testing():
+                with transaction.atomic():
+                    echo.enqueue("rolled back")
+                    transaction.set_rollback(True)
+                with transaction.atomic():
+                    forward.enqueue(1)
+                    result = pair.enqueue(2)
+                    self.assertEqual(app.runs(), [])
+                self.assertEqual(pair.get_result(result.id).status, "READY")
+                app.settle()
+                self.assertEqual([run.status for run in app.runs()], ["succeeded", "succeeded", "queued"])
+                async_to_sync(app.aadvance)("1h")
+                self.assertEqual(graft.get_run("forwarded").status(), "succeeded")
+
+        def test_an_eager_start_needs_no_commit(self):
+            with app.testing(eager=True), transaction.atomic():
+                forward.enqueue(1)
+                self.assertEqual([run.status for run in app.runs()], ["succeeded"] * 2)
 
         def test_no_real_run_starts(self):
             self.assertRaisesRegex(UsageError, "has not started", echo.enqueue(1).status)
@@ -221,7 +255,7 @@ def test_transactions_and_the_backend_under_the_test_runner(site, framework):
         pytest.skip("needs Django 6")
     site.write("mail/tests.py", TESTS)
     report = site.python(SET_UP + "        call_command('test')", **variables(FRAMEWORK=framework)).stderr
-    assert "Ran 11 tests" in report
+    assert "Ran 14 tests" in report
     assert not site.data.exists()
 
 

@@ -37,6 +37,11 @@ class Backlog:
         return self._policy.is_needed and self.next_deadline <= self._clock.monotonic()
 
     @property
+    def is_moving(self) -> bool:
+        """True while a round of commands is in flight, or waits to be repeated."""
+        return bool(self._in_flight) or self._clock.monotonic() < self._not_before
+
+    @property
     def next_deadline(self) -> float:
         """The monotonic time of the next round."""
         if self._in_flight or not self._policy.is_needed:

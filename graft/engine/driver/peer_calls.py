@@ -7,6 +7,7 @@ so a new leader simply prepares the command again.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -87,6 +88,8 @@ class PeerCalls:
         self.interaction = InteractionReader(view, values)
         self.keys = IdempotencyKeys(view, values, values.paths)
         self.max_descendants = MAX_DESCENDANTS
+        # This is called with each run whose failure is passed to another run.
+        self.on_failure: Callable[[Run], None] = lambda _: None
         self._clock = clock
         self._reactions: dict[StepKey, _Reaction] = {}
 
@@ -452,6 +455,7 @@ class _Call:
         return self._result(peer, escape_json(_encode(reply.result())))
 
     def _run_failure(self, run: Run) -> CallPeer:
+        self._calls.on_failure(run)
         run_id = unqualified(run.id)
         error = run.error and self._values.paths.resolve_error(run.no, run.error)
         cause = plain_reason(run.reason) if error is None else error.representative().title

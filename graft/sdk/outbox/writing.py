@@ -12,6 +12,7 @@ from graft.api.validation import validate_params
 from graft.errors import InvalidParams, UsageError
 from graft.plan.queueing import Queueing
 from graft.plan.spilled import is_spilled
+from graft.sdk.app_tests import active_tests
 from graft.sdk.database_drivers import adapt
 from graft.sdk.outbox.payloads import Payload, encode_payload
 from graft.sdk.outbox.table import Row, insert, recipient_at
@@ -55,6 +56,9 @@ async def write_start(
         raise sent.error
     values = {name: value for name, value in sent.params.items() if name in params}
     validate_params(program.plan, values)
+    now_ms = time.time_ns() // 1_000_000
+    if (test := active_tests.get(handle._location.data)) is not None:
+        now_ms += test.skipped_ms
     payload = Payload(
         params={name: value for name, value in values.items() if not is_spilled(value)},
         references={name: bytes(value).decode() for name, value in values.items() if is_spilled(value)},
@@ -62,7 +66,7 @@ async def write_start(
         alias=alias,
         priority=queueing.priority,
         tenant=queueing.tenant,
-        due_wall=time.time_ns() // 1_000_000 + queueing.delay_ms if queueing.delay_ms else queueing.due_wall,
+        due_wall=now_ms + queueing.delay_ms if queueing.delay_ms else queueing.due_wall,
         context=context,
     )
 

@@ -1,0 +1,120 @@
+"""The test's side of `App.settle`, `App.advance` and eager starts. `graft.sdk.settling` has the engine's side.
+
+The loops are here because only this process can relay the outbox, to which any task may add rows.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Final
+
+from graft.errors import UsageError
+from graft.sdk.apps import check_may_block
+from graft.sdk.calls import session_at
+from graft.sdk.handles import AsyncRun
+from graft.sdk.waiters import BLOCKING, Waiter
+from graft.worker.python.current_step import calling_run
+
+if TYPE_CHECKING:
+    from graft.api.runs import RunView
+    from graft.sdk.session import CallerSession
+    from graft.use_cases.location import Location
+
+MAX_EAGER_SKIPS: Final = 100
+"""The most waits that one eager start skips, since a flow may sleep in an endless loop."""
+
+
+class ActiveTest:
+    """One `app.testing()` block. `relay` starts the runs that are in the app's outbox."""
+
+    def __init__(self, location: Location, relay: Callable[[Waiter], Awaitable[None]], *, is_eager: bool) -> None:
+        self.is_eager = is_eager
+        # How far the engine's clock is ahead of the system's.
+        self.skipped_ms = 0
+        self._location = location
+        self._relay = relay
+        self._settling_threads: list[int] = []
+
+    async def advance(self, waiter: Waiter, duration_ms: int) -> None:
+        """Settle now and after each timer within a duration, and then raise the oldest unobserved failure."""
+        with self._settling(waiter, "use `await app.asettle()` or `await app.aadvance(…)`"):
+            await self._wait_until_idle(waiter)
+            while duration_ms > 0:
+                skipped_ms = await self._session(waiter).skip_to_timer(duration_ms)
+                self.skipped_ms += skipped_ms
+                duration_ms -= skipped_ms
+                await self._wait_until_idle(waiter)
+            await self._raise_failure(waiter)
+
+    async def start(self, waiter: Waiter, submit: Callable[[], Awaitable[None]]) -> None:
+        """Submit a start. If it is an outermost one of an eager test, also settle, skipping delays."""
+        if not self.is_eager or self._is_nested():
+            await submit()
+            return
+        with self._settling(waiter, "with `eager=True`, async code must use `aenqueue` or `graft.astart`"):
+            await submit()
+            await self._wait_until_idle(waiter)
+            for _ in range(MAX_EAGER_SKIPS):
+                skipped_ms = await self._session(waiter).skip_delay()
+                if skipped_ms is None:
+                    break
+                self.skipped_ms += skipped_ms
+                await self._wait_until_idle(waiter)
+            await self._raise_failure(waiter)
+
+    async def runs(self, waiter: Waiter) -> list[RunView]:
+        await self._relay(waiter)
+        return await self._session(waiter).all_runs()
+
+    def _session(self, waiter: Waiter) -> CallerSession:
+        return session_at(self._location, waiter, is_app=True)
+
+    def _is_nested(self) -> bool:
+        """Return whether a step may be waiting for the caller, as it does for a thread pool that it uses."""
+        return calling_run() is not None or bool(set(self._settling_threads) - {threading.get_ident()})
+
+    @contextmanager
+    def _settling(self, waiter: Waiter, async_hint: str) -> Iterator[None]:
+        """Mark this thread as settling. Raises UsageError if it would wait for itself."""
+        if calling_run() is not None:
+            raise UsageError("a task cannot wait for its app to settle", hint="call this in the test")
+        if waiter is BLOCKING:
+            try:
+                check_may_block(self._location)
+            except UsageError as error:
+                raise UsageError(error.message, hint=async_hint) from None
+        thread = threading.get_ident()
+        self._settling_threads.append(thread)
+        try:
+            yield
+        finally:
+            self._settling_threads.remove(thread)
+
+    async def _wait_until_idle(self, waiter: Waiter) -> None:
+        """Wait until the engine is idle and the outbox is empty.
+
+        This counts runs instead of relayed rows, because the worker's own relay may take a row first.
+        """
+        session = self._session(waiter)
+        before = await session.wait_until_idle()
+        while True:
+            await self._relay(waiter)
+            after = await session.wait_until_idle()
+            if after == before:
+                return
+            before = after
+
+    async def _raise_failure(self, waiter: Waiter) -> None:
+        failure = await self._session(waiter).take_failure()
+        if failure is not None:
+            handle: AsyncRun = AsyncRun(failure.error.run_id, self._location, None, waiter, is_app=True)
+            raise await waiter.compute(lambda: handle._with_cause(failure))
+
+
+active_tests: Final[dict[str, ActiveTest]] = {}
+"""The tests in progress, by the `Location.data` of their engines."""
+
+os.register_at_fork(after_in_child=active_tests.clear)
