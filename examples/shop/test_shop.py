@@ -1,7 +1,6 @@
 """Run with `pytest`. Each test gets its own schema in the database at `DATABASE_URL`, and a mock payment client."""
 
 import os
-import threading
 import uuid
 from pathlib import Path
 from unittest import mock
@@ -75,7 +74,7 @@ def test_a_declined_card_returns_the_stock(client, db, payments):
 def test_a_cancelled_order_is_refunded(client, db, payments):
     client.put("/orders/o1", json=CART)
     run = graft.get_run("o1")
-    next(event for event in run.events(follow=True) if event.path == "shipped")
+    app.settle()
     client.delete("/orders/o1")
 
     with pytest.raises(graft.RunCancelled):
@@ -93,13 +92,11 @@ def test_a_large_order_is_screened_out(client, payments):
 
 
 def test_a_reversed_sale_is_refunded(client, db, payments):
-    refunded = threading.Event()
-    payments.refund.side_effect = lambda order_id: refunded.set()
     db.execute("INSERT INTO sales VALUES ('o1', 1598, 'T1')")
     assert client.delete("/sales/o1").status_code == 202
     assert client.delete("/sales/o1").status_code == 404
 
-    assert refunded.wait(60)
+    app.settle()
     payments.refund.assert_awaited_once_with("o1")
 
 

@@ -19,6 +19,7 @@ from graft.engine.driver.observer import MemberObserver
 from graft.namespaces import unqualified
 from graft.programs.exceptions import RunBlocked, failure_of
 from graft.sdk.messages import Failure
+from graft.service.maintenance.retention import Pruner
 from graft.statuses import BAD, BETWEEN_ITERATIONS, CHECK_DELAYED, DEADLINE
 
 if TYPE_CHECKING:
@@ -51,6 +52,10 @@ class Settler(MemberObserver):
         # The failures that a caller has received, by run id and generation.
         self._observed_failures: set[tuple[str, int]] = set()
         self._observed_blocks: set[tuple[str, str, int]] = set()
+        # Skipped time would otherwise expire runs before the test has listed them, or received their failures.
+        for observer in self._host.observers:
+            if isinstance(observer, Pruner):
+                observer.is_enabled = False
         self._host.observers.append(self)
         self._orchestrator.peer_calls.on_failure = lambda run: self.observe_failure(unqualified(run.id), run.generation)
 

@@ -162,12 +162,15 @@ def test_each_unobserved_failure_is_raised_once():
 def test_a_backlog_on_disk_settles():
     async def main():
         async with app.testing():
+            # Retention would remove this run once enough others have finished.
+            await supervisor.aenqueue()
+            await app.aadvance("60d")
             await asyncio.gather(*(send.using(delay="1d").aenqueue(str(number)) for number in range(400)))
             await app.aadvance("12h")
             assert sent == []
             await app.aadvance("12h")
             assert sorted(map(int, sent)) == list(range(400))
-            assert [run.status for run in await app.aruns()] == ["succeeded"] * 400
+            assert [run.status for run in await app.aruns()] == ["succeeded", "failed"] + ["succeeded"] * 400
 
     asyncio.run(main())
 

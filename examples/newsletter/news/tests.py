@@ -17,28 +17,26 @@ class NewsletterTests(TestCase):
     def setUp(self):
         self.enterContext(flows.app.testing())
 
-    def post(self, url, **data):
-        # A `TestCase` never commits, so it has to run the callbacks itself.
-        with self.captureOnCommitCallbacks(execute=True):
-            return self.client.post(url, data)
-
     def test_a_new_subscriber_gets_a_welcome_now_and_tips_later(self):
-        runs = self.post("/subscribers", email="ada@example.com").json()
-        graft.get_run(runs["welcome"]).result()
+        self.client.post("/subscribers", {"email": "ada@example.com"})
+        flows.app.settle()
         self.assertEqual([message.subject for message in mail.outbox], ["Welcome"])
-        self.assertEqual(graft.get_run(runs["tips"]).status(), "queued")
+        flows.app.advance("7d")
+        self.assertEqual(len(mail.outbox), 2)
 
     def test_a_failed_message_is_retried(self):
         subscriber = Subscriber.objects.create(email="ada@example.com")
         with mock.patch.object(flows, "send_mail", side_effect=[SMTPServerDisconnected(), 1]) as send_mail:
-            flows.mail.enqueue(subscriber.pk, "Welcome").result()
+            flows.mail.enqueue(subscriber.pk, "Welcome")
+            flows.app.advance("1h")
         self.assertEqual(send_mail.call_count, 2)
 
     def test_an_issue_reaches_the_active_subscribers_despite_a_bad_address(self):
         for email in ("ada@example.com", "bad\n@example.com", "bob@example.com"):
             Subscriber.objects.create(email=email)
         Subscriber.objects.create(email="left@example.com", is_active=False)
-        run_id = self.post("/issues", subject="News").json()["run"]
+        run_id = self.client.post("/issues", {"subject": "News"}).json()["run"]
+        flows.app.settle()
         self.assertEqual(graft.get_run(run_id).result(), 2)
         self.assertCountEqual([message.to[0] for message in mail.outbox], ["ada@example.com", "bob@example.com"])
         self.assertEqual(Issue.objects.get().delivered, 2)

@@ -65,6 +65,7 @@ class Pruner(MemberObserver):
 
     def __init__(self, host: Host) -> None:
         self._host, self.default = host, KEEP_ALL
+        self.is_enabled = True
         self._finished = 0  # runs since the last pass started
         self._retained = 0  # runs that the last pass left
         self._removal_seconds = 0.0  # the part of the last pass that was not spent on scanning
@@ -87,7 +88,8 @@ class Pruner(MemberObserver):
             started_at = trio.current_time()
             policies = self._policies()
             self._finished = 0
-            await self.prune(finished_by=max(elected_at, clock() - GRACE_MS))
+            if self.is_enabled:
+                await self.prune(finished_by=max(elected_at, clock() - GRACE_MS))
             await self._wait_for_next_pass(trio.current_time() - started_at - self._removal_seconds, policies)
 
     async def _wait_for_next_pass(self, scan_seconds: float, policies: dict[str, RunRetention]) -> None:

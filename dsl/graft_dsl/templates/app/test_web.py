@@ -17,6 +17,8 @@ def test_an_order_is_charged_once() -> None:
         assert client.put("/orders/o1/799").status_code == 202
         assert client.put("/orders/o1/799").status_code == 202
         assert client.put("/orders/o1/500").status_code == 409
+        app.settle()  # The order now waits for its shipment.
+        send_payment.assert_called_once()
         assert client.post("/orders/o1/shipment").json() == {"receipt": "receipt-1"}
         assert client.post("/orders/o1/shipment").status_code == 409
     send_payment.assert_called_once()
