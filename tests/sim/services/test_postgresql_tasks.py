@@ -257,7 +257,7 @@ def test_overlapping_runs_lose_an_update_unless_they_lock_the_row(shop, style, l
 @pytest.mark.release
 @pytest.mark.parametrize("lock", ["", " for update"])
 def test_concurrent_runs_are_tried_by_default_and_only_give_a_tip(shop, lock):
-    single_run = """invariants = [{ at_end = "effects('load') <= 1" }]"""
+    single_run = """invariant = [{ at_end = "effects('load') <= 1" }]"""
     simulator = shop(INCREMENT["sync"], f"LOCK = {lock!r}", sim=single_run)
     trials = [trial for trial in simulator.targeted_trials if trial.is_advisory]
     results = [simulator.run_seed(trial.seed, trial.only) for trial in trials[:6]]
