@@ -71,7 +71,7 @@ class Project:
         worker.see("working for")
         return worker
 
-    def python(self, code, **variables):
+    def python(self, code, *, timeout=2 * DEFAULT_TIMEOUT_SECONDS, **variables):
         """Run a program that must succeed, and return its `CompletedProcess`."""
         done = subprocess.run(
             [sys.executable, "-c", dedent(code)],
@@ -79,7 +79,7 @@ class Project:
             env=environment(**variables),
             capture_output=True,
             text=True,
-            timeout=2 * DEFAULT_TIMEOUT_SECONDS,
+            timeout=timeout,
         )
         assert done.returncode == 0, done.stderr
         return done

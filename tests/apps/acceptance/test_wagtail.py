@@ -14,6 +14,8 @@ pytestmark = [
     ),
 ]
 
+MIGRATION_SECONDS = 900  # Wagtail's migrations take minutes on a busy machine.
+
 SETTINGS = """
     from cms.settings.dev import *
 
@@ -58,7 +60,7 @@ def test_wagtail_updates_its_indexes_and_deletes_files_on_a_worker(project):
     project.python("import sys, wagtail.bin.wagtail as cli; sys.argv = ['wagtail', 'start', 'cms', '.']; cli.main()")
     project.write("conf.py", SETTINGS)
     project.write("cms/jobs.py", "import graft.django\napp = graft.django.App('cms', outbox=True)")
-    project.python(SET_UP + EDIT, DJANGO_SETTINGS_MODULE="conf")
+    project.python(SET_UP + EDIT, timeout=MIGRATION_SECONDS, DJANGO_SETTINGS_MODULE="conf")
 
     project.worker("cms.jobs:app", DJANGO_SETTINGS_MODULE="conf")
     project.python(SET_UP + "    app.relay_outbox(connection)", DJANGO_SETTINGS_MODULE="conf")
