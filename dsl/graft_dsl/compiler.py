@@ -115,7 +115,8 @@ class Compiled:
     @property
     def simulation(self) -> Simulation:
         """The `[sim]` settings."""
-        return evolve(build_simulation(self.declared), app=self.app)
+        module = next(iter(self.documents.values())).module if self.app else ""
+        return evolve(build_simulation(self.declared), app=self.app, app_module=module)
 
     @property
     def schedules(self) -> tuple[DeclaredSchedule, ...]:

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import inspect
 import math
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from datetime import timedelta
 from pathlib import Path
 from types import MappingProxyType
@@ -34,12 +35,12 @@ from graft_dsl.python.app_tasks import AppTaskDecorator, TaskFlow
 if TYPE_CHECKING:
     from graft.api.runs import RunView
     from graft.apps.attachment import ReleaseOffer
-    from graft.apps.invocation import AroundStep
     from graft.apps.process import Guest
     from graft.apps.relay import Relay
     from graft.apps.targets import Targets
     from graft.apps.worker_thread import Loop
     from graft.sdk.handles import AsyncRun
+    from graft.worker.python.invocation import AroundStep
     from graft_dsl.python.steps import FlowFunction
 
 DEFAULT_MAX_STEPS: Final = 32
@@ -276,6 +277,11 @@ class App:
             max_steps=self.max_steps,
             is_guarded=is_guarded,
         )
+
+    @contextmanager
+    def simulated_wrappers(self, *, is_played: bool) -> Iterator[Sequence[AroundStep]]:
+        """Yield the `around_step` functions for one step of a simulation, or of `play` if it `is_played`."""
+        yield tuple(self._around_step)
 
     def offer(self) -> ReleaseOffer:
         """Compile the flows, and describe this release to a cluster. Raises InvalidFlow or UsageError."""

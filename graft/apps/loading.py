@@ -6,16 +6,13 @@ import importlib
 import importlib.util
 import os
 import sys
-import traceback
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from graft.apps.app import App
 from graft.errors import UsageError
+from graft.programs.start_up import import_error, set_up_django
 from graft.usercode.importer import did_you_mean
-from graft_dsl.python.builder import needs_django_setup
-
-DJANGO_SETTINGS_VARIABLE: Final = "DJANGO_SETTINGS_MODULE"
 
 
 def load_app(target: str) -> App:
@@ -38,7 +35,7 @@ def load_object(target: str) -> Any:
         raise UsageError(f"{target!r:.80} is not of the form MODULE:ATTRIBUTE", hint="for example, shop.flows:app")
     if directory not in sys.path:
         sys.path.insert(0, directory)
-    _set_up_django()
+    set_up_django()
     try:
         module = importlib.import_module(name)
     except (Exception, SystemExit) as error:
@@ -51,26 +48,6 @@ def load_object(target: str) -> Any:
     return getattr(module, attribute)
 
 
-def names_django_project() -> bool:
-    """Return whether the environment names a Django project, which `load_object` sets up."""
-    return bool(os.environ.get(DJANGO_SETTINGS_VARIABLE)) and importlib.util.find_spec("django") is not None
-
-
-def _set_up_django() -> None:
-    """Load the Django project that the environment names, as `manage.py` does before it imports a command.
-
-    A module of flows cannot do this itself, because the project's `ready` methods and signal handlers may import it.
-    """
-    if not names_django_project():
-        return
-    settings = os.environ[DJANGO_SETTINGS_VARIABLE]
-    try:
-        if not importlib.import_module("django.apps").apps.ready:
-            importlib.import_module("django").setup()
-    except (Exception, SystemExit) as error:
-        raise import_error(f"the Django project {settings} ({DJANGO_SETTINGS_VARIABLE})", error) from None
-
-
 def _module_of(file: Path) -> tuple[str, str]:
     """Return the directory from which a file is imported, and its name as a module of the packages around it."""
     directory = file.parent
@@ -79,12 +56,3 @@ def _module_of(file: Path) -> tuple[str, str]:
         name = f"{directory.name}.{name}"
         directory = directory.parent
     return str(directory), name.removesuffix(".__init__")
-
-
-def import_error(module: str, error: BaseException) -> UsageError:
-    """Return the error for a module of the user's that has raised while it was imported."""
-    frames = [frame for frame in traceback.extract_tb(error.__traceback__) if frame.name == "<module>"]
-    hint = f"raised by {frames[-1].filename}:{frames[-1].lineno}" if frames else None
-    if needs_django_setup(error) and not names_django_project():
-        hint = f"set {DJANGO_SETTINGS_VARIABLE} to the value in manage.py, and Graft sets up Django first"
-    return UsageError(f"could not import {module}: {type(error).__name__}: {error}", hint=hint)

@@ -18,8 +18,6 @@ import trio
 from attrs import evolve, frozen
 from msgspec.structs import replace
 
-from graft.apps.calls import CLOSED_POLL_SECONDS, AsyncioLoop, Call, EventLoop, TrioLoop
-from graft.apps.invocation import AroundStep, Invocation
 from graft.apps.logs import FailedScopes, log_failure, log_warning
 from graft.apps.refusals import check_node
 from graft.apps.targets import Targets
@@ -52,6 +50,8 @@ from graft.worker.python.closures import plain_closure_function
 from graft.worker.python.connection_guards import guard_connections
 from graft.worker.python.current_step import PythonStep, StepRun, current
 from graft.worker.python.exceptions import classify_exception
+from graft.worker.python.invocation import AroundStep, Invocation
+from graft.worker.python.loop_calls import CLOSED_POLL_SECONDS, AsyncioLoop, Call, EventLoop, TrioLoop
 from graft.worker.python.sentry_scopes import isolate_scopes
 from graft.worker.python.thread_slots import ThreadSlot
 from graft_dsl.python.steps import FlowFunction

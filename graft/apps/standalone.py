@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-import inspect
 import logging
 from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack, ExitStack, suppress
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack, suppress
 from functools import partial
 from typing import Final, Protocol
 
 from graft.apps.app import App
-from graft.errors import UsageError
+from graft.programs.start_up import Lifespan
 from graft.sdk.apps import describe_location
 
-Lifespan = AbstractContextManager[object] | AbstractAsyncContextManager[object]
 LOG_FORMAT: Final = "%(asctime)s %(levelname)s %(name)s: %(message)s"
 
 
@@ -23,28 +21,6 @@ class StopRequests(Protocol):
 
     def listen(self, on_first: Callable[[], None], on_second: Callable[[], None]) -> None:
         """Replace the callbacks for the first and the second request."""
-
-
-def make_lifespan(target: str, value: object, app: App) -> Lifespan:
-    """Return a context manager, given one or a function that returns one. A required parameter gets the app."""
-    # The context managers of `contextlib` are callable too, as decorators.
-    if not _is_context_manager(value) and callable(value):
-        try:
-            inspect.signature(value).bind()
-        except TypeError:
-            value = value(app)
-        else:
-            value = value()
-    if not isinstance(value, (AbstractContextManager, AbstractAsyncContextManager)):
-        if inspect.iscoroutine(value):
-            value.close()
-        hint = "decorate a function that yields once with `contextlib.contextmanager` or `asynccontextmanager`"
-        raise UsageError(f"{target} is not a context manager, and does not return one", hint=hint)
-    return value
-
-
-def _is_context_manager(value: object) -> bool:
-    return isinstance(value, (AbstractContextManager, AbstractAsyncContextManager))
 
 
 def run_worker(app: App, lifespan: Lifespan | None, interrupts: StopRequests, notify: Callable[[str], None]) -> None:

@@ -34,7 +34,6 @@ from graft.sdk.database_drivers import adapt
 from graft.sdk.outbox.table import create_table
 from graft.sdk.simulations import is_simulated
 from graft.sdk.waiters import BLOCKING, Waiter, complete
-from graft.usercode import Context
 from graft.worker.python.current_step import calling_run
 
 if TYPE_CHECKING:
@@ -42,6 +41,7 @@ if TYPE_CHECKING:
     from graft.apps.relay import Relay
     from graft.sdk.handles import AsyncRun
     from graft.use_cases.location import Location
+    from graft.worker.python.invocation import AroundStep
     from graft_dsl.python.steps import FlowFunction
 
 TURN_POLL_SECONDS: Final = 0.005  # threads and event loops share the lock, so a loop cannot block on it
@@ -87,7 +87,8 @@ class App(generic.App):
         self._backend_lock = threading.Lock()
         self._test = _TestConnections(())
         self.around_step(lambda _: _StepScope(self._test))
-        self.around_step(self._async_orm_thread)
+        self.around_step(lambda _: self._async_orm_thread(self._test))
+        self._built_in_wrappers = len(self._around_step)
 
     # Discovery
 
@@ -220,18 +221,33 @@ class App(generic.App):
     # Workers
 
     @asynccontextmanager
-    async def _async_orm_thread(self, _: Context) -> AsyncIterator[None]:
+    async def _async_orm_thread(self, test: _TestConnections) -> AsyncIterator[None]:
         """Give the async ORM a thread for this step. A `def` task needs one too, since it may return an awaitable."""
         if not _is_on_asyncio():  # The async ORM does not work under Trio.
             yield
             return
         async with ThreadSensitiveContext():
-            if shared := self._test.shared():
+            if shared := test.shared():
                 await sync_to_async(_adopt_connections)(shared)
             try:
                 yield
             finally:
                 await sync_to_async(_release_connections)(shared)  # noqa: ASYNC102  asyncio cancels only once
+
+    @contextmanager
+    def simulated_wrappers(self, *, is_played: bool) -> Iterator[Sequence[AroundStep]]:
+        """Yield the user's wrappers, inside the built-in one that suits the simulator's threads."""
+        declared = self._around_step[self._built_in_wrappers :]
+        if not is_played:
+            # The simulator runs the queries of the async ORM itself, so they need no thread.
+            yield [lambda _: _StepScope(_TestConnections(())), *declared]
+            return
+        # A `def` task runs in the test's thread, whose connections must stay open.
+        test = _TestConnections(connections.all() if settings.configured else ())
+        try:
+            yield [lambda _: self._async_orm_thread(test), *declared]
+        finally:
+            test.stop_sharing()
 
     def offer(self) -> ReleaseOffer:
         """Describe this release like any app, and warn about the connection pools that its steps can exhaust."""

@@ -11,8 +11,8 @@ from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import import_string, module_has_submodule
 
-from graft.apps.loading import import_error
 from graft.errors import InvalidFlow, UsageError
+from graft.programs.start_up import import_error
 from graft.use_cases.flows.flow_objects import compile_object
 
 DEFAULT_MODULES: Final = ("tasks", "flows")

@@ -140,6 +140,8 @@ class TaskEnvironment(msgspec.Struct, frozen=True):
         snapshot: The function that returns additional state to compare.
         ignore: Glob patterns for the state that a retry may change.
         services: The variables that hold the address of a disposable database.
+        migrate: The function that prepares the databases, once for all runs.
+        lifespan: The context manager inside which all real tasks run.
     """
 
     routes: tuple[HttpRoute, ...] = ()
@@ -147,6 +149,8 @@ class TaskEnvironment(msgspec.Struct, frozen=True):
     snapshot: str = ""
     ignore: tuple[str, ...] = ()
     services: Services = ()
+    migrate: str = ""
+    lifespan: str = ""
 
 
 def is_service_variable(name: str) -> bool:
@@ -286,6 +290,7 @@ class Simulation:
         unattended: No operator retries parked steps or resolves uncertain ones.
         runs_all: All functions and commands are real, unless their mock says otherwise or they cannot run.
         app: The name of the app that the flow belongs to.
+        app_module: The module to import in order to find that app.
         others: The runs that already exist, or None if the user has not listed them.
         deployed: The flows that can be started by name, likewise.
         flows: The flows that those two refer to. They are compiled after the flow itself.
@@ -310,6 +315,7 @@ class Simulation:
     others: tuple[OtherRunSpec, ...] | None = None
     deployed: tuple[str, ...] | None = None
     flows: Mapping[str, OtherFlow] = field(factory=dict, hash=False)
+    app_module: str = field(default="", kw_only=True)
 
     @property
     def real_steps(self) -> list[str]:

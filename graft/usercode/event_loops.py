@@ -165,10 +165,13 @@ _code_names = functools.lru_cache(maxsize=4096)(CodeNames)
 
 
 @functools.lru_cache(maxsize=4096)
-def uses_asyncio(function: PythonFunction, base: Path, event_loop: str, *, is_in_app: bool = False) -> bool:
+def uses_asyncio(
+    function: PythonFunction, base: Path, event_loop: str, *, is_in_app: bool = False, is_wrapped: bool = False
+) -> bool:
     """Return whether a task runs on asyncio rather than Trio, given its node's `event_loop`.
 
-    The loop of an app is asyncio, unless its tasks need Trio.
+    The loop of an app is asyncio, unless its tasks need Trio. If a task `is_wrapped` by `around_step` or a lifespan,
+    that holds even if it awaits nothing itself.
     """
     if event_loop != "auto":
         return event_loop == "asyncio"
@@ -178,7 +181,7 @@ def uses_asyncio(function: PythonFunction, base: Path, event_loop: str, *, is_in
     if scan.loops:
         return "trio" not in scan.loops
     if not scan.awaits:
-        return False
+        return is_wrapped
     if is_in_app:
         return True
     loops = {"asyncio"} if scan.prefers_asyncio else set()

@@ -6,8 +6,8 @@ import weakref
 import pytest
 
 from graft.apps.attempts import ReceivedAttempt
-from graft.apps.calls import Call
 from graft.async_flows.execution import Execution
+from graft.worker.python.loop_calls import Call
 from tests.apps.attached import open_standalone, open_workers, result_of
 from tests.apps.depot import app, fresh_world  # noqa: F401
 from tests.support.waiting import until

@@ -228,6 +228,8 @@ SIM = Fields(
             TableOf(OneOf(SERVICES), "environment variable"),
             "the disposable servers of real tasks, by the environment variable that holds the URL",
         ),
+        "migrate": KeySpec(Text(plain=True), "a `module:function` that creates the schema, once for all runs"),
+        "lifespan": KeySpec(Text(plain=True), "the `module:name` of a context manager, as for `graft worker`"),
         "setup": KeySpec(Text(plain=True), "a `module:function` that prepares each run for its real tasks"),
         "snapshot": KeySpec(Text(plain=True), "a `module:function` that returns state that a retry must not change"),
         "ignore": KeySpec(ListOf(Text(plain=True)), "glob patterns for the state that a real task's retry may change"),

@@ -22,6 +22,8 @@ from pathlib import Path
 from types import FrameType, ModuleType
 from typing import Any, Final
 
+from attrs import evolve
+
 from graft.errors import import_hint
 from graft_dsl.python.app_tasks import AppTask
 from graft_dsl.python.documents import Inspection, write_documents
@@ -113,7 +115,8 @@ def build_flow(
         with time_limits(seconds, import_seconds or seconds):
             module = load()
             file = module.__file__ or display_name
-            return write_documents(_record_flow(module, name, display_name), inspection, base)
+            documents = write_documents(_record_flow(module, name, display_name), inspection, base)
+            return {key: evolve(document, module=module.__name__) for key, document in documents.items()}
     except LookupError as error:
         if file == display_name and not _user_call_sites(error):
             raise

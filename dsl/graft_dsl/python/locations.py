@@ -68,6 +68,7 @@ class WrittenDocument:
     result_shape: Any = None  # the containers that the flow function returns
     param_types: PythonType = ANY  # the plan has only the types of their JSON forms
     app: str = ""  # the name of the app that the flow belongs to
+    module: str = ""  # the module from which the flow was loaded, unless it was given as an object
 
 
 @define(eq=False)

@@ -83,7 +83,7 @@ SIM_EXAMPLE = """always = "effects('charge') <= 1\""""
 
 
 def check_environment(flow: FlowDecl) -> None:
-    for key in ("setup", "snapshot"):
+    for key in ("migrate", "lifespan", "setup", "snapshot"):
         _check_target(flow, flow.sim.get(key), ("sim", key))
     for prefix, route in flow.sim.get("http", {}).items():
         at = ("sim", "http", prefix)
@@ -119,7 +119,13 @@ def build_environment(flow: FlowDecl) -> TaskEnvironment:
     routes = tuple(HttpRoute(prefix, **route) for prefix, route in sim.get("http", {}).items())
     services = tuple(sorted(sim.get("services", {}).items()))
     return TaskEnvironment(
-        routes, sim.get("setup", ""), sim.get("snapshot", ""), tuple(sim.get("ignore", ())), services
+        routes,
+        sim.get("setup", ""),
+        sim.get("snapshot", ""),
+        tuple(sim.get("ignore", ())),
+        services,
+        sim.get("migrate", ""),
+        sim.get("lifespan", ""),
     )
 
 

@@ -11,9 +11,10 @@ from graft.api import exit_codes
 from graft.apps.children.messages import StartFailed
 from graft.apps.children.parent import ParentLink
 from graft.apps.loading import load_app, load_object
-from graft.apps.standalone import make_lifespan, run_worker
+from graft.apps.standalone import run_worker
 from graft.errors import GraftError
 from graft.platform.system import tune_memory
+from graft.programs.start_up import make_lifespan
 from graft.worker.hosts.__main__ import install_signal_handlers, take_channel
 
 

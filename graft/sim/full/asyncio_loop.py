@@ -11,9 +11,9 @@ import math
 import selectors
 import threading
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import Future
-from contextlib import contextmanager, suppress
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager, suppress
 from functools import cache, partial
 from typing import Any, Final
 
@@ -23,9 +23,14 @@ from trio._core import _run
 from graft.sim.flow.interfaces import NotSimulated
 from graft.sim.full.guards import in_step
 from graft.sim.full.sandbox import Sandbox
+from graft.sim.patches import patched
+from graft.sim.services.proxy import current_proxy
 from graft.sim.services.runs import ServiceRun, call_blocking
 from graft.worker.python.asyncio_loop import StepLoop
+from graft.worker.python.invocation import held_on_loop
+from graft.worker.python.loop_calls import AsyncioLoop, Call
 
+MAX_BLOCK_SECONDS: Final = 600.0  # in virtual time, for start-up or cleanup code
 MAX_QUIET_ITERATIONS: Final = 100  # without a response from a service, after which other tasks get a turn
 
 
@@ -47,6 +52,24 @@ def _outside_loop(function: Callable[..., Any], *args: Any) -> Any:
         asyncio._set_running_loop(loop)
 
 
+async def _call_inline(function: Callable[..., Any], *args: Any) -> Any:
+    return _outside_loop(function, *args)
+
+
+def first_of(call: Call, other: Future[Any] | None) -> Future[None]:
+    """Return a future that is done once a call or another future is."""
+    first = Future[None]()
+
+    def finish(_: object) -> None:
+        if not first.done():
+            first.set_result(None)
+
+    call.add_done_callback(finish)
+    if other is not None:
+        other.add_done_callback(finish)
+    return first
+
+
 class VirtualLoop(StepLoop):
     """A loop that uses Trio's clock and the simulated threads."""
 
@@ -58,11 +81,16 @@ class VirtualLoop(StepLoop):
         super().__init__(_OrderedSelector())
         self._idle = trio.lowlevel.ParkingLot()
         self._sandbox: Sandbox | None = None
+        self._calls = AsyncioLoop(self)
+        self._is_blocking = False  # inside `_block`
+        self._trio_seconds = 0.0  # the last reading of Trio's clock, which is gone when a run is torn down
+        self._skipped_seconds = 0.0  # by `_block`, while Trio's clock stood still
 
     def enter(self, sandbox: Sandbox) -> VirtualLoop:
         """Prepare for a step of the run that owns `sandbox`, dropping the callbacks of earlier runs."""
         if sandbox is not self._sandbox:
             self._sandbox = sandbox
+            self._skipped_seconds = 0.0
             self._ready.clear()
             self._scheduled.clear()
         if ServiceRun.current is not None:
@@ -70,9 +98,42 @@ class VirtualLoop(StepLoop):
         return self
 
     def time(self) -> float:
-        return trio.current_time()
+        if trio.lowlevel.in_trio_run():
+            self._trio_seconds = trio.current_time()
+        return self._trio_seconds + self._skipped_seconds
+
+    def hold(self, manager: AbstractAsyncContextManager[object]) -> AbstractContextManager[None]:
+        """Return a context manager that enters and leaves an async one while the simulation stands still."""
+        return held_on_loop(manager, self._calls, self._block)
+
+    def complete(self, awaitable: Awaitable[object]) -> None:
+        """Await something while the simulation stands still."""
+        call = self._calls.start(lambda: awaitable)
+        self._block(call, None)
+        call.result().unwrap()
+
+    def _block(self, call: Call, unless: Future[Any] | None) -> None:
+        """Run the loop, skipping its waits, until a call or `unless` has finished. Raises TimeoutError."""
+        finished = first_of(call, unless)
+        deadline = self.time() + MAX_BLOCK_SECONDS
+        spare_iterations = MAX_QUIET_ITERATIONS  # for background tasks, such as a pool's, to reach their first wait
+        with patched([(self, "_is_blocking", True)]):
+            while spare_iterations:
+                self._iterate()
+                if (proxy := current_proxy()) is not None:
+                    proxy.settle()
+                if self._ready or self._selector.select(0):
+                    spare_iterations -= finished.done()
+                elif finished.done():
+                    return
+                elif self._scheduled and self._scheduled[0].when() < deadline:
+                    self._skipped_seconds += max(0.0, self._scheduled[0].when() - self.time())
+                else:
+                    raise TimeoutError("it waits forever, or for a thread that a library has started")
 
     def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:  # type: ignore[override]
+        if self._is_blocking:  # Nothing would deliver the result of a simulated thread.
+            return self.create_task(_call_inline(func, *args))
         return super().run_in_executor(None, _outside_loop, call_blocking, func, *args)
 
     def call_soon(self, callback: Callable[..., Any], *args: Any, context: Any = None) -> asyncio.Handle:  # type: ignore[override]
@@ -104,7 +165,9 @@ class VirtualLoop(StepLoop):
             if self._ready or (ServiceRun.current is not None and self._selector.select(0)):
                 await trio.lowlevel.checkpoint()
             else:
-                with trio.move_on_at(self._scheduled[0].when() if self._scheduled else math.inf):
+                with trio.move_on_at(
+                    self._scheduled[0].when() - self._skipped_seconds if self._scheduled else math.inf
+                ):
                     await self._idle.park()
 
     def _wake_to_read(self) -> None:
@@ -122,12 +185,15 @@ class VirtualLoop(StepLoop):
                 return
             quiet = quiet + 1 if services.deliveries == deliveries else 0
 
-    def _run_iteration(self) -> None:
-        assert self._sandbox is not None
-        sandbox, count = self._sandbox, len(self._sandbox.threads)
+    def _iterate(self) -> None:
         self.stop()
         with outside_trio(), suppress(SystemExit):
             self.run_forever()
+
+    def _run_iteration(self) -> None:
+        assert self._sandbox is not None
+        sandbox, count = self._sandbox, len(self._sandbox.threads)
+        self._iterate()
         if any(map(threading.Thread.is_alive, sandbox.threads[count:])):  # virtual time would not wait for it
             error = NotSimulated(
                 in_step.get(),

@@ -8,11 +8,18 @@ import random
 import sys
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager, nullcontext, suppress
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    ExitStack,
+    contextmanager,
+    nullcontext,
+    suppress,
+)
 from functools import cached_property, partial
 from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction
 from pathlib import Path
-from traceback import extract_tb, walk_tb
+from traceback import extract_tb
 from typing import Any, Final
 
 import msgspec
@@ -24,6 +31,7 @@ from graft.expressions.trees import walk
 from graft.ids import HOOK_MARK
 from graft.plan.actions import PythonAction
 from graft.plan.sim_settings import LOST_REPLY, OVERLAPPING_RUNS, TASK_CRASH, TASK_FAULTS
+from graft.sim.apps import enter_lifespan
 from graft.sim.flow.arrivals import Arrivals
 from graft.sim.flow.coverage import Gap
 from graft.sim.flow.interfaces import NotSimulated
@@ -31,11 +39,11 @@ from graft.sim.flow.invariants import Finding
 from graft.sim.flow.steps import known_name, task_name
 from graft.sim.flow.task_faults import END, SLOW_EFFECTS
 from graft.sim.flow.world import FlowWorld
+from graft.sim.full.asyncio_loop import virtual_loop
 from graft.sim.full.calls import TaskCall
 from graft.sim.full.changes import MAX_CALLS, ChangeRecorder
 from graft.sim.full.effects import EffectObserver
 from graft.sim.full.fakes import FakeObserver
-from graft.sim.full.guards import is_user_frame
 from graft.sim.full.http.clients import client_replacements
 from graft.sim.full.http.router import HttpRouter
 from graft.sim.full.imports import import_callable
@@ -45,6 +53,7 @@ from graft.sim.full.sandbox import OperationBlocked, Sandbox, project_modules, u
 from graft.sim.full.scratch import MAX_COPY_BYTES, MAX_ENTRIES, ScratchView, Stamp, stamp_of
 from graft.sim.full.snapshots import Snapshot, snapshot_file, snapshot_files, snapshot_value, written_files
 from graft.sim.full.sources import Sources, TaskClock
+from graft.sim.full.start_up import StartUp, hook_error
 from graft.sim.full.tables import MAX_TEXT_BYTES, read_tables
 from graft.sim.full.task_threads import TaskThread
 from graft.sim.in_process.nondeterminism import ModuleState, imported_sources
@@ -132,6 +141,7 @@ class RunEnvironment:
         self._is_reference, self._script = script is not None, script or Script()
         self._simulation = world.scenario.simulation
         self._settings, self._base = self._simulation.environment, Path(self._simulation.base).resolve()
+        self.start_up = StartUp(self._simulation)
         self._setup, self._snapshot = self._import(self._settings.setup), self._import(self._settings.snapshot)
         for clock in world.cluster.clocks.values():
             clock.ahead_ms += self._script.sample * SAMPLE_MS
@@ -146,6 +156,7 @@ class RunEnvironment:
         self.paused: list[TaskThread] = []
         self._refusals: dict[CallKey, Refusals] = {}
         self.services = self._open_services()
+        self.start_up.start_process()
         self._turns = {key: trio.Event() for key in self._script.calls}
         self._prepared: dict[str, Stamp] = {}  # the files that imports and `setup` have written
         self._modules = 0  # how many were loaded when the effects of imports were last examined
@@ -181,7 +192,8 @@ class RunEnvironment:
     def _import(self, target: str) -> Callable[[], Any] | None:
         function = import_callable(target, self._base) if target else None
         if iscoroutinefunction(function) or isasyncgenfunction(function):
-            raise UsageError(f"`{target}` in [sim] is `async`", hint="define it with a plain `def`")
+            hint = "define it with a plain `def`; `setup` may also be an `@asynccontextmanager`"
+            raise UsageError(f"`{target}` in [sim] is `async`", hint=hint)
         return function
 
     def _open_services(self) -> ServiceRun | None:
@@ -352,15 +364,18 @@ class RunEnvironment:
         self.sandbox.callback(random.setstate, random.getstate())
         self.sandbox.callback(self._tear_down)
         random.seed(0)
+        self.start_up.start_run(self._cleanup, self._user_code)
         with self._user_code(self._settings.setup):
             if isgeneratorfunction(self._setup):
                 self._cleanup.enter_context(contextmanager(self._setup)())
-            elif self._setup is not None and hasattr(result := self._setup(), "__enter__"):
-                self._cleanup.enter_context(result)
+            elif self._setup is not None and isinstance(
+                result := self._setup(), AbstractContextManager | AbstractAsyncContextManager
+            ):
+                enter_lifespan(self._cleanup, self._settings.setup, result, virtual_loop().enter(self.sandbox).hold)
 
     def _tear_down(self) -> None:
         self.router.close()
-        with self._user_code(self._settings.setup):
+        with self._user_code(self._settings.setup or self._settings.lifespan):
             try:
                 self._cleanup.close()
             except AssertionError as error:
@@ -386,10 +401,7 @@ class RunEnvironment:
             with self.sandbox.confine(name, None, Sources(self.clock, stream(0, name))):  # the same input in every run
                 yield
         except Exception as error:
-            failure = f"`{name}` failed{_user_line(error)}"
-            problem = UsageError(f"{failure}: {type(error).__name__}: {error}")
-            if refusal := refusals.describe():
-                problem = UsageError(f"{failure}: {refusal}", hint=SERVICES_HINT)
+            problem = hook_error(name, error, refusals)
             self.sandbox.violation = self.sandbox.violation or problem
             raise OperationBlocked(problem.message) from error
 
@@ -549,14 +561,6 @@ class RunEnvironment:
             text = f"keys with an expiry time, such as {name}, were not compared"
             hint = "list locks and caches in [sim] ignore, and check other such keys with an invariant"
             world.covered.gaps.add(Gap("real", "", text, hint))
-
-
-def _user_line(error: Exception) -> str:
-    """Return ` at FILE:LINE` for the innermost line of the user's code that an error has passed through, or ""."""
-    for frame, line in reversed(list(walk_tb(error.__traceback__))):
-        if is_user_frame(frame):
-            return f" at {os.path.basename(frame.f_code.co_filename)}:{line}"
-    return ""
 
 
 def _plain(value: Any) -> Any:

@@ -10,11 +10,11 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import cache, partial
 from pathlib import Path
 from traceback import walk_tb
-from typing import Any
+from typing import Any, Final
 
 from graft.errors import UsageError
 from graft.plan.sim_settings import Services
@@ -29,6 +29,9 @@ from graft.sim.services.servers import provide_servers
 from graft.usercode import importer
 from graft.usercode.importer import TargetProblem, import_module, import_target
 
+shutdown: Final = ExitStack()
+"""The cleanup that is due after the last run of this process, while its services are still there."""
+
 
 @contextmanager
 def confined_imports(*, owns_process: bool, services: Services = ()) -> Iterator[None]:
@@ -42,7 +45,7 @@ def confined_imports(*, owns_process: bool, services: Services = ()) -> Iterator
             require_confinement()
         try:
             start_proxy()
-            with patched([(importer, "import_module", _import_to_compile)]):
+            with patched([(importer, "import_module", _import_to_compile)]), shutdown:
                 yield
         finally:
             stop_proxy()
@@ -78,17 +81,22 @@ def _is_unset_variable(error: Exception) -> bool:
 
 def import_callable(target: str, base: Path) -> Callable[..., Any]:
     """Import a function or app that `[sim]` names. Raises `UsageError`."""
+    function: Callable[..., Any] = import_object(target, base)
+    if not callable(function):
+        raise UsageError(f"`{target}` in [sim] is not callable")
+    return function
+
+
+def import_object(target: str, base: Path) -> Any:
+    """Import `module:name`, confined if imports are. Raises `UsageError`."""
     base = base.resolve()
     with importing(target):
         try:
-            function: Callable[..., Any] = import_target(target, base)
+            return import_target(target, base)
         except TargetProblem as problem:
             raise UsageError(problem.message, hint=problem.hint or None) from None
         except Exception as error:
             raise UsageError(f"`{target}` cannot be imported: {type(error).__name__}: {error}") from error
-    if not callable(function):
-        raise UsageError(f"`{target}` in [sim] is not callable")
-    return function
 
 
 def _import_to_compile(target: str, name: str, base: Path) -> Any:

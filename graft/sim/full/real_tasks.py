@@ -12,7 +12,7 @@ import signal
 import subprocess
 import sys
 import tempfile
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
@@ -24,6 +24,7 @@ from attrs import evolve
 from msgspec.structs import replace
 
 from graft.plan.actions import ExecAction, PythonAction, RunAction
+from graft.plan.validators import is_validator
 from graft.sim.flow.interfaces import NotSimulated
 from graft.sim.flow.runs import display_run
 from graft.sim.full.asyncio_loop import virtual_loop
@@ -32,7 +33,7 @@ from graft.sim.full.effects import release
 from graft.sim.full.environment import RunEnvironment
 from graft.sim.full.guards import in_step
 from graft.sim.full.imports import importing
-from graft.sim.full.sandbox import unconfined
+from graft.sim.full.sandbox import Sandbox, unconfined
 from graft.sim.full.scratch import ScratchView
 from graft.sim.full.sources import Endless
 from graft.sim.full.task_threads import TaskThread
@@ -44,10 +45,12 @@ from graft.usercode.skip import Skip
 from graft.worker.attempt import RunningAttempt
 from graft.worker.failures import StepFailure, StepSkipped
 from graft.worker.kinds.commands import PreparedCommand, run_command
-from graft.worker.kinds.functions import bind_arguments, resolve_target, unpack_result
+from graft.worker.kinds.functions import bind_arguments, make_context, resolve_target, unpack_result
 from graft.worker.processes.supervisor_client import OutputCallback
 from graft.worker.python.asyncio_loop import AsyncioCall
 from graft.worker.python.exceptions import unwrap_group
+from graft.worker.python.invocation import WrappedFunction
+from graft.worker.python.loop_calls import AsyncioLoop
 from graft.worker.workspace import Workspace
 
 MAX_COMMAND_SECONDS: Final = 10  # in real time, since every run repeats it
@@ -66,7 +69,9 @@ async def run_step(
     closure: PythonFunction | None,
 ) -> Any:
     """Run a step's code in the sandbox. Raises `TaskCrashed`, `StepFailure` or the code's own exception."""
-    sandbox, imported = environment.sandbox, None
+    sandbox = environment.sandbox
+    imported = environment.start_up.view
+    wrappers = () if is_validator(attempt.assignment.node.name) else environment.start_up.wrappers
     in_step.set(attempt.assignment.path)  # for the rest of the attempt's task
     emit = environment.world.steps.streams.emitter(attempt.assignment)
     attempt.open_stream = lambda: emit  # type: ignore[method-assign]
@@ -77,7 +82,11 @@ async def run_step(
                 function = closure or _resolve(attempt, action, environment)
             is_in_app = bool(environment.world.scenario.simulation.app)
             on_asyncio = function.is_async and uses_asyncio(
-                function, attempt.assignment.base, action.event_loop, is_in_app=is_in_app
+                function,
+                attempt.assignment.base,
+                action.event_loop,
+                is_in_app=is_in_app,
+                is_wrapped=bool(wrappers) or environment.start_up.has_lifespan,
             )
     call = await environment.start_call(attempt.assignment, member, is_host_alive)
     with environment.enter(call, imported) as view:
@@ -90,16 +99,30 @@ async def run_step(
         with unconfined():
             # The params of an inline step are for its flow.
             arguments = await bind_arguments(attempt, evolve(action, with_=("dict",)) if closure else action, function)
-        invoke = partial(function.call, *arguments)
+            context = (arguments[1] or await make_context(attempt)) if wrappers else None
+        invoke: Callable[[], Any] = partial(function.call, *arguments)
+        thread = None if function.is_async else TaskThread(call, environment.paused)
+        if context is not None:
+            invoke = _wrap(invoke, [partial(around, context) for around in wrappers], thread, sandbox)
         if not closure and (code := getattr(inspect.unwrap(function.function), "__code__", None)):
             call.definition = f" in the function at {os.path.basename(code.co_filename)}:{code.co_firstlineno}"
         if on_asyncio:
             invoke = partial(AsyncioCall(virtual_loop().enter(sandbox), attempt, function).run, invoke)
-        elif not function.is_async:
-            invoke = partial(TaskThread(call, environment.paused).run, invoke)
+        elif thread is not None:
+            invoke = partial(thread.run, invoke)
         result = await _observe(environment, call, invoke, is_async=function.is_async)
         with unconfined():
             return await unpack_result(attempt, function, result)
+
+
+def _wrap(
+    function: Callable[[], Any], managers: Sequence[Callable[[], object]], thread: TaskThread | None, sandbox: Sandbox
+) -> Callable[[], Any]:
+    """Put a function inside the managers of `around_step`. It has a thread unless it is async."""
+    loop = AsyncioLoop(virtual_loop().enter(sandbox))
+    if thread is None:
+        return WrappedFunction(function, managers, loop).run_on_loop
+    return WrappedFunction(function, managers, loop, thread.block).run_in_thread
 
 
 def _resolve(attempt: RunningAttempt, action: PythonAction, environment: RunEnvironment) -> PythonFunction:

@@ -15,6 +15,7 @@ import _posixsubprocess
 import _thread
 import gc
 import os
+import socket
 import sqlite3
 import sys
 import tempfile
@@ -263,11 +264,14 @@ class Sandbox(ExitStack):
         """Close the connections that SQLAlchemy and Django keep, which would lead the next run to this one's files."""
         if (django := sys.modules.get("django.db")) is not None and sys.modules["django.conf"].settings.configured:
             django.connections.close_all()
-        connections = [connection for connection in self.connections if _is_open(connection)]
+        connections = self.open_connections()
         if connections and (pool := sys.modules.get("sqlalchemy.pool")) is not None:
             for holder in gc.get_referrers(*connections):
                 if isinstance(holder, pool.ConnectionPoolEntry) and not holder.in_use:
                     holder.close()
+
+    def open_connections(self) -> list[sqlite3.Connection]:
+        return [connection for connection in self.connections if _is_open(connection)]
 
     def _raise_violation(self) -> None:
         if self.violation is not None:
@@ -324,6 +328,12 @@ def block_if_confined(operation: str, hint: str) -> None:
     """Block an operation of the calling code, if that runs in a sandbox."""
     if (confinement := _context.get()) is not None:
         confinement.sandbox.block(confinement.step, operation, hint)
+
+
+def current_sandbox() -> Sandbox:
+    confinement = _context.get()
+    assert confinement is not None, "the caller is confined"
+    return confinement.sandbox
 
 
 def current_call() -> TaskCall | None:
@@ -416,6 +426,7 @@ def _replacements(sandbox: Sandbox, view: ScratchView) -> list[Replacement]:
 
     return [
         (tempfile, "tempdir", str(view.temporary)),
+        (socket, "getfqdn", lambda name="": name or "localhost"),  # The id of an email needs it.
         (sys, "dont_write_bytecode", True),
         (threading.Thread, "__init__", init),
         (_thread, "start_new_thread", partial(_audited, "raw_thread", _thread.start_new_thread)),

@@ -9,6 +9,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import Future
 from contextvars import copy_context
 from typing import Any, Final
 
@@ -16,11 +17,13 @@ import outcome
 import trio
 
 from graft.sim.flow.interfaces import NotSimulated
+from graft.sim.full.asyncio_loop import MAX_BLOCK_SECONDS, first_of, virtual_loop
 from graft.sim.full.calls import TaskCall
 from graft.sim.full.effects import holds_lock
 from graft.sim.full.sandbox import unconfined
 from graft.sim.services.runs import ServiceRun
 from graft.sim.services.senders import ThreadSender, start_tracing
+from graft.worker.python.loop_calls import Call
 
 MAX_PAUSES: Final = 100  # of one call; each costs as much as a step
 CHECK_SECONDS: Final = 1.0  # in real time, between checks of whether a thread is blocked
@@ -43,6 +46,7 @@ class TaskThread:
         self.is_cancelled = False
         self._pauses_left, self._pause_seconds = MAX_PAUSES, 0.0
         self._result: outcome.Outcome[Any] | None = None
+        self._awaited: Future[None] | None = None  # the work on the asyncio loop for which the thread waits
         call.pause, call.abandon = self._pause, self._abandon
 
     async def run(self, function: Callable[[], Any]) -> Any:
@@ -55,11 +59,20 @@ class TaskThread:
         if self._services is not None:
             self._sender = ThreadSender(self._services, self._call, self._ident, self)
         try:
-            while not self._resume():  # noqa: ASYNC110 - the task asked for this pause
-                await trio.sleep(self._pause_seconds)
+            while not self._resume():
+                if self._awaited is None:
+                    await trio.sleep(self._pause_seconds)
+                else:
+                    await virtual_loop().wait_from_trio(self._awaited)
         except trio.Cancelled:
             self.is_cancelled = True
             self.hurry()
+            while self._awaited is not None:
+                with trio.move_on_after(MAX_BLOCK_SECONDS, shield=True) as scope:
+                    await virtual_loop().wait_from_trio(self._awaited)
+                if scope.cancelled_caught:
+                    break
+                self.hurry()
             raise
         assert self._result is not None
         return self._result.unwrap()
@@ -70,6 +83,13 @@ class TaskThread:
             start_tracing(self._call)
         self._result = outcome.capture(function)
         self._yielded.release()
+
+    def block(self, call: Call, unless: Future[Any] | None) -> None:
+        """Block the task's thread until a call on the asyncio loop has finished, or `unless` has."""
+        self._awaited = first_of(call, unless)
+        self._yielded.release()
+        self._turn.acquire()
+        self._awaited = None
 
     def _pause(self, seconds: float) -> bool:
         if threading.get_ident() != self._ident or not self.take_pause():
@@ -111,6 +131,8 @@ class TaskThread:
         """Run the thread until it pauses, and return whether it has finished. Raises `NotSimulated`."""
         if self._result is not None:
             return True
+        if self._awaited is not None and not self._awaited.done():
+            return False
         if self._services is None or self._sender is None:
             self._take_turn()
         else:

@@ -21,6 +21,7 @@ from graft.plan import Block, Node, Plan
 from graft.plan.actions import PythonAction
 from graft.plan.sim_settings import OtherFlow, Simulation
 from graft.plan.types import problems
+from graft.sim.apps import load_django_project
 from graft.sim.flow.cooperation.supplied import without_secrets
 from graft.sim.in_process.examples import example_of, json_form
 from graft.sim.in_process.reachable import reachable_tasks
@@ -107,6 +108,7 @@ class Program:
     def _import(self, target: str, base: Path) -> Any:
         base = base.resolve()
         start_proxy()  # If servers are provided, a worker of `--jobs` needs its own databases.
+        load_django_project()
         with self.importing(target):
             try:
                 return import_target(target, base)

@@ -6,8 +6,6 @@ a URL of the usual form. It closes each connection, and records that there was o
 
 from __future__ import annotations
 
-import os
-import re
 import socket
 import threading
 from collections.abc import Iterator
@@ -17,7 +15,7 @@ from graft.plan.sim_settings import Services
 from graft.sim.services.links import is_ready
 from graft.sim.services.postgresql.server import REDIRECTING_VARIABLES
 from graft.sim.services.proxy import HOST
-from graft.sim.services.servers import replaced_variable
+from graft.sim.services.servers import replaced_variable, scheme_of
 
 
 @contextmanager
@@ -45,8 +43,7 @@ def _url(variable: str, kind: str, port: int) -> str:
     if kind == "redis":
         return f"redis://{HOST}:{port}"
     # SQLAlchemy imports the driver that the scheme names, even before it connects.
-    scheme = re.match(r"postgresql\+\w+", os.environ.get(variable, ""))
-    return f"{scheme[0] if scheme else kind}://graft_sim@{HOST}:{port}/graft_sim"
+    return f"{scheme_of(variable, kind)}://graft_sim@{HOST}:{port}/graft_sim"
 
 
 def _reject_all(listeners: dict[socket.socket, str], stop: socket.socket, contacted: set[str]) -> None:

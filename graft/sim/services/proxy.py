@@ -21,7 +21,7 @@ from typing import Final
 from graft.plan.sim_settings import Services
 from graft.sim.full.protection import allow_connections
 from graft.sim.services.links import Activity, Link, Traffic, is_ready
-from graft.sim.services.servers import open_database, provided_services, replaced_variable
+from graft.sim.services.servers import open_database, provided_services, replaced_variable, with_driver
 from graft.sim.services.state import Address, Database
 
 HOST: Final = "127.0.0.1"
@@ -56,7 +56,8 @@ class Proxy(ExitStack):
                 allow_connections(address)
                 self.addresses.add(address)
                 self._listeners[listener] = variable
-                stack.enter_context(replaced_variable(variable, self.databases[variable].url(*address)))
+                url = with_driver(variable, self.databases[variable].url(*address))
+                stack.enter_context(replaced_variable(variable, url))
             self.push(stack.pop_all())
         stop_receiver, stop_sender = socket.socketpair()
         acceptor = threading.Thread(target=self._accept_all, args=[stop_receiver], name="graft proxy", daemon=True)

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from importlib import import_module
@@ -23,6 +24,7 @@ from graft.plan.sim_settings import Services
 from graft.sim.services.state import Database
 
 _SERVICES: Final = "_GRAFT_SIM_SERVICES"
+_SCHEMES: Final = "_GRAFT_SIM_SCHEMES"
 
 
 @contextmanager
@@ -37,6 +39,8 @@ def provide_servers(services: Services, root: str | Path) -> Iterator[None]:
             module = import_module(f"{__package__}.{kind}.server")
             server = stack.enter_context(module.provide_server(Path(root).parent))
             stack.enter_context(replaced_variable(_server_variable(kind), server))
+        schemes = {variable: scheme_of(variable, kind) for variable, kind in services}
+        stack.enter_context(replaced_variable(_SCHEMES, json.dumps(schemes)))
         for variable, _ in services:
             stack.enter_context(replaced_variable(variable, None))
         stack.enter_context(replaced_variable(_SERVICES, json.dumps(services)))
@@ -46,6 +50,18 @@ def provide_servers(services: Services, root: str | Path) -> Iterator[None]:
 def provided_services() -> Services:
     """Return the services whose servers this process, or one that started it, provides."""
     return tuple((variable, kind) for variable, kind in json.loads(os.environ.get(_SERVICES, "[]")))
+
+
+def scheme_of(variable: str, kind: str) -> str:
+    """Return the scheme for the URL that replaces a variable. It names the same driver of SQLAlchemy, if any."""
+    scheme = re.match(r"postgresql\+\w+", os.environ.get(variable, ""))
+    return scheme[0] if scheme and kind == "postgresql" else kind
+
+
+def with_driver(variable: str, url: str) -> str:
+    """Give a URL the scheme that `provide_servers` has chosen for a variable."""
+    scheme, separator, rest = url.partition("://")
+    return f"{json.loads(os.environ.get(_SCHEMES, '{}')).get(variable, scheme)}{separator}{rest}"
 
 
 def open_database(variable: str, kind: str) -> Database:

@@ -21,6 +21,7 @@ from typing import Any, Final
 from graft.errors import GraftError, UsageError
 from graft.plan.sim_settings import Services, is_service_variable
 from graft.programs.tracing import python_target
+from graft.sim.apps import load_django_project
 from graft.use_cases.flows.loading import compile_flow
 from graft.use_cases.simulation.service_literals import read_services
 from graft.usercode.importer import source_of
@@ -95,6 +96,7 @@ def _run_probe(flow: str, import_path: str) -> None:
             result = {"services": ()}
         else:
             try:
+                load_django_project()
                 result = {"services": compile_flow(flow, allow_outside=True).simulation.environment.services}
             except GraftError as error:
                 result = {"error": error.message.partition("\n")[0]}

@@ -22,6 +22,7 @@ from attrs import Factory, evolve, frozen
 from graft.api import exit_codes
 from graft.errors import UsageError
 from graft.safe_text import one_line
+from graft.sim.apps import load_django_project
 from graft.sim.flow.advice import Advice
 from graft.sim.flow.counterexamples import replay_command
 from graft.sim.flow.coverage import CoverageReport
@@ -237,7 +238,10 @@ def fixed_hash_seed() -> bytes:
 
 
 def _simulate(flow: str, options: SimulationOptions, reporter: Reporter) -> int:
-    load = partial(compile_flow, flow, allow_outside=options.allow_outside)
+    def load() -> Compiled:
+        load_django_project()
+        return compile_flow(flow, allow_outside=options.allow_outside)
+
     with isolated(services_to_hide(flow), load) as (compiled, _):
         is_confined = scratch_root() is not None
         has_real_tasks = compiled.simulation.real_steps and options.tier != CORE

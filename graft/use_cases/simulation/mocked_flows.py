@@ -13,6 +13,7 @@ from graft.plan.python_types import is_model
 from graft.plan.sim_settings import Expectation, Simulation
 from graft.plan.tags import describe, map_children, view
 from graft.plan.validators import without_validators
+from graft.sim.apps import load_django_project
 from graft.sim.flow.cases import CaseResult, run_case
 from graft.use_cases.flows.flow_objects import base_of, compile_in_process
 from graft.use_cases.flows.loading import compile_flow
@@ -58,6 +59,7 @@ def compile_mocked(
     """
     splice = SimOverride(to_flow_value({"params": params, "mock": mock}), caller, {(SIM,): ()})
     if target_of is None or not isinstance(flow, FlowFunction):
+        load_django_project()
         return compile_flow(str(flow), splice=splice, allow_outside=True)
     return compile_in_process(flow, base_of(flow), target_of, splice)
 

@@ -59,16 +59,19 @@ from graft.use_cases.simulation.flow_mocks import FlowReplacer, MockableFlow, st
 from graft.use_cases.simulation.isolation import isolated, services_to_hide
 from graft.use_cases.simulation.mocked_flows import CallingLine, NamedFlow, compile_mocked, to_flow_value, validated
 from graft.use_cases.simulation.other_flows import OtherRun, compile_other_flow, with_other_flows
+from graft.use_cases.simulation.played_apps import PlayedApp
 from graft.use_cases.simulation.scripted_answers import Answer, Approval, ScriptedAnswers, microseconds
 from graft.use_cases.simulation.service_literals import valid_services
+from graft.usercode import Context
 from graft.usercode.event_loops import uses_asyncio
 from graft.usercode.functions import PythonFunction, inspect_function
 from graft.values import CodecError, Decoder
 from graft.values.hints import is_json
 from graft.worker.assignment import Assignment, Outcome
 from graft.worker.failures import StepFailure
-from graft.worker.kinds.functions import bind_arguments, unpack_result
+from graft.worker.kinds.functions import bind_arguments, make_context, unpack_result
 from graft.worker.python.exceptions import classify_exception, unwrap_group
+from graft.worker.python.invocation import WrappedFunction
 from graft.worker.results import encode_result
 from graft.worker.workspace import Workspace
 from graft_dsl.python.steps import FlowFile, FlowFunction, Task
@@ -169,9 +172,11 @@ class PlayedWorld(CaseWorld):
         *,
         is_in_process: bool,
         scratch: str,
+        app: PlayedApp,
     ) -> None:
         super().__init__(evolve(scenario, known=answers or NOTHING_KNOWN), FlowTrial(options.seed))
         self._program = program
+        self._app = app
         self.operators.retries_exceptions = False
         self._mocks = options.mocks
         self._is_real = options.real
@@ -295,7 +300,9 @@ class PlayedWorld(CaseWorld):
         self._record(mocked, recorded)
         if mocked.error:
             return None
-        if is_real:
+        if is_real and self._app.is_needed and not is_validator(node.name):
+            value = self._call_in_app(function, action, bound, context or run_inline(make_context(attempt)), base)
+        elif is_real:
             value = _complete(function.call(bound, context), lambda: uses_asyncio(function, base, action.event_loop))
         elif callable(mock):
             args, kwargs = _arguments_for(mock, function, bound, context)
@@ -308,6 +315,26 @@ class PlayedWorld(CaseWorld):
         returns = None if assignment.is_check and (value is False or value is None) else node.returns
         data = encode_result(value, returns, assignment.max_result_bytes)
         return Outcome("succeeded", data, state=attempt.state, adds=attempt.adds)
+
+    def _call_in_app(
+        self, function: PythonFunction, action: PythonAction, bound: dict[str, Any], context: Context, base: Path
+    ) -> Any:
+        """Call a real task as a worker of its app does, except that a `def` function stays in the test's thread."""
+        try:
+            loop = self._app.start()
+        except Exception as error:
+            self.failure = self.failure or error
+            raise
+        with self._app.wrappers() as wrappers:
+            managers = [partial(around, context) for around in wrappers]
+            wrapped = WrappedFunction(partial(function.call, bound, context), managers, loop)
+            if not function.is_async:
+                return copy_context().run(wrapped.run_in_thread)
+            if not uses_asyncio(function, base, action.event_loop, is_in_app=True, is_wrapped=True):
+                return _complete(wrapped.run_on_loop(), lambda: False)
+            call = loop.start(wrapped.run_on_loop)
+            call.block()
+            return call.result().unwrap()
 
     def _mock_of(self, step: str, function: PythonFunction, name: str) -> Any:
         """Return the function or the value that replaces the task `name`, or `UNSET`."""
@@ -488,9 +515,10 @@ def play_flow(flow: NamedFlow, options: PlayOptions, caller: CallingLine) -> tup
     with (
         isolated(_real_services(flow, options), partial(_prepare, flow, options, caller, program)) as prepared,
         TemporaryDirectory(prefix="graft-play-") as scratch,
+        PlayedApp(prepared.value[0].simulation, getattr(flow, "app", None)) as app,
     ):
         scenario, is_in_process = prepared.value
-        world = PlayedWorld(scenario, program, options, answers, is_in_process=is_in_process, scratch=scratch)
+        world = PlayedWorld(scenario, program, options, answers, is_in_process=is_in_process, scratch=scratch, app=app)
         if options.until is not None:
             world.max_flow_us = microseconds(options.until)
             world.max_late_timers = math.inf

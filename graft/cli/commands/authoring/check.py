@@ -87,7 +87,8 @@ def _load(target: str, no_python: bool, allow_outside: bool) -> Compiled | App:
         if named is None or not named.name or codes not in ([NO_SUCH_FLOW], [RAISED]):
             raise
         from graft.apps.app import App
-        from graft.apps.loading import load_object, names_django_project
+        from graft.apps.loading import load_object
+        from graft.programs.start_up import names_django_project
 
         # The other process does not set up Django, so it cannot import a module that uses models.
         if not (names_django_project() if codes == [RAISED] else _names_app(named)):

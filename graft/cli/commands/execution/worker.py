@@ -74,8 +74,9 @@ def command(
     """
     from graft.apps.app import parse_drain
     from graft.apps.loading import load_app, load_object
-    from graft.apps.standalone import make_lifespan, run_worker
+    from graft.apps.standalone import run_worker
     from graft.plan.named_queues import parse_queues
+    from graft.programs.start_up import make_lifespan
 
     if max_tasks is not None and processes is None:
         raise UsageError("--max-tasks applies only to child processes", hint="add --processes N")

@@ -27,10 +27,11 @@ from typing import Any
 
 import outcome
 
-from graft.apps.calls import Call, EventLoop, start_in_thread
 from graft.usercode import Context
+from graft.worker.python.loop_calls import Call, EventLoop, start_in_thread
 
 AroundStep = Callable[[Context], AbstractContextManager[object] | AbstractAsyncContextManager[object]]
+Block = Callable[[Call, Future[Any] | None], None]
 
 
 class Invocation:
@@ -39,26 +40,41 @@ class Invocation:
     def __init__(
         self, function: Callable[[], Any], managers: Sequence[Callable[[], object]], loop: EventLoop, *, is_async: bool
     ) -> None:
-        self._function = function
-        self._managers = managers
-        self._loop = loop
-        self._is_cancelled = False
-        self._awaiting: Call | None = None  # the call that awaits what a `def` function has returned
-        self.call = loop.start(self._run_on_loop) if is_async else start_in_thread(self._run_in_thread)
+        wrapped = WrappedFunction(function, managers, loop)
+        self._wrapped = wrapped
+        self.call = loop.start(wrapped.run_on_loop) if is_async else start_in_thread(wrapped.run_in_thread)
 
     @property
     def was_interrupted(self) -> bool:
         """True if a cancellation has kept a part of the function from starting, or was raised in it."""
-        return any(call.was_interrupted or not call.has_started for call in (self.call, self._awaiting) if call)
+        return any(call.was_interrupted or not call.has_started for call in (self.call, self._wrapped.awaiting) if call)
 
     def cancel(self, *, waits_for_threads: bool) -> None:
         """Cancel the async parts of the function. A thread cannot be interrupted."""
-        self._is_cancelled = True
+        self._wrapped.is_cancelled = True
         self.call.cancel(waits_for_threads=waits_for_threads)
-        if self._awaiting is not None:
-            self._awaiting.cancel(waits_for_threads=waits_for_threads)
+        if self._wrapped.awaiting is not None:
+            self._wrapped.awaiting.cancel(waits_for_threads=waits_for_threads)
 
-    async def _run_on_loop(self) -> Any:
+
+class WrappedFunction:
+    """A function inside its managers. A thread waits for `loop` with `block`, which the simulator replaces."""
+
+    def __init__(
+        self,
+        function: Callable[[], Any],
+        managers: Sequence[Callable[[], object]],
+        loop: EventLoop,
+        block: Block = Call.block,
+    ) -> None:
+        self._function = function
+        self._managers = managers
+        self._loop = loop
+        self._block = block
+        self.is_cancelled = False
+        self.awaiting: Call | None = None  # the call that awaits what a `def` function has returned
+
+    async def run_on_loop(self) -> Any:
         async with AsyncExitStack() as stack:
             for create in self._managers:
                 manager = create()
@@ -70,22 +86,22 @@ class Invocation:
             result = self._function()
             return await result if inspect.isawaitable(result) else result
 
-    def _run_in_thread(self) -> Any:
+    def run_in_thread(self) -> Any:
         with ExitStack() as stack:
             for create in self._managers:
                 manager = create()
                 if isinstance(manager, AbstractAsyncContextManager) and not isinstance(manager, AbstractContextManager):
-                    manager = _held_on_loop(manager, self._loop)
+                    manager = held_on_loop(manager, self._loop, self._block)
                 _enter(stack, manager)
             result = self._function()
             return self._await_from_thread(result) if inspect.isawaitable(result) else result
 
     def _await_from_thread(self, awaitable: Awaitable[Any]) -> Any:
         call = self._loop.start(lambda: awaitable)
-        self._awaiting = call
-        if self._is_cancelled:
+        self.awaiting = call
+        if self.is_cancelled:
             call.cancel()
-        call.block()
+        self._block(call, None)
         if not call.has_started and inspect.iscoroutine(awaitable):
             awaitable.close()
         return _unwrap_late(call)
@@ -118,7 +134,9 @@ async def _exit_async(manager: AbstractAsyncContextManager[object], *exception: 
 
 
 @contextmanager
-def _held_on_loop(manager: AbstractAsyncContextManager[object], loop: EventLoop) -> Iterator[None]:
+def held_on_loop(
+    manager: AbstractAsyncContextManager[object], loop: EventLoop, block: Block = Call.block
+) -> Iterator[None]:
     """Hold an async manager open, in a task of `loop`, while this thread runs the block."""
     entered = Future[Variables]()
     left = Future[outcome.Outcome[None]]()
@@ -130,7 +148,7 @@ def _held_on_loop(manager: AbstractAsyncContextManager[object], loop: EventLoop)
             left.result().unwrap()
 
     call = loop.start(hold)
-    call.block(unless=entered)
+    block(call, entered)
     if not entered.done():
         _unwrap_late(call)
     for variable, value in entered.result().items():
@@ -143,5 +161,5 @@ def _held_on_loop(manager: AbstractAsyncContextManager[object], loop: EventLoop)
     else:
         left.set_result(outcome.Value(None))
     finally:
-        call.block()
+        block(call, None)
         call.result().unwrap()

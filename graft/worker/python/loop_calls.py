@@ -89,6 +89,9 @@ class Call:
         while not (self.is_finished or woken.wait(CLOSED_POLL_SECONDS)):
             pass
 
+    def add_done_callback(self, callback: Callable[[object], None]) -> None:
+        self._future.add_done_callback(callback)
+
     # The side that runs the function
 
     def begin(self, interrupt: Callable[[], object] = lambda: None) -> bool:
