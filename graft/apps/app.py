@@ -33,6 +33,7 @@ from graft_dsl.python.app_flows import AppFlowDecorator
 from graft_dsl.python.app_tasks import AppTaskDecorator, TaskFlow
 
 if TYPE_CHECKING:
+    from graft.api.deployments import Deploy
     from graft.api.runs import RunView
     from graft.apps.attachment import ReleaseOffer
     from graft.apps.process import Guest
@@ -127,6 +128,7 @@ class App:
         self._release = release
         self._flow_defaults = {} if retention is None else {"retention": _check_retention(retention)}
         self._flows: dict[str, FlowFunction] = {}
+        self._deploys: dict[str, Deploy] = {}  # of the flows that need no new trace when the app is entered again
         self._source_digests: set[bytes] = set()
         self._directory: Path | None = None
         self._targets: Targets | None = None
@@ -176,6 +178,7 @@ class App:
         flow.app = self
         self._flows[name] = flow
         self._targets = None
+        self._deploys.clear()
         self._source_digests.add(source_digest(flow.function))
         self._directory = self._directory or base_of(flow)
 
@@ -285,24 +288,27 @@ class App:
 
     def offer(self) -> ReleaseOffer:
         """Compile the flows, and describe this release to a cluster. Raises InvalidFlow or UsageError."""
-        from graft.api.deployments import Deploy
         from graft.apps.attachment import ReleaseOffer
-        from graft.apps.refusals import check_plan
-        from graft.sdk.loading import compile_app_flow
 
         if not self._flows:
             hint = "declare one with `@app.flow`, and import its module before entering the app"
             raise UsageError(f"the app {self.name} has no flows", hint=hint)
-        base = app_base(self.name, self.release)
-        flows = tuple(
-            Deploy(flow.plan, base, "", flow.schedules, flow.triggers, flow.retention)
-            for flow in map(compile_app_flow, self._flows.values())
-        )
-        for flow in flows:
-            check_plan(flow.plan)
+        flows = tuple(self._deploys.get(name) or self._compile(name) for name in self._flows)
         return ReleaseOffer(
             self.name, self.release, flows, self.max_steps, is_named=self._release is not None, queues=self.queues
         )
+
+    def _compile(self, name: str) -> Deploy:
+        from graft.api.deployments import Deploy
+        from graft.apps.refusals import check_plan
+        from graft.sdk.loading import already_loaded, compile_app_flow
+
+        flow = compile_app_flow(self._flows[name])
+        check_plan(flow.plan)
+        deploy = Deploy(flow.plan, app_base(self.name, self.release), "", flow.schedules, flow.triggers, flow.retention)
+        if already_loaded(self._flows[name]) is not None:
+            self._deploys[name] = deploy
+        return deploy
 
     def relay(self, location: Location) -> Relay | None:
         """Return the relay for a worker in `location`, or None if the app has no outbox."""
