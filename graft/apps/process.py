@@ -72,6 +72,7 @@ class Guest:
     around_step: Sequence[AroundStep] = ()  # the outermost first
     max_steps: int = 64  # concurrent steps, apart from the functions of flows
     is_guarded: bool = False  # refuse I/O in the functions of flows, with hooks that cannot be removed
+    test_directory: str = ""  # the store of its runs, under `app.testing()`
 
 
 class GuestProcess:
@@ -126,6 +127,7 @@ class GuestProcess:
         if attempt.python_step is None:
             attempt.python_step = PythonStep(attempt, attempt.resources.supervisor, StepRun.of(attempt.assignment))
             attempt.python_step.guest = self._guest
+            attempt.python_step.test_directory = self._guest.test_directory
             current.set(attempt.python_step)
         return self._resolve(action, attempt.assignment.node)
 

@@ -10,6 +10,7 @@ import concurrent.futures.thread  # noqa: F401 - its exit hook must be registere
 import os
 import tempfile
 import threading
+import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
@@ -64,6 +65,19 @@ def current_loop() -> Loop:
     with suppress(RuntimeError):
         return asyncio.get_running_loop()
     return None
+
+
+class _KernelClock(trio.abc.Clock):
+    """The clock of a test's worker. Trio's own reads `time.perf_counter`, which freezegun stops."""
+
+    def start_clock(self) -> None:
+        pass
+
+    def current_time(self) -> float:
+        return time.clock_gettime(time.CLOCK_MONOTONIC)
+
+    def deadline_to_sleep_time(self, deadline: float) -> float:
+        return deadline - self.current_time()
 
 
 class WorkerThread:
@@ -170,7 +184,7 @@ class WorkerThread:
             if self._location.is_temporary:
                 offer = evolve(offer, flows=tuple(evolve(flow, schedules=()) for flow in offer.flows))
                 offer = evolve(offer, queues=())  # A temporary engine has no other worker.
-            trio.run(self._serve_until_stopped, offer)
+            trio.run(self._serve_until_stopped, offer, clock=_KernelClock() if self._location.is_temporary else None)
         except BaseException as error:  # noqa: ASYNC103 - raised in the task that enters
             if self._started.done():
                 logger.exception("The worker of the app %s failed", self._app.name)
@@ -207,6 +221,8 @@ class WorkerThread:
         from graft.apps.worker import open_guest_worker
 
         guest = self._app.guest(self.loop, is_guarded=self._location.is_temporary)
+        if self._location.is_temporary:
+            guest = evolve(guest, test_directory=self._location.data)
         with tempfile.TemporaryDirectory(prefix="graft-app-", ignore_cleanup_errors=True) as directory:
             attachment = Attachment(offer, partial(connect, self._location), Path(directory))
             self._attachment = attachment

@@ -6,6 +6,7 @@ serves the rest, and whatever a client thread has had to give up. Every call is 
 
 from __future__ import annotations
 
+import os
 import pickle
 import time
 from collections.abc import Callable, Iterator
@@ -16,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from attrs import frozen
 
-from graft.errors import GraftError
+from graft.errors import GraftError, UsageError
 from graft.platform.interpreter import can_run_trio_thread
 from graft.sdk.client_threads import Endpoint, client_threads, find_endpoint
 from graft.sdk.messages import Call, NoResponse
@@ -25,6 +26,7 @@ from graft.sdk.simulations import check_not_simulated
 from graft.sdk.waiters import Mailbox, Waiter
 from graft.use_cases.data_directory import has_scheduler
 from graft.use_cases.location import Location
+from graft.worker.python.current_step import running_step
 
 if TYPE_CHECKING:
     from graft.sdk.session import CallerSession
@@ -89,6 +91,7 @@ class _SessionProxy:
         """Call a method. If its session is lost, repeat the call with the current state of its arguments."""
         location = self._location
         check_not_simulated(location)
+        _check_test_has_not_ended()
         call = Call(method, arguments, keywords, location.connect_timeout_seconds, seconds_left())
         endpoint = self._direct_endpoint()
         tried: dict[EngineProcess, None] = {}
@@ -148,6 +151,13 @@ class _SessionProxy:
                 notify(f"graft: {value}")
             else:
                 return kind, value
+
+
+def _check_test_has_not_ended() -> None:
+    """Keep a task that has outlived its test away from the next test's runs, and from the app's real ones."""
+    step = running_step()
+    if step is not None and step.is_abandoned and step.test_directory and not os.path.isdir(step.test_directory):
+        raise UsageError("this task has outlived its `app.testing()` block", hint="wait for its run inside that block")
 
 
 def _discard(reply: object) -> None:

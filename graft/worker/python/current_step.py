@@ -53,6 +53,7 @@ class PythonStep:
         self.is_called = False  # its module has been imported
         self.shares_host = False  # its function was called in a host with `hosts = "shared"`
         self.guest: object = None  # the `graft.apps.worker.Guest` that runs it, if an app does
+        self.test_directory = ""  # the store of its run, under `app.testing()`
         self.start_context: StoredContext = ()  # for the runs that it starts
         self.is_debugged = False
         self.is_muted = False  # an async flow is replaying, so its output and log records are discarded
