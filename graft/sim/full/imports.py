@@ -8,6 +8,7 @@ its modules outlive the simulation, and are imported as usual.
 from __future__ import annotations
 
 import os
+import signal
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -101,6 +102,8 @@ def import_object(target: str, base: Path) -> Any:
 
 def _import_to_compile(target: str, name: str, base: Path) -> Any:
     base = base.resolve()
+    # The compiler's timer would otherwise abort a call that is waiting for the seccomp supervisor.
+    signal.siginterrupt(signal.SIGALRM, False)
     try:
         with watch_real_files(base), importing(name):
             return import_module(target, name, base)
