@@ -10,6 +10,7 @@ from typing import Final
 RUN_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:@+=,-]{0,199}")
 LOCAL_MEMBER: Final = "local"  # the only member under `graft run`
 
+OUTBOX_TABLE: Final = "graft_outbox"
 TRANSACTIONS_TABLE: Final = "graft_transactions"
 """The table in which `graft.database` records the idempotency keys of steps."""
 

@@ -116,7 +116,7 @@ class Compiled:
     def simulation(self) -> Simulation:
         """The `[sim]` settings."""
         module = next(iter(self.documents.values())).module if self.app else ""
-        return evolve(build_simulation(self.declared), app=self.app, app_module=module)
+        return evolve(build_simulation(self.declared), app=self.app, app_module=module or self.declared.app_module)
 
     @property
     def schedules(self) -> tuple[DeclaredSchedule, ...]:
@@ -341,6 +341,10 @@ class _Compiler:
         includes = Includes(self.reports, self.shared, source, report, base, self.border)
         document = includes.merged_into(document)
         flow = read_flow(document, source, report, base, stem)
+        if self.splice is not None and report is self.reports[0]:
+            flow.may_start_runs = self.splice.may_start_runs
+            flow.app_module = self.splice.app_module
+            flow.shared_mocks = self.splice.shared_mocks
         flow.has_python_operators |= not isinstance(source, TomlSource)
         for node in flow.nodes():
             if node.kind == "flow" and "flow" in node.keys:

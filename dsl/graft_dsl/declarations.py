@@ -189,6 +189,9 @@ class FlowDecl:
     hooks: dict[str, NodeDecl] = field(factory=dict)  # by event
     outside: BlockDecl = field(factory=lambda: BlockDecl("on", ("on",)))  # the empty scope of hooks
     sim: dict[str, Any] = field(factory=dict)
+    may_start_runs: bool = field(default=False, kw_only=True)  # see `SimOverride`
+    app_module: str = field(default="", kw_only=True)
+    shared_mocks: frozenset[str] = field(default=frozenset(), kw_only=True)
     schedules: list[StartRuleDecl] = field(factory=list)
     triggers: list[StartRuleDecl] = field(factory=list)
     retention: dict[str, int] = field(factory=dict)

@@ -32,7 +32,7 @@ from graft.errors import UsageError
 from graft.sdk.app_tests import ActiveTest, active_tests
 from graft.sdk.database_drivers import adapt
 from graft.sdk.outbox.table import create_table
-from graft.sdk.simulations import is_simulated
+from graft.sdk.simulations import is_played
 from graft.sdk.waiters import BLOCKING, Waiter, complete
 from graft.worker.python.current_step import calling_run
 
@@ -154,7 +154,7 @@ class App(generic.App):
         """Use the outbox or wait for the commit. Return None if the run can start now."""
         self._discover()
         location = self.location
-        wrappers = open_transactions(is_tested=location.is_temporary)
+        wrappers = open_transactions(is_tested=location.is_temporary or is_played(location))
         with_outbox = [wrapper for wrapper in wrappers if wrapper.alias == self.outbox_database]
         if (test := active_tests.get(location.data)) is not None:
             if test.is_eager and all(map(_is_in_test_case, wrappers)):
@@ -162,7 +162,7 @@ class App(generic.App):
             if with_outbox:
                 return self._write_in_test(test, with_outbox[0], flow, params, options)
         if with_outbox or needs_outbox:
-            is_relayed = not (location.is_temporary or is_simulated(location) or any(map(_is_in_test_case, wrappers)))
+            is_relayed = not (location.is_temporary or is_played(location) or any(map(_is_in_test_case, wrappers)))
             if is_relayed:
                 options = {**options, "connection": connections[self.outbox_database]}
                 return complete(super().start_enqueued(BLOCKING, flow, params, options))

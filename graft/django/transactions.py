@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Mapping, Sequence
-from contextvars import copy_context
+from contextvars import Context, copy_context
 from copy import deepcopy
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -71,7 +71,8 @@ def start_on_commit(
     options: Mapping[str, Any],
 ) -> AsyncRun:
     """Start a run once all `wrappers` have committed. Invalid arguments raise now, while they can still roll back."""
-    loaded = already_loaded(flow) or load_flow(flow)
+    # An empty context is outside the sandbox of a simulated task.
+    loaded = already_loaded(flow) or Context().run(load_flow, flow)
     plan = loaded.program.plan
     submission = prepare_params(loaded.program, flow, params, {})
     if submission.error is not None:

@@ -294,6 +294,7 @@ class Simulation:
         others: The runs that already exist, or None if the user has not listed them.
         deployed: The flows that can be started by name, likewise.
         flows: The flows that those two refer to. They are compiled after the flow itself.
+        shared_mocks: The mocks that all flows of an app get, whether or not they have such a step.
     """
 
     members: int = 3
@@ -315,6 +316,7 @@ class Simulation:
     others: tuple[OtherRunSpec, ...] | None = None
     deployed: tuple[str, ...] | None = None
     flows: Mapping[str, OtherFlow] = field(factory=dict, hash=False)
+    shared_mocks: frozenset[str] = field(default=frozenset(), kw_only=True)
     app_module: str = field(default="", kw_only=True)
 
     @property

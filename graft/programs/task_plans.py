@@ -31,6 +31,7 @@ from graft_dsl.python.documents import write_documents
 from graft_dsl.python.recording import MAY_CHANGE, Recording, recording
 from graft_dsl.python.steps import FlowFunction
 from graft_dsl.python.verbs import ParamKeys
+from graft_dsl.reader.sim_override import SimOverride
 
 _ANY_ARGUMENTS: Final = Signature((), None, accepts_any=True)
 
@@ -41,22 +42,37 @@ _DAG_OPTIONS: Final = frozenset(
 )
 
 
-def compile_task(flow: TaskFlow, base: Path, target_of: Callable[[Any], str]) -> Compiled:
-    """Compile a task, given the function that names its check and its undo. Raises InvalidFlow or UsageError."""
+def compile_task(
+    flow: TaskFlow,
+    base: Path,
+    target_of: Callable[[Any], str],
+    splice: SimOverride | None = None,
+    *,
+    is_simulated: bool = False,
+) -> Compiled:
+    """Compile a task, given the function that names its check and its undo. Raises InvalidFlow or UsageError.
+
+    If it `is_simulated`, no worker looks it up in its app, so `target_of` names the task too.
+    """
     task = flow.task
     params = task_params(task.function)
     _check_declaration(flow, params)
     functions: dict[str, Any] = {}
 
     def target(function: Any) -> str:
-        name = f"{APP_MODULE}:{target_name(flow.options()['name'])}" if function is task else target_of(function)
+        if function is task and not is_simulated:
+            name = f"{APP_MODULE}:{target_name(flow.options()['name'])}"
+        else:
+            name = target_of(function)
         functions[name] = function
         return name
 
     hooks = evolve(inspection(), target_of=target, signature_of=lambda _: _ANY_ARGUMENTS, validation_of=lambda *_: {})
     # In an empty context no async flow is running, so the task declares a node.
     documents = Context().run(lambda: write_documents(_record(flow, params), hooks, base))
-    compiled = compile_documents(documents, base, python=lambda *_: _ANY_ARGUMENTS, allow_outside=True, pauses_gc=False)
+    compiled = compile_documents(
+        documents, base, python=lambda *_: _ANY_ARGUMENTS, splice=splice, allow_outside=True, pauses_gc=False
+    )
 
     (node,) = compiled.plan.root.nodes
     _check_attached(node, functions, params)

@@ -9,7 +9,7 @@ from typing import Any
 from graft.errors import UsageError
 from graft.plan.queueing import parse_queueing
 from graft.sdk.arguments import run_name
-from graft.sdk.functions import _prepare, _start, astart
+from graft.sdk.functions import _start, astart
 from graft.sdk.handles import AsyncRun, Run
 from graft.sdk.waiters import BLOCKING, EVENT_LOOP, Waiter, complete
 from graft.use_cases.location import LocationArguments
@@ -47,11 +47,7 @@ async def start_enqueued(
     name = run_name(options.get("id"), options.get("alias"))
     queueing = parse_queueing(options.get("priority"), options.get("tenant"), options.get("delay"))
     given = LocationArguments(None, None, None)
-    if (connection := options.get("connection")) is not None:
-        handle, insert = await _prepare(waiter, flow, params, name, given, None, queueing, connection=connection)
-        await insert()
-        return handle
-    return await _start(waiter, flow, params, name, given, None, queueing)
+    return await _start(waiter, flow, params, name, given, None, queueing, connection=options.get("connection"))
 
 
 def _app_of(flow: FlowFunction) -> FlowOwner:

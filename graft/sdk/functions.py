@@ -28,6 +28,7 @@ from graft.sdk.apps import (
     flow_of_run,
     locate,
     locate_app_file,
+    search_locations,
 )
 from graft.sdk.arguments import Data, RunName, Server, check_caller, location_arguments, message_of, run_name
 from graft.sdk.calls import request_limit, seconds_left, session_at
@@ -40,7 +41,7 @@ from graft.sdk.loading import Flow, LoadedFlow, already_loaded, load_flow
 from graft.sdk.messages import AliasStart
 from graft.sdk.params import prepare_params, prepare_plain_params
 from graft.sdk.processes import engines
-from graft.sdk.simulations import check_not_simulated, is_simulated, start_simulated
+from graft.sdk.simulations import check_not_simulated, is_simulated
 from graft.sdk.start_context import capture_context
 from graft.sdk.transfers import transfer_space
 from graft.sdk.waiters import BLOCKING, EVENT_LOOP, Waiter, complete
@@ -595,11 +596,21 @@ async def _start(
     given: LocationArguments,
     executor: str | None,
     queueing: Queueing,
+    message: Message | None = None,
+    *,
+    connection: object = None,
 ) -> AsyncRun:
     if simulations and is_simulated(location := locate(_resolve_name(flow, given), given)):
-        check_caller()
-        return AsyncRun(start_simulated(flow, params or {}, name, given, queueing), location, None, waiter)
-    handle, submit = await _prepare(waiter, flow, params, name, given, executor, queueing)
+        from graft.sdk.simulated_runs import start_simulated
+
+        flow = _resolve_name(flow, given)
+        return await start_simulated(waiter, flow, params or {}, name, given, location, queueing, message, connection)
+    handle, submit = await _prepare(
+        waiter, flow, params, name, given, executor, queueing, message, connection=connection
+    )
+    # A signal to an alias may have to wait for the end of a run.
+    if message is not None and (message.is_request or name.alias):
+        handle._check_may_wait()
     await submit()
     return handle
 
@@ -624,11 +635,7 @@ async def _deliver(
         raise TypeError("pass the `id` or the `alias` of the run")
     given = location_arguments(data, server, namespace, connect_timeout)
     queueing = parse_queueing(priority, tenant, delay)
-    handle, submit = await _prepare(waiter, flow, params, name, given, executor, queueing, message)
-    if message.is_request or name.alias:  # A signal to an alias may have to wait for the end of a run.
-        handle._check_may_wait()
-    await submit()
-    return handle
+    return await _start(waiter, flow, params, name, given, executor, queueing, message)
 
 
 async def _request(
@@ -683,6 +690,10 @@ async def _run(
 async def _get_run(waiter: Waiter, name: RunName, flow: Flow | None, given: LocationArguments) -> AsyncRun:
     check_caller()
     run_id = name.address()
+    if simulations and all(map(is_simulated, locations := search_locations(given))):
+        from graft.sdk.simulated_runs import get_simulated
+
+        return get_simulated(waiter, name, given, locations[0])
     if flow is None:
         summary, location = await _find_run(waiter, run_id, await confine_search(waiter, given))
         entered = flow_of_run(summary, location)

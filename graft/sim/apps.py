@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
@@ -25,6 +25,8 @@ Hold = Callable[[AbstractAsyncContextManager[object]], AbstractContextManager[ob
 class SimulatedApp(Protocol):
     """A `graft.App`, as the simulator sees it."""
 
+    @property
+    def flows(self) -> Mapping[str, object]: ...
     def simulated_wrappers(self, *, is_played: bool) -> AbstractContextManager[Sequence[AroundStep]]: ...
 
 
@@ -54,18 +56,28 @@ def _relocate_sqlite(directory: Path) -> None:
 def load_app(simulation: Simulation) -> SimulatedApp | None:
     """Import the app of a flow that was loaded by name, if it has one. Raises `UsageError`."""
     from graft.sim.full.imports import import_object
-    from graft_dsl.python.steps import FlowFunction
 
     if not simulation.app_module:
         return None
-    variables = import_object(f"{simulation.app_module}:__dict__", Path(simulation.base))
-    for value in list(variables.values()):
+    import_object(f"{simulation.app_module}:__dict__", Path(simulation.base))
+    app = find_app(simulation)
+    if app is None:
+        raise UsageError(f"the module {simulation.app_module} has no variable for the app {simulation.app}")
+    return app
+
+
+def find_app(simulation: Simulation) -> SimulatedApp | None:
+    """Return the app that `load_app` has imported, or None."""
+    from graft_dsl.python.steps import FlowFunction
+
+    module = sys.modules.get(simulation.app_module)
+    for value in () if module is None else list(vars(module).values()):
         # Only types are inspected, because `isinstance` would evaluate a lazy object.
         app: Any = value.app if issubclass(type(value), FlowFunction) else value
         if hasattr(type(app), "simulated_wrappers") and app.name == simulation.app:
             found: SimulatedApp = app
             return found
-    raise UsageError(f"the module {simulation.app_module} has no variable for the app {simulation.app}")
+    return None
 
 
 def enter_lifespan(stack: ExitStack, target: str, lifespan: Lifespan, hold: Hold) -> None:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, NamedTuple, cast
 
 from attrs import Factory, evolve, field, frozen
 
@@ -35,6 +35,7 @@ from graft.use_cases.simulation.scripted_answers import (
     describe_name,
     is_named,
 )
+from graft_dsl.python.app_tasks import as_flow
 
 
 class _Source(NamedTuple):
@@ -103,12 +104,13 @@ class PlayedRun:
             raise GraftError(f"the run is {self.status}, so it has no result", hint=self.story[-1])
         return restore_result(flow, world.plan_of(run), self.outputs)
 
-    def other(self, name: RunName) -> PlayedRun:
+    def other(self, name: RunName | Callable[..., Any]) -> PlayedRun:
         """Return one of `others` by its id, its `"@alias"` or its flow. An alias names the newest run that has it.
 
         Raises:
             UsageError: If there is no such run, or the flow has several.
         """
+        name = cast("RunName", as_flow(name))
         found = [other for other in self.others if is_named(name, other._source().run)]
         if not found or (len(found) > 1 and not isinstance(name, str)):
             ids = ", ".join(other.id for other in found or self.others) or "none"
@@ -146,7 +148,7 @@ class PlayedRun:
 
 
 def play(
-    flow: NamedFlow,
+    flow: NamedFlow | Callable[..., Any],
     *,
     params: Mapping[str, Any] | None = None,
     mock: Mapping[Any, Any] | None = None,
@@ -161,7 +163,7 @@ def play(
     """Run a flow once in this process, on the real engine and in virtual time, with the runs that it starts.
 
     Args:
-        flow: The flow to run.
+        flow: The flow or background task to run.
         params: Values for the flow's params.
         mock: A mock for each task, flow or step name. It is a function, or a dict in the form of `[sim.mock]`, such as
             `{"returns": "ch_1", "latency": "2m"}`, whose `returns` may be a function too. The function gets a task's
@@ -202,9 +204,10 @@ def play(
         allow_failed_runs=allow_failed_runs,
         inherited=INHERITED_ENVIRONMENT,
     )
-    world, result = play_flow(flow, options, caller)
+    played = cast("NamedFlow", as_flow(flow))
+    world, result = play_flow(played, options, caller)
     played_others = tuple(_played_run(None, world, result, run) for run in world.others.runs.values())
-    return evolve(_played_run(flow, world, result, world.latest), others=played_others)
+    return evolve(_played_run(played, world, result, world.latest), others=played_others)
 
 
 def _played_run(flow: NamedFlow | None, world: PlayedWorld, result: CaseResult, run: SimulatedRun) -> PlayedRun:

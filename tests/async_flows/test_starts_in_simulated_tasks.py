@@ -100,9 +100,9 @@ def in_thread():
     [
         lambda: graft.run(fulfil, ORDER),
         lambda: graft.start(fulfil, ORDER).result(),
-        lambda: graft.start(fulfil, ORDER, alias="order"),
-        lambda: graft.start("fulfil"),
-        lambda: graft.signal_with_start(fulfil, "paid", id="order-1", params=ORDER),
+        lambda: graft.start(fulfil, ORDER, namespace="other"),
+        lambda: graft.start("unknown"),
+        lambda: graft.request_with_start(fulfil, "paid", id="order-1", params=ORDER),
         lambda: graft.resume_runs(fulfil),
         in_thread,
     ],

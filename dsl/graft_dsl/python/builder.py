@@ -143,6 +143,7 @@ def _record_flow(module: ModuleType, name: str, display_name: str) -> Recording:
             return functions[name].recorded({})
         if isinstance(task := vars(module).get(name), AppTask):
             hint = f"once a worker has registered it, start it by its name: `graft run {task.flow.options()['name']}`"
+            hint += f"; to simulate it, use `graft sim MODULE:APP.{task.flow.options()['name']}`"
             raise Misuse(f"{quoted(name)} is a task of an app, not a flow", hint, code="GR604")
         guess = closest(name, functions)
         exists = hasattr(module, name)

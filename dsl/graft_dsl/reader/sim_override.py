@@ -16,14 +16,21 @@ from graft_dsl.toml.locations import Path
 
 SIM = "sim"
 INHERITED = ("others", "deployed")
+CUMULATIVE = ("invariant", "ignore")
 
 
 class SimOverride(msgspec.Struct, frozen=True, eq=False):
-    """A replacement `[sim]` table. `places` maps key paths in the flow to key paths in `source`."""
+    """A replacement `[sim]` table. `places` maps key paths in the flow to key paths in `source`.
+
+    With `may_start_runs`, it can name steps that the flow lacks. For the later fields, see `Simulation`.
+    """
 
     table: Mapping[str, Any]
     source: SourceText
     places: Mapping[Path, Path]
+    may_start_runs: bool = False
+    shared_mocks: frozenset[str] = frozenset()
+    app_module: str = ""
 
     def apply_to(self, own: Any) -> Mapping[str, Any]:
         """Return `table`, with what it inherits from the flow's table."""
@@ -46,6 +53,39 @@ class SimOverride(msgspec.Struct, frozen=True, eq=False):
         if at[:2] != (SIM, "mock") or len(at) < 3 or not isinstance(mocks, dict):
             return False
         return at[2] not in mocks or (at[3:4] == ("model",) and "model" not in mocks[at[2]])
+
+
+class SimAdditions(SimOverride, frozen=True, eq=False):
+    """Settings that are merged into a flow's own `[sim]`, instead of replacing it."""
+
+    def apply_to(self, own: Any) -> Mapping[str, Any]:
+        return merge_settings(own if isinstance(own, dict) else {}, self.table)
+
+    def is_inherited(self, at: Path) -> bool:
+        value: Any = self.table
+        for key in at[1:3]:
+            is_container = isinstance(value, (dict, list))
+            if not is_container:
+                break
+            keys = range(len(value)) if isinstance(value, list) else value
+            if key not in keys:
+                return True
+            value = value[key]
+        return False
+
+
+def merge_settings(base: Mapping[str, Any], additions: Mapping[str, Any]) -> dict[str, Any]:
+    """Merge two `[sim]` tables. Tables and the `CUMULATIVE` lists are joined, and otherwise `additions` wins."""
+    merged = dict(base)
+    for key, value in additions.items():
+        previous = base.get(key)
+        if isinstance(value, dict) and isinstance(previous, dict):
+            merged[key] = previous | value
+        elif key in CUMULATIVE and isinstance(value, list) and isinstance(previous, list):
+            merged[key] = value + previous
+        else:
+            merged[key] = value
+    return merged
 
 
 class OverriddenSource(msgspec.Struct, frozen=True, eq=False):

@@ -191,13 +191,13 @@ def _steps_by_name(flow: FlowDecl) -> dict[str, SimulatedStep]:
     return steps
 
 
-def _has_calls(steps: dict[str, SimulatedStep]) -> bool:
-    """Return whether a flow has further steps, which an async flow creates as it runs."""
-    return any(step.node.keys.get("async_flow") for step in steps.values())
+def _has_calls(flow: FlowDecl, steps: dict[str, SimulatedStep]) -> bool:
+    """Return whether a flow has further steps, which an async flow creates, or the runs that tasks start."""
+    return flow.may_start_runs or any(step.node.keys.get("async_flow") for step in steps.values())
 
 
-def _is_call(name: str, steps: dict[str, SimulatedStep]) -> bool:
-    return name not in steps and is_call_name(name) and _has_calls(steps)
+def _is_call(flow: FlowDecl, name: str, steps: dict[str, SimulatedStep]) -> bool:
+    return name not in steps and is_call_name(name) and _has_calls(flow, steps)
 
 
 # Checks
@@ -238,7 +238,7 @@ def _check_other_run(flow: FlowDecl, run: dict[str, Any], at: tuple[str | int, .
 
 def _report_unknown_step(flow: FlowDecl, name: str, steps: dict[str, SimulatedStep], at: At, **extra: Any) -> None:
     guess = next((path for path in steps if path.endswith(f"/{name}")), None) or flow.report.closest(name, steps)
-    if _has_calls(steps) and is_call_name(bare := OCCURRENCE.sub("", name).rpartition("/")[2]):
+    if _has_calls(flow, steps) and is_call_name(bare := OCCURRENCE.sub("", name).rpartition("/")[2]):
         guess = bare
     hint = f"did you mean {quoted(guess)}?" if guess else None
     flow.report.error("GR507", f"unknown step {quoted(name)}", at, suggestion=hint, **extra)
@@ -246,7 +246,7 @@ def _report_unknown_step(flow: FlowDecl, name: str, steps: dict[str, SimulatedSt
 
 def _check_mock(flow: FlowDecl, typing: ExpressionTyper, steps: dict[str, SimulatedStep], name: str, mock: Any) -> None:
     at, step = ("sim", "mock", name), steps.get(name)
-    if _is_call(name, steps):
+    if _is_call(flow, name, steps):
         _check_call_mock(flow, typing, mock, at)
         return
     if step is None:
@@ -332,7 +332,7 @@ def _check_invariant(flow: FlowDecl, typing: ExpressionTyper, steps: dict[str, S
         measure = MEASURES[name]
         types[ref] = measure.gives
         named = arguments.split(" ", measure.steps)
-        unknown = [step for step in named[: measure.steps] if step not in steps and not _is_call(step, steps)]
+        unknown = [step for step in named[: measure.steps] if step not in steps and not _is_call(flow, step, steps)]
         for step in unknown:
             _report_unknown_step(flow, step, steps, expr.at, span=ref_span(expr, ref))
         if name == "overlap" and not unknown:
@@ -428,7 +428,7 @@ def build_simulation(flow: FlowDecl) -> Simulation:
             for phase in INVARIANT_KINDS
             if phase in entry
         ),
-        results=CallResults(results) if _has_calls(steps) else results,
+        results=CallResults(results) if _has_calls(flow, steps) else results,
         declared=frozenset(
             name
             for name, step in steps.items()
@@ -439,6 +439,7 @@ def build_simulation(flow: FlowDecl) -> Simulation:
         deployed=tuple(sim["deployed"]) if "deployed" in sim else None,
         overlaps=tuple(sim.get("overlaps", {}).values()),
         base=str(flow.base),
+        shared_mocks=flow.shared_mocks,
         environment=build_environment(flow),
         python_results={name: step.node.python_result for name, step in steps.items()},
     )

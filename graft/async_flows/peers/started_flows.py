@@ -122,7 +122,7 @@ class _Compilation:
         self, flow: FlowFunction, base: Path, target_of: Callable[[Any], str], app_name: str
     ) -> Compiled:
         if isinstance(flow, TaskFlow):
-            return compile_task(flow, base, target_of)
+            return compile_task(flow, base, target_of, is_simulated=self._recorder is not None)
 
         @functools.cache
         def note_target(task: Callable[..., Any]) -> str:

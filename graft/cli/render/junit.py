@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
-from xml.etree.ElementTree import Element, SubElement, tostring
+from xml.etree.ElementTree import Element, SubElement, parse, tostring
 
 from graft.cli.render.counterexamples import ReportedRun
 from graft.cli.render.simulation_summary import Assessment, summary_lines
@@ -63,3 +63,12 @@ def write_suite(
     if output:
         SubElement(suite, "system-out").text = plain_text(output)
     write_file(Path(file), tostring(suite, encoding="unicode", xml_declaration=True) + "\n")
+
+
+def merge_suites(file: str, name: str, parts: Iterable[Path]) -> None:
+    """Combine files that `write_suite` has written."""
+    suites = Element("testsuites", name=name)
+    suites.extend([parse(part).getroot() for part in parts])
+    for count in ("tests", "failures", "skipped"):
+        suites.set(count, str(sum(int(suite.attrib[count]) for suite in suites)))
+    write_file(Path(file), tostring(suites, encoding="unicode", xml_declaration=True) + "\n")

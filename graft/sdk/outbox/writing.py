@@ -13,11 +13,11 @@ from graft.errors import InvalidParams, UsageError
 from graft.plan.queueing import Queueing
 from graft.plan.spilled import is_spilled
 from graft.sdk.app_tests import active_tests
-from graft.sdk.database_drivers import adapt
+from graft.sdk.database_drivers import Driver, adapt
 from graft.sdk.outbox.payloads import Payload, encode_payload
 from graft.sdk.outbox.table import Row, insert, recipient_at
 from graft.sdk.params import prepare_params, prepare_plain_params
-from graft.sdk.waiters import BLOCKING
+from graft.sdk.waiters import BLOCKING, Waiter
 
 if TYPE_CHECKING:
     from graft.programs.records import Program
@@ -38,12 +38,8 @@ async def write_start(
 ) -> None:
     """Insert the start of a prepared handle in a connection's transaction. Raises UsageError or TransactionError."""
     app = flow.app
-    if app is None or getattr(app, "outbox", None) is None:
-        raise UsageError(
-            "`connection` needs an outbox, and this app has none",
-            hint="pass `App(outbox=connect)` a function that connects to the same database",
-        )
-    driver = adapt(connection, is_async=handle._waiter is not BLOCKING, async_hint=_ASYNC_HINT)
+    driver = outbox_driver(flow, connection, handle._waiter)
+    assert app is not None, "it has an outbox"
     assert handle._flow is not None, "a flow object is always compiled"
     program = handle._flow.program
     _check_no_secrets(program, params)
@@ -75,6 +71,16 @@ async def write_start(
     handle._outbox_token = row.token
     if alias:  # Only the relay finds out whether another run has the alias.
         handle.id = TOKEN_PREFIX + row.token
+
+
+def outbox_driver(flow: FlowFunction, connection: object, waiter: Waiter) -> Driver:
+    """Return the driver for the `connection` of a start. Raises UsageError or TransactionError."""
+    if getattr(flow.app, "outbox", None) is None:
+        raise UsageError(
+            "`connection` needs an outbox, and this app has none",
+            hint="pass `App(outbox=connect)` a function that connects to the same database",
+        )
+    return adapt(connection, is_async=waiter is not BLOCKING, async_hint=_ASYNC_HINT)
 
 
 def _check_no_secrets(program: Program, params: Mapping[str, Any]) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -17,7 +17,7 @@ from graft.errors import InvalidParams, UsageError
 from graft.expressions.trees import free_vars, walk
 from graft.plan import Plan
 from graft.plan.calls import is_async
-from graft.plan.sim_settings import STATE_VARIABLES, FlowInvariant, RunSpec, Simulation
+from graft.plan.sim_settings import STATE_VARIABLES, CallResults, FlowInvariant, RunSpec, Simulation
 from graft.sim.flow.approval_gates import gated_steps
 from graft.sim.flow.cluster import BootstrappedCluster, ClusterSetup, HeapTier, bootstrap_cluster
 from graft.sim.flow.cooperation.supplied import run_key, setup_commands, without_secrets
@@ -101,8 +101,10 @@ def prepare_scenario(
         _typed_usage(plan, simulation),
     )
     shapes = dict[object, StepShape]()
-    program = _load_program(founded, simulation, shapes, program) if any(map(is_async, plan.blocks)) else None
-    if program is not None and is_async(plan.root):
+    load_program = cache(partial(_load_program, founded, simulation, shapes, program))
+    has_calls = any(map(is_async, plan.blocks)) or isinstance(simulation.results, CallResults)
+    program = load_program() if has_calls else None
+    if program is not None and (is_async(plan.root) or plan.root.is_task):
         simulation = evolve(simulation, params={**program.example_params(plan.root), **simulation.params})
     unchecked = [] if simulation.has_real_steps and founded.setup.tier is not HeapTier else state_invariants(simulation)
     if unchecked:
@@ -112,7 +114,9 @@ def prepare_scenario(
     starts = run_starts(founded.graph, simulation, usage[PARAMS])
     planned = with_expected_limits(planned_steps(plan), starts[0].params)
     slow_us = slow_latencies_us(plan, simulation, planned)
-    scenario = Scenario(founded, simulation, planned, usage, starts, models, program=program, shapes=shapes)
+    scenario = Scenario(
+        founded, simulation, planned, usage, starts, models, program=program, load_program=load_program, shapes=shapes
+    )
     gaps = [
         Gap("invariant", rule.text, f"the invariant needs real tasks: {rule.text}", "use --real") for rule in unchecked
     ]
@@ -142,6 +146,7 @@ def _load_program(
     program.base = Path(simulation.base).resolve()
     program.app = simulation.app
     program.importing, program.on_template = cluster.setup.tier().importing, partial(_add_shapes, shapes)
+    program.note_task(cluster.graph.plan)
     for block in filter(is_async, cluster.graph.plan.blocks):
         program.resolve(block.nodes[-1], program.base / block.directory)
     return program
@@ -172,7 +177,7 @@ def _start(graph: PlanGraph, id: str, run: RunSpec, usage: ValueUsage) -> RunSta
 
 def _params(plan: Plan, provided: Mapping[str, Any], usage: ValueUsage) -> dict[str, Any]:
     """Validate the params, generating examples for those that are missing."""
-    missing = [param for param in plan.root.params if param.name not in provided and param.default is None]
+    missing = [param for param in plan.root.params if param.name not in provided and param.is_required]
     examples = {param.name: param_example(param, usage.field(param.name)) for param in missing}
     try:
         return parse_params(plan, msgspec.json.encode(examples | dict(provided)))

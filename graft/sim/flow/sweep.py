@@ -374,7 +374,7 @@ class FlowSimulator:
         named = {step for rule in simulation.invariants for _, steps in measure_calls(rule.tree) for step in steps}
         known = program.mentioned_names().union(self.baseline.coverage.ran, *(sweep.coverage.ran for sweep in sweeps))
         names = named.union(name for name, mock in simulation.mocks.items() if not mock.recorded_ms).difference(
-            simulation.results.keys()
+            simulation.results.keys(), simulation.shared_mocks
         )
         return sorted(name for name in names if not {name, task_name(name)} & known)
 

@@ -90,7 +90,7 @@ def mock_inputs(scenario: Scenario) -> dict[str, MockInput]:
             inputs[name] = MockInput(example_value(type_, usage), type_, usage)
     given = {*simulation.params, *(name for run in simulation.runs for name in run.params)}
     for param in scenario.cluster.graph.plan.root.params:
-        if param.default is None and param.name not in given:
+        if param.is_required and param.name not in given:
             value, usage = scenario.starts[0].params[param.name], scenario.usage[PARAMS].field(param.name)
             is_allowed = partial(_is_within_limits, param)
             inputs[PARAM_PREFIX + param.name] = MockInput(value, param.type, usage, is_allowed, param.values)

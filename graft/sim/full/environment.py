@@ -33,6 +33,7 @@ from graft.plan.actions import PythonAction
 from graft.plan.sim_settings import LOST_REPLY, OVERLAPPING_RUNS, TASK_CRASH, TASK_FAULTS
 from graft.sim.apps import enter_lifespan
 from graft.sim.flow.arrivals import Arrivals
+from graft.sim.flow.cooperation.outbox import is_outbox
 from graft.sim.flow.coverage import Gap
 from graft.sim.flow.interfaces import NotSimulated
 from graft.sim.flow.invariants import Finding
@@ -435,7 +436,7 @@ class RunEnvironment:
         return _plain(state)
 
     def _is_ignored(self, name: str) -> bool:
-        return is_ignored(name, self._settings.ignore) or name in self.observer.logs
+        return is_ignored(name, self._settings.ignore) or name in self.observer.logs or is_outbox(name)
 
     def _capture(self, *, is_early: bool = False) -> Snapshot:
         """Return the current state, without the parts that `ignore` names. If it `is_early`, the run is not over."""

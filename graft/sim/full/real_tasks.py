@@ -24,6 +24,7 @@ from attrs import evolve
 from msgspec.structs import replace
 
 from graft.plan.actions import ExecAction, PythonAction, RunAction
+from graft.plan.task_runs import takes_all_params
 from graft.plan.validators import is_validator
 from graft.sim.flow.interfaces import NotSimulated
 from graft.sim.flow.runs import display_run
@@ -98,7 +99,9 @@ async def run_step(
             return await _observe(environment, call, partial(run_command, attempt, action, partial(_run_program, call)))
         with unconfined():
             # The params of an inline step are for its flow.
-            arguments = await bind_arguments(attempt, evolve(action, with_=("dict",)) if closure else action, function)
+            bound = evolve(action, with_=("dict",)) if closure else action
+            resolve_task = partial(_background_task, attempt, environment) if takes_all_params(action) else None
+            arguments = await bind_arguments(attempt, bound, function, resolve_task)
             context = (arguments[1] or await make_context(attempt)) if wrappers else None
         invoke: Callable[[], Any] = partial(function.call, *arguments)
         thread = None if function.is_async else TaskThread(call, environment.paused)
@@ -133,6 +136,12 @@ def _resolve(attempt: RunningAttempt, action: PythonAction, environment: RunEnvi
             problem = NotSimulated(attempt.assignment.path, failure.title, "install what it imports")
             environment.sandbox.violation = environment.sandbox.violation or problem
         raise
+
+
+def _background_task(attempt: RunningAttempt, environment: RunEnvironment, target: str) -> PythonFunction:
+    """Return the task to which a check belongs."""
+    node = evolve(attempt.assignment.node, action=PythonAction(target))
+    return environment.world.scenario.load_program().resolve(node, attempt.assignment.base)
 
 
 def _relocate(attempt: RunningAttempt, view: ScratchView) -> None:

@@ -20,6 +20,7 @@ from graft.errors import UsageError
 from graft.plan import Block, Node, Plan
 from graft.plan.actions import PythonAction
 from graft.plan.sim_settings import OtherFlow, Simulation
+from graft.plan.task_runs import APP_MODULE, target_name
 from graft.plan.types import problems
 from graft.sim.apps import load_django_project
 from graft.sim.flow.cooperation.supplied import without_secrets
@@ -54,12 +55,14 @@ class Program:
     def __init__(self) -> None:
         self.base = Path.cwd()  # of the root flow
         self.app = ""  # the name of the root flow's app
+        self.owner: Any = None  # that app, if a test has passed the flow as an object
         self.importing: Importing = nullcontext
         self.on_template: Callable[[Plan, Simulation, Any], None] = lambda plan, simulation, example: None
         self.replace_flows: Callable[..., Plan] = lambda plan, keeps_root: plan
         self.modules: dict[str, ModuleType] = {}
         self.untyped: dict[str, None] = {}
         self.sub_flows = set[str]()
+        self._task_nodes: dict[str, Node] = {}  # of background tasks, by the target that a worker would use
         self._objects: dict[str, Any] = {}
         self._functions: dict[tuple[str, Path], PythonFunction] = {}
 
@@ -74,10 +77,16 @@ class Program:
     def compiled(self, template: Plan, simulation: Simulation, returns: Any) -> None:
         """Note a new template. `returns` is that option of its step, which may be a class."""
         self.sub_flows.update(node.name for node in template.root.nodes if node.action.is_scope)
+        self.note_task(template)
         example = None
         with suppress(Exception):  # the type that the compiler has inferred then has to do
             example = json_form(example_of(returns))
         self.on_template(template, simulation, example)
+
+    def note_task(self, plan: Plan) -> None:
+        """Let the check of a background task find that task by its name."""
+        if plan.root.is_task:
+            self._task_nodes[f"{APP_MODULE}:{target_name(plan.name)}"] = plan.root.nodes[0]
 
     def plan_to_start(self, plan: Plan) -> Plan:
         """Return the plan that another run gets in a simulation."""
@@ -98,6 +107,8 @@ class Program:
         """Return the function of a `python` node. Raises UsageError."""
         assert isinstance(node.action, PythonAction)
         target = node.action.target
+        if target in self._task_nodes:
+            return self.resolve(self._task_nodes[target], base)
         if (function := self._functions.get((target, base))) is None:
             code = self._objects[target] if target in self._objects else self._import(target, base)
             function = self._functions[target, base] = inspect_function(target, code)
@@ -129,6 +140,8 @@ class Program:
         """Return JSON for the required params of an async flow, where their annotations say more than their types."""
         function, examples = self.resolve(flow.nodes[-1], self.base), {}
         for param in flow.params:
+            if flow.is_task and not (param.name in function.params and function.params[param.name].required):
+                continue
             if param.default is None and not (param.values or param.min is not None or param.max is not None):
                 with suppress(Exception):  # a constructor may raise anything; the declared type then has to do
                     if not problems(param.type, value := json_form(example_of(function.params[param.name].annotation))):

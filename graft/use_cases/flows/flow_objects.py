@@ -176,7 +176,7 @@ def compile_in_process(
 ) -> Compiled:
     """Compile a flow, given the function that names its tasks, and optionally a replacement for its `[sim]`."""
     if isinstance(flow, TaskFlow):
-        return compile_task(flow, base, target_of)
+        return compile_task(flow, base, target_of, splice, is_simulated=splice is not None)
     hooks, functions = inspection(), {}
 
     @functools.cache

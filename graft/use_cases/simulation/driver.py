@@ -36,6 +36,7 @@ from graft.use_cases.files import read_text, replace_file
 from graft.use_cases.flows.flow_environments import is_command_line, restart_command
 from graft.use_cases.flows.loading import ALLOW_OUTSIDE, compile_flow
 from graft.use_cases.simulation.advice import advise, advise_on_run, explain_coverage, explain_errors, explain_finding
+from graft.use_cases.simulation.app_targets import split_app_flow
 from graft.use_cases.simulation.declarations import check_services, declared_services, declares_real_tasks
 from graft.use_cases.simulation.isolation import isolated, services_to_hide
 from graft.use_cases.simulation.other_flows import with_other_flows
@@ -220,7 +221,9 @@ def simulate(flow: str, options: SimulationOptions, reporter: Reporter) -> int:
         _restart_for_real_tasks()
     from graft.sim.full.imports import confined_imports
 
-    with confined_imports(owns_process=is_command_line(), services=declared_services(flow, may_import=True)):
+    in_app = split_app_flow(flow)
+    services = declared_services(flow, may_import=True) if in_app is None else in_app[0].services()
+    with confined_imports(owns_process=is_command_line(), services=services):
         if options.real:
             require_confinement()
         return _simulate(flow, options, reporter)
@@ -238,11 +241,17 @@ def fixed_hash_seed() -> bytes:
 
 
 def _simulate(flow: str, options: SimulationOptions, reporter: Reporter) -> int:
+    in_app = split_app_flow(flow)
+    hidden = services_to_hide(flow) if in_app is None else in_app[0].services_to_hide()
+
     def load() -> Compiled:
+        if in_app is not None:
+            app, name = in_app
+            return app.compile(name)
         load_django_project()
         return compile_flow(flow, allow_outside=options.allow_outside)
 
-    with isolated(services_to_hide(flow), load) as (compiled, _):
+    with isolated(hidden, load) as (compiled, _):
         is_confined = scratch_root() is not None
         has_real_tasks = compiled.simulation.real_steps and options.tier != CORE
         if is_confined:

@@ -22,6 +22,7 @@ from graft.use_cases.simulation.other_flows import with_other_flows
 from graft.values import encode
 from graft.values.registry import LIBRARIES, registered
 from graft_dsl.diagnostics import At, Part, SourceLocation
+from graft_dsl.python.app_tasks import TaskFlow
 from graft_dsl.python.references import fields_of, simplified
 from graft_dsl.python.steps import FlowFunction
 from graft_dsl.reader.sim_override import SIM, SimOverride
@@ -57,7 +58,9 @@ def compile_mocked(
 
     With `target_of`, which names its functions, a flow object is compiled in this process.
     """
-    splice = SimOverride(to_flow_value({"params": params, "mock": mock}), caller, {(SIM,): ()})
+    splice = SimOverride(
+        to_flow_value({"params": params, "mock": mock}), caller, {(SIM,): ()}, may_start_runs=isinstance(flow, TaskFlow)
+    )
     if target_of is None or not isinstance(flow, FlowFunction):
         load_django_project()
         return compile_flow(str(flow), splice=splice, allow_outside=True)

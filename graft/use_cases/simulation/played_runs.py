@@ -41,6 +41,7 @@ from graft.plan.hooks import step_name as hook_name
 from graft.plan.peers import ALIAS_PREFIX
 from graft.plan.sim_settings import Expectation, OtherFlow, OtherRunSpec, Services, Simulation
 from graft.plan.validators import is_validator, without_validators
+from graft.programs.task_plans import compile_task
 from graft.sim.flow.cases import CaseResult, CaseWorld, finish_case, prepare_case
 from graft.sim.flow.cooperation.calls import Missing
 from graft.sim.flow.cooperation.coordinator import DEADLOCK, MISSING_RUN
@@ -74,6 +75,7 @@ from graft.worker.python.exceptions import classify_exception, unwrap_group
 from graft.worker.python.invocation import WrappedFunction
 from graft.worker.results import encode_result
 from graft.worker.workspace import Workspace
+from graft_dsl.python.app_tasks import TaskFlow, as_flow
 from graft_dsl.python.steps import FlowFile, FlowFunction, Task
 
 StepName = str | Callable[..., Any]
@@ -189,8 +191,12 @@ class PlayedWorld(CaseWorld):
         self.failure: BaseException | None = None
         self.steps.call = self._call
         self._scratch = scratch
-        if self.steps.functions is not None:
-            self.steps.functions.is_controlled = False
+
+    def _load_program(self) -> Program:
+        program = super()._load_program()
+        assert self.steps.functions is not None
+        self.steps.functions.is_controlled = False
+        return program
 
     # Answers
 
@@ -512,6 +518,7 @@ def play_flow(flow: NamedFlow, options: PlayOptions, caller: CallingLine) -> tup
         raise UsageError(f"invalid seed: {options.seed!r}", hint="pass an integer from 0 up")
     answers = None if options.answers is None else ScriptedAnswers(options.answers)
     program = Program()
+    program.owner = flow.app if isinstance(flow, FlowFunction) else None
     with (
         isolated(_real_services(flow, options), partial(_prepare, flow, options, caller, program)) as prepared,
         TemporaryDirectory(prefix="graft-play-") as scratch,
@@ -557,7 +564,7 @@ def _prepare(flow: NamedFlow, options: PlayOptions, caller: CallingLine, program
     mocks = options.mocks
     has_real = any(isinstance(table, dict) and table.get("real") for table in mocks.tables.values())
     is_in_process = options.real or has_real or mocks.has_functions or getattr(flow, "is_async", False)
-    is_in_process |= bool(mocks.tasks or mocks.flows)
+    is_in_process |= bool(mocks.tasks or mocks.flows) or isinstance(flow, TaskFlow)
     compiled = compile_mocked(flow, options.params, mocks.tables, caller, program.target_of if is_in_process else None)
     is_in_process |= any(map(is_async, compiled.plan.blocks))
     program.base = Path(compiled.simulation.base).resolve()
@@ -574,7 +581,10 @@ def _with_supplied(simulation: Simulation, options: PlayOptions, program: Progra
     flows: dict[str, OtherFlow] = {}
 
     def reference(flow: NamedFlow) -> str:
-        if isinstance(flow, FlowFunction):
+        if isinstance(task := as_flow(flow), TaskFlow):
+            compiled = compile_task(task, base_of(task), program.target_of, is_simulated=True)
+            key = program.target_of(task.task)
+        elif isinstance(flow, FlowFunction):
             compiled = compile_in_process(flow, base_of(flow), program.target_of)
             key = program.target_of(flow)
         else:
@@ -600,9 +610,9 @@ def _with_supplied(simulation: Simulation, options: PlayOptions, program: Progra
 def restore_result(flow: NamedFlow | None, plan: Plan, outputs: Mapping[str, Any]) -> Any:
     """Return what the flow's function has returned. For a DAG flow that is not given as one, that is its outputs."""
     try:
-        if isinstance(flow, FlowFunction):
+        if isinstance(flow, FlowFunction) and not plan.root.is_task:
             return restore_flow_result(flow, outputs, Decoder(pickle=True))
         decoded = Decoder(pickle=True).decode(outputs)
     except CodecError as error:
         raise UsageError(f"the result cannot be restored: {error.message}") from None
-    return decoded.get("result", decoded) if is_async(plan.root) else decoded
+    return decoded.get("result", decoded) if is_async(plan.root) or plan.root.is_task else decoded

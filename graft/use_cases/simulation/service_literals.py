@@ -53,6 +53,22 @@ def read_services_of_module(flow: str) -> Services | None:
     return tuple(sorted(services.items()))
 
 
+def names_variable(flow: str) -> bool:
+    """Return whether FLOW may name a variable of a module, as opposed to a file or a `def`."""
+    target = python_target(flow)
+    if target is None or not target.name.isidentifier():
+        return False
+    try:
+        module = _Module.load(target.module, target.base.resolve())
+    except (_Computed, OSError, SyntaxError, ValueError, RecursionError):  # The compiler reports it.
+        return False
+    try:
+        _, definition = module._resolve(ast.Name(target.name))
+    except (_Computed, OSError, SyntaxError, ValueError, RecursionError):
+        return True
+    return not isinstance(definition, ast.FunctionDef | ast.AsyncFunctionDef)
+
+
 def _read(flow: str, *, is_whole_module: bool) -> Services:
     try:
         if (target := python_target(flow)) is None:

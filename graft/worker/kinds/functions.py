@@ -270,7 +270,7 @@ async def bind_arguments(
     constructed = constructed_arguments(function, attempt.assignment.dataflow, resolver)
     state = _shared_state(attempt, function)
     if takes_all_params(action):
-        bind = partial(_bind_params, attempt, function, arguments, secret)
+        bind = partial(_bind_params, attempt, resolve_task or resolver, function, arguments, secret)
     elif is_exact:
         bind = partial(_bind_exactly, arguments, secret)
     else:
@@ -311,6 +311,7 @@ def _bind_exactly(arguments: dict[str, Any], secret: tuple[str, ...], decoder: D
 
 def _bind_params(
     attempt: RunningAttempt,
+    resolve_task: Resolver,
     function: PythonFunction,
     arguments: dict[str, Any],
     secret: tuple[str, ...],
@@ -321,7 +322,7 @@ def _bind_params(
     task = function
     if assignment.is_check:
         try:
-            task = attempt.resources.code.resolver(assignment.base)(f"{APP_MODULE}:{target_name(assignment.flow)}")
+            task = resolve_task(f"{APP_MODULE}:{target_name(assignment.flow)}")
         except TargetProblem as problem:
             raise ArgumentProblem(problem.message) from None
     params = task_params(task.function)

@@ -10,6 +10,7 @@ from typing import Any, Final
 import click
 
 from graft.api import exit_codes
+from graft.cli.commands.authoring.sim_app import simulate_app
 from graft.cli.options.common import outside_option
 from graft.cli.options.recorded_mocks import recording_options, resolve_recording
 from graft.cli.render.counterexample_page import write_page
@@ -30,6 +31,7 @@ from graft.sim.tiers import TIERS
 from graft.use_cases.flows.flow_environments import restart_in_environment
 from graft.use_cases.flows.loading import locate_flow
 from graft.use_cases.location import Location
+from graft.use_cases.simulation.app_targets import list_app, split_app_flow
 from graft.use_cases.simulation.driver import SEEDS, SimulationOptions, SweepSummary, TierRuns, simulate
 from graft.use_cases.simulation.recorded_mocks import recording_notes, save_mocks
 
@@ -138,6 +140,9 @@ def command(
     Steps are mocked according to the flow's `[sim.mock]`. Each run is checked against the invariants in `[sim]` and
     several built-in ones. Exits with 1 if any is violated.
 
+    FLOW can also be an app, as `module:app`, or one of its flows and tasks, as `module:app.name`. These also take
+    settings from `[tool.graft.sim]` in pyproject.toml.
+
     With --real, all Python tasks and commands execute; otherwise only tasks with `real = true`. They run in a copy of
     the working directory, with outside writes and the network blocked. A run that succeeds after a fault must leave
     the same files, rows and requests as one without faults. --real requires Linux 5.19 or later.
@@ -163,7 +168,10 @@ def command(
     given["recorded"], given["recorded_flags"] = resolve_recording(run, mocks_file, location)
     selected = None if only is None else frozenset(only) - {"none"}
     options = SimulationOptions(SEEDS if seeds is None else seeds, faults=faults or (), only=selected, **given)
-    restart_in_environment(*locate_flow(flow))  # for tasks with `real = true`
+    if split_app_flow(flow) is None:
+        restart_in_environment(*locate_flow(flow))  # for tasks with `real = true`
+        if (flows := list_app(flow, is_real=options.real)) is not None:
+            return simulate_app(flow, flows, options)
     tune_memory()
     return simulate(flow, options, SimulationReport(flow, options, save_to))
 

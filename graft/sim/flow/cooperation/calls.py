@@ -52,7 +52,7 @@ class CallObserver:
         mailboxes: Those to which a run has sent a message, or tried to.
         missing: The path of the first call that has not found each run or flow.
         awaited: The ids of the runs whose failure a flow has received.
-        pending_starts: The ids of the runs that tasks have started, and that the cluster has yet to create.
+        pending_starts: The ids of the runs that tasks have started or signalled, until the cluster has applied that.
     """
 
     def __init__(
@@ -88,6 +88,10 @@ class CallObserver:
             return command
 
         peer_calls.command = intercept  # type: ignore[method-assign]
+
+    def add_mailbox(self, run_id: str, flow: str, signal: str) -> None:
+        """Note a signal that a task sends."""
+        self.mailboxes.add(Mailbox("" if run_id in self._main_ids else flow, signal))
 
     def _is_held_back(self, path: str) -> bool:
         seed = self._cluster.seed

@@ -34,14 +34,15 @@ def run_key(plan: Plan, id: str, params: dict[str, object]) -> str:
     return redact_key(evaluate(bound.key, {"params": params, "run": run}.__getitem__), frozenset())
 
 
+def simulated_base(simulation: Simulation, flow: OtherFlow) -> str:
+    """Return the directory of a flow's runs. `/` stands for that of the main flow."""
+    return os.path.join("/", os.path.relpath(flow.simulation.base, simulation.base)).removesuffix(".")
+
+
 def setup_commands(simulation: Simulation, adapt: Callable[[OtherFlow], Plan]) -> Iterator[Command]:
     """Yield the commands that precede the main runs. Raises UsageError."""
     plans = {reference: adapt(flow) for reference, flow in simulation.flows.items()}
-    # A simulated run has the directory `/`, which stands for that of the main flow.
-    bases = {
-        reference: os.path.join("/", os.path.relpath(flow.simulation.base, simulation.base)).removesuffix(".")
-        for reference, flow in simulation.flows.items()
-    }
+    bases = {reference: simulated_base(simulation, flow) for reference, flow in simulation.flows.items()}
     for plan in plans.values():
         yield RegisterPlan(encode(plan))
     for reference in simulation.deployed or ():

@@ -72,8 +72,8 @@ def _invented_params(scenario: Scenario) -> list[str]:
     flow = scenario.cluster.graph.plan.root
     simulation = scenario.simulation
     given = set(simulation.params).union(*(run.params for run in simulation.runs))
-    if scenario.program is not None and is_async(flow):
-        # The examples for an async flow have been added to the user's params.
+    if scenario.program is not None and (is_async(flow) or flow.is_task):
+        # The examples for an async flow or a task have been added to the user's params.
         examples = scenario.program.example_params(flow)
         given -= {name for name, value in examples.items() if simulation.params.get(name) == value}
-    return [param.name for param in flow.params if param.default is None and param.name not in given]
+    return [param.name for param in flow.params if param.is_required and param.name not in given]

@@ -48,6 +48,7 @@ class Scenario:
     gated: Mapping[str, frozenset[str]] = Factory(dict)  # the steps that each approval holds back
     slow_us: Mapping[str, int] = Factory(dict)  # the duration of a slow attempt, by step name
     program: Program | None = None  # the code of its async flows, if it has any
+    load_program: Callable[[], Program] = field(kw_only=True)  # also for a DAG, once a task starts a run
     shapes: Mapping[object, StepShape] = Factory(dict)  # of the steps that they have called so far
     max_rounds: float = math.inf  # of calls, after which they count as endless and the simulation stops
     racers: tuple[str, ...] = ()  # the steps that the odd seeds slow down, in turn

@@ -43,11 +43,12 @@ from graft.sim.active import simulations
 from graft.sim.faults import Fault, PowerOff
 from graft.sim.flow.advice import Symptom, SymptomLog
 from graft.sim.flow.arrivals import Pacer
-from graft.sim.flow.cluster import MAX_EVENTS, FlowCluster
+from graft.sim.flow.cluster import MAX_EVENTS, FlowCluster, HeapTier
 from graft.sim.flow.cooperation.calls import REORDERED, CallObserver, Mailbox
 from graft.sim.flow.cooperation.coordinator import Coordinator
 from graft.sim.flow.cooperation.interaction import Interactions
 from graft.sim.flow.cooperation.library_calls import LibraryCalls
+from graft.sim.flow.cooperation.outbox import SimulatedOutbox
 from graft.sim.flow.cooperation.outside_signals import OutsideSignals
 from graft.sim.flow.cooperation.waits import WaitGraph
 from graft.sim.flow.coverage import FlowCoverage, Gap
@@ -84,6 +85,9 @@ from graft.statuses import ANSWERS, AWAITING, FINAL, LOST_MEMBER, RESTARTED, SIG
 
 if TYPE_CHECKING:
     from graft.sim.in_process.histories import Problem
+
+if TYPE_CHECKING:
+    from graft.sim.in_process.program import Program
 
 READY_US: Final = 10_000  # readiness polling interval
 MAX_READY_US: Final = 60_000_000
@@ -138,12 +142,7 @@ class FlowWorld:
         self.is_finished = self.is_abandoned = False  # an abandoned run is left as it is, without the final checks
         self.max_flow_us = MAX_FLOW_US
         if scenario.program is not None:
-            from graft.sim.in_process.functions import FlowFunctions  # see that package
-
-            self.steps.functions = FlowFunctions(scenario.program, trial.seed, self, is_checking=scenario.checks_replay)
-            self.steps.functions.isolate, self.steps.shapes = self.cluster.tier.isolate, scenario.shapes
-            if scenario.racers and trial.seed % 2:
-                self.steps.functions.slow_step = scenario.racers[trial.seed // 2 % len(scenario.racers)]
+            self._load_program()
         self._prepare_review()
         self._prepare_cooperation()
         cancellations = [fault for fault in trial.faults if fault.kind == CANCEL and trial.takes(fault.name)]
@@ -160,6 +159,25 @@ class FlowWorld:
                 self._before[fault.member, fault.operation] = fault
             elif trial.takes(fault.name):
                 self._faults[fault.point].append(fault)
+
+    def _load_program(self) -> Program:
+        """Prepare to run async flows and background tasks, and return their code."""
+        from graft.sim.in_process.functions import FlowFunctions  # see that package
+
+        scenario = self.scenario
+        program = scenario.load_program()
+        if self.steps.functions is None:
+            seed = self.trial.seed
+            self.steps.functions = FlowFunctions(program, seed, self, is_checking=scenario.checks_replay)
+            self.steps.functions.isolate = self.cluster.tier.isolate
+            self.steps.shapes = scenario.shapes
+            if scenario.racers and seed % 2:
+                self.steps.functions.slow_step = scenario.racers[seed // 2 % len(scenario.racers)]
+        return program
+
+    def _close_functions(self) -> None:
+        if self.steps.functions is not None:
+            self.steps.functions.close()
 
     def _prepare_review(self) -> None:
         scenario = self.scenario
@@ -181,7 +199,8 @@ class FlowWorld:
         calls = CallObserver(self.cluster, scenario.programs, main_ids, self.vary)
         signals = OutsideSignals(calls, scenario.mailboxes | self.trial.mailboxes, main_ids)
         self.others = Coordinator(self.cluster, scenario.simulation, calls, signals, self.checker.locations)
-        self.library = LibraryCalls(self.cluster, calls, scenario.program)
+        outbox = SimulatedOutbox(None if self.cluster.setup.tier is HeapTier else lambda: self.read_state("tables"))
+        self.library = LibraryCalls(self.cluster, scenario.simulation, calls, outbox, self._load_program)
         self.interactions = Interactions()
         self.awaited_signals = dict[str, set[int]]()  # the runs that waited, by name; a request's has its prefix
         self.max_late_timers: float = MAX_LATE_TIMERS
@@ -333,6 +352,7 @@ class FlowWorld:
         self.checker.check_invariants()
         self._note_targets(attempt)
         self.review.attempt_started(attempt)
+        self.library.attempt_started(running.assignment.run_id for running in self.steps.running.values())
         is_endless = self._failures.retries_forever(attempt.assignment.node)
         if is_endless and attempt.number > PERMANENT:
             self._stop_at_limit(f"`{path}` has failed {PERMANENT:,} times, and has unlimited attempts")
@@ -630,8 +650,7 @@ class FlowWorld:
 
     def simulate(self) -> FlowResult:
         with ExitStack() as cleanup:
-            if self.steps.functions is not None:
-                cleanup.callback(self.steps.functions.close)
+            cleanup.callback(self._close_functions)
             simulations.append(self.library)
             cleanup.callback(simulations.remove, self.library)
             result = self._simulate()
@@ -730,7 +749,9 @@ class FlowWorld:
 
     def _poll(self) -> None:
         """Detect completion or deadlock, and skip idle time."""
-        self.library.submit_starts()
+        self.library.submit_calls(is_idle=not self.steps.running)
+        if self.library.chain_length > self.max_late_timers and not self.is_abandoned:
+            self._stop_at_limit(f"tasks have started a chain of more than {self.max_late_timers} runs")
         is_busy = self.steps.running or self._regions.active or self.others.calls.pending_starts
         if self.steps.functions is not None and self.steps.functions.rounds > self.scenario.max_rounds:
             self._stop_endless_flow()
@@ -784,7 +805,7 @@ class FlowWorld:
         for run in self.others.unawaited_failures():
             if self._is_fault_free:
                 self.checker.add(self.others.unawaited_failure(run))
-            else:
+            elif not self.library.has_started(run.start.id):  # A task is not expected to await its runs.
                 self.symptoms.add(Symptom("unawaited", run.flow))
 
     def _advance_others(self, idle_us: int | None) -> bool:

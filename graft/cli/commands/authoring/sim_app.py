@@ -1,0 +1,131 @@
+"""`graft sim MODULE:APP`: one `graft sim MODULE:APP.NAME` for each flow and task, and their combined report.
+
+Each has its own process, so that it starts from the same state as its `rerun:` commands will.
+"""
+
+from __future__ import annotations
+
+import json
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Mapping
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final
+
+from graft.api import exit_codes
+from graft.cli.render.junit import merge_suites, write_suite
+from graft.cli.render.terminal import note, out, out_json
+from graft.errors import UsageError
+from graft.use_cases.simulation.app_settings import FILE, table_header
+from graft.use_cases.simulation.driver import SEEDS, SimulationOptions
+
+_STATUSES: Final = {exit_codes.SUCCEEDED: "passed", exit_codes.FAILED: "failed"}
+
+
+def simulate_app(app: str, flows: Mapping[str, str], options: SimulationOptions) -> int:
+    """Simulate the `flows` that `list_app` has returned, and return the exit code. Raises UsageError."""
+    pending = [name for name, reason in flows.items() if not reason]
+    if not pending:
+        hint = "import the modules that declare them in the one that you name, and do not skip them all"
+        raise UsageError(f"{app} has no flow or task to simulate", hint=hint)
+    if (options.seed, options.only, options.recorded) != (None, None, None):
+        hint = f"name one, as in `graft sim {app}.{pending[0]}`"
+        raise UsageError("--seed, --only, --from and --mocks apply to a single flow or task", hint=hint)
+
+    statuses = dict.fromkeys(flows, "skipped")
+    started = time.monotonic()
+    with TemporaryDirectory(prefix="graft-sim-reports-") as directory:
+        reports = {name: Path(directory, f"{name}.xml") for name in flows}
+        for number, name in enumerate(pending):
+            arguments = [f"{app}.{name}", *_flags(options, name), f"--junit={reports[name]}"]
+            if options.budget is not None:
+                seconds = (started + options.budget - time.monotonic()) / (len(pending) - number)
+                arguments.append(f"--budget={max(1, int(seconds * 1000))}ms")
+            code = _run_sweep(name, arguments, as_json=options.as_json)
+            if code == exit_codes.INTERRUPTED:
+                return code
+            statuses[name] = _STATUSES.get(code, "error") if reports[name].exists() else "error"
+        if options.junit is not None:
+            for name, report in reports.items():
+                if statuses[name] in ("error", "skipped"):
+                    _write_unsimulated(report, f"{app}.{name}", flows[name])
+            merge_suites(options.junit, f"graft sim {app}", reports.values())
+
+    if options.as_json:
+        out_json({"app": app, "flows": statuses})
+    else:
+        out(f"== {app}")
+        for name, status in statuses.items():
+            out(f"{status:<8} {name}: {flows[name]}".removesuffix(": "))
+    if errors := [name for name, status in statuses.items() if status == "error"]:
+        note(f"note: [sim] settings such as `params`, or `skip = true`, go in {FILE} under {table_header(errors[0])}")
+    if "failed" in statuses.values():
+        return exit_codes.FAILED
+    return exit_codes.USAGE if errors else exit_codes.SUCCEEDED
+
+
+def _flags(options: SimulationOptions, name: str) -> list[str]:
+    switches = {
+        "real": options.real,
+        "explore": options.explore,
+        "unattended": options.unattended,
+        "strict": options.strict,
+        "trace": options.trace,
+        "json": options.as_json,
+    }
+    values = {
+        "seeds": None if options.seeds is SEEDS else f"{options.seeds.start}:{options.seeds.stop}",
+        "tier": options.tier,
+        "members": options.members,
+        "faults": ",".join(options.faults),
+        "jobs": options.jobs,
+        "html": options.html and _file_of(options.html, name),
+        "save-seeds": options.save_seeds and _file_of(options.save_seeds, name),
+    }
+    flags = [f"--{flag}" for flag, is_set in switches.items() if is_set]
+    return flags + [f"--{flag}={value}" for flag, value in values.items() if value]
+
+
+def _file_of(file: str, name: str) -> Path:
+    path = Path(file)
+    return path.parent / f"{path.stem}.{name}{path.suffix}"
+
+
+def _run_sweep(name: str, arguments: list[str], *, as_json: bool) -> int:
+    if not as_json:
+        out(f"== {name}")
+        sys.stdout.flush()
+    command = [sys.executable, "-P", "-m", "graft", "sim", *arguments]
+    with subprocess.Popen(command, stdout=subprocess.PIPE if as_json else None, text=True, errors="replace") as process:
+        # Ending this command must end the sweep, which then removes its servers and files.
+        previous = signal.signal(signal.SIGTERM, signal.default_int_handler)
+        try:
+            for line in process.stdout or ():
+                _forward_record(name, line)
+            process.wait()
+        except KeyboardInterrupt:
+            process.send_signal(signal.SIGINT)
+            process.communicate()
+            return exit_codes.INTERRUPTED
+        finally:
+            signal.signal(signal.SIGTERM, previous)
+    if not as_json:
+        out("")
+    return process.returncode
+
+
+def _forward_record(name: str, line: str) -> None:
+    try:
+        record = {"flow": name, **json.loads(line)}
+    except (ValueError, TypeError):  # The user's code has printed it.
+        note(line.rstrip())
+    else:
+        out_json(record)
+
+
+def _write_unsimulated(report: Path, flow: str, reason_to_skip: str) -> None:
+    cases = {(flow, "not tested"): reason_to_skip or f"it could not be simulated: see the error of `graft sim {flow}`"}
+    write_suite(str(report), f"graft sim {flow}", cases, 0.0, skipped=cases if reason_to_skip else ())

@@ -1,0 +1,197 @@
+"""Background tasks, the runs that they start, and whole apps under `play` and `graft sim`."""
+
+import json
+import shlex
+import sqlite3
+from contextlib import closing, suppress
+from decimal import Decimal
+from xml.etree import ElementTree
+
+import pytest
+
+import graft
+from graft.errors import RunConflict, UsageError
+from graft.testing import OtherRun, play
+from graft.use_cases.simulation.app_settings import AppSettings
+from tests.support.terminals import graft_process
+
+app = graft.App("simulated", outbox=lambda: sqlite3.connect("shop.db"))
+
+
+@pytest.fixture(autouse=True)
+def untouched_store(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("GRAFT_DATA", str(tmp_path / "store"))
+    yield
+    assert not (tmp_path / "store").exists()
+
+
+@app.task
+def double(amount: Decimal, factor: int = 2) -> Decimal:
+    return amount * factor
+
+
+@app.task
+def caller() -> None:
+    double.using(delay="14d").enqueue(Decimal("1.10"))
+
+
+@app.flow
+async def cart() -> list[str]:
+    return [await graft.signal("item"), await graft.signal("item")]
+
+
+def test_a_background_task_can_be_played():
+    assert play(double, params={"amount": "1.10"}, real=True).result() == Decimal("2.20")
+
+
+def test_a_background_task_enqueues_another_with_a_delay():
+    other = play(caller, real=True).other(double)
+    assert other.result() == Decimal("2.20")
+    assert round(other.calls[0].seconds / 86_400) == 14
+    assert play(caller, real=True, mock={double: lambda amount: -amount}).other(double).result() == Decimal("-1.10")
+
+
+def test_a_start_by_name_or_alias_finds_its_run():
+    def starts():
+        first = graft.start("double", {"amount": Decimal(1)}, alias="one")
+        assert double.using(alias="one").enqueue(Decimal(1)).id == first.id
+        with pytest.raises(RunConflict):
+            double.using(alias="one").enqueue(Decimal(2))
+
+    (other,) = play(caller, real=True, mock={caller: starts}).others
+    assert (other.alias, other.result()) == ("one", 2)
+
+
+@pytest.mark.parametrize("name", [{"id": "ann"}, {"alias": "ann"}])
+@pytest.mark.parametrize("exists", [False, True])
+def test_signals_arrive_once_and_in_order(name, exists):
+    def signals():
+        for _ in range(2):
+            graft.signal_with_start(cart, "item", "pen", signal_id="first", **name)
+        graft.get_run(**name).signal("item", "ink")
+
+    (other,) = play(caller, mock={caller: signals}, answers=[], others=[OtherRun(cart, **name)] * exists).others
+    assert other.result() == ["pen", "ink"]
+
+
+def test_a_task_of_a_dag_starts_runs():
+    @graft.flow
+    async def twice() -> Decimal:
+        return await double(await double(Decimal(1)))
+
+    @graft.task
+    def starts() -> None:
+        graft.start(twice)
+
+    @graft.flow
+    def dag() -> None:
+        starts()
+
+    assert play(dag, real=True).other(twice).result() == 4
+
+
+def test_only_a_committed_transaction_starts_its_run():
+    def transactions():
+        with closing(sqlite3.connect("shop.db")) as db:
+            with suppress(KeyError), db:
+                double.using(connection=db).enqueue(Decimal(1))
+                raise KeyError
+            with db:
+                double.using(connection=db).enqueue(Decimal(2))
+
+    assert [other.result() for other in play(caller, real=True, mock={caller: transactions}).others] == [4]
+    with closing(sqlite3.connect("shop.db")) as db:
+        assert db.execute("SELECT * FROM graft_outbox").fetchall() == []
+
+
+def test_a_task_that_enqueues_itself_is_stopped():
+    def polls():
+        caller.using(delay="1h").enqueue()
+
+    assert len(play(caller, mock={caller: polls}).others) == 100
+
+
+@pytest.mark.parametrize(
+    ("line", "problem"),
+    [
+        ("params = {}", "applies to one flow"),
+        ("flows = 1", "must be a table"),
+        ("flows.cart.skip = 1", "true or false"),
+        ("flows.crat.skip = true", "no flow or task of that name"),
+        ("[", "pyproject.toml"),
+    ],
+)
+def test_invalid_settings_are_refused(tmp_path, line, problem):
+    (tmp_path / "pyproject.toml").write_text(f"[tool.graft.sim]\n{line}\n")
+    with pytest.raises(UsageError, match=problem):
+        AppSettings.read().check_names(app.flows)
+
+
+SHOP = """
+import sqlite3
+from pathlib import Path
+import graft
+
+app = graft.App("shop", outbox=lambda: sqlite3.connect("shop.db"))
+
+def set_up():
+    sqlite3.connect("shop.db").execute("CREATE TABLE orders (id INTEGER PRIMARY KEY)")
+
+def was_mailed(order: int):
+    return Path(f"mail-{order}").exists()
+
+@app.task(effect="once", check=was_mailed)
+def mail(order: int, subject: str = "Hello") -> None:
+    assert subject == "Hello"
+    Path(f"mail-{order}").touch()
+
+@app.task
+def atomic(order: int) -> None:
+    assert order == 7
+    with sqlite3.connect("shop.db") as db:
+        if db.execute("INSERT OR IGNORE INTO orders VALUES (?)", [order]).rowcount:
+            mail.using(connection=db).enqueue(order)
+
+@app.task
+def lossy(order: int) -> None:
+    with sqlite3.connect("shop.db") as db:
+        is_new = db.execute("INSERT OR IGNORE INTO orders VALUES (?)", [order]).rowcount
+    if is_new:
+        mail.enqueue(order)
+
+@app.flow
+def nightly() -> None:
+    atomic(7)
+
+@app.task
+def broken() -> None:
+    raise ValueError
+
+@app.flow
+async def legacy() -> None: ...
+"""
+SETTINGS = """
+[tool.graft.sim]
+setup = "shop:set_up"
+mock.broken.latency = "1s"
+flows.atomic.params = { order = 7 }
+flows.legacy.skip = true
+"""
+
+
+@pytest.mark.release
+def test_an_app_is_simulated_with_all_its_flows_and_tasks(tmp_path):
+    (tmp_path / "shop.py").write_text(SHOP)
+    (tmp_path / "pyproject.toml").write_text(SETTINGS)
+    code, out, err = graft_process("sim", "shop:app", "--real", "--seeds=8", "--json", "--junit=r.xml", cwd=tmp_path)
+    *records, summary = map(json.loads, out.splitlines())
+    expected = dict.fromkeys(["mail", "atomic", "nightly"], "passed")
+    expected |= {"lossy": "failed", "broken": "error", "legacy": "skipped"}
+    assert (code, summary["flows"]) == (1, expected), out + err
+    report = ElementTree.parse(tmp_path / "r.xml").getroot()
+    assert (len(report), report.get("failures")) == (6, "2")
+
+    rerun = next(record["again"] for record in records if record["flow"] == "lossy")
+    code, out, err = graft_process(*shlex.split(rerun)[1:], cwd=tmp_path)
+    assert (code, "`lossy` is not safe to retry" in out) == (1, True), out + err
