@@ -58,6 +58,7 @@ class FlowCoverage:
     task_faults: set[str] = Factory(set)  # the names of the faults that were injected inside tasks
     unrunnable: set[str] = Factory(set)  # the tasks that `--real` had to mock
     raised: set[str] = Factory(set)  # the real tasks whose last call raised an exception
+    returned: set[str] = Factory(set)  # the real tasks of which a call has returned
     invented: dict[str, str] = Factory(dict)  # a description of each invented value, by step and in order
 
     def merge(self, other: FlowCoverage) -> None:
@@ -76,6 +77,7 @@ class FlowCoverage:
         self.task_faults |= other.task_faults
         self.unrunnable |= other.unrunnable
         self.raised |= other.raised
+        self.returned |= other.returned
         self.invented |= other.invented
 
     def outcomes_of(self, step: str, keyword: str) -> tuple[bool, ...]:

@@ -64,7 +64,7 @@ from graft.sim.flow.task_faults import (
 from graft.sim.flow.vacuity import invariant_gaps
 from graft.sim.flow.variant_search import SLOW_ERRORS, Variants
 from graft.sim.flow.verdict.invented import explain_failure
-from graft.sim.flow.verdict.tasks import nothing_real, task_steps, unreached_tasks
+from graft.sim.flow.verdict.tasks import nothing_real, nothing_returned, task_steps, unreached_tasks
 from graft.sim.flow.world import FlowResult, FlowTrial, Scenario, mocked_failure, run_trial
 from graft.sim.shrinking import Shrinker
 
@@ -347,6 +347,10 @@ class FlowSimulator:
         ]
         gaps += (f"no step is named `{name}`" for name in self._unknown_steps(sweeps))
         gaps += self.untested_code(*sweeps)
+        if simulation.runs_all:
+            covered = _merged_coverage(sweeps)
+            covered.merge(self.baseline.coverage)
+            gaps += nothing_returned(covered)
         return gaps + [
             f"no run satisfied: {invariant.text}"
             for invariant in simulation.invariants

@@ -529,6 +529,7 @@ class RunEnvironment:
             frozenset(expiring),
             self.world.pacer.arrivals,
         )
+        self.world.covered.returned.update(call.name for call in self.calls if call.has_returned)
         self.world.covered.raised.update(call.name for call in self.latest.values() if call.error)
         for name in {call.name for call in self.calls if call.has_started_program}:
             text = f"`{name}` runs a program, which was interrupted only before and after"

@@ -58,3 +58,10 @@ def nothing_real(covered: FlowCoverage) -> Iterator[str]:
     if covered.unrunnable and not covered.real:
         names = [f"`{name}`" for name in sorted(covered.unrunnable)]
         yield f"--real had to mock every task that it reached: {join_names(names)}"
+
+
+def nothing_returned(covered: FlowCoverage) -> Iterator[str]:
+    """Yield a failure if every real task of a sweep has only raised, as tasks do that lack their start-up code."""
+    if covered.real and covered.real <= covered.raised - covered.returned:
+        names = [f"`{name}`" for name in sorted(covered.real)]
+        yield f"every real task raised an exception in every run: {join_names(names)}; see why with --seed 0 --trace"
