@@ -23,12 +23,6 @@ clients = SimpleNamespace()  # The lifespan sets `payments`.
 logger = logging.getLogger("shop")
 
 DATABASE_RETRY = Retry(10, on=["python.OperationalError"])
-SIMULATION = {
-    "services": {"DATABASE_URL": "postgresql"},
-    "http": {"http://payments.test": {"app": "provider:api"}},
-    "setup": "simulation:set_up",
-    "params": {"cart": {"item": "mug", "card": "visa"}},
-}
 
 
 class Cart(BaseModel):
@@ -103,7 +97,7 @@ async def record_sale(ctx: Context, cents: int, tracking: str) -> None:
         await db.execute("INSERT INTO sales VALUES (%s, %s, %s) ON CONFLICT DO NOTHING", (ctx.run_id, cents, tracking))
 
 
-@app.flow(sim=SIMULATION)
+@app.flow
 async def order(cart: Cart) -> str:
     """Reserve and charge for a cart, and wait for the warehouse to ship it."""
     cents = await reserve(cart).undo(restock, cart)

@@ -21,7 +21,7 @@ EXAMPLE = Path(__file__).parents[2] / "examples/newsletter"
 
 @pytest.fixture
 def project(tmp_path):
-    shutil.copytree(EXAMPLE, tmp_path, ignore=shutil.ignore_patterns("out", ".graft"), dirs_exist_ok=True)
+    shutil.copytree(EXAMPLE, tmp_path, ignore=shutil.ignore_patterns("db.sqlite3", ".graft"), dirs_exist_ok=True)
     project = Project(tmp_path)
     yield project
     project.close()
@@ -82,3 +82,13 @@ def test_jobs_run_in_gunicorn_and_survive_a_restart(project):
     assert log.count("Subject: Welcome") == 2
     assert log.count("Subject: Hello") == 2
     assert "Traceback" not in log
+
+
+@pytest.mark.release
+def test_its_jobs_are_simulated_with_its_own_settings(project, tmp_path):
+    command = [sys.executable, "-m", "graft", "sim", "news.flows:app", "--real", "--seeds=2", "--jobs=1"]
+    variables = environment(DJANGO_SETTINGS_MODULE="mysite.settings")
+    done = subprocess.run(command, cwd=tmp_path, env=variables, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "3 of 3 tasks ran for real" in done.stdout
+    assert not (tmp_path / "db.sqlite3").exists()

@@ -112,3 +112,11 @@ def test_orders_survive_a_kill_and_a_release(shop):
     assert shop.query("SELECT order_id FROM sales ORDER BY 1") == [("paying",), ("waiting",)]
     assert "screen" not in shop.run("graft", "show", "waiting")
     assert "screen" in shop.run("graft", "show", "cancelled")
+
+
+@pytest.mark.release
+def test_it_is_simulated_with_its_own_migration_and_lifespan(shop):
+    shop.variables["PAYMENTS_URL"] = "http://127.0.0.1:8100"
+    output = shop.run("graft", "sim", "flows:app.order", "--real", "--seed=1")
+    assert "real code: charge" in output
+    assert "was mocked" not in output

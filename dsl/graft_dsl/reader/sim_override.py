@@ -15,7 +15,7 @@ from graft_dsl.diagnostics import At, Part, SourceLocation, SourceText
 from graft_dsl.toml.locations import Path
 
 SIM = "sim"
-INHERITED = ("others", "deployed")
+INHERITED = ("others", "deployed", "lifespan")
 CUMULATIVE = ("invariant", "ignore")
 
 

@@ -2,8 +2,7 @@
 
 from pathlib import Path
 
-OUT = Path(__file__).resolve().parent.parent / "out"
-OUT.mkdir(exist_ok=True)
+BASE_DIR = Path(__file__).resolve().parent.parent
 
 SECRET_KEY = "not a secret"
 ALLOWED_HOSTS = ["localhost", "127.0.0.1"]
@@ -15,7 +14,7 @@ TIME_ZONE = "UTC"
 DATABASES = {
     "default": {
         "ENGINE": "django.db.backends.sqlite3",
-        "NAME": OUT / "db.sqlite3",
+        "NAME": BASE_DIR / "db.sqlite3",
         # Steps write concurrently. This makes a transaction wait for the others instead of failing.
         "OPTIONS": {"transaction_mode": "IMMEDIATE", "timeout": 20},
     }
