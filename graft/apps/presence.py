@@ -24,7 +24,7 @@ from graft.sdk.arguments import resolve_location
 from graft.sdk.calls import session_at
 from graft.sdk.processes import engines
 from graft.sdk.waiters import BLOCKING, Waiter
-from graft.sim import active
+from graft.sim.active_lifespans import lifespans
 from graft.use_cases.current_namespace import current_namespace
 from graft.use_cases.location import Location
 
@@ -75,7 +75,7 @@ class Presence:
 
     async def enter(self, waiter: Waiter) -> None:
         """Start a worker, and wait until its release is registered."""
-        if active.lifespans:
+        if lifespans:
             return
         with self._lock:
             if self._is_in_block:
@@ -98,7 +98,7 @@ class Presence:
 
     async def leave(self, waiter: Waiter) -> None:
         """Drain the worker, and wait for it to stop even if the caller is cancelled."""
-        if active.lifespans:
+        if lifespans:
             return
         if not self._is_in_block or self._entry is None:
             return  # This is a fork of the process that entered.

@@ -27,7 +27,8 @@ from graft.sdk.outbox.writing import outbox_driver
 from graft.sdk.simulations import refuse
 from graft.sdk.start_context import capture_context
 from graft.sdk.waiters import Waiter
-from graft.sim.active import lifespans, simulations
+from graft.sim.active import simulations
+from graft.sim.active_lifespans import lifespans
 from graft.sim.flow.cooperation.library_calls import TaskStart
 from graft.sim.flow.cooperation.outbox import UncommittedStart
 from graft.sim.full.sandbox import current_call

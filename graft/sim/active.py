@@ -11,6 +11,3 @@ if TYPE_CHECKING:
     from graft.sim.flow.cooperation.library_calls import LibraryCalls
 
 simulations: Final[list[LibraryCalls]] = []  # the innermost last
-
-lifespans: Final[list[str]] = []
-"""The lifespans that a simulation is entering or leaving. It stands in for the workers that they would start."""

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from graft.errors import UsageError
 from graft.plan.sim_settings import Simulation
 from graft.programs.start_up import DJANGO_SETTINGS_VARIABLE, Lifespan, names_django_project, set_up_django
-from graft.sim import active
+from graft.sim.active_lifespans import lifespans
 
 if TYPE_CHECKING:
     from graft.worker.python.invocation import AroundStep
@@ -91,8 +91,8 @@ def enter_lifespan(stack: ExitStack, target: str, lifespan: Lifespan, hold: Hold
 
 @contextmanager
 def _without_workers(target: str) -> Iterator[None]:
-    active.lifespans.append(target)
+    lifespans.append(target)
     try:
         yield
     finally:
-        active.lifespans.remove(target)
+        lifespans.remove(target)
