@@ -1077,7 +1077,7 @@ def run_trial(scenario: Scenario, trial: FlowTrial) -> FlowResult:
         result,
         findings=(),
         seen=frozenset(),
-        coverage=FlowCoverage(real=result.coverage.real),
+        coverage=FlowCoverage(ran=result.coverage.ran, real=result.coverage.real),
         symptoms=frozenset(symptom for symptom in result.symptoms if symptom.kind == "second_run"),
         remarks=tuple(tip for tip in result.remarks if isinstance(tip, Tip) and tip.rule == CONCURRENT_RUNS),
     )
