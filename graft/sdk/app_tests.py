@@ -1,4 +1,4 @@
-"""The test's side of `App.settle`, `App.advance` and eager starts. `graft.sdk.settling` has the engine's side.
+"""The test's side of `App.settle`, `App.advance` and eager starts. `graft.use_cases.settling` has the engine's side.
 
 The loops are here because only this process can relay the outbox, to which any task may add rows.
 """

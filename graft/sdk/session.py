@@ -63,7 +63,7 @@ from graft.use_cases.working_directory import directory_warnings
 
 if TYPE_CHECKING:
     from graft.sdk.reachability import Reachability
-    from graft.sdk.settling import Settler
+    from graft.use_cases.settling import Settler
 
 T = TypeVar("T")
 Reply = Callable[[ReplyKind, object], Awaitable[None]]
@@ -119,10 +119,10 @@ def _settler_for(service: Service, location: Location) -> Settler | None:
     """Return a settler if the service is the private engine of a test."""
     if not location.is_temporary:
         return None
-    from graft.sdk.settling import Settler  # lazy: both import the engine
     from graft.use_cases.connection import OwnerService
+    from graft.use_cases.settling import Settler  # lazy: both import the engine
 
-    return Settler(service, location.flags) if isinstance(service, OwnerService) else None
+    return Settler(service) if isinstance(service, OwnerService) else None
 
 
 @define
@@ -674,7 +674,11 @@ class CallerSession:
         return self._own_settler.skip_delay()
 
     async def take_failure(self) -> Failure | None:
-        return await self._own_settler.take_failure()
+        """Return the oldest unobserved failure of a test's runs. Raises RunBlocked for a blocked run."""
+        found = await self._own_settler.take_failure()
+        if isinstance(found, InboxItem):
+            raise self._blocked_error(found)
+        return None if found is None else Failure(failure_of(found), found.exception, Path(found.flow_base))
 
     async def all_runs(self) -> list[RunView]:
         """Return the runs of a test, oldest first."""

@@ -8,17 +8,14 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator
-from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import trio
 
-from graft.api.runs import APP_KINDS, BLOCKING_KINDS, InboxItem
+from graft.api.runs import APP_KINDS, BLOCKING_KINDS, InboxItem, RunView
 from graft.engine.backlog import rows
 from graft.engine.driver.observer import MemberObserver
 from graft.namespaces import unqualified
-from graft.programs.exceptions import RunBlocked, failure_of
-from graft.sdk.messages import Failure
 from graft.service.maintenance.retention import Pruner
 from graft.statuses import BAD, BETWEEN_ITERATIONS, CHECK_DELAYED, DEADLINE
 
@@ -42,9 +39,8 @@ class _Timer(NamedTuple):
 class Settler(MemberObserver):
     """The progress, the clock and the unobserved failures of a test's private engine."""
 
-    def __init__(self, service: OwnerService, flags: str) -> None:
+    def __init__(self, service: OwnerService) -> None:
         self._service = service
-        self._flags = flags
         self._host = service._host
         self._orchestrator = self._host.orchestrator
         # The numbers of the runs that have finished, and may have a failure to report, in that order.
@@ -172,17 +168,16 @@ class Settler(MemberObserver):
         self._observed_blocks.add(key)
         return is_new
 
-    async def take_failure(self) -> Failure | None:
-        """Return the oldest unobserved failure. If there is none, raise RunBlocked for an unobserved blocked run."""
+    async def take_failure(self) -> RunView | InboxItem | None:
+        """Return the oldest unobserved failed run, or else the inbox item of an unobserved blocked one."""
         for no in list(self._finished):
             del self._finished[no]
             run = self._orchestrator.view.run(no)
             if run is None or run.status not in BAD or run.dismissed:
                 continue
             if (unqualified(run.id), run.generation) not in self._observed_failures:
-                view = await self._service.get(unqualified(run.id), brief=True)
-                return Failure(failure_of(view), view.exception, Path(view.flow_base))
+                return await self._service.get(unqualified(run.id), brief=True)
         for item in await self._service.inbox():
             if item.kind in _STUCK_KINDS and self.observe_block(item):
-                raise RunBlocked(item, self._flags)
+                return item
         return None
