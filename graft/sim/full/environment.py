@@ -62,6 +62,7 @@ from graft.sim.patches import patched
 from graft.sim.rng import stream
 from graft.sim.services.proxy import start_proxy
 from graft.sim.services.runs import Sequences, ServiceRun
+from graft.statuses import BAD
 from graft.worker.assignment import Assignment
 
 DENIED_HINT: Final = (
@@ -461,8 +462,12 @@ class RunEnvironment:
             return ()
         modelled = {effect.path for effect in steps.effects.all if steps.world.model_of(effect.name)}
         repeats = sum(effect.path in modelled for effect in steps.effects.all) - len(modelled)
+        # A start by a task is one of its effects, so a crash that loses it must not excuse the difference.
+        others = [
+            run for id, run in world.others.runs.items() if run.status in BAD or not world.library.has_started(id)
+        ]
         return (
-            {run.status for run in world.runs} | {f"{run.flow} {run.status}" for run in world.others.runs.values()},
+            {run.status for run in world.runs} | {f"{run.flow} {run.status}" for run in others},
             world.checker.measures.unsuccessful(),
             world.symptoms.expired,
             {call.name for call in self.calls if HOOK_MARK in call.assignment.run_id},
