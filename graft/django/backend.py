@@ -54,7 +54,7 @@ class _Call(msgspec.Struct, frozen=True):
     arguments: str  # the JSON of the pair of `args` and `kwargs`
 
 
-class Backend(FRAMEWORKS[0].base_backend):  # type: ignore[misc,valid-type]
+class Backend(FRAMEWORKS[0].base_backend):  # type: ignore[misc]
     """Runs the tasks of `django.tasks` and `django_tasks` on the workers of a `graft.django.App`.
 
     Example::

@@ -9,7 +9,7 @@ import os
 import re
 from collections import Counter
 from collections.abc import Awaitable, Callable, Hashable, Iterable
-from contextlib import aclosing, nullcontext, suppress
+from contextlib import aclosing, suppress
 from contextvars import ContextVar
 from functools import cached_property, partial
 from pathlib import Path
@@ -240,7 +240,9 @@ class CallerSession:
             method = partial(self._reachability.call, method, call.connect_timeout_seconds)
         if self._location.is_remote and call.seconds_left is not None:
             method = partial(self._reachability.call_within, method, call.seconds_left)
-        with wait_scope if call.method in self.WAITS else nullcontext():
+        if call.method not in self.WAITS:
+            return await method()
+        with wait_scope:
             return await method()
         return None
 

@@ -35,11 +35,11 @@ async def correct() -> None:
 
 
 async def mistakes() -> None:
-    send.enqueue("7")  # type: ignore[call-overload]
-    send.enqueue()  # type: ignore[call-overload]
-    send.enqueue(7, delay="1h")  # type: ignore[call-overload]
-    send.enqueue(7, timeout="1h")  # type: ignore[call-overload]
-    await send.using(delay="1h").aenqueue(7, subjetc="Tips")  # type: ignore[call-overload]
+    send.enqueue("7")  # type: ignore[arg-type]
+    send.enqueue()  # type: ignore[call-arg]
+    send.enqueue(7, delay="1h")  # type: ignore[call-arg]
+    send.enqueue(7, timeout="1h")  # type: ignore[call-arg]
+    await send.using(delay="1h").aenqueue(7, subjetc="Tips")  # type: ignore[call-arg]
     send.using(dealy="1h")  # type: ignore[call-arg]
     count.enqueue(1)  # type: ignore[call-overload]
-    welcome.enqueue("7")  # type: ignore[call-overload]
+    welcome.enqueue("7")  # type: ignore[arg-type]
