@@ -111,7 +111,7 @@ def _compile(flow: object) -> Program | None:
         plan = code.plan_to_start(started.plan)
         return Program(plan, Path("/"), None, None, is_object=True, param_types=started.param_types)
     deployed = simulations[-1].deployed(str(flow))
-    return None if deployed is None else Program(deployed[0], Path(deployed[1]), None, None)
+    return None if deployed is None else Program(deployed[0], Path(deployed[1]), None, None, is_object=False)
 
 
 def _crash_point(effect: str) -> None:

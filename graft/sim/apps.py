@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from graft.errors import UsageError
 from graft.plan.sim_settings import Simulation
@@ -68,12 +68,12 @@ def load_app(simulation: Simulation) -> SimulatedApp | None:
 
 def find_app(simulation: Simulation) -> SimulatedApp | None:
     """Return the app that `load_app` has imported, or None."""
-    from graft_dsl.python.steps import FlowFunction
+    from graft.programs.app_objects import as_app
 
     module = sys.modules.get(simulation.app_module)
     for value in () if module is None else list(vars(module).values()):
         # Only types are inspected, because `isinstance` would evaluate a lazy object.
-        app: Any = value.app if issubclass(type(value), FlowFunction) else value
+        app = as_app(value)
         if hasattr(type(app), "simulated_wrappers") and app.name == simulation.app:
             found: SimulatedApp = app
             return found

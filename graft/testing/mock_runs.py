@@ -10,6 +10,7 @@ from attrs import Factory, evolve, field, frozen
 
 from graft.errors import GraftError, UsageError
 from graft.plan.durations import Duration
+from graft.programs.app_objects import as_flow
 from graft.sim.flow.cases import CaseResult
 from graft.sim.flow.cooperation.interaction import Reply
 from graft.sim.flow.invariants import StepMeasures
@@ -35,7 +36,6 @@ from graft.use_cases.simulation.scripted_answers import (
     describe_name,
     is_named,
 )
-from graft_dsl.python.app_tasks import as_flow
 
 
 class _Source(NamedTuple):

@@ -22,7 +22,7 @@ from graft.plan.actions import PythonAction
 from graft.plan.sim_settings import OtherFlow, Simulation
 from graft.plan.task_runs import APP_MODULE, target_name
 from graft.plan.types import problems
-from graft.sim.apps import load_django_project
+from graft.sim.apps import find_app, load_django_project
 from graft.sim.flow.cooperation.supplied import without_secrets
 from graft.sim.in_process.examples import example_of, json_form
 from graft.sim.in_process.reachable import reachable_tasks
@@ -147,6 +147,10 @@ class Program:
                     if not problems(param.type, value := json_form(example_of(function.params[param.name].annotation))):
                         examples[param.name] = value
         return examples
+
+    def app_in(self, simulation: Simulation) -> Any:
+        """Return the app of the simulated flow, or None."""
+        return self.owner or find_app(simulation)
 
     def tasks_besides(self, targets: Iterable[str]) -> list[Any]:
         """Return the functions of the tasks that the async flows can call, except those with one of these targets."""

@@ -27,7 +27,6 @@ from graft.plan import Plan, encode, plan_hash
 from graft.plan.queueing import Queueing
 from graft.plan.sim_settings import Simulation
 from graft.plan.start_context import StoredContext
-from graft.sim.apps import find_app
 from graft.sim.flow.cluster import FlowCluster
 from graft.sim.flow.cooperation.calls import CallObserver
 from graft.sim.flow.cooperation.outbox import SimulatedOutbox
@@ -128,7 +127,7 @@ class LibraryCalls:
 
     def flow_of_app(self, name: str) -> object:
         """Return the flow or task that has a name in the simulated flow's app, or None."""
-        app = self.load_program().owner or find_app(self._simulation)
+        app = self.load_program().app_in(self._simulation)
         return None if app is None else app.flows.get(name)
 
     def new_run_id(self, plan: Plan, suffix: str = "") -> str:
