@@ -3,6 +3,7 @@
 import pytest
 
 from graft.errors import UsageError
+from graft.sim.full.protection import SERVICES_HINT
 from graft.testing import play, simulate
 from graft.use_cases.simulation.advice import hint_for_file
 from tests.sim.real_flows import small_working_directory  # noqa: F401
@@ -43,6 +44,14 @@ def etl():
 def test_settings_use_the_syntax_of_the_file(toml, python):
     assert hint_for_file(f"set {toml}, or not", "flow.py") == f"set {python}, or not"
     assert hint_for_file(toml, "flow.toml") == toml
+
+
+def test_settings_of_an_app_go_to_its_project_file():
+    hint = hint_for_file('set [sim] ignore = ["log"]', "jobs.py", app_flow="send")
+    assert hint == 'set [tool.graft.sim.flows.send] ignore = ["log"] in pyproject.toml'
+    hint = hint_for_file(SERVICES_HINT, "jobs.py", app_flow="send")
+    assert "[tool.graft.sim.services]" in hint
+    assert "@flow" not in hint
 
 
 def test_pasting_the_suggested_guard_removes_the_warning(tmp_path):

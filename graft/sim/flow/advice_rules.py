@@ -340,7 +340,8 @@ _OBSERVED: Final = {
     ),
     "second_run": (
         "`{}` fails because of another run",
-        "accept work that is already done, and give overlapping runs their own files or a `concurrency` key",
+        "accept work that is already done, as `on conflict do nothing` and `get_or_create` do for a row, "
+        "or give overlapping runs their own files or a `concurrency` key",
     ),
     "outputs": (
         "a retry of `{}` leaves the same state, but changes the run's outputs",

@@ -25,6 +25,8 @@ from graft.sim.flow.invariants import Finding
 from graft.sim.flow.sweep import FlowSimulator, FlowSweep
 from graft.sim.flow.verdict.invented import describe_failure
 from graft.sim.flow.world import FlowResult, Scenario
+from graft.sim.full.protection import PYTHON_SERVICES_HINT
+from graft.use_cases.simulation.app_settings import FILE, table_header
 
 _SIM_SETTING: Final = re.compile(
     r'\[(?P<array>\[)?sim(?P<tables>(?:\.(?:\w+|"[^"]*"))*)\]\]? '
@@ -40,13 +42,26 @@ _REWRITES: Final = {
 }
 
 
-def hint_for_file(hint: str, file: str) -> str:
-    """Return a hint in the syntax of the file that it suggests changing."""
+def hint_for_file(hint: str, file: str, *, app_flow: str = "") -> str:
+    """Return a hint in the syntax of the file that it suggests changing.
+
+    `app_flow` names a flow or task whose simulation settings are in its app's `pyproject.toml`.
+    """
     if not file.endswith(".py"):
         return hint
     for pattern, replacement in _REWRITES.items():
         hint = re.sub(pattern, replacement, hint)
-    return _SIM_SETTING.sub(_sim_argument, hint)
+    if not app_flow:
+        return _SIM_SETTING.sub(_sim_argument, hint)
+    hint = hint.replace(PYTHON_SERVICES_HINT, f"these tables belong in {FILE}")
+    own_table = table_header(app_flow).removesuffix("]")
+    hint = _SIM_SETTING.sub(lambda setting: f"{setting[0].replace('[sim', own_table, 1)} in {FILE}", hint)
+    hint = re.sub(r"\[sim(?=\] params|\.params|\.runs)", own_table, hint)
+    return re.sub(r"\[sim(?=[.\]])", table_header().removesuffix("]"), hint)
+
+
+def _hint(flow: FlowDecl, hint: str, file: str) -> str:
+    return hint_for_file(hint, file, app_flow=flow.name if flow.app_module else "")
 
 
 def _sim_argument(setting: re.Match[str]) -> str:
@@ -97,10 +112,10 @@ def _located(flow: FlowDecl, ranked: list[Advice]) -> list[Advice]:
             is_own_file = os.path.basename(flow.source.name) == advice.file
             file = flow.source.name if is_own_file else advice.file
             text = linecache.getline(os.path.abspath(file), advice.line).rstrip() if is_own_file else ""
-            located.append(evolve(advice, fix=hint_for_file(advice.fix, ".py"), file=file, source_line=text))
+            located.append(evolve(advice, fix=_hint(flow, advice.fix, ".py"), file=file, source_line=text))
             continue
         source = _locate(flow, advice.step, advice.key)
-        fix = hint_for_file(advice.fix, source.file)
+        fix = _hint(flow, advice.fix, source.file)
         located.append(evolve(advice, fix=fix, file=source.file, line=source.line, source_line=source.source_line))
     return located
 
@@ -108,7 +123,7 @@ def _located(flow: FlowDecl, ranked: list[Advice]) -> list[Advice]:
 def explain_finding(flow: FlowDecl, scenario: Scenario, finding: Finding, result: FlowResult) -> Finding:
     """Add the line to change to a built-in finding's hint, and for a timeout also its cause."""
     if finding.location:
-        return evolve(finding, hint=f"{hint_for_file(finding.hint, '.py')} ({finding.location})")
+        return evolve(finding, hint=f"{_hint(flow, finding.hint, '.py')} ({finding.location})")
     if finding.rule in INVARIANT_KINDS and result.locations and not finding.hint:
         return evolve(finding, hint=_race_hint(finding, result))
     if finding.rule in SETTINGS:
@@ -117,10 +132,10 @@ def explain_finding(flow: FlowDecl, scenario: Scenario, finding: Finding, result
         hint, source = f"{advice.message}; {advice.fix}", _locate(flow, advice.step, "timeout")
     elif finding.rule == "calm" and result.status == "failed" and not result.struck:
         text, hints = describe_failure(scenario, result)
-        return evolve(finding, text=text, hint=hint_for_file("\n".join(hints), flow.source.name))
+        return evolve(finding, text=text, hint=_hint(flow, "\n".join(hints), flow.source.name))
     else:
-        return evolve(finding, hint=hint_for_file(finding.hint, flow.source.name))
-    return evolve(finding, hint=f"{hint_for_file(hint, source.file)} ({source.file}:{source.line})")
+        return evolve(finding, hint=_hint(flow, finding.hint, flow.source.name))
+    return evolve(finding, hint=f"{_hint(flow, hint, source.file)} ({source.file}:{source.line})")
 
 
 def _race_hint(finding: Finding, result: FlowResult) -> str:
@@ -136,7 +151,7 @@ def _race_hint(finding: Finding, result: FlowResult) -> str:
 
 def explain_coverage(flow: FlowDecl, report: CoverageReport) -> CoverageReport:
     """Return the report with its hints in the flow's syntax."""
-    gaps = tuple(evolve(gap, hint=hint_for_file(gap.hint, flow.source.name)) for gap in report.gaps)
+    gaps = tuple(evolve(gap, hint=_hint(flow, gap.hint, flow.source.name)) for gap in report.gaps)
     return evolve(report, gaps=gaps)
 
 
@@ -146,7 +161,7 @@ def explain_errors(flow: FlowDecl) -> Generator[None]:
     try:
         yield
     except UsageError as error:
-        error.hint = error.hint and hint_for_file(error.hint, flow.source.name)
+        error.hint = error.hint and _hint(flow, error.hint, flow.source.name)
         raise
 
 
