@@ -1,6 +1,7 @@
 """Real tasks in `graft sim` and `play` have the surroundings that `graft worker` gives them."""
 
 import asyncio
+import re
 import subprocess
 import sys
 import threading
@@ -13,6 +14,7 @@ import pytest
 import graft
 from graft.sim.services.servers import scheme_of
 from graft.testing import play
+from tests.support.terminals import graft_process
 
 app = graft.App("played")
 step = ContextVar("step")
@@ -169,3 +171,41 @@ def test_a_sweep_whose_tasks_only_raise_does_not_pass(tmp_path):
     code, output = simulate(tmp_path, source, "--seeds=1")
     assert code == 1, output
     assert "every real task raised an exception in every run: `credit`" in output
+
+
+AUDITED = """
+from contextlib import contextmanager
+from pathlib import Path
+import graft
+
+app = graft.App("bank")
+
+@app.around_step
+@contextmanager
+def audited(ctx):
+    Path("before").write_text("x")
+    yield
+    Path("after").write_text("x")
+
+@graft.task(retry=graft.Retry(3))
+def credit() -> None:
+    Path("own").write_text("x")
+
+@app.flow
+async def top_up() -> None:
+    await credit()
+"""
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("kind", ["def", "async def"])
+def test_around_step_shifts_neither_crash_points_nor_seeds(tmp_path, kind):
+    def crashes(source, *options):
+        (tmp_path / "bank.py").write_text(source.replace("def credit", f"{kind} credit"))
+        code, out, err = graft_process("sim", "bank.py", "--real", "--trace", *options, cwd=tmp_path)
+        assert code == 0, out + err
+        return re.findall(r"before it (creates \w+)", " ".join(out.split()))
+
+    assert crashes(AUDITED, "--seed=0", "--only=credit:crash@1") == ["creates own"]
+    assert crashes(AUDITED, "--seed=0", "--only=credit:crash@around3") == ["creates after"]
+    assert crashes(AUDITED, "--seed=0") == ["creates own"]

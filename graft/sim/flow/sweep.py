@@ -179,27 +179,32 @@ class FlowSimulator:
         return [trial for pair in zip_longest(inside, whole_runs) for trial in pair if trial is not None]
 
     @cached_property
-    def timeout_trials(self) -> list[FlowTrial]:
-        """The same for the tasks that run only after a timeout. They are additional, so no seed changes its meaning."""
+    def additional_task_trials(self) -> list[FlowTrial]:
+        """The same for the tasks behind a timeout, and for `around_step`. As additional trials, they shift no seed."""
         if not self.scenario.simulation.has_real_steps or self.scenario.cluster.setup.tier is HeapTier:
             return []
         usual = self._busiest_run
         runs = timed_out_runs(
             self.scenario, usual, self.kinds, lambda run, fault: self._probe(_with_faults(run.trial, [fault]))
         )
-        earlier = self._courses() if self.task_trials else ()
+        earlier = list(self._courses()) if self.baseline.coverage.real else []
         known = {site for _, profile in earlier for _, site in profile.task_points}
-        return self._point_trials(((run.trial, run.course) for run in (usual, *runs)), known)
+        later = [(run.trial, run.course) for run in (usual, *runs)]
+        return self._point_trials(later, known) + self._point_trials(earlier + later, in_wrappers=True)
 
     def _point_trials(
-        self, courses: Iterable[tuple[FlowTrial, RunProfile]], known_sites: Collection[str] = ()
+        self,
+        courses: Iterable[tuple[FlowTrial, RunProfile]],
+        known_sites: Collection[str] = (),
+        *,
+        in_wrappers: bool = False,
     ) -> list[FlowTrial]:
         """Return a trial for each point at a new site, based on the first course that reaches that site."""
         points: list[TaskPoint] = []
         trials: dict[str, FlowTrial] = {}
         for trial, profile in courses:
             known = {point.site for point in points}.union(known_sites)
-            for fault, site in profile.task_points:
+            for fault, site in (point for point in profile.task_points if point.is_in_wrapper == in_wrappers):
                 is_chosen = fault.kind in self.kinds or (fault.operation == END and LOST_REPLY in self.kinds)
                 if is_chosen and site not in known and fault.name not in trials:
                     points.append(TaskPoint(fault, site))
@@ -263,7 +268,7 @@ class FlowSimulator:
         if busiest.coverage.real:
             trials += review_trials(busiest, self.failed_runs, self.kinds)
         # A saved seed stands for a position in this list, so new kinds of trial go last.
-        trials += self.timeout_trials
+        trials += self.additional_task_trials
         trials += self._concurrent_trials()
         return [evolve(trial, drawn_from=seed, is_additional=True) for seed, trial in enumerate(trials)]
 
@@ -409,14 +414,14 @@ class FlowSimulator:
         for kind, count in counts.items():
             if untried := count["of"] - count["tried"]:
                 text = f"{untried} of {counted(count['of'], TASK_FAULT_NOUNS[kind])} in real tasks"
-                seeds = max(self.seeds_for_tasks, len(self.targeted_trials) if self.timeout_trials else 0)
+                seeds = max(self.seeds_for_tasks, len(self.targeted_trials) if self.additional_task_trials else 0)
                 gaps.append(Gap("real", kind, text, f"use --seeds {seeds} to try them all"))
         report = report_coverage(nodes, covered, gaps)
         never_ran = (*report.never_ran, *(gap.subject for gap in unreached))
         return evolve(report, never_ran=never_ran, task_faults=counts, tasks=tasks)
 
     def _task_fault_counts(self, covered: FlowCoverage) -> dict[str, dict[str, int]]:
-        faults = [trial.faults[-1] for trial in (*self.task_trials, *self.timeout_trials)]
+        faults = [trial.faults[-1] for trial in (*self.task_trials, *self.additional_task_trials)]
         names = {kind: {fault.name for fault in faults if fault.kind == kind} for kind in TASK_FAULTS}
         return {kind: {"tried": len(own & covered.task_faults), "of": len(own)} for kind, own in names.items() if own}
 

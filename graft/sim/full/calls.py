@@ -18,7 +18,7 @@ from weakref import WeakSet
 from attrs import Factory, define
 
 from graft.sim.faults import Fault
-from graft.sim.flow.task_faults import AFTER, CRASH, END, TaskPoint, task_fault
+from graft.sim.flow.task_faults import AFTER, AROUND, CRASH, END, TaskPoint, task_fault
 from graft.sim.full.guards import user_frames
 from graft.worker.assignment import Assignment
 
@@ -35,6 +35,7 @@ class Effect(NamedTuple):
     text: str
     line: str
     modes: tuple[str, ...]
+    position: str  # the part of a fault's name after the `@`
 
     def describe_crash(self, mode: str) -> str:
         return f"a crash{self.line}, {'before' if mode == CRASH else 'just after'} it {self.text}"
@@ -65,6 +66,7 @@ class TaskCall:
         connections: The database connections that it has used.
         locks: The descriptors that it has locked.
         open_files: The files that it has open for writing.
+        is_in_wrapper: Whether an `around_step` manager is running, as opposed to the function inside it.
     """
 
     assignment: Assignment
@@ -95,6 +97,8 @@ class TaskCall:
     draw_pause: Callable[[], float] = lambda: 0.0
     requests: int = 0
     refusals: int = 0
+    is_in_wrapper: bool = False
+    _effect_counts: Counter[str] = Factory(Counter)  # by the prefix of their positions
     _pending: str = ""  # the description of a crash at the next line
     _lock: threading.RLock = Factory(threading.RLock)
 
@@ -138,11 +142,14 @@ class TaskCall:
 
     def record(self, text: str, frames: list[FrameType], *modes: str) -> tuple[Effect, str]:
         """Number an effect of the user's `frames`. Return it, and the mode of the fault that is due there, or ""."""
-        effect = Effect(text, _line_of(frames) or self.definition, (CRASH, *modes))
-        mode, _, number = ("", "", "") if self.fault is None else self.fault.operation.partition("@")
+        prefix = AROUND if self.is_in_wrapper else ""
+        mode, _, due_at = ("", "", "") if self.fault is None else self.fault.operation.partition("@")
         with self._lock:
+            self._effect_counts[prefix] += 1
+            position = f"{prefix}{self._effect_counts[prefix]}"
+            effect = Effect(text, _line_of(frames) or self.definition, (CRASH, *modes), position)
             self.effects.append(effect)
-            return effect, mode if number == str(len(self.effects)) else ""
+            return effect, mode if due_at == position else ""
 
     def strike(self, disturbance: str) -> None:
         self.disturbance = disturbance
@@ -179,10 +186,10 @@ class TaskCall:
         """Yield the ways to disturb a call like this one. Only a `check` can tell what a crashed `once` step did."""
         node = self.assignment.node
         may_crash = node.effect != "once" or node.check is not None
-        for number, effect in enumerate(self.effects, 1):
+        for effect in self.effects:
             site = f"{self.name}{effect.line} {effect.text.partition(' ')[0]}"
             for mode in dict.fromkeys((*effect.modes, *[AFTER] * has_unseen_effects)):
-                fault = task_fault(self.path, f"{mode}@{number}")
+                fault = task_fault(self.path, f"{mode}@{effect.position}")
                 if may_crash or fault.kind != task_fault(self.path, END).kind:
                     yield TaskPoint(fault, site)
         if may_crash and self.has_returned:

@@ -12,8 +12,8 @@ import signal
 import subprocess
 import sys
 import tempfile
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import ExitStack, suppress
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -106,6 +106,8 @@ async def run_step(
         invoke: Callable[[], Any] = partial(function.call, *arguments)
         thread = None if function.is_async else TaskThread(call, environment.paused)
         if context is not None:
+            call.is_in_wrapper = True
+            invoke = partial(_call_inside_wrappers, call, invoke)
             invoke = _wrap(invoke, [partial(around, context) for around in wrappers], thread, sandbox)
         if not closure and (code := getattr(inspect.unwrap(function.function), "__code__", None)):
             call.definition = f" in the function at {os.path.basename(code.co_filename)}:{code.co_firstlineno}"
@@ -126,6 +128,27 @@ def _wrap(
     if thread is None:
         return WrappedFunction(function, managers, loop).run_on_loop
     return WrappedFunction(function, managers, loop, thread.block).run_in_thread
+
+
+def _call_inside_wrappers(call: TaskCall, function: Callable[[], Any]) -> Any:
+    """Call the step's own function, whose effects keep their numbers whatever `around_step` does."""
+
+    async def finish(awaitable: Awaitable[Any]) -> Any:
+        with _own_effects(call):
+            return await awaitable
+
+    with _own_effects(call):
+        result = function()
+    return finish(result) if inspect.isawaitable(result) else result
+
+
+@contextmanager
+def _own_effects(call: TaskCall) -> Iterator[None]:
+    call.is_in_wrapper = False
+    try:
+        yield
+    finally:
+        call.is_in_wrapper = True
 
 
 def _resolve(attempt: RunningAttempt, action: PythonAction, environment: RunEnvironment) -> PythonFunction:
