@@ -21,6 +21,7 @@ from graft.apps import logger
 from graft.errors import GraftError, RunConflict, UnknownFlow
 from graft.plan.queueing import Queueing
 from graft.safe_text import plain_text
+from graft.sdk.app_tests import active_tests
 from graft.sdk.calls import session_at
 from graft.sdk.database_drivers import Driver, TransactionError, adapt
 from graft.sdk.loading import already_loaded, load_flow
@@ -77,6 +78,9 @@ class Outbox:
             return 0, False
         # A transaction that spanned this call would lock callers out of a SQLite database.
         refusals = self._start(rows)
+        if (test := active_tests.get(self._location.data)) is not None:
+            for row in rows:
+                test.record_relay(row.token, row.flow, refusals.get(row.token))
         with driver.atomic():
             table.delete(driver, [row for row in rows if row.token not in refusals])
             for row in rows:

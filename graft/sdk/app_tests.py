@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
-from graft.errors import UsageError
+from graft.errors import GraftError, UsageError
 from graft.sdk.apps import check_may_block
 from graft.sdk.calls import session_at
 from graft.sdk.handles import AsyncRun
@@ -37,6 +37,16 @@ class ActiveTest:
         self._location = location
         self._relay = relay
         self._settling_threads: list[int] = []
+        # The refused rows of the outbox, by token. The error is None once it has been raised.
+        self._refusals: dict[str, GraftError | None] = {}
+
+    def record_relay(self, token: str, flow: str, refusal: GraftError | None) -> None:
+        """Record the outcome of relaying a row. The worker's relay also calls this, from its thread."""
+        if refusal is None:
+            self._refusals.pop(token, None)
+        else:
+            refusal.add_note(f"A start of `{flow}` in the outbox was refused, so it has not run.")
+            self._refusals.setdefault(token, refusal)
 
     async def advance(self, waiter: Waiter, duration_ms: int) -> None:
         """Settle now and after each timer within a duration, and then raise the oldest unobserved failure."""
@@ -108,6 +118,10 @@ class ActiveTest:
             before = after
 
     async def _raise_failure(self, waiter: Waiter) -> None:
+        for token, refusal in self._refusals.copy().items():
+            if refusal is not None:
+                self._refusals[token] = None
+                raise refusal
         failure = await self._session(waiter).take_failure()
         if failure is not None:
             handle: AsyncRun = AsyncRun(failure.error.run_id, self._location, None, waiter, is_app=True)

@@ -15,7 +15,7 @@ from starlette.routing import Route
 from starlette.testclient import TestClient
 
 import graft
-from graft.errors import UsageError
+from graft.errors import RunConflict, UsageError
 from graft.sdk import app_tests
 
 pytestmark = pytest.mark.slow
@@ -183,6 +183,18 @@ def test_the_outbox_is_relayed_on_the_clock_of_the_test(tmp_path, monkeypatch):
         assert [run.status for run in app.runs()] == ["succeeded", "queued"]
         app.advance("12h")
         assert sent == ["relayed"]
+
+
+def test_a_refused_outbox_row_is_raised_once(tmp_path, monkeypatch):
+    monkeypatch.setattr(app, "outbox", partial(sqlite3.connect, tmp_path / "shop.db", timeout=600))
+    with app.testing():
+        send.using(id="taken").enqueue("first")
+        with closing(app.outbox()) as connection, connection:
+            send.using(connection=connection, id="taken").enqueue("second")
+        with pytest.raises(RunConflict, match="`send` in the outbox was refused"):
+            app.settle()
+        app.settle()
+        assert sent == ["first"]
 
 
 def test_an_eager_start_skips_a_bounded_number_of_waits(monkeypatch):
