@@ -6,6 +6,7 @@ import pytest
 from attrs import evolve
 
 from graft.errors import InvalidFlow, UsageError
+from graft.sim.full.imports import confined_imports
 from graft.use_cases.flows.loading import compile_flow
 from graft.use_cases.simulation.declarations import UNREACHABLE, check_services, declared_services
 from graft.use_cases.simulation.other_flows import with_other_flows
@@ -99,3 +100,22 @@ def test_a_started_flow_may_need_only_the_services_of_the_simulated_one():
     assert list(with_other_flows(simulation).flows) == ["other.toml"]
     with pytest.raises(UsageError, match='declares the service URL = "redis", but the simulated flow does not'):
         with_other_flows(evolve(simulation, runs_all=True))
+
+
+# The timer's signal itself supplies the byte, so only a restarted call can read it.
+BLOCKING_IMPORT = """
+import ctypes, os, signal
+assert signal.getitimer(signal.ITIMER_REAL)[1], "the compiler has no timer"
+reader, writer = os.pipe()
+os.set_blocking(writer, False)
+previous = signal.set_wakeup_fd(writer)
+size = ctypes.CDLL(None).read(reader, ctypes.create_string_buffer(1), 1)
+signal.set_wakeup_fd(previous)
+assert size == 1, "the call was interrupted"
+"""
+
+
+def test_the_timer_of_the_compiler_does_not_interrupt_a_native_call_at_import():
+    flow = python_flow({}, BLOCKING_IMPORT)
+    with confined_imports(owns_process=False):
+        assert compile_flow(flow).plan.name == "main"
