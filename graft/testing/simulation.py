@@ -27,8 +27,8 @@ from graft.sim.tiers import CORE, FULL, choose_tier, make_tier
 from graft.testing.confined_calls import call_confined
 from graft.testing.monkeypatches import Monkeypatches
 from graft.testing.notices import report_notice
-from graft.use_cases.flows.loading import compile_flow
 from graft.use_cases.simulation.advice import advise, explain_errors, explain_finding
+from graft.use_cases.simulation.app_settings import compile_with_settings
 from graft.use_cases.simulation.declarations import check_services, declared_services
 from graft.use_cases.simulation.isolation import isolated, services_to_hide
 from graft.use_cases.simulation.mocked_flows import NamedFlow
@@ -70,7 +70,7 @@ class TestedFlow:
         faults = faults.split(",") if isinstance(faults, str) else faults
         if real:
             require_confinement()
-        compiled = compile_flow(str(flow), allow_outside=True, imported=imported)
+        compiled = compile_with_settings(str(flow), allow_outside=True, imported=imported)
         simulation = compiled.simulation.with_overrides(members, faults, unattended=unattended)
         if mocks is not None:
             simulation = apply_mocks(compiled.plan, simulation, load_mocks(mocks))

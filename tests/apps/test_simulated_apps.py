@@ -1,9 +1,10 @@
 """Background tasks, the runs that they start, and whole apps under `play` and `graft sim`."""
 
 import json
+import os
 import shlex
 import sqlite3
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from decimal import Decimal
 from xml.etree import ElementTree
 
@@ -11,8 +12,11 @@ import pytest
 
 import graft
 from graft.errors import RunConflict, UsageError
-from graft.testing import OtherRun, play
+from graft.testing import OtherRun, play, simulate
+from graft.testing.inherited import INHERITED_ENVIRONMENT
 from graft.use_cases.simulation.app_settings import AppSettings
+from graft.use_cases.simulation.app_targets import check_settings
+from graft.use_cases.simulation.declarations import declared_services
 from tests.support.terminals import graft_process
 
 app = graft.App("simulated", outbox=lambda: sqlite3.connect("shop.db"))
@@ -119,13 +123,68 @@ def test_a_task_that_enqueues_itself_is_stopped():
         ("flows = 1", "must be a table"),
         ("flows.cart.skip = 1", "true or false"),
         ("flows.crat.skip = true", "no flow or task of that name"),
+        ("mock.double = {}\nmock.item = {}\nmock.tripel = {}", "mocks `tripel`"),
         ("[", "pyproject.toml"),
     ],
 )
 def test_invalid_settings_are_refused(tmp_path, line, problem):
     (tmp_path / "pyproject.toml").write_text(f"[tool.graft.sim]\n{line}\n")
     with pytest.raises(UsageError, match=problem):
-        AppSettings.read().check_names(app.flows)
+        check_settings(AppSettings.read(), app.flows)
+
+
+REAL_URL = "postgresql:///real?host=/nonexistent"
+STORE = """
+import os, graft
+
+assert "real" not in os.environ["SHOP_URL"]
+app = graft.App("store")
+
+@graft.task
+def count() -> int:
+    return 1
+
+@app.flow
+def stock():
+    return {"count": count()}
+"""
+
+
+@pytest.fixture
+def settings(tmp_path, monkeypatch):
+    """Declare a service whose variable the test seems to have inherited."""
+    monkeypatch.setenv("SHOP_URL", REAL_URL)
+    monkeypatch.setitem(INHERITED_ENVIRONMENT, "SHOP_URL", REAL_URL)
+    file = tmp_path / "pyproject.toml"
+    file.write_text('[tool.graft.sim]\nservices.SHOP_URL = "postgresql"\nmock.count.returns = 7\n')
+    (tmp_path / "stock_app.py").write_text(STORE)
+    return file
+
+
+@contextmanager
+def failing_lifespan():
+    raise AssertionError("entered")
+    yield
+
+
+def test_play_takes_the_services_and_the_lifespan_of_the_app(settings):
+    urls = []
+    play(caller, mock={caller: lambda: urls.append(os.environ["SHOP_URL"])})
+    assert urls[0] != REAL_URL
+    with pytest.raises(UsageError, match="real tasks could reach SHOP_URL"):
+        play(caller, real=True)
+    settings.write_text(f'tool.graft.sim.lifespan = "{__name__}:failing_lifespan"')
+    with pytest.raises(AssertionError, match="entered"):
+        play(caller, real=True).result()
+
+
+def test_a_flow_that_is_named_directly_has_the_settings_of_its_app(settings, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path.parent)
+    flow = f"{tmp_path}/stock_app.py:stock"
+    assert declared_services(flow) == (("SHOP_URL", "postgresql"),)
+    outputs = []
+    simulate(flow, seeds=5, tier="core").play(lambda run: outputs.append(run.outputs))
+    assert {"count": 7} in outputs
 
 
 SHOP = """

@@ -38,7 +38,10 @@ SCRATCH_PREFIX: Final = "graft-sim-"
 SWITCH: Final = "GRAFT_SIM_CONFINE"
 REQUIRED: Final = (FILES, TRUNCATION, "TCP", "signals", "Unix sockets")
 NOT_OWNED: Final = "this process belongs to another program"
-PYTHON_SERVICES_HINT: Final = 'in Python, that is @flow(sim={"services": {"DATABASE_URL": "postgresql"}})'
+PYTHON_SERVICES_HINT: Final = (
+    'in Python, that is @flow(sim={"services": {"DATABASE_URL": "postgresql"}}); '
+    "an app declares `services` in pyproject.toml, under [tool.graft.sim]"
+)
 SERVICES_HINT: Final = (
     "for a disposable database, read its address from an environment variable, and declare that in [sim.services], "
     'as in DATABASE_URL = "postgresql" or REDIS_URL = "redis"; route HTTP requests with [sim.http]\n'

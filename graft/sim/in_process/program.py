@@ -160,19 +160,24 @@ class Program:
         known = {target.rstrip("_") for target in targets}
         return [tasks[target] for target in sorted(tasks.keys() - known)]
 
-    def mentioned_names(self) -> set[str]:
-        """Return the names and strings in the code of the async flows and their helpers.
+    def mentioned_names(self, others: Iterable[Any] = ()) -> set[str]:
+        """Return the names and strings in the code of the async flows, of other functions, and of their helpers.
 
         A step that no run has reached can have one of these names. Any other is taken for a misspelling.
         """
         names = set[str]()
         functions = [entry.function for entry in self._functions.values() if entry.flow is not None]
+        for other in others:
+            self._add_module(sys.modules.get(other.__module__))
+            functions.append(other)
         for function in functions:
             function = inspect.unwrap(function)
             own = set(_names_in(function.__code__))
             closure = inspect.getclosurevars(function).nonlocals
             for value in (*closure.values(), *_globals_named(own, function.__globals__, self.modules)):
                 helper = getattr(value, "function", value) if type(value).__module__.startswith("graft_dsl") else value
+                if helper is not value:
+                    names.add(getattr(value, "step_name", ""))
                 if inspect.isfunction(helper) and helper not in functions:
                     names.add(helper.__name__)
                     functions += [helper] if _is_in_project(sys.modules.get(helper.__module__)) else []

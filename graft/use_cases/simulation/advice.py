@@ -35,7 +35,6 @@ _SIM_SETTING: Final = re.compile(
 _REWRITES: Final = {
     r'when = "default\(([\w-]+)\.out\.approved, false\)"': r".when(fn.default(\1.approved, False))",
     r'when = "([\w-]+)\.out\.approved"': r".when(\1.approved)",
-    r"\bapproved = true": '"approved": True',
     r"\bretry = \{ attempts = (\d+) \}": r'retry={"attempts": \1}',
     r'\beffect = "': 'effect="',
     r"`\$\{ \S+\.key \}`": r"`ctx.undoes_key` (outside a task, \g<0>)",
@@ -52,6 +51,7 @@ def hint_for_file(hint: str, file: str, *, app_flow: str = "") -> str:
     for pattern, replacement in _REWRITES.items():
         hint = re.sub(pattern, replacement, hint)
     if not app_flow:
+        hint = re.sub(r"\bapproved = true", '"approved": True', hint)
         return _SIM_SETTING.sub(_sim_argument, hint)
     hint = hint.replace(PYTHON_SERVICES_HINT, f"these tables belong in {FILE}")
     own_table = table_header(app_flow).removesuffix("]")

@@ -21,6 +21,7 @@ from graft.errors import GraftError, UsageError
 from graft.plan.sim_settings import Services
 from graft.programs.tracing import PythonTarget, python_target
 from graft.sim.apps import load_django_project
+from graft.sim.flow.steps import task_name
 from graft.sim.full.protection import require_confinement, scratch_root
 from graft.use_cases.flows.flow_objects import compile_in_process
 from graft.use_cases.simulation.app_settings import FILE, AppSettings, table_header
@@ -29,6 +30,7 @@ from graft.use_cases.simulation.isolation import call_isolated
 from graft.use_cases.simulation.service_literals import names_variable, read_services_of_module
 from graft.usercode import importer
 from graft_dsl import Compiled
+from graft_dsl.python.app_tasks import TaskFlow
 from graft_dsl.python.steps import FlowFunction
 
 _LISTING: Final = f"import sys; from {__name__} import _print_listing; _print_listing(*sys.argv[1:])"
@@ -49,12 +51,11 @@ class AppTarget:
         variable = python_target(text)
         if variable is None or not variable.name:
             return None
-        return cls(text, variable, AppSettings.read())
+        return cls(text, variable, AppSettings.read(variable.base))
 
     def services(self) -> Services:
         """Return the services that the settings and the app's own module declare."""
-        services = dict(read_services_of_module(self.text) or ()) | dict(self.settings.services())
-        return tuple(sorted(services.items()))
+        return self.settings.services(read_services_of_module(self.text) or ())
 
     def services_to_hide(self) -> Services:
         """Return the services that the import must not reach. A flow in another module could declare any."""
@@ -92,7 +93,7 @@ class AppTarget:
         if name not in flows:
             hint = importer.did_you_mean(name, flows) or None
             raise UsageError(f"{self.text} has no flow or task `{name}`", hint=hint)
-        self.settings.check_names(flows)
+        check_settings(self.settings, flows)
         base = self.variable.base.resolve()
         settings = self.settings.additions(name, self.variable.module)
         compiled = compile_in_process(flows[name], base, Program().target_of, settings)
@@ -101,6 +102,23 @@ class AppTarget:
             hint = f"declare it in {FILE}, with `services` in {table_header()}"
             raise UsageError(f"the service {min(missing)} must start before the app is imported", hint=hint)
         return compiled
+
+
+def check_settings(settings: AppSettings, flows: Mapping[str, FlowFunction]) -> None:
+    """Raise UsageError if a table or a shared mock belongs to none of an app's flows."""
+    from graft.sim.in_process.program import Program
+
+    settings.check_names(flows)
+    if not settings.shared_mocks:
+        return
+    tasks = [flow.task for flow in flows.values() if isinstance(flow, TaskFlow)]
+    functions = [flow.function for flow in flows.values()] + [task.function for task in tasks]
+    known = Program().mentioned_names(functions).union(flows, (task.step_name for task in tasks))
+    for name in sorted(settings.shared_mocks):
+        if not {name, task_name(name)} & known:
+            hints = [importer.did_you_mean(name, known), f"a computed name belongs in {table_header('NAME')}"]
+            problem = f"{FILE} mocks `{name}` in {table_header()}, but the app has no step of that name"
+            raise UsageError(problem, hint="\n".join(filter(None, hints)))
 
 
 def split_app_flow(flow: str) -> tuple[AppTarget, str] | None:
@@ -154,7 +172,7 @@ def _reasons_to_skip(app: AppTarget) -> dict[str, str] | None:
     flows = app.import_flows()
     if flows is None:
         return None
-    app.settings.check_names(flows)
+    check_settings(app.settings, flows)
     reasons = dict.fromkeys(flows, "")
     for name, flow in flows.items():
         if app.settings.is_skipped(name):

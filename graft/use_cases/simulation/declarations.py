@@ -23,6 +23,7 @@ from graft.plan.sim_settings import Services, is_service_variable
 from graft.programs.tracing import python_target
 from graft.sim.apps import load_django_project
 from graft.use_cases.flows.loading import compile_flow
+from graft.use_cases.simulation.app_settings import AppSettings
 from graft.use_cases.simulation.service_literals import read_services
 from graft.usercode.importer import source_of
 
@@ -43,9 +44,10 @@ def declares_real_tasks(flow: str) -> bool:
 
 def declared_services(flow: str, *, may_import: bool = False) -> Services:
     """Return the `[sim.services]` of a flow. Computed ones are found only with `may_import`. Raises `UsageError`."""
-    if (services := read_services(flow)) is not None:
-        return services
-    return _probe(flow) if may_import else ()
+    services = read_services(flow)
+    if services is None:
+        services = _probe(flow) if may_import else ()
+    return AppSettings.of_flow(flow).services(services)
 
 
 def check_services(flow: str, compiled: Services) -> None:

@@ -34,8 +34,9 @@ from graft.sim.full.protection import Protection, denied_by_kernel, require_conf
 from graft.sim.tiers import CORE, FULL, choose_tier, make_tier
 from graft.use_cases.files import read_text, replace_file
 from graft.use_cases.flows.flow_environments import is_command_line, restart_command
-from graft.use_cases.flows.loading import ALLOW_OUTSIDE, compile_flow
+from graft.use_cases.flows.loading import ALLOW_OUTSIDE
 from graft.use_cases.simulation.advice import advise, advise_on_run, explain_coverage, explain_errors, explain_finding
+from graft.use_cases.simulation.app_settings import compile_with_settings
 from graft.use_cases.simulation.app_targets import split_app_flow
 from graft.use_cases.simulation.declarations import check_services, declared_services, declares_real_tasks
 from graft.use_cases.simulation.isolation import isolated, services_to_hide
@@ -249,7 +250,7 @@ def _simulate(flow: str, options: SimulationOptions, reporter: Reporter) -> int:
             app, name = in_app
             return app.compile(name)
         load_django_project()
-        return compile_flow(flow, allow_outside=options.allow_outside)
+        return compile_with_settings(flow, allow_outside=options.allow_outside)
 
     with isolated(hidden, load) as (compiled, _):
         is_confined = scratch_root() is not None

@@ -15,6 +15,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 
 from graft.errors import GraftError, UsageError
 from graft.plan.sim_settings import Services
+from graft.use_cases.simulation.app_settings import AppSettings
 from graft.use_cases.simulation.declarations import services_in_environment
 from graft.use_cases.simulation.service_literals import read_services_of_module
 
@@ -31,7 +32,9 @@ class Isolated(NamedTuple, Generic[T]):
 def services_to_hide(flow: str) -> Services:
     """Return the services that importing a flow must not reach. A computed declaration could name any of them."""
     services = read_services_of_module(flow)
-    return services_in_environment() if services is None else services
+    if services is None:
+        services = services_in_environment()
+    return AppSettings.of_flow(flow).services(services)
 
 
 def call_isolated(services: Services, function: Callable[[], T]) -> T:

@@ -18,6 +18,7 @@ from graft.sim.flow.cases import CaseResult, run_case
 from graft.use_cases.flows.flow_objects import base_of, compile_in_process
 from graft.use_cases.flows.loading import compile_flow
 from graft.use_cases.flows.validated_params import run_validators
+from graft.use_cases.simulation.app_settings import AppSettings
 from graft.use_cases.simulation.other_flows import with_other_flows
 from graft.values import encode
 from graft.values.registry import LIBRARIES, registered
@@ -25,7 +26,7 @@ from graft_dsl.diagnostics import At, Part, SourceLocation
 from graft_dsl.python.app_tasks import TaskFlow
 from graft_dsl.python.references import fields_of, simplified
 from graft_dsl.python.steps import FlowFunction
-from graft_dsl.reader.sim_override import SIM, SimOverride
+from graft_dsl.reader.sim_override import INHERITED, SIM, SimOverride
 
 if TYPE_CHECKING:
     from graft_dsl import Compiled
@@ -58,13 +59,21 @@ def compile_mocked(
 
     With `target_of`, which names its functions, a flow object is compiled in this process.
     """
-    splice = SimOverride(
-        to_flow_value({"params": params, "mock": mock}), caller, {(SIM,): ()}, may_start_runs=isinstance(flow, TaskFlow)
-    )
-    if target_of is None or not isinstance(flow, FlowFunction):
-        load_django_project()
-        return compile_flow(str(flow), splice=splice, allow_outside=True)
-    return compile_in_process(flow, base_of(flow), target_of, splice)
+
+    def load(table: Mapping[str, Any]) -> Compiled:
+        splice = SimOverride(table, caller, {(SIM,): ()}, may_start_runs=isinstance(flow, TaskFlow))
+        if target_of is None or not isinstance(flow, FlowFunction):
+            load_django_project()
+            return compile_flow(str(flow), splice=splice, allow_outside=True)
+        return compile_in_process(flow, base_of(flow), target_of, splice)
+
+    supplied = to_flow_value({"params": params, "mock": mock})
+    compiled = load(supplied)
+    if not compiled.app:
+        return compiled
+    settings = AppSettings.of_flow(flow).additions(compiled.plan.name, "").table
+    inherited = {key: settings[key] for key in INHERITED if key in settings}
+    return load(inherited | supplied) if inherited else compiled
 
 
 def run_mocked(compiled: Compiled, expected: Expectation) -> CaseResult:

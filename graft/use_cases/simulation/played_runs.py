@@ -11,6 +11,7 @@ import inspect
 import math
 import os
 import re
+import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
@@ -56,6 +57,7 @@ from graft.sim.in_process.attempts import InlineAttempt, run_inline
 from graft.sim.in_process.program import Program, function_of
 from graft.suggestions import closest
 from graft.use_cases.flows.flow_objects import base_of, compile_in_process
+from graft.use_cases.simulation.app_settings import AppSettings, table_header
 from graft.use_cases.simulation.flow_mocks import FlowReplacer, MockableFlow, stand_in_flow, stand_in_task
 from graft.use_cases.simulation.isolation import isolated, services_to_hide
 from graft.use_cases.simulation.mocked_flows import CallingLine, NamedFlow, compile_mocked, to_flow_value, validated
@@ -517,6 +519,8 @@ def play_flow(flow: NamedFlow, options: PlayOptions, caller: CallingLine) -> tup
     if type(options.seed) is not int or options.seed < 0:
         raise UsageError(f"invalid seed: {options.seed!r}", hint="pass an integer from 0 up")
     answers = None if options.answers is None else ScriptedAnswers(options.answers)
+    if _has_real_tasks(options):
+        _require_test_services(flow, options)
     program = Program()
     program.owner = flow.app if isinstance(flow, FlowFunction) else None
     with (
@@ -549,11 +553,30 @@ def play_flow(flow: NamedFlow, options: PlayOptions, caller: CallingLine) -> tup
     return world, result
 
 
+def _has_real_tasks(options: PlayOptions) -> bool:
+    return options.real or any(isinstance(table, dict) and table.get("real") for table in options.mocks.tables.values())
+
+
+def _require_test_services(flow: NamedFlow, options: PlayOptions) -> None:
+    """Raise UsageError if an app's service has its real URL. A decoy comes too late for the modules that read it."""
+    # Django's test runners create this attribute, and replace the databases themselves.
+    is_django_test = hasattr(sys.modules.get("django.core.mail"), "outbox")
+    for name, kind in AppSettings.of_flow(flow).services():
+        url = os.environ.get(name)
+        if url and url == options.inherited.get(name) and not (is_django_test and kind == "postgresql"):
+            raise UsageError(
+                f"real tasks could reach {name}, a service in {table_header()} that the test has not provided",
+                hint="change that variable to a test database before the app is imported, "
+                "at the top of pytest's conftest.py, or use `simulate`, which starts a disposable one",
+            )
+
+
 def _real_services(flow: NamedFlow, options: PlayOptions) -> Services:
     """Return the services of a flow, except those whose variables the test has changed."""
     if isinstance(flow, FlowFunction):
         settings = flow.options().get("sim")
         services = valid_services(settings.get("services") if isinstance(settings, Mapping) else None)
+        services = AppSettings.of_flow(flow).services(services)
     else:
         services = services_to_hide(str(flow))
     return tuple((name, kind) for name, kind in services if os.environ.get(name) == options.inherited.get(name))
@@ -562,8 +585,7 @@ def _real_services(flow: NamedFlow, options: PlayOptions) -> Services:
 def _prepare(flow: NamedFlow, options: PlayOptions, caller: CallingLine, program: Program) -> tuple[Scenario, bool]:
     """Return the scenario, and whether the flow's functions are loaded into this process."""
     mocks = options.mocks
-    has_real = any(isinstance(table, dict) and table.get("real") for table in mocks.tables.values())
-    is_in_process = options.real or has_real or mocks.has_functions or getattr(flow, "is_async", False)
+    is_in_process = _has_real_tasks(options) or mocks.has_functions or getattr(flow, "is_async", False)
     is_in_process |= bool(mocks.tasks or mocks.flows) or isinstance(flow, TaskFlow)
     compiled = compile_mocked(flow, options.params, mocks.tables, caller, program.target_of if is_in_process else None)
     is_in_process |= any(map(is_async, compiled.plan.blocks))

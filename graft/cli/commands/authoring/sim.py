@@ -140,7 +140,7 @@ def command(
     Steps are mocked according to the flow's `[sim.mock]`. Each run is checked against the invariants in `[sim]` and
     several built-in ones. Exits with 1 if any is violated.
 
-    FLOW can also be an app, as `module:app`, or one of its flows and tasks, as `module:app.name`. These also take
+    FLOW can also be an app, as `module:app`, or one of its flows and tasks, as `module:app.name`. An app also takes
     settings from `[tool.graft.sim]` in pyproject.toml.
 
     With --real, all Python tasks and commands execute; otherwise only tasks with `real = true`. They run in a copy of
