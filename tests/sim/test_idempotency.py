@@ -112,7 +112,9 @@ def test_setup_and_snapshot_cover_other_state():
     [
         ("setup", "def f(): 1 / 0", "`real_code:f` failed at real_code.py:[0-9]+: ZeroDivisionError"),
         ("setup", "def f(): Path(__file__).with_name('x').touch()", "`real_code:f` cannot be simulated"),
-        ("setup", "async def f(): pass", "is `async`"),
+        ("snapshot", "async def f(): pass", "is `async`"),
+        ("setup", "async def f(): import asyncio; await asyncio.sleep(1); 1 / 0", "ZeroDivisionError"),
+        ("setup", "async def f(): yield 1 / 0", "ZeroDivisionError"),
         ("setup", "f = 1", "is not callable"),
         ("snapshot", "def f(): pass", "returned None"),
         ("snapshot", "def f(): return object()", "`real_code:f` failed: TypeError"),

@@ -12,12 +12,13 @@ from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
     ExitStack,
+    asynccontextmanager,
     contextmanager,
     nullcontext,
     suppress,
 )
 from functools import cached_property, partial
-from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction
+from inspect import isasyncgenfunction, iscoroutine, iscoroutinefunction, isgeneratorfunction
 from pathlib import Path
 from traceback import extract_tb
 from typing import Any, Final
@@ -144,7 +145,8 @@ class RunEnvironment:
         self._simulation = world.scenario.simulation
         self._settings, self._base = self._simulation.environment, Path(self._simulation.base).resolve()
         self.start_up = StartUp(self._simulation)
-        self._setup, self._snapshot = self._import(self._settings.setup), self._import(self._settings.snapshot)
+        self._setup = import_callable(self._settings.setup, self._base) if self._settings.setup else None
+        self._snapshot = self._import_snapshot(self._settings.snapshot)
         for clock in world.cluster.clocks.values():
             clock.ahead_ms += self._script.sample * SAMPLE_MS
         self.clock, self._variables = TaskClock(lambda: clock.wall() / 1000), ModuleState()
@@ -191,11 +193,10 @@ class RunEnvironment:
         with fakes.watch(call):
             yield
 
-    def _import(self, target: str) -> Callable[[], Any] | None:
+    def _import_snapshot(self, target: str) -> Callable[[], Any] | None:
         function = import_callable(target, self._base) if target else None
         if iscoroutinefunction(function) or isasyncgenfunction(function):
-            hint = "define it with a plain `def`; `setup` may also be an `@asynccontextmanager`"
-            raise UsageError(f"`{target}` in [sim] is `async`", hint=hint)
+            raise UsageError(f"`{target}` in [sim] is `async`", hint="define it with a plain `def`")
         return function
 
     def _open_services(self) -> ServiceRun | None:
@@ -368,11 +369,15 @@ class RunEnvironment:
         random.seed(0)
         self.start_up.start_run(self._cleanup, self._user_code)
         with self._user_code(self._settings.setup):
+            setup = self._setup
             if isgeneratorfunction(self._setup):
-                self._cleanup.enter_context(contextmanager(self._setup)())
-            elif self._setup is not None and isinstance(
-                result := self._setup(), AbstractContextManager | AbstractAsyncContextManager
-            ):
+                setup = contextmanager(self._setup)
+            elif isasyncgenfunction(self._setup):
+                setup = asynccontextmanager(self._setup)
+            result = None if setup is None else setup()
+            if iscoroutine(result):
+                virtual_loop().enter(self.sandbox).complete(result)
+            elif isinstance(result, AbstractContextManager | AbstractAsyncContextManager):
                 enter_lifespan(self._cleanup, self._settings.setup, result, virtual_loop().enter(self.sandbox).hold)
 
     def _tear_down(self) -> None:
