@@ -161,7 +161,7 @@ async def test_a_module_is_imported_when_it_is_first_needed(tmp_path, monkeypatc
     [
         (f"{__name__}:refund", {}, "this release has no function `refund`"),
         ("removed_module:charge", {}, "cannot import `removed_module`"),
-        ("__app__:removed", {}, "this release has no flow `removed`"),
+        ("__app__:removed", {}, "this release has no task `removed`"),
         (f"{__name__}:order", {}, "is not a task"),
         (f"{__name__}:charge", {}, "requires `amount`"),
         (f"{__name__}:charge", {"amount": 1, "currency": "EUR"}, "no parameter `currency`"),

@@ -72,7 +72,7 @@ BUGS: Final[tuple[Bug, ...]] = (
     _bug(
         "28",
         "undo run out of order",
-        "graph:plan_graph",
+        "graph:_plan_graph",
         "undo, body = undo_block(plan.blocks[number], nodes), blocks[number].body",
         "undo, body = undo_block(plan.blocks[number], nodes), blocks[number].body\n"
         "            free = tuple(evolve(node, needs=()) for node in undo.block.nodes)\n"
