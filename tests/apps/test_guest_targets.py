@@ -160,7 +160,7 @@ async def test_a_module_is_imported_when_it_is_first_needed(tmp_path, monkeypatc
     ("target", "arguments", "message"),
     [
         (f"{__name__}:refund", {}, "this release has no function `refund`"),
-        ("removed_module:charge", {}, "cannot import `removed_module`"),
+        ("removed_module:removed_task", {}, "cannot import `removed_module`"),
         ("__app__:removed", {}, "this release has no task `removed`"),
         (f"{__name__}:order", {}, "is not a task"),
         (f"{__name__}:charge", {}, "requires `amount`"),
