@@ -24,7 +24,6 @@ def async_flows(file):
                 yield f"{file.relative_to(EXAMPLES)}:{node.name}"
 
 
-# The flows inside a package are simulated through one at the top of their example.
 FLOWS = [flow for file in sorted(EXAMPLES.glob("*/*.py")) for flow in async_flows(file)]
 
 
@@ -40,7 +39,10 @@ def simulate(flow, directory, *options):
 
 def test_every_async_example_is_simulated():
     flows = [flow for file in EXAMPLES.glob("*/**/*.py") for flow in async_flows(file)]
-    assert {flow.partition("/")[0] for flow in flows} == {flow.partition("/")[0] for flow in FLOWS} >= {"batching"}
+    simulated = {flow.partition("/")[0] for flow in FLOWS}
+    # `test_newsletter.py` simulates that example as a whole app, with its Django settings.
+    assert {flow.partition("/")[0] for flow in flows} - simulated == {"newsletter"}
+    assert "batching" in simulated
 
 
 @pytest.mark.release

@@ -67,6 +67,7 @@ READS: dict[str, Callable[[Embedded, str], Any]] = {
     "progress": lambda graft, run: graft.progress(run),
     "queues": lambda graft, run: graft.queues(graft.wall_time()),
     "resolve_alias": lambda graft, run: pytest.raises(UnknownRun, graft.resolve_alias, "cart"),  # noqa: RUF061
+    "resolve_token": lambda graft, run: pytest.raises(UnknownRun, graft.resolve_token, "unused"),  # noqa: RUF061
     "resources": lambda graft, run: graft.resources(),
     "run_ids": lambda graft, run: graft.run_ids(),
     "run_view": lambda graft, run: (graft.run_view(run), graft.run_view(run, "value")),
