@@ -44,7 +44,7 @@ _CLASSES: Final[dict[str, Any]] = {
 
 @frozen
 class ResultType:
-    """What is known about the result of a flow.
+    """The shape and type of the result of a flow.
 
     Attributes:
         shape: What the flow function returned. For a file, only its containers, with `...` for the rest.
