@@ -38,16 +38,19 @@ class ProcessTree:
         """Return whether a process or thread is the child or was started by it, however indirectly."""
         return pid != self.reaper and self.reaper in lineage(pid)
 
+    def forward_signals(self) -> None:
+        """Forward signals until the child has ended, and ignore them afterwards."""
+        for number in FORWARDED:
+            signal.signal(number, self._forward)
+
     def wait(self) -> int:
-        """Forward signals until the child has ended, and return its wait status. Later signals are ignored."""
+        """Wait until the child has ended, and return its wait status."""
         # A blocking `waitpid` would miss a signal that arrives just before the call, or in another thread.
         reader, writer = os.pipe()
         os.set_blocking(writer, False)
         earlier = signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
         try:
             signal.signal(signal.SIGCHLD, lambda number, frame: None)
-            for number in FORWARDED:
-                signal.signal(number, self._forward)
             while not (ended := os.waitpid(self.reaper, os.WNOHANG))[0]:
                 os.read(reader, 1)
         finally:

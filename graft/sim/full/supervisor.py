@@ -15,6 +15,7 @@ import ipaddress
 import marshal
 import os
 import shutil
+import signal
 import socket
 import struct
 import sys
@@ -117,7 +118,9 @@ def _wait_for_supervisor(channel: socket.socket) -> bool:
     try:
         with channel.makefile("rb") as stream:
             variables, may_filter = marshal.loads(stream.read())
-    except (KeyboardInterrupt, EOFError, ValueError):  # the supervisor reports why
+    except KeyboardInterrupt:
+        os._exit(128 + signal.SIGINT)
+    except (EOFError, ValueError):  # the supervisor reports why
         os._exit(1)
     for name in os.environ.keys() - variables.keys():
         del os.environ[name]
@@ -157,6 +160,8 @@ def _supervise(tree: ProcessTree, channel: socket.socket, root: str, servers: Se
         stack.enter_context(channel)
         if servers is not None:
             stack.enter_context(servers(Path(root)))
+        # The next message starts the simulator, which may be running the user's code before this process waits.
+        tree.forward_signals()
         with suppress(ConnectionError):  # the simulator was killed
             channel.sendall(marshal.dumps((dict(os.environ), seccomp.can_read_memory(tree.reaper))))
             channel.shutdown(socket.SHUT_WR)

@@ -305,6 +305,28 @@ def test_a_signal_arrives_once_whether_it_is_sent_to_the_command_or_its_group(ma
         assert (process.wait(), process.stdout.read()) == (7, "")
 
 
+SLOW_SUPERVISOR = """\
+import os, signal, sys, time
+from graft.platform.process_tree import ProcessTree
+from graft.sim.full.supervisor import protected_process
+reader, writer = os.pipe()
+def interrupt_before_waiting(tree, wait=ProcessTree.wait):
+    os.read(reader, 1)
+    signal.raise_signal(signal.SIGINT)
+    return wait(tree)
+ProcessTree.wait = interrupt_before_waiting
+with protected_process(may_confine=True):
+    signal.signal(signal.SIGINT, lambda *_: sys.exit(7))
+    os.write(writer, b"!")
+    while True:
+        time.sleep(0.05)
+"""
+
+
+def test_signals_are_forwarded_as_soon_as_the_simulator_runs(machine):
+    assert machine.python("-c", SLOW_SUPERVISOR) == (7, "", "")
+
+
 def test_a_signal_that_another_thread_of_the_supervisor_receives_is_forwarded(machine):
     with waiting_simulator(machine) as (process, _):
         os.kill(process.pid, signal.SIGINT)
