@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import inspect
 import math
+import os
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import timedelta
@@ -133,6 +134,8 @@ class App:
         self._directory: Path | None = None
         self._targets: Targets | None = None
         self._around_step: list[AroundStep] = []
+        # From this, `play` learns whether the app's modules could read the URL of a real database.
+        self._environment_at_import = dict(os.environ)
         self.start_hooks: list[StartHook] = []
         self.presence = Presence(self)
 

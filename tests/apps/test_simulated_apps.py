@@ -1,5 +1,6 @@
 """Background tasks, the runs that they start, and whole apps under `play` and `graft sim`."""
 
+import importlib
 import json
 import os
 import shlex
@@ -148,6 +149,20 @@ def count() -> int:
 def stock():
     return {"count": count()}
 """
+EARLY_READER = """
+import os, graft
+
+URL = os.environ["SHOP_URL"]
+app = graft.App("reader")
+
+@graft.task
+def read_url() -> str:
+    return URL
+
+@app.flow
+async def job() -> str:
+    return await read_url()
+"""
 
 
 @pytest.fixture
@@ -176,6 +191,26 @@ def test_play_takes_the_services_and_the_lifespan_of_the_app(settings):
     settings.write_text(f'tool.graft.sim.lifespan = "{__name__}:failing_lifespan"')
     with pytest.raises(AssertionError, match="entered"):
         play(caller, real=True).result()
+
+
+@pytest.mark.parametrize("is_named", [False, True])
+@pytest.mark.parametrize("is_replaced_first", [False, True])
+def test_play_needs_a_url_that_was_replaced_before_the_app_was_imported(
+    settings, monkeypatch, is_replaced_first, is_named
+):
+    name = f"early_reader_{is_replaced_first}_{is_named}"
+    settings.with_name(f"{name}.py").write_text(EARLY_READER)
+    monkeypatch.syspath_prepend(settings.parent)
+    if is_replaced_first:
+        monkeypatch.setenv("SHOP_URL", "postgresql:///test")
+    module = importlib.import_module(name)
+    monkeypatch.setenv("SHOP_URL", "postgresql:///test")
+    flow = f"{name}:job" if is_named else module.job
+    if is_replaced_first:
+        assert play(flow, real=True).result() == "postgresql:///test"
+    else:
+        with pytest.raises(UsageError, match="real tasks could reach SHOP_URL"):
+            play(flow, real=True)
 
 
 def test_a_flow_that_is_named_directly_has_the_settings_of_its_app(settings, tmp_path, monkeypatch):

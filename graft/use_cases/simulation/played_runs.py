@@ -520,7 +520,7 @@ def play_flow(flow: NamedFlow, options: PlayOptions, caller: CallingLine) -> tup
         raise UsageError(f"invalid seed: {options.seed!r}", hint="pass an integer from 0 up")
     answers = None if options.answers is None else ScriptedAnswers(options.answers)
     if _has_real_tasks(options):
-        _require_test_services(flow, options)
+        _require_test_services(flow, options, os.environ)
     program = Program()
     program.owner = flow.app if isinstance(flow, FlowFunction) else None
     with (
@@ -529,6 +529,8 @@ def play_flow(flow: NamedFlow, options: PlayOptions, caller: CallingLine) -> tup
         PlayedApp(prepared.value[0].simulation, getattr(flow, "app", None)) as app,
     ):
         scenario, is_in_process = prepared.value
+        if _has_real_tasks(options) and (owner := program.app_in(scenario.simulation)) is not None:
+            _require_test_services(flow, options, owner._environment_at_import)
         world = PlayedWorld(scenario, program, options, answers, is_in_process=is_in_process, scratch=scratch, app=app)
         if options.until is not None:
             world.max_flow_us = microseconds(options.until)
@@ -557,12 +559,12 @@ def _has_real_tasks(options: PlayOptions) -> bool:
     return options.real or any(isinstance(table, dict) and table.get("real") for table in options.mocks.tables.values())
 
 
-def _require_test_services(flow: NamedFlow, options: PlayOptions) -> None:
+def _require_test_services(flow: NamedFlow, options: PlayOptions, environment: Mapping[str, str]) -> None:
     """Raise UsageError if an app's service has its real URL. A decoy comes too late for the modules that read it."""
     # Django's test runners create this attribute, and replace the databases themselves.
     is_django_test = hasattr(sys.modules.get("django.core.mail"), "outbox")
     for name, kind in AppSettings.of_flow(flow).services():
-        url = os.environ.get(name)
+        url = environment.get(name)
         if url and url == options.inherited.get(name) and not (is_django_test and kind == "postgresql"):
             raise UsageError(
                 f"real tasks could reach {name}, a service in {table_header()} that the test has not provided",

@@ -24,6 +24,7 @@ from graft.cli.options.verbosity import verbosity_options
 from graft.cli.render import styles
 from graft.cli.render.terminal import Paint, note, out, out_json, warn
 from graft.errors import InvalidParams, UnknownRun, UsageError
+from graft.formatting import counted
 from graft.plan.apps import split_app_base
 from graft.plan.placement import anchor_names
 from graft.plan.validators import has_validators
@@ -455,7 +456,7 @@ async def _mention_interrupted(engine: Service, name: str, run_id: str, location
     interrupted = [run async for run in unfinished if run.is_interrupted and run.run_id != run_id]
     if interrupted:
         newest = interrupted[0].run_id
-        others = f", as were {len(interrupted) - 1} older ones" if len(interrupted) > 1 else ""
+        others = f", like {counted(len(interrupted) - 1, 'older one')}" if len(interrupted) > 1 else ""
         note(f"run {newest} of this flow was interrupted{others}; this is a new run")
         note(f"  `graft resume {newest}{location.flags}` continues it; `--id` makes a repeated command do so")
 
