@@ -13,6 +13,7 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 
 from tests.apps.harness import Project
+from tests.support.postgresql import postgresql as postgresql
 from tests.support.terminals import environment
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until_sync
 
@@ -60,6 +61,35 @@ def gunicorn(project):
 @pytest.mark.slow
 def test_its_own_tests_pass(project):
     assert "Ran 5 tests" in manage(project, "test").stderr
+
+
+POSTGRESQL_SETTINGS = """
+from mysite.settings import *
+server = {{"NAME": "postgres", "USER": "graft", "HOST": {host!r}}}
+DATABASES = {{"default": {{"ENGINE": "django.db.backends.postgresql", **server}}}}
+"""
+PLAYED_TEST = """
+from django.test import TestCase
+from graft.testing import play
+from news import flows, models
+
+class Played(TestCase):
+    def test_issue(self):
+        models.Subscriber.objects.create(email="ada@example.com")
+        issue = models.Issue.objects.create(subject="News")
+        play(flows.send_issue, params={"issue_id": issue.pk}, real=True).result()
+        issue.refresh_from_db()
+        assert issue.delivered == 1
+"""
+
+
+@pytest.mark.release
+def test_played_tasks_use_the_test_database_although_the_real_url_is_set(project, tmp_path, postgresql, monkeypatch):
+    monkeypatch.setenv("DATABASE_URL", f"postgresql://graft@/postgres?host={postgresql}")
+    (tmp_path / "pyproject.toml").write_text('tool.graft.sim.services.DATABASE_URL = "postgresql"')
+    (tmp_path / "on_postgresql.py").write_text(POSTGRESQL_SETTINGS.format(host=str(postgresql)))
+    (tmp_path / "played.py").write_text(PLAYED_TEST)
+    assert "Ran 1 test" in manage(project, "test", "--settings=on_postgresql", "played").stderr
 
 
 @pytest.mark.release
