@@ -105,6 +105,8 @@ def open_system(system: System, flows: tuple[str, ...] = ()) -> Iterator[Running
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
         caller = stack.enter_context(subprocess.Popen(command, cwd=code, **pipes))
         yield Running(caller, code, address)
+        # The other systems may have started more processes in the meantime.
+        others.update(*map(descendants, others))
         processes = set(descendants(os.getpid())) - others
     until_sync(lambda: not any(map(is_running, processes)))
 
