@@ -222,6 +222,21 @@ def test_a_flow_that_is_named_directly_has_the_settings_of_its_app(settings, tmp
     assert {"count": 7} in outputs
 
 
+FAILING = """
+import graft
+
+@graft.flow(sim={"params": {"given": 1}})
+async def job(given: int, missing: int) -> None:
+    raise ValueError
+"""
+
+
+def test_a_param_that_equals_the_generated_example_is_not_called_invented(tmp_path):
+    (tmp_path / "failing_job.py").write_text(FAILING)
+    with pytest.raises(UsageError, match="has invented the param `missing`\n"):
+        simulate("failing_job.py:job", seeds=1, tier="core").play()
+
+
 SHOP = """
 import sqlite3
 from pathlib import Path

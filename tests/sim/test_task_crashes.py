@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from graft.errors import UsageError
+from graft.sim.flow.advice_rules import rank_advice
 from graft.sim.flow.sweep import FlowSweep
 from tests.sim.real_flows import findings, problems, real_flow, simulator_of, sweep_tasks, unchanged
 from tests.support.matrices import release_except
@@ -200,8 +201,31 @@ def test_a_step_that_is_starting_is_not_taken_for_a_stuck_one(monkeypatch):
 
 
 def test_a_run_that_fails_because_of_another_is_a_symptom():
-    sweep = sweep_tasks(flow("os.mkdir('out')", faults=["duplicate_run"]))
+    simulator = flow("os.mkdir('out')", faults=["duplicate_run"])
+    sweep = sweep_tasks(simulator)
     assert (sweep.findings, [symptom.kind for symptom in sweep.symptoms]) == ({}, ["second_run"])
+    (advice,) = rank_advice(simulator, sweep, lambda trial: "")
+    assert advice.message.startswith("`load` fails because of another run: FileExistsError")
+
+
+COUNT_VIEW = """\
+sql('''
+    create table if not exists posts(id integer primary key, views);
+    create table if not exists comments(id integer primary key, post references posts);
+    create table if not exists answers(id integer primary key, comment references comments);
+    insert into posts values (1, 1) on conflict (id) do update set views = views + 1;
+    insert or ignore into comments values (1, 1);
+    insert or ignore into answers values (1, 1);
+''')
+"""
+
+
+def test_a_changed_row_is_not_blamed_on_the_tables_that_refer_to_it():
+    assert findings(flow(COUNT_VIEW)).endswith("left (2,) instead of (1,) in shop.db:posts")
+
+
+def test_an_ignored_table_is_not_compared_through_a_foreign_key():
+    assert findings(flow(COUNT_VIEW, sim="ignore = ['shop.db:posts']")) == ""
 
 
 def test_a_crash_is_blamed_for_the_failure_of_a_later_step():

@@ -72,6 +72,7 @@ class Symptom(NamedTuple):
     ]
     step: str
     approval: str = ""
+    error: str = ""  # the exception that a `second_run` has caused
 
 
 class SymptomLog:

@@ -339,7 +339,7 @@ _OBSERVED: Final = {
         "fault, as in `--faults cancel`",
     ),
     "second_run": (
-        "`{}` fails because of another run",
+        "`{}` fails because of another run: {error}",
         "accept work that is already done, as `on conflict do nothing` and `get_or_create` do for a row, "
         "or give overlapping runs their own files or a `concurrency` key",
     ),
@@ -353,15 +353,19 @@ _OBSERVED: Final = {
 
 def _observed(simulator: FlowSimulator, sweep: FlowSweep, rerun: RerunCommand, kind: str) -> Iterator[Advice]:
     message, fix = _OBSERVED[kind]
+    reported = set[str]()
     for symptom, runs in _symptoms(sweep, kind):
+        if symptom.step in reported:
+            continue  # Only its most frequent error is shown.
+        reported.add(symptom.step)
         command = rerun(_shrink(simulator, sweep.first_with[symptom], symptom))
         step = "" if kind in ("unawaited", "assumption") else symptom.step
-        yield Advice(kind, step, message.format(symptom.step), fix, runs, command=command)
+        yield Advice(kind, step, message.format(symptom.step, error=symptom.error), fix, runs, command=command)
 
 
 def _missing_retries(scenario: Scenario, sweep: FlowSweep) -> Iterator[Advice]:
     """Report steps that a failed request or a declared error has failed. An invented error is no evidence."""
-    for (kind, name, _), runs in (*_symptoms(sweep, "request"), *_symptoms(sweep, "transient")):
+    for (kind, name, *_), runs in (*_symptoms(sweep, "request"), *_symptoms(sweep, "transient")):
         node = step.node if (step := scenario.planned.get(name)) else sweep.coverage.calls.get(name)
         mock = scenario.simulation.mocks.get(name, Mock())
         if node is None or not (kind == "request" or any(chance for _, chance in mock.fails)):

@@ -104,8 +104,11 @@ def prepare_scenario(
     load_program = cache(partial(_load_program, founded, simulation, shapes, program))
     has_calls = any(map(is_async, plan.blocks)) or isinstance(simulation.results, CallResults)
     program = load_program() if has_calls else None
+    example_params = frozenset[str]()
     if program is not None and (is_async(plan.root) or plan.root.is_task):
-        simulation = evolve(simulation, params={**program.example_params(plan.root), **simulation.params})
+        examples = program.example_params(plan.root)
+        example_params = frozenset(examples).difference(simulation.params)
+        simulation = evolve(simulation, params={**examples, **simulation.params})
     unchecked = [] if simulation.has_real_steps and founded.setup.tier is not HeapTier else state_invariants(simulation)
     if unchecked:
         simulation = evolve(
@@ -122,7 +125,9 @@ def prepare_scenario(
     ]
     if program is not None:
         scenario = evolve(scenario, setup=tuple(setup_commands(simulation, program.supplied_plan)))
-    return evolve(scenario, gated=gated_steps(planned), slow_us=slow_us, unchecked=tuple(gaps))
+    return evolve(
+        scenario, gated=gated_steps(planned), slow_us=slow_us, unchecked=tuple(gaps), example_params=example_params
+    )
 
 
 def state_invariants(simulation: Simulation) -> list[FlowInvariant]:

@@ -99,6 +99,9 @@ def compare(references: Sequence[Snapshot], actual: Snapshot, unfinished: Contai
             comparison.unstable = [name for name in comparison.unstable if dirname(name) != directory]
             if (examples := _mismatch([contents.items for contents in expected], found.items)) is not None:
                 comparison.differences.append(Difference(f"{directory}/*", expected[0], found, *examples))
+    # A changed row also shows in every row that refers to it, so its own table is reported first.
+    changed = {difference.name for difference in comparison.differences}
+    comparison.differences.sort(key=lambda entry: not (entry.growth or changed.isdisjoint(entry.actual.parents)))
     return comparison
 
 

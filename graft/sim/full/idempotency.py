@@ -54,7 +54,10 @@ _ATOMIC: Final = "write to another name, and move the finished file into place w
 _RECORD_LAST: Final = "record that work is done only after doing it, or in the same transaction"
 _ACCEPT: Final = "make the task accept or clean up what a crashed attempt leaves, such as rows, directories and locks"
 _PROPAGATE: Final = "check the response and let the error propagate, so that the step fails or is retried"
-_KEY: Final = "send an Idempotency-Key header that is the same for every try, such as `ctx.idempotency_key`"
+_KEY: Final = (
+    "if the service accepts one, send an Idempotency-Key header that is the same for every try, such as "
+    "`ctx.idempotency_key`"
+)
 _EXPIRE: Final = (
     "set the expiry time in every attempt, as with EXPIRE … NX, or together with the write, as with SET … EX or MULTI"
 )
@@ -67,13 +70,13 @@ _DEDUPLICATE: Final = {
 """The usual fix for a repeated effect, by `Contents.unit`."""
 _SERVICE_FIXES: Final = {
     "postgresql": "give the row a unique key that is the same in every attempt, such as `ctx.idempotency_key`, and "
-    "insert it with `on conflict do nothing`, or make the change in `graft.database.transact`",
+    "insert it with `on conflict do nothing`, or make the change in `graft.database.transact` or `atransact`",
     "redis": "write under a key that is the same in every attempt, with SET, HSET or SADD, or record "
     "`ctx.idempotency_key` with SET NX in the same Lua script as the change",
 }
 """The usual fix for a repeated insertion, by the kind of service."""
 _UPDATE_FIXES: Final = {
-    "postgresql": "make all its changes in one call of `graft.database.transact`",
+    "postgresql": "make all its changes in one call of `graft.database.transact` or `atransact`",
     "redis": "make them in one Lua script, which first records `ctx.idempotency_key` with SET NX",
 }
 """The usual fix for a repeated update, such as an increment."""
@@ -253,8 +256,10 @@ class RecoveryCheck:
     def _note_failures(self) -> None:
         if len(self._world.injected) == 1 and any(run.status == "failed" for run in self._world.runs):
             for call in self._run.latest.values():
-                if call.error and (self._world.run_fault or self._has_failed_request(call)):
-                    self._world.symptoms.add(Symptom("second_run" if self._world.run_fault else "request", call.name))
+                if call.error and self._world.run_fault:
+                    self._world.symptoms.add(Symptom("second_run", call.name, error=self._text(call.error[:300])))
+                elif call.error and self._has_failed_request(call):
+                    self._world.symptoms.add(Symptom("request", call.name))
 
     def _compare(self, references: Sequence[FinishedRun]) -> Comparison:
         actual = self._run.finished
@@ -408,5 +413,5 @@ def _comparable(run: FinishedRun, transient: set[str], files: set[str]) -> Snaps
     leftovers = set(filter(is_leftover, new.items)) if run.has_crashed else set()
     state = {name: contents for name, contents in run.state.items() if contents.file not in leftovers}
     for file in files.difference((contents.file for contents in run.state.values()), deleted):
-        state |= {name: part for name, part in snapshot_file(Path.cwd(), file).items() if not run.is_ignored(name)}
+        state |= snapshot_file(Path.cwd(), file, run.is_ignored)
     return state | {NEW_FILES: evolve(new, items=Counter(new.items.keys() - leftovers))}

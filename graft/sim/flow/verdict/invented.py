@@ -12,7 +12,6 @@ from typing import Final
 
 from graft.errors import UsageError
 from graft.formatting import join_names
-from graft.plan.calls import is_async
 from graft.plan.sim_settings import mock_table
 from graft.sim.flow.mock_values import is_unconstrained
 from graft.sim.flow.steps import known_name, task_name
@@ -25,7 +24,9 @@ _UNRESTORABLE: Final = re.compile(r"python\.TypeError: (argument|cannot restore)
 def explain_failure(scenario: Scenario, result: FlowResult) -> UsageError:
     """Return the error for a run that has failed without faults."""
     summary, hints = describe_failure(scenario, result)
-    hints.append("add `--seed 0 --only none` to `graft sim` to see the trace")
+    # The sweep of a whole app accepts neither option.
+    command = "graft sim MODULE:APP.NAME" if scenario.simulation.app else "graft sim"
+    hints.append(f"add `--seed 0 --only none` to `{command}` to see the trace")
     return UsageError(summary, hint="\n".join(hints))
 
 
@@ -71,9 +72,6 @@ def _invented_params(scenario: Scenario) -> list[str]:
     """Return the required params that the user has not set."""
     flow = scenario.cluster.graph.plan.root
     simulation = scenario.simulation
-    given = set(simulation.params).union(*(run.params for run in simulation.runs))
-    if scenario.program is not None and (is_async(flow) or flow.is_task):
-        # The examples for an async flow or a task have been added to the user's params.
-        examples = scenario.program.example_params(flow)
-        given -= {name for name, value in examples.items() if simulation.params.get(name) == value}
+    given = set(simulation.params) - scenario.example_params
+    given.update(*(run.params for run in simulation.runs))
     return [param.name for param in flow.params if param.is_required and param.name not in given]

@@ -58,6 +58,7 @@ class Scenario:
     references: dict[object, Any] = Factory(dict)  # the tier's cache of runs without faults
     setup: tuple[Command, ...] = ()  # which create the supplied runs and deployments
     mailboxes: frozenset[Mailbox] = frozenset()  # those to which runs send messages without faults
+    example_params: frozenset[str] = frozenset()  # those of `simulation.params` that the user has not set
     should_end: bool = False  # the main runs are known to end without faults
 
     @property
