@@ -47,7 +47,8 @@ def test_every_async_example_is_simulated():
 
 @pytest.mark.release
 @pytest.mark.parametrize("flow", FLOWS)
-def test_all_tasks_run_and_survive_every_crash(flow, tmp_path):
+def test_all_tasks_run_and_survive_every_crash(flow, tmp_path, monkeypatch):
+    monkeypatch.setenv("PAYMENTS_URL", "http://127.0.0.1:8100")  # The shop's README exports it.
     coverage = simulate(flow, tmp_path)
     assert coverage["tasks"]["real"] == coverage["tasks"]["of"] > 0
     assert all(count["tried"] == count["of"] for count in coverage["task_faults"].values())

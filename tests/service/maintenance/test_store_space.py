@@ -389,7 +389,7 @@ async def test_runs_are_scanned_only_when_some_may_be_paused(autojump_clock: Any
     host: Any = SimpleNamespace(
         driver=SimpleNamespace(full=None, configuration=Configuration(())),
         engine=SimpleNamespace(state=SimpleNamespace(live_runs=live_runs, scopes={(1, 0): Scope()})),
-        orchestrator=SimpleNamespace(is_withdrawn=False),
+        orchestrator=SimpleNamespace(is_withdrawn=False, backlog=SimpleNamespace(is_stopped=False)),
         member="a",
         observers=[],
         propose=propose,
