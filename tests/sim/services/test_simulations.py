@@ -3,7 +3,7 @@
 import json
 import re
 import shlex
-import subprocess
+import signal
 from pathlib import Path
 
 import psutil
@@ -93,13 +93,16 @@ def test_ids_clocks_and_recreated_types_cause_no_finding(machine, jobs):
 @pytest.mark.release
 @pytest.mark.parametrize("victim", ["supervisor", "simulator"])
 def test_no_server_outlives_a_killed_simulation(machine, victim):
-    announce = "print(os.getpid(), file=sys.__stderr__, flush=True)"
+    # The first import is in a child of the simulator.
+    announce = "print(os.getppid(), file=sys.__stderr__, flush=True)\nwhile True: signal.pause()"
     source = BILLING.replace('"postgresql"}', '"postgresql", "REDIS_URL": "redis"}')
-    (machine.home / "billing.py").write_text(f"import os, sys\n{announce}\ninput()\n{source}")
-    with machine.popen("-m", "graft", "sim", "billing.py", "--real", stdin=subprocess.PIPE) as process:
+    (machine.home / "billing.py").write_text(f"import os, signal, sys\n{announce}\n{source}")
+    with machine.popen("-m", "graft", "sim", "billing.py", "--real") as process:
         simulator = psutil.Process(int(process.stderr.readline()))
         descendants = psutil.Process(process.pid).children(recursive=True)
-        assert {"postgres", "redis-server"} <= {descendant.name() for descendant in descendants}
+        names = {other.info["name"] for other in psutil.process_iter(["name"]) if other in descendants}
         (process if victim == "supervisor" else simulator).kill()
+        assert {"postgres", "redis-server"} <= names
+        assert process.wait() == -signal.SIGKILL
         until_sync(lambda: not any(Path(f"/proc/{descendant.pid}/cwd").exists() for descendant in descendants))
     until_sync(lambda: not list(machine.temporary.iterdir()))
