@@ -81,9 +81,11 @@ class Departure:
                     if not run.paused and run.status != "cancelling":
                         host.submitter.submit(PauseRun(run.no, INTERRUPTED, 0, **host.stamp()))
                 busy = [unqualified(run.id) for run in runs if self._needs_time(run)]
-                if not busy:
+                # A run that has just finished may be about to get a successor, which belongs to its family.
+                has_handover = any(hold.is_passing for hold in self._state.alias_holds.values())
+                if not (busy or has_handover):
                     return
-                if trio.current_time() > notice_at:
+                if busy and trio.current_time() > notice_at:
                     notice_at = math.inf
                     notify(f"waiting for the cleanup or the `once` steps of {join_names(busy)} (Ctrl-C to skip)")
                 await trio.sleep(POLL_SECONDS)
