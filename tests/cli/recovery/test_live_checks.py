@@ -15,6 +15,7 @@ from graft.use_cases.live_checks import summarize_checks
 from graft.usercode.loaded_modules import unload_directory
 from graft.usercode.pinned_code import use_code
 from tests.support.background import background_server
+from tests.support.waiting import until_sync
 
 FLOW = """\
 import graft
@@ -131,7 +132,7 @@ def test_all_runs_of_a_deployed_flow_are_upgraded_on_a_server(graft, write, tmp_
         assert (result.code, result.out) == (0, "r1: upgraded\n")
         assert "1 upgraded, 1 already up to date" in result.err
         assert graft("approve", "r1", "hold", "--server", address).code == 0
-        assert '"done":2' in graft("show", "r1", "--json", "--server", address).out
+        until_sync(lambda: '"done":2' in graft("show", "r1", "--json", "--server", address).out)
 
 
 @pytest.mark.parametrize(
