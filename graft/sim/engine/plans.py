@@ -109,6 +109,11 @@ def draw_calls(rng: SplitMix) -> list[Node]:
     return [generator.call(f"c{number}") for number in range(rng.between(1, 7))]
 
 
+def without_check_delays(nodes: tuple[Node, ...]) -> tuple[Node, ...]:
+    """Let negative checks count at once. The default delay outlasts most orphans, which hides races with them."""
+    return tuple(node if node.check is None else evolve(node, check_delay_ms=0) for node in nodes)
+
+
 def change_plan(plan: Plan, rng: SplitMix) -> Plan:
     """Return a new version of a plan with some nodes changed, added or removed."""
     return evolve(plan, blocks=tuple(_changed(block, rng) if rng.chance(600) else block for block in plan.blocks))

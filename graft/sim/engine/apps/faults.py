@@ -14,6 +14,7 @@ from graft.sim.engine import injectors
 from graft.sim.engine.apps.checks import is_parked_by_release
 from graft.sim.engine.apps.scripts import as_async
 from graft.sim.engine.apps.world import CANCELLED, FIRST_RELEASE, LEASE_MS, AppWorker, AppWorld
+from graft.sim.engine.plans import without_check_delays
 from graft.sim.engine.trial import Trial, draw
 from graft.sim.engine.world import MS, key_of
 from graft.sim.faults import Fault
@@ -47,6 +48,9 @@ def draw_app(seed: int) -> Trial:
     for _ in range(rng.between(1, MAX_FAULTS)):
         faults.append(Fault(rng.choice(kinds), rng.below(span_ms) * MS, seed=rng.u64() >> 32))
     faults.sort(key=lambda fault: fault.delay_us)
+    if rng.chance(750):
+        blocks = (evolve(block, nodes=without_check_delays(block.nodes)) for block in plan.blocks)
+        plan = evolve(plan, blocks=tuple(blocks))
     return evolve(trial, plan=plan, faults=tuple(faults), is_flat=False, is_app=True)
 
 

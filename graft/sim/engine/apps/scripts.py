@@ -18,7 +18,7 @@ from graft.engine.records import digest
 from graft.plan import Block, Concurrency, ErrorRecord, Node, Plan, encode
 from graft.plan.actions import PythonAction
 from graft.plan.calls import EVENTS, FUNCTION_NAME, Activation, Call, NewCall
-from graft.sim.engine.plans import COMPUTED, POOLS, draw_calls, draw_flow_calls
+from graft.sim.engine.plans import COMPUTED, POOLS, draw_calls, draw_flow_calls, without_check_delays
 from graft.sim.rng import SplitMix
 from graft.statuses import SUSPENDED
 
@@ -54,6 +54,8 @@ def draw_script(rng: SplitMix) -> tuple[Stage, ...]:
         count = rng.between(1, 3)
         stages.append(Stage(tuple(calls[:count]), is_optional=rng.chance(300), flows=flows))
         del calls[:count]
+    if rng.chance(750):
+        stages = [evolve(stage, calls=without_check_delays(stage.calls)) for stage in stages]
     return tuple(stages)
 
 
