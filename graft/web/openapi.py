@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import json
 import sys
+from collections.abc import Iterator
 from types import NoneType
 from typing import Any, Final
 
@@ -110,16 +111,36 @@ class _Builder:
         (schema,), components = msgspec.json.schema_components([record], ref_template=REFERENCE)
         for part in (schema, *components.values()):
             _complete_arrays(part)
+        omitted = set(_unset_fields(msgspec.inspect.type_info(record), set()))
         for name, component in components.items():
             if "description" in component:  # Python 3.13 strips the indentation of docstrings
                 component["description"] = inspect.cleandoc(component["description"])
-            if "properties" in component:  # a response always has every field
-                component |= {"additionalProperties": False} if is_request else {"required": [*component["properties"]]}
+            if "properties" in component and is_request:
+                component["additionalProperties"] = False
+            elif "properties" in component:
+                # A response also has the fields that hold their defaults.
+                component["required"] = [key for key in component["properties"] if (name, key) not in omitted]
             if self.schemas.setdefault(name, component) != component:
                 raise TypeError(
                     f"two records of the HTTP API are named {name}, or one is both a request and a response"
                 )
         return schema
+
+
+def _unset_fields(info: object, visited: set[type]) -> Iterator[tuple[str, str]]:
+    """Yield the record's name and the field's for each field within a type that defaults to UNSET, which JSON omits."""
+    if isinstance(info, msgspec.inspect.DataclassType | msgspec.inspect.StructType):
+        if info.cls in visited:
+            return
+        visited.add(info.cls)
+        for field in info.fields:
+            if not field.required and field.default is field.default_factory is msgspec.NODEFAULT:
+                yield info.cls.__name__, field.encode_name
+    if isinstance(info, msgspec.Struct):
+        info = msgspec.structs.astuple(info)
+    if isinstance(info, tuple):
+        for child in info:
+            yield from _unset_fields(child, visited)
 
 
 def _complete_arrays(schema: Schema) -> None:

@@ -3,6 +3,7 @@
 import msgspec
 
 from graft.errors import InvalidParams
+from graft.plan import ErrorRecord
 from graft.transport.statuses import MAX_TEXT_BYTES, decode_error, encode_error
 from graft.web.auth.local import LocalAccess
 from graft.web.openapi import build_document
@@ -60,6 +61,11 @@ def test_every_array_in_the_document_has_items():
         yield from (array for child in children for array in arrays(child))
 
     assert not [array for array in arrays(build_document()) if not {"items", "prefixItems"} & array.keys()]
+
+
+def test_the_schema_requires_only_the_fields_that_every_error_has():
+    required = build_document()["components"]["schemas"]["ErrorRecord"]["required"]
+    assert set(required) == msgspec.to_builtins(ErrorRecord("rejected", "")).keys()
 
 
 async def test_a_link_of_an_earlier_process_is_explained(api, nursery):
