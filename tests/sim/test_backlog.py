@@ -13,7 +13,7 @@ from tests.support.matrices import sizes
 
 
 @pytest.mark.slow
-@sizes("seeds", 2, 60)
+@sizes("seeds", 3, 60)
 def test_shelving_changes_no_outcome(seeds):
     fired = Counter()
     for seed in range(seeds):
