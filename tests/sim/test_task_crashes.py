@@ -224,8 +224,19 @@ def test_a_changed_row_is_not_blamed_on_the_tables_that_refer_to_it():
     assert findings(flow(COUNT_VIEW)).endswith("left (2,) instead of (1,) in shop.db:posts")
 
 
-def test_an_ignored_table_is_not_compared_through_a_foreign_key():
-    assert findings(flow(COUNT_VIEW, sim="ignore = ['shop.db:posts']")) == ""
+ASSIGN_NEXT = """\
+sql('''
+    create table if not exists agents(id integer primary key, name);
+    create table if not exists tickets(id integer primary key, agent references agents);
+    insert or ignore into agents values (1, 'Ann'), (2, 'Bob');
+    insert into tickets values (1, 1) on conflict (id) do update set agent = agent + 1;
+''')
+"""
+
+
+def test_a_reference_to_the_wrong_row_of_an_ignored_table_is_found():
+    found = findings(flow(ASSIGN_NEXT, sim="ignore = ['shop.db:agents']"))
+    assert found.endswith("left (('Bob',),) instead of (('Ann',),) in shop.db:tickets")
 
 
 def test_a_crash_is_blamed_for_the_failure_of_a_later_step():

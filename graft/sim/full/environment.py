@@ -450,7 +450,7 @@ class RunEnvironment:
             return {}
         with self._user_code("snapshot"), unconfined():
             snapshot = snapshot_files(view, self._is_ignored) | self.router.snapshot()
-            snapshot |= {} if self.services is None else self.services.snapshot(self._is_ignored)
+            snapshot |= {} if self.services is None else self.services.snapshot()
             snapshot |= snapshot_value("world", self.world.steps.world.facts(), depth=2)
         if self._snapshot is not None:
             state = (self._early_snapshot() or {}) if is_early else self._user_state()
@@ -506,7 +506,8 @@ class RunEnvironment:
         """Pass the changes of the steps to the run's review, once the sandbox is closed."""
 
         def original(file: str) -> Snapshot:
-            return snapshot_file(Path.cwd(), file, self.finished.is_ignored)
+            parts = snapshot_file(Path.cwd(), file)
+            return {name: part for name, part in parts.items() if not self.finished.is_ignored(name)}
 
         if self._changes is not None:
             self.world.review.history = self._changes.history(original, {gap.subject for gap in self._undo_fakes})

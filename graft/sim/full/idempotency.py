@@ -413,5 +413,5 @@ def _comparable(run: FinishedRun, transient: set[str], files: set[str]) -> Snaps
     leftovers = set(filter(is_leftover, new.items)) if run.has_crashed else set()
     state = {name: contents for name, contents in run.state.items() if contents.file not in leftovers}
     for file in files.difference((contents.file for contents in run.state.values()), deleted):
-        state |= snapshot_file(Path.cwd(), file, run.is_ignored)
+        state |= {name: part for name, part in snapshot_file(Path.cwd(), file).items() if not run.is_ignored(name)}
     return state | {NEW_FILES: evolve(new, items=Counter(new.items.keys() - leftovers))}

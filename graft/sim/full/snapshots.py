@@ -61,8 +61,6 @@ class Contents:
 
 Snapshot = dict[str, Contents]
 """The parts of the state, by names such as `out.csv`, `shop.db:sales` and `world.mail.sent`."""
-IsIgnored = Callable[[str], bool]
-"""A test of whether the part with a name is left out of comparisons."""
 
 
 def has_timestamp(text: str) -> bool:
@@ -106,7 +104,7 @@ def written_files(view: ScratchView) -> list[str]:
     return [name for name in names if (view.cwd / name).is_file()]
 
 
-def snapshot_files(view: ScratchView, is_ignored: IsIgnored) -> Snapshot:
+def snapshot_files(view: ScratchView, is_ignored: Callable[[str], bool]) -> Snapshot:
     """Capture the files that were written, added or deleted in the working directory."""
 
     def compared(names: Iterable[str]) -> list[str]:
@@ -115,23 +113,23 @@ def snapshot_files(view: ScratchView, is_ignored: IsIgnored) -> Snapshot:
     _, added, deleted = view.changes()
     snapshot: Snapshot = {}
     for name in compared(written_files(view)):
-        snapshot |= snapshot_file(view.cwd, name, is_ignored)
+        snapshot |= snapshot_file(view.cwd, name)
     return snapshot | {
         NEW_FILES: Contents("file", Counter(compared(added))),
         DELETED_FILES: Contents("file", Counter(compared(deleted))),
     }
 
 
-def snapshot_file(directory: Path, name: str, is_ignored: IsIgnored) -> Snapshot:
-    """Capture a file, or nothing if it is ignored or does not exist."""
+def snapshot_file(directory: Path, name: str) -> Snapshot:
+    """Capture a file, or nothing if it does not exist."""
     file = directory / name
-    if is_ignored(name) or not file.is_file():
+    if not file.is_file():
         return {}
     if (tables := read_tables(file, name)) is not None:
         if file.suffix in DELIMITERS and name in tables:
             table = tables[name]
             tables[name] = evolve(table, rows=[table.columns, *table.rows])
-        return snapshot_tables(tables, name, is_ignored)
+        return snapshot_tables(tables, name)
     with file.open("rb") as stream:
         header = stream.read(4)
     with suppress(zipfile.BadZipFile, gzip.BadGzipFile, zlib.error, EOFError, UnicodeDecodeError):
@@ -154,30 +152,27 @@ def _text_contents(text: str, name: str) -> Contents:
     return Contents.of("line", map(repr, text.splitlines()), name)
 
 
-def snapshot_tables(tables: Mapping[str, Table], source: str, is_ignored: IsIgnored) -> Snapshot:
+def snapshot_tables(tables: Mapping[str, Table], source: str) -> Snapshot:
     """Capture the tables of a file or a database. `source` names it, as its effects do."""
     snapshot = {}
     for name, table in tables.items():
-        if not is_ignored(name):
-            rows = map(repr, _resolve_rows(table, tables, MAX_REFERENCE_DEPTH, is_ignored))
-            parents = frozenset(table.references.values()) - {name}
-            snapshot[name] = evolve(Contents.of("row", rows, source), parents=parents)
+        rows = map(repr, _resolve_rows(table, tables, MAX_REFERENCE_DEPTH))
+        parents = frozenset(table.references.values()) - {name}
+        snapshot[name] = evolve(Contents.of("row", rows, source), parents=parents)
     return snapshot
 
 
-def _resolve_rows(
-    table: Table, tables: Mapping[str, Table], depth: int, is_ignored: IsIgnored
-) -> Iterator[tuple[Any, ...]]:
+def _resolve_rows(table: Table, tables: Mapping[str, Table], depth: int) -> Iterator[tuple[Any, ...]]:
     """Yield the rows without generated ids. A foreign key that holds one is replaced by the row that it refers to.
 
-    An ellipsis stands for the rows of an ignored table, and for those more than `depth` tables away, as in a cycle.
+    That holds for an ignored table too, or a reference to the wrong row would pass. An ellipsis stands for the rows
+    that are more than `depth` tables away, as in a cycle.
     """
     parents: dict[str, dict[Any, Any]] = {}
     for column, name in table.references.items():
         if (parent := tables.get(name)) is not None and parent.generated:
             ids = [row[parent.columns.index(parent.generated)] for row in parent.rows]
-            is_compared = depth > 0 and not is_ignored(name)
-            rows = _resolve_rows(parent, tables, depth - 1, is_ignored) if is_compared else repeat("…")
+            rows = _resolve_rows(parent, tables, depth - 1) if depth else repeat("…")
             parents[column] = dict(zip(ids, rows, strict=False))
     kept = [(index, parents.get(name)) for index, name in enumerate(table.columns) if name != table.generated]
     for row in table.rows:

@@ -22,7 +22,7 @@ from graft.sim.flow.cluster import FlowCluster
 from graft.sim.flow.interfaces import NotSimulated
 from graft.sim.full.calls import TaskCall
 from graft.sim.full.sandbox import Sandbox
-from graft.sim.full.snapshots import IsIgnored, Snapshot
+from graft.sim.full.snapshots import Snapshot
 from graft.sim.full.tables import Table
 from graft.sim.heap import MICRO
 from graft.sim.services.links import Activity, Link, Sender, local_port
@@ -126,13 +126,10 @@ class ServiceRun(trio.abc.Instrument):
         self._proxy.settle()
         return {name: table for database in self._proxy.databases.values() for name, table in database.tables().items()}
 
-    def snapshot(self, is_ignored: IsIgnored) -> Snapshot:
+    def snapshot(self) -> Snapshot:
         """Return the committed state, for comparison."""
         self._proxy.settle()
-        snapshot: Snapshot = {}
-        for database in self._proxy.databases.values():
-            snapshot |= database.snapshot(is_ignored)
-        return snapshot
+        return {name: part for database in self._proxy.databases.values() for name, part in database.snapshot().items()}
 
     def read_sequences(self) -> Sequences:
         """Return the values that PostgreSQL's sequences have reached."""

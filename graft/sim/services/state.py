@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from graft.sim.full.snapshots import IsIgnored, Snapshot
+from graft.sim.full.snapshots import Snapshot
 from graft.sim.full.tables import Table
 
 Address = tuple[str, int] | str
@@ -30,7 +30,7 @@ class Database(Protocol):
     def tables(self) -> dict[str, Table]:
         """Return the committed state, by names such as `DATABASE_URL:orders`."""
 
-    def snapshot(self, is_ignored: IsIgnored) -> Snapshot:
+    def snapshot(self) -> Snapshot:
         """Return the committed state that runs are compared by, under the same names."""
 
     def close(self) -> None:

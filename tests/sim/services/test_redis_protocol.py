@@ -344,7 +344,7 @@ def test_each_type_is_read_by_its_meaning(client, database, task):
         "/1:string": [{"value": "1"}],
         "/channels:news": [{"value": "hello"}, {"value": "hello"}],
     }
-    snapshot = database.snapshot(lambda name: False)
+    snapshot = database.snapshot()
     assert database.tables().keys() - snapshot.keys() == {"REDIS_URL:lock"}
     assert snapshot["REDIS_URL/channels:news"].items == {"'hello'": 1}
 

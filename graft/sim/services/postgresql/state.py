@@ -11,7 +11,7 @@ import msgspec
 
 from graft.errors import UsageError
 from graft.sim.full.protection import allow_connections
-from graft.sim.full.snapshots import IsIgnored, Snapshot, snapshot_tables
+from graft.sim.full.snapshots import Snapshot, snapshot_tables
 from graft.sim.full.tables import Table
 from graft.sim.services.postgresql.connections import Server, explained, quote
 from graft.sim.services.postgresql.schema import USER_RELATION, Checkpoint
@@ -146,8 +146,8 @@ class PostgresqlDatabase:
     def cancel_statement(self, pid: int) -> None:
         self._connection.execute("select pg_cancel_backend(%s)", [pid])
 
-    def snapshot(self, is_ignored: IsIgnored) -> Snapshot:
-        return snapshot_tables(self.tables(), self._variable, is_ignored)
+    def snapshot(self) -> Snapshot:
+        return snapshot_tables(self.tables(), self._variable)
 
     def tables(self) -> dict[str, Table]:
         """Return the committed rows. Their values are JSON, in which a timestamp is a string in ISO format."""

@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 
 from graft.errors import UsageError
 from graft.sim.full import protection
-from graft.sim.full.snapshots import Contents, IsIgnored, Snapshot
+from graft.sim.full.snapshots import Contents, Snapshot
 from graft.sim.full.tables import Table
 from graft.sim.services.redis import virtual
 from graft.sim.services.redis.commands import CommandTable
@@ -196,7 +196,7 @@ class RedisDatabase:
         channels = {name: Table(["value"], [[text] for text in texts]) for name, texts in self._channels()}
         return {key.name: key.table for key in self._keys()} | channels
 
-    def snapshot(self, is_ignored: IsIgnored) -> Snapshot:
+    def snapshot(self) -> Snapshot:
         """Return the state to compare. A message counts once, since PUBLISH promises no exactly-once delivery."""
         snapshot = {
             key.name: Contents.of(key.unit, [": ".join(map(repr, row)) for row in key.table.rows], self._variable)
@@ -205,7 +205,7 @@ class RedisDatabase:
         }
         for name, texts in self._channels():
             snapshot[name] = Contents.of("published message", map(repr, dict.fromkeys(texts)), self._variable)
-        return {name: part for name, part in snapshot.items() if not is_ignored(name)}
+        return snapshot
 
     def expiring_keys(self) -> list[str]:
         """Return the names of the keys that `snapshot` omits."""
