@@ -204,7 +204,9 @@ def release(session: nox.Session) -> None:
     _sync(session, "--extra=test", "--group=release")
     for installer in sorted(Path(".ci").glob("install-*")):
         session.run_install(installer.absolute(), external=True)
-    session.run("pytest", "-n", "auto", "-m", "release", env={"GRAFT_TEST_SERVERS": "required"})
+    failover = "tests/apps/acceptance/test_backlog_failover.py"  # It counts elections, so it needs idle processors.
+    session.run("pytest", failover)
+    session.run("pytest", "-n", "auto", "-m", "release", f"--ignore={failover}", env={"GRAFT_TEST_SERVERS": "required"})
     session.run("pytest", "-n", "auto", "docs", env={"GRAFT_TEST_FORK": "0"})  # every command with its own imports
     session.notify("simulate", ["--seeds", "0:300", "--jobs", "2", "--quiet"])
     session.notify("simulate_engine", ["--seeds", "0:500", "--jobs", "2", "--quiet"])
