@@ -8,7 +8,6 @@ import psycopg
 import pytest
 
 from graft.errors import UsageError
-from graft.sim.full.snapshots import Contents, _rows
 from graft.sim.services.servers import open_database, provide_servers
 
 pytestmark = pytest.mark.slow
@@ -76,8 +75,7 @@ def client(server, database):
 
 
 def compared(database):
-    tables = database.tables()
-    return {name: Contents.of("row", _rows(table, tables)).items for name, table in tables.items()}
+    return {name: contents.items for name, contents in database.snapshot().items()}
 
 
 def test_a_reset_drops_every_kind_of_object(database, client):
