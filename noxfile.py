@@ -204,6 +204,8 @@ def release(session: nox.Session) -> None:
     _sync(session, "--extra=test", "--group=release")
     for installer in sorted(Path(".ci").glob("install-*")):
         session.run_install(installer.absolute(), external=True)
+    # With `-n`, pytest reports a file that it cannot import only after all the other tests.
+    session.run("pytest", "--collect-only", "-qq", "-m", "release", silent=True)
     failover = "tests/apps/acceptance/test_backlog_failover.py"  # It counts elections, so it needs idle processors.
     session.run("pytest", failover)
     session.run("pytest", "-n", "auto", "-m", "release", f"--ignore={failover}", env={"GRAFT_TEST_SERVERS": "required"})
