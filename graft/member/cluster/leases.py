@@ -13,6 +13,9 @@ The member shortens its lease to allow for clock drift, so failover is not delay
 A grant carries the commit index. The member starts an attempt only once it has applied that index and the attempt is
 still assigned to it, which forces it to catch up after a restart or a partition.
 
+A renewal without a reply is repeated, but its reply still counts if it arrives later. A busy leader can be slow to
+answer every renewal, and the member would otherwise lose a lease that the leader keeps granting.
+
 A grant also carries the leader's lease duration, and the shorter duration applies. Otherwise a member configured with
 a longer lease would keep running attempts that have been reassigned.
 
@@ -51,6 +54,14 @@ _decode_incarnation = msgspec.msgpack.Decoder(int).decode
 _decode_grant = msgspec.msgpack.Decoder(tuple[int, float]).decode
 
 
+@define(eq=False)
+class _Request:
+    """A renewal that this member has sent to the leader. `number` is that of its RPC."""
+
+    sent: float
+    number: int = 0
+
+
 class Lease:
     """The member's side: registers, renews its lease, and stops its attempts when the lease expires.
 
@@ -75,8 +86,13 @@ class Lease:
         self._until = -math.inf
         self._commit = 0
         self._is_leaving = False
-        self._request_number = 0
-        self._timeout = Timer(runtime, lambda: rpc.give_up(self._request_number))
+        # The renewals whose grants would extend the lease, oldest first.
+        self._requests: list[_Request] = []
+        # The renewal whose reply or timeout will schedule the next one.
+        self._awaited: _Request | None = None
+        # Set by a late rejection of this incarnation, which the next renewal acts on.
+        self._is_declared_dead = False
+        self._timeout = Timer(runtime, self._timed_out)
         self._retry = Timer(runtime, self._renew)
         self._expiry = Timer(runtime, self._check_expiry)
         self.holds = False
@@ -88,6 +104,7 @@ class Lease:
 
     def start_with_lease(self) -> None:
         """Start as a registered member that was just granted a lease, as members of a simulated cluster do."""
+        self._runtime.call_later(self._times.period, self._renew)
         self._extend(self._clock.monotonic(), commit=0)
 
     def role_changed(self) -> None:
@@ -145,28 +162,57 @@ class Lease:
             raise result
         self._schedule_refresh()
 
-    # Renewal. Invariant: at most one renewal is in flight or scheduled.
+    # Renewal. Invariant: at most one renewal is awaited or scheduled.
 
     def _renew(self) -> None:
         sent, leader, incarnation = self._clock.monotonic(), self._host.driver.leader, self._host.attempts.incarnation
-        if leader is None:
+        if self._is_declared_dead:
+            self._rejected(UNKNOWN)
+        elif leader is None:
             self._rejected("no_leader")
         elif leader == self._host.member:
             self._runtime.read_index(partial(self._confirmed_locally, sent, incarnation), patient=self.holds)
         elif self._host.driver.full is not None and self._host.driver.applied < self._commit:
             self._rejected("store_full")
         else:
+            self._abandon_requests(sent_by=sent - self._times.held)
+            request = _Request(sent)
+            self._requests.append(request)
+            self._awaited = request
             self._timeout.start(self._times.period)
-            self._request_number = self._rpc.request(
-                leader, RENEWAL, _encode(incarnation), partial(self._replied, sent)
-            )
+            request.number = self._rpc.request(leader, RENEWAL, _encode(incarnation), partial(self._replied, request))
 
-    def _replied(self, sent: float, reply: RpcReply) -> None:
+    def _timed_out(self) -> None:
+        self._awaited = None
+        self._runtime.call_later(0, self._rejected, "no_answer")
+
+    def _abandon_requests(self, sent_by: float) -> None:
+        """Ignore the replies to the renewals that were sent at or before `sent_by`."""
+        while self._requests and self._requests[0].sent <= sent_by:
+            self._rpc.give_up(self._requests.pop(0).number)
+
+    def _replied(self, request: _Request, reply: RpcReply) -> None:
+        if request is not self._awaited:
+            if reply.refused in ("", UNKNOWN):
+                self._runtime.call_later(0, self._replied_late, request, reply)
+            return
+        self._awaited = None
         self._timeout.cancel()
         if reply.refused:
             self._runtime.call_later(0, self._rejected, reply.refused)
         else:
-            self._runtime.call_later(0, self._granted, reply.source, sent, *_decode_grant(reply.body))
+            self._runtime.call_later(0, self._granted, reply.source, request.sent, *_decode_grant(reply.body))
+
+    def _replied_late(self, request: _Request, reply: RpcReply) -> None:
+        """Handle the reply to a renewal that timed out. The next renewal is already awaited or scheduled."""
+        if request not in self._requests:
+            return
+        if reply.refused == UNKNOWN:
+            self._is_declared_dead = True
+        else:
+            commit, lease = _decode_grant(reply.body)
+            self._adopt_duration(reply.source, lease)
+            self._extend(request.sent, commit)
 
     def _confirmed_locally(self, sent: float, incarnation: int, commit: int | Exception) -> None:
         if isinstance(commit, Exception):
@@ -180,6 +226,8 @@ class Lease:
         if reason != UNKNOWN:
             self._retry.start(self._times.period / 4)
             return
+        self._is_declared_dead = False
+        self._abandon_requests(sent_by=math.inf)
         self._check_expiry()  # after a stall, the rejection can overtake the expiry timer
         self.holds, self._until = False, -math.inf  # the cluster has declared this incarnation dead
         if not self._is_leaving:
@@ -187,17 +235,23 @@ class Lease:
             self._register()
 
     def _granted(self, leader: str, sent: float, commit: int, lease: float) -> None:
+        self._adopt_duration(leader, lease)
+        # The leader's own renewals have no timeout. After a slow one, little of the lease is left for a pause.
+        is_slow = self._clock.monotonic() - sent > self._times.period
+        self._runtime.call_later(0 if is_slow else self._times.period, self._renew)
+        self._extend(sent, commit)
+
+    def _adopt_duration(self, leader: str, lease: float) -> None:
         if lease != self._leader_lease:
             configured, self._leader_lease = self._configured.lease, lease
             self._times = evolve(self._configured, lease=min(lease, configured))
             if lease != configured:
                 message = "`engine.lease` is %g s here but %g s on leader %s; the shorter one applies: make them equal"
                 log.warning(message, configured, lease, leader)
-        self._extend(sent, commit)
 
     def _extend(self, sent: float, commit: int) -> None:
+        self._abandon_requests(sent_by=sent)
         self._until, self._commit = sent + self._times.held, commit
-        self._runtime.call_later(self._times.period, self._renew)
         self.holds = self.holds or self._clock.monotonic() < self._until
         self._check_expiry()  # a late grant may have expired already
         if self.holds:
