@@ -8,10 +8,10 @@ from typing import Any, BinaryIO
 
 import trio
 
-from graft.api.channels import put
 from graft.client.calls import ClientCalls
 from graft.errors import StoreCorrupt
 from graft.transport.channel import Channel
+from graft.transport.eager import put
 from graft.transport.proto import graft_pb2 as pb
 
 

@@ -15,7 +15,6 @@ from typing import Final
 import trio
 from attrs import define, evolve
 
-from graft.api.channels import put
 from graft.api.inspection import LogQuery, LogSlice
 from graft.api.logs import LogLine
 from graft.api.protocol import OnMemberLost
@@ -24,6 +23,7 @@ from graft.client.link import Link, is_transient
 from graft.client.streams import Pump, background_stream, poll_while_crowded, resumable_stream
 from graft.errors import GraftError, NoQuorum
 from graft.transport.channel import Channel
+from graft.transport.eager import put
 from graft.transport.proto import graft_pb2 as pb
 
 POLL_SECONDS: Final = 2.0  # how often to check for new or recovered members while following

@@ -19,7 +19,6 @@ import msgspec
 import trio
 from attrs import define, field, frozen
 
-from graft.api.channels import acquire, put, take
 from graft.api.interaction import WAIT_SECONDS
 from graft.api.spilled_values import is_oversized
 from graft.api.starts import TOKENS_SINCE, Message, Start, new_run_id, queueing_of
@@ -38,6 +37,7 @@ from graft.plan.queueing import QUEUEING_SINCE
 from graft.plan.start_context import CONTEXT_SINCE, has_custom_keys, stored_context
 from graft.transport.channel import Channel
 from graft.transport.compatibility import start_error
+from graft.transport.eager import acquire, put, take
 from graft.transport.framing import frame
 from graft.transport.peer_stream import PeerStream, StreamClosed
 from graft.transport.proto import graft_pb2 as pb

@@ -14,7 +14,6 @@ import msgspec
 import trio
 from attrs import define
 
-from graft.api.channels import items, put
 from graft.api.run_query import RunPage, RunQuery
 from graft.api.runs import EventView, RunSummary
 from graft.api.wire import decode_value, unpack
@@ -22,6 +21,7 @@ from graft.client.link import Link, is_transient
 from graft.errors import GraftError, Rejected, UsageError
 from graft.statuses import FINAL
 from graft.transport.channel import Channel
+from graft.transport.eager import items, put
 from graft.transport.proto import graft_pb2 as pb
 
 BUFFER: Final = 256  # items

@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import trio
 from attrs import define, evolve
 
-from graft.api.channels import EagerSemaphore
 from graft.api.deployed_flows import deployed_start
 from graft.api.interaction import WAIT_SECONDS, PublishedView, ReplyView, StreamPage
 from graft.api.json_records import walk_steps
@@ -51,6 +50,7 @@ from graft.sdk.transfers import prepare_transfer
 from graft.service.queries.history import FILES
 from graft.statuses import APPROVAL, BAD, FINAL
 from graft.storage.blobs.buffers import Blobs
+from graft.transport.eager import EagerSemaphore
 from graft.use_cases.cooperation.related_runs import RelatedRuns, resume_all, resume_interrupted
 from graft.use_cases.data_directory import find_step
 from graft.use_cases.flows.bundles import prepare_base

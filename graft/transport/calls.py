@@ -22,6 +22,7 @@ from graft.observability.audit import Audit, AuditRecord, RepeatFilter
 from graft.observability.correlation import REQUEST_ID_HEADER, start_request
 from graft.security.roles import ROLES
 from graft.transport.call_stream import Send, unwrap
+from graft.transport.eager import acquire
 from graft.transport.grpclib_adapter import reflection_handlers
 from graft.transport.health import CHECK, WATCH, Health
 from graft.transport.http2 import Headers
@@ -35,7 +36,12 @@ from graft.transport.statuses import TRAILER, encode_error, error_to_status, sta
 
 log = logging.getLogger(__name__)
 
-MAX_CONCURRENT_REQUESTS = 256  # per stream; beyond this, flow control pushes back on the client
+MAX_CONCURRENT_REQUESTS = 128
+"""The most streamed requests that a server handles at once, and the most that one stream may have without a reply.
+
+Beyond this, flow control pushes back on the clients. The limit covers all streams together, because a lease renewal
+waits for the entries that are ahead of it in the log. Otherwise a few bulk clients could make the members look dead.
+"""
 
 
 @frozen
@@ -143,6 +149,7 @@ class CallDispatcher:
     running: dict[ServerCall, Caller] = Factory(dict)
     _limiter: RateLimiter = Factory(lambda self: RateLimiter(self.limits.rates), takes_self=True)
     _repeats: RepeatFilter = Factory(RepeatFilter)
+    _handler_slots: trio.Semaphore = Factory(lambda: trio.Semaphore(MAX_CONCURRENT_REQUESTS))
 
     def authorize(self, method: str, caller: Caller) -> None:
         """Audit the call and raise GRPCError unless `caller` may call `method`."""
@@ -205,7 +212,9 @@ class CallDispatcher:
         self._exchange_lineage(call)
         request = await call.receive_request()
         if method.server_streaming:
-            produce: Any = partial(_produce_concurrently, self._limiter) if method.is_concurrent else _produce
+            produce: Any = _produce
+            if method.is_concurrent:
+                produce = partial(_produce_concurrently, self._limiter, self._handler_slots)
             await call.send_stream(partial(produce, handler, request, caller))
             call.finish(Status.OK)
         else:
@@ -264,29 +273,39 @@ async def _produce(function: StreamHandler, request: Any, caller: Caller, send: 
 
 
 async def _produce_concurrently(
-    limiter: RateLimiter, handler: UnaryHandler, requests: AsyncIterable[Any], caller: Caller, send: Send
+    limiter: RateLimiter,
+    handler_slots: trio.Semaphore,
+    handler: UnaryHandler,
+    requests: AsyncIterable[Any],
+    caller: Caller,
+    send: Send,
 ) -> None:
     """Handle each request in its own task. Handlers start in arrival order, and the first error fails the stream.
 
     Requests beyond the caller's rate limit are delayed, since rejecting one would make the client resend the others.
+    All streams share `handler_slots`.
     """
     key = caller.rate_limit_key
-    slots = trio.Semaphore(MAX_CONCURRENT_REQUESTS)
+    reply_slots = trio.Semaphore(MAX_CONCURRENT_REQUESTS)
     pending: deque[Any] = deque()  # not a task argument, because Trio may start tasks in any order
 
     async def handle_next() -> None:
-        await send(await handler(pending.popleft(), caller))
-        slots.release()
+        try:
+            reply = await handler(pending.popleft(), caller)
+        finally:
+            # A client that does not read its replies must not hold up the others.
+            handler_slots.release()
+        await send(reply)
+        reply_slots.release()
 
     try:
         async with trio.open_nursery() as nursery:
             async for request in requests:
                 while key and (delay := limiter.try_acquire(key, trio.current_time())):  # noqa: ASYNC110 - not a poll
                     await trio.sleep(delay)
-                try:
-                    slots.acquire_nowait()  # no checkpoint, so that a burst of requests shares a write batch
-                except trio.WouldBlock:
-                    await slots.acquire()
+                # A free slot is taken without a checkpoint, so that a burst of requests shares a write batch.
+                await acquire(reply_slots)
+                await acquire(handler_slots)
                 pending.append(request)
                 nursery.start_soon(handle_next)
     except ExceptionGroup as group:

@@ -83,6 +83,38 @@ async def test_excess_requests_are_queued_in_order() -> None:
     assert seen == [str(n) for n in range(count)]
 
 
+async def test_streams_share_one_limit_and_keep_their_order():
+    handler = ManualHandler()
+    count = MAX_CONCURRENT_REQUESTS
+    seen = [[], [], []]
+
+    async def submit(channel, ids):
+        async with channel.stream("Workflows", "StartMany", starts(count)) as replies:
+            ids += [reply.run_id async for reply in replies]
+
+    async with serve(handler.start_many) as (server, channel), trio.open_nursery() as nursery:
+        for ids in seen:
+            nursery.start_soon(submit, channel, ids)
+        await until(lambda: server.calls == len(seen))
+        for left in range(len(seen) * count, 0, -1):
+            await until(lambda left=left: len(handler.requests) >= min(left, count))
+            assert len(handler.requests) <= count
+            handler.answer()
+            # Two replies in one tick could be sent in either order.
+            await trio.testing.wait_all_tasks_blocked()
+    assert seen == [[str(n) for n in range(count)]] * len(seen)
+
+
+async def test_a_closed_stream_returns_its_share_of_the_limit():
+    handler = ManualHandler()
+    async with serve(handler.start_many) as (server, channel):
+        for _ in range(2):
+            async with channel.stream("Workflows", "StartMany", starts(2 * MAX_CONCURRENT_REQUESTS)):
+                await until(lambda: len(handler.requests) == MAX_CONCURRENT_REQUESTS)
+            await until(lambda: not server.calls)
+            handler.requests.clear()
+
+
 async def test_flow_control_bounds_pending_requests() -> None:
     handler, window = ManualHandler(), 1 << 16
     request = frame(pb.StartRequest(run_id="r", plan=bytes(1000)).SerializeToString())
@@ -125,6 +157,25 @@ async def test_unread_replies_apply_backpressure() -> None:
         with trio.fail_after(60):
             assert len([reply async for reply in replies]) == count
     assert handled == [str(n) for n in range(count)]
+
+
+async def test_unread_replies_hold_up_no_other_stream():
+    handled = []
+
+    async def handle(request, caller):
+        handled.append(request.run_id)
+        return pb.StartReply(run_id="r" * 5000)
+
+    small = attrs.evolve(QUICK, stream_window_bytes=1 << 16, compression="none")
+    async with (
+        open_server({"Workflows": {"StartMany": handle}}, listen=["127.0.0.1:0"], limits=small) as server,
+        open_channel(server.addresses[0], limits=small) as channel,
+        channel.stream("Workflows", "StartMany", starts(1000)),
+    ):
+        await until(lambda: len(handled) > MAX_CONCURRENT_REQUESTS)
+        async with channel.stream("Workflows", "StartMany", starts(500)) as replies:
+            with trio.fail_after(60):
+                assert len([reply async for reply in replies]) == 500
 
 
 async def test_immediate_replies_do_not_starve_other_tasks() -> None:

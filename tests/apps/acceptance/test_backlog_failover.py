@@ -7,6 +7,7 @@ from collections import Counter
 from contextlib import closing
 
 import pytest
+import trio
 
 from graft.api.run_query import RunQuery
 from tests.chaos.fleet import open_fleet, poll
@@ -15,6 +16,7 @@ from tests.support.backlogs import MAX_STEPS, BacklogProject, backlog_size, enqu
 pytestmark = pytest.mark.release
 
 RUNS = backlog_size(50_000)
+CLIENTS_PER_MEMBER = 2
 
 
 async def terms(fleet):
@@ -26,6 +28,17 @@ def lost_leases(fleet):
     return sum(fleet.log(member).count("lease expired") for member in fleet.processes)
 
 
+async def enqueue_through_all_members(fleet):
+    async def enqueue_share(member, numbers):
+        async with fleet.client(member) as client:
+            await enqueue(client, "order", numbers)
+
+    members = list(fleet.processes) * CLIENTS_PER_MEMBER
+    async with trio.open_nursery() as nursery:
+        for offset, member in enumerate(members):
+            nursery.start_soon(enqueue_share, member, range(offset, RUNS, len(members)))
+
+
 async def test_a_backlog_drains_through_a_release_and_the_death_of_the_leader(tmp_path):
     with closing(BacklogProject(tmp_path / "app")) as project:
         async with open_fleet(tmp_path, plaintext=True) as fleet, fleet.client() as client:
@@ -34,7 +47,7 @@ async def test_a_backlog_drains_through_a_release_and_the_death_of_the_leader(tm
             members = sorted(fleet.processes, key=lambda member: member != leader)
             addresses = [fleet.processes[member].address for member in members]
             project.register(addresses[0])
-            await enqueue(client, "order", range(RUNS))
+            await enqueue_through_all_members(fleet)
             assert (await poll(lambda: fleet.status(leader))).live_runs == RUNS
 
             # One worker attaches to the leader, and one to a follower.

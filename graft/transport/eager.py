@@ -1,4 +1,4 @@
-"""Memory channel operations that skip the checkpoint unless they would block.
+"""Memory channel and semaphore operations that skip the checkpoint unless they would block.
 
 Trio's `send` and `receive` yield to the scheduler for every item. That costs more than processing a small item, and it
 prevents the consumer from batching its writes.
