@@ -9,9 +9,9 @@ from typing import Any, BinaryIO
 import trio
 
 from graft.client.calls import ClientCalls
+from graft.eager_waits import put
 from graft.errors import StoreCorrupt
 from graft.transport.channel import Channel
-from graft.transport.eager import put
 from graft.transport.proto import graft_pb2 as pb
 
 

@@ -20,12 +20,12 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import trio
 from attrs import define, frozen
 
+from graft.eager_waits import acquire
 from graft.errors import Denied, GraftError, NoQuorum, NotReady, Rejected, Unreachable
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.platform.system import SystemEntropy
 from graft.statuses import TRANSIENT_REASONS
 from graft.transport.channel import Channel, open_channel
-from graft.transport.eager import acquire
 from graft.transport.health import ROUTING_SERVICE, SERVING, HealthCheckRequest
 from graft.transport.limits import Limits
 from graft.transport.lineage import SupersededClusters

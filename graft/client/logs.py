@@ -21,9 +21,9 @@ from graft.api.protocol import OnMemberLost
 from graft.api.wire import pack, unpack
 from graft.client.link import Link, is_transient
 from graft.client.streams import Pump, background_stream, poll_while_crowded, resumable_stream
+from graft.eager_waits import put
 from graft.errors import GraftError, NoQuorum
 from graft.transport.channel import Channel
-from graft.transport.eager import put
 from graft.transport.proto import graft_pb2 as pb
 
 POLL_SECONDS: Final = 2.0  # how often to check for new or recovered members while following

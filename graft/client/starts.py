@@ -26,6 +26,7 @@ from graft.client.bundles import upload_start
 from graft.client.calls import ClientCalls
 from graft.client.link import is_transient
 from graft.client.streams import first_error
+from graft.eager_waits import acquire, put, take
 from graft.errors import ErrorCode, GraftError, Rejected, RunConflict, Unreachable, UsageError, too_old
 from graft.plan import Plan, encode
 from graft.plan.apps import APPS_SINCE, split_app_base
@@ -37,7 +38,6 @@ from graft.plan.queueing import QUEUEING_SINCE
 from graft.plan.start_context import CONTEXT_SINCE, has_custom_keys, stored_context
 from graft.transport.channel import Channel
 from graft.transport.compatibility import start_error
-from graft.transport.eager import acquire, put, take
 from graft.transport.framing import frame
 from graft.transport.peer_stream import PeerStream, StreamClosed
 from graft.transport.proto import graft_pb2 as pb

@@ -18,10 +18,10 @@ from graft.api.run_query import RunPage, RunQuery
 from graft.api.runs import EventView, RunSummary
 from graft.api.wire import decode_value, unpack
 from graft.client.link import Link, is_transient
+from graft.eager_waits import items, put
 from graft.errors import GraftError, Rejected, UsageError
 from graft.statuses import FINAL
 from graft.transport.channel import Channel
-from graft.transport.eager import items, put
 from graft.transport.proto import graft_pb2 as pb
 
 BUFFER: Final = 256  # items

@@ -28,6 +28,7 @@ from graft.api.run_query import RunQuery
 from graft.api.runs import APP_KINDS, BLOCKING_KINDS, END_CURSOR, EventView, InboxItem, RunOutcome, RunSummary, RunView
 from graft.api.spilled_values import reported_params
 from graft.api.starts import Message, Start, with_queueing
+from graft.eager_waits import EagerSemaphore
 from graft.errors import ErrorCode, GraftError, RunConflict, UnknownFlow, UnknownRun, UsageError
 from graft.expressions.dataflow import may_return_pickles
 from graft.formatting import join_names
@@ -50,7 +51,6 @@ from graft.sdk.transfers import prepare_transfer
 from graft.service.queries.history import FILES
 from graft.statuses import APPROVAL, BAD, FINAL
 from graft.storage.blobs.buffers import Blobs
-from graft.transport.eager import EagerSemaphore
 from graft.use_cases.cooperation.related_runs import RelatedRuns, resume_all, resume_interrupted
 from graft.use_cases.data_directory import find_step
 from graft.use_cases.flows.bundles import prepare_base

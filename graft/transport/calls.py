@@ -16,13 +16,13 @@ from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 from grpclib.metadata import encode_metadata
 
+from graft.eager_waits import acquire
 from graft.errors import GraftError, Rejected
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.observability.audit import Audit, AuditRecord, RepeatFilter
 from graft.observability.correlation import REQUEST_ID_HEADER, start_request
 from graft.security.roles import ROLES
 from graft.transport.call_stream import Send, unwrap
-from graft.transport.eager import acquire
 from graft.transport.grpclib_adapter import reflection_handlers
 from graft.transport.health import CHECK, WATCH, Health
 from graft.transport.http2 import Headers
