@@ -107,6 +107,16 @@ def leaves_a_fork(how):
         time.sleep(300)
     return pid
 
+def leaves_a_thread_in_a_fork():
+    import ctypes, threading
+    pid = os.fork()
+    if pid == 0:
+        threading.Thread(target=time.sleep, args=(300,)).start()
+        ctypes.CDLL(None).pthread_exit(0)
+    while pathlib.Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z":
+        time.sleep(0.01)
+    return pid
+
 def pool(base):
     with concurrent.futures.ProcessPoolExecutor(2, multiprocessing.get_context("spawn")) as workers:
         return list(workers.map(abs, [-1, -2]))
@@ -210,6 +220,13 @@ async def test_a_fork_that_has_not_run_yet_ends_with_the_step(
 
     monkeypatch.setattr(StepProcesses, "add", add_too_late)
     pid = int(value(await start(bench, "leaves_a_fork", how=how).wait()))
+    with pytest.raises(ProcessLookupError):
+        os.kill(pid, signal.SIGKILL)
+
+
+async def test_a_fork_ends_with_the_step_although_its_main_thread_has_exited(bench):
+    """Linux shows such a process as a zombie. So it does any process whose other threads are slow to exit."""
+    pid = int(value(await start(bench, "leaves_a_thread_in_a_fork").wait()))
     with pytest.raises(ProcessLookupError):
         os.kill(pid, signal.SIGKILL)
 

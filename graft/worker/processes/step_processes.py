@@ -97,12 +97,15 @@ class StepProcesses:
         self._read_forks()  # an exited fork has already reported its children
         groups: set[int] = set()  # groups with a live process; needed only if a leader is a zombie
         records = tuple(self._records.values())  # a thread may be about to add one
-        zombies = [record.pid for record in records if _state(record) == "Z"]
+        states = {record.pid: _state(record) for record in records}
+        zombies = [pid for pid, state in states.items() if state == "Z"]
+        # A process that exits after this one reading is reaped by the next call.
+        running = {pid for pid, state in states.items() if state == "R"}
         if zombies and is_abandoned:
             groups = {group for _, _, group in await trio.to_thread.run_sync(processes)}
         elif zombies:
-            _reap(zombies)
-        return [record for record in records if _is_alive(record, groups)]
+            running |= _reap(zombies)
+        return [record for record in records if record.pid in running or _is_alive(record, groups)]
 
 
 def _state(process: ProcessRecord) -> str:
@@ -133,10 +136,14 @@ def _exists(group: int) -> bool:
     return True
 
 
-def _reap(pids: list[int]) -> None:
+def _reap(pids: list[int]) -> set[int]:
+    """Reap zombies, and return those that still have threads: a process is shown in the state of its main thread."""
+    running = set()
     for pid in pids:
         with contextlib.suppress(ChildProcessError):  # the child of a fork, which reaps it
-            os.waitpid(pid, os.WNOHANG)
+            if os.waitpid(pid, os.WNOHANG)[0] == 0:
+                running.add(pid)
+    return running
 
 
 def _signal(process: ProcessRecord, signum: int) -> None:
