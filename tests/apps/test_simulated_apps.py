@@ -304,3 +304,34 @@ def test_an_app_is_simulated_with_all_its_flows_and_tasks(tmp_path):
     rerun = next(record["again"] for record in records if record["flow"] == "lossy")
     code, out, err = graft_process(*shlex.split(rerun)[1:], cwd=tmp_path)
     assert (code, "`lossy` is not safe to retry" in out) == (1, True), out + err
+
+
+OUTSIDE = """
+import subprocess
+import graft
+
+app = graft.App("outside")
+
+@app.task
+def spawn() -> None:
+    subprocess.run(["true"])
+
+@app.task
+def compute() -> None: ...
+
+@app.flow
+async def mixed() -> None:
+    await compute()
+    await spawn()
+"""
+
+
+@pytest.mark.release
+def test_the_closing_list_of_an_app_shows_the_gaps_of_a_flow_that_passed(tmp_path):
+    (tmp_path / "outside.py").write_text(OUTSIDE)
+    (tmp_path / "pyproject.toml").write_text("[tool.graft.sim]\nflows.spawn.skip = true\nflows.compute.skip = true\n")
+    code, out, err = graft_process("sim", "outside:app", "--real", "--seeds=2", cwd=tmp_path)
+    assert code == 0, out + err
+    (verdict,) = [line for line in out.splitlines() if line.startswith("no violations, but ")]
+    assert "coverage gap" in verdict
+    assert f"passed   mixed: {verdict}" in out.splitlines()

@@ -65,6 +65,11 @@ def write_suite(
     write_file(Path(file), tostring(suite, encoding="unicode", xml_declaration=True) + "\n")
 
 
+def read_verdict(file: Path) -> str:
+    """Return the last line of the summary in a report that `write_junit` has written."""
+    return parse(file).findtext("system-out", "").rpartition("\n")[2]
+
+
 def merge_suites(file: str, name: str, parts: Iterable[Path]) -> None:
     """Combine files that `write_suite` has written."""
     suites = Element("testsuites", name=name)

@@ -16,7 +16,7 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from graft.api import exit_codes
-from graft.cli.render.junit import merge_suites, write_suite
+from graft.cli.render.junit import merge_suites, read_verdict, write_suite
 from graft.cli.render.terminal import note, out, out_json
 from graft.errors import UsageError
 from graft.use_cases.simulation.app_settings import FILE, table_header
@@ -36,6 +36,7 @@ def simulate_app(app: str, flows: Mapping[str, str], options: SimulationOptions)
         raise UsageError("--seed, --only, --from and --mocks apply to a single flow or task", hint=hint)
 
     statuses = dict.fromkeys(flows, "skipped")
+    remarks = dict(flows)
     started = time.monotonic()
     with TemporaryDirectory(prefix="graft-sim-reports-") as directory:
         reports = {name: Path(directory, f"{name}.xml") for name in flows}
@@ -48,6 +49,8 @@ def simulate_app(app: str, flows: Mapping[str, str], options: SimulationOptions)
             if code == exit_codes.INTERRUPTED:
                 return code
             statuses[name] = _STATUSES.get(code, "error") if reports[name].exists() else "error"
+            if statuses[name] == "passed":
+                remarks[name] = read_verdict(reports[name])
         if options.junit is not None:
             for name, report in reports.items():
                 if statuses[name] in ("error", "skipped"):
@@ -59,7 +62,7 @@ def simulate_app(app: str, flows: Mapping[str, str], options: SimulationOptions)
     else:
         out(f"== {app}")
         for name, status in statuses.items():
-            out(f"{status:<8} {name}: {flows[name]}".removesuffix(": "))
+            out(f"{status:<8} {name}: {remarks[name]}".removesuffix(": "))
     if errors := [name for name, status in statuses.items() if status == "error"]:
         note(f"note: [sim] settings such as `params`, or `skip = true`, go in {FILE} under {table_header(errors[0])}")
     if "failed" in statuses.values():
