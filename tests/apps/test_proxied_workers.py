@@ -122,9 +122,12 @@ async def test_a_once_step_whose_result_is_refused_is_uncertain(limited, tmp_pat
 @pytest.mark.release
 async def test_results_that_exceed_the_limit_only_together_all_arrive(limited, tmp_path):
     size = MIB // 4
+    # Nearly every result causes a reset, which can also cut off the flow functions of the runs before it. So there
+    # are more resets than one result is allowed, but too few for a flow to exceed its `max_lost` of 10 and park.
+    count = 8
     async with open_standalone(tmp_path) as member, open_workers(app, tmp_path) as workers:
-        await workers.start(member.connect(limited(member.address)), max_steps=16)
-        runs = [await member.client.start_flow("order", {"size": size}) for _ in range(16)]
+        await workers.start(member.connect(limited(member.address)), max_steps=count)
+        runs = [await member.client.start_flow("order", {"size": size}) for _ in range(count)]
         await until(lambda: len(world.events) == len(runs))
         world.go.set()
         assert [await result_of(member.client, run) for run in runs] == [size] * len(runs)
