@@ -294,6 +294,81 @@ def test_a_failure_of_real_code_is_not_blamed_on_invented_values():
     assert '{"divide": {"real": False}}' in hint
 
 
+CREDIT = """
+import contextlib, pathlib, {driver}
+
+def sql(statement, *values):
+    with contextlib.closing({driver}.connect("bank.db")) as db:
+        rows = db.execute(statement, values).fetchall()
+        db.commit()
+        return rows
+
+def create():
+    sql("create table accounts as select 'acct-7' as id, 0 as cents")
+
+@task
+def look_up(account: str) -> None:
+    sql("select * from accounts where id = ?", account)
+
+@task
+def credit(account: str) -> None:
+    {body}
+
+@task
+def mail() -> None:
+    pathlib.Path("mail.txt").write_text("credited")
+
+@flow(sim={{"setup": "judged:create", "params": {params}}})
+{keyword} main(account: str):
+    {wait}look_up(account)
+    {wait}credit(account)
+    {last}
+"""
+UPDATE = 'sql("update accounts set cents = cents + 5 where id = ?", account)'
+
+
+def credit_flow(body=UPDATE, params=None, driver="sqlite3", is_dag=False):
+    syntax = {"keyword": "async def", "wait": "await ", "last": "await mail()"}
+    if is_dag:
+        syntax = {"keyword": "def", "wait": "", "last": ""}
+    return CREDIT.format(body=body, params=params or {}, driver=driver, **syntax)
+
+
+@pytest.mark.parametrize(
+    ("options", "is_gap"),
+    release_except(
+        [
+            ({}, True),
+            ({"body": 'sql("insert into accounts values (?, 5)", account)'}, False),
+            ({"is_dag": True}, True),
+            ({"driver": "duckdb"}, True),
+            ({"body": f'if sql("select 1 from accounts where id = ?", account): {UPDATE}'}, True),
+            ({"params": {"account": "acct-7"}}, False),
+            ({"params": {"account": "closed"}}, False),
+        ],
+        in_ci=(0, 1),
+    ),
+)
+def test_an_invented_param_that_matches_no_row_is_a_gap(options, is_gap):
+    report, _ = assess(credit_flow(**options), real=True)
+    hints = [gap.hint for gap in report.gaps if "has invented the param `account`" in gap.text]
+    assert len(hints) == is_gap
+    assert all("params = { account = … }" in hint for hint in hints)
+
+
+def test_an_invented_param_is_no_gap_without_a_database():
+    source = "@task\ndef greet(user: str): ...\n@flow\nasync def main(user: str): await greet(user)"
+    report, _ = assess(source, real=True)
+    assert [gap for gap in report.gaps if "invented" in gap.text] == []
+
+
+@pytest.mark.release
+@pytest.mark.parametrize(("params", "reason"), [({}, "changed nothing"), ({"account": "acct-7"}, "not safe to retry")])
+def test_an_unsafe_update_fails_a_strict_simulation(params, reason):
+    with pytest.raises(AssertionError, match=reason):
+        simulate(write(credit_flow(params=params)), seeds=12, real=True, strict=True).play()
+
+
 # Libraries and apps
 
 

@@ -64,6 +64,7 @@ class TaskCall:
         requests: The number of requests that it has sent to services.
         refusals: The number of effects that it has attempted since its crash.
         connections: The database connections that it has used.
+        uses_database: Whether it has sent anything to SQLite, DuckDB or a service.
         locks: The descriptors that it has locked.
         open_files: The files that it has open for writing.
         is_in_wrapper: Whether an `around_step` manager is running, as opposed to the function inside it.
@@ -91,6 +92,7 @@ class TaskCall:
     on_strike: Callable[[], None] = lambda: None
     on_effect: Callable[[], None] = lambda: None
     connections: WeakSet[Any] = Factory(WeakSet)
+    uses_database: bool = False
     locks: set[int] = Factory(set)
     open_files: set[str] = Factory(set)
     has_started_program: bool = False

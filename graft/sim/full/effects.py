@@ -208,6 +208,7 @@ class EffectObserver:
             if (call := current_call()) is None or (own := reference()) is None or statement.startswith("-- "):
                 return  # the comment marks a statement within another
             call.connections.add(own)
+            call.uses_database = True
             try:
                 if (keyword := _keyword(statement)) in _COMMITS or not (own.in_transaction or keyword in _READS):
                     if keyword != "rollback":
@@ -250,6 +251,7 @@ def _duckdb_method(owner: Any, name: str) -> Callable[..., Any]:
         if (call := current_call()) is not None:
             connection = args[0] if is_method else kwargs.get("connection") or owner.default_connection()
             call.connections.add(connection)
+            call.uses_database = True
             query = args[is_method] if args[is_method:] else kwargs.get("query")
             is_sql = isinstance(query, str) and name != "append"
             keywords = [_keyword(part) for part in str(query).split(";")] if is_sql else [name]

@@ -40,6 +40,7 @@ from graft.sim.flow.interfaces import NotSimulated
 from graft.sim.flow.invariants import Finding
 from graft.sim.flow.steps import known_name, task_name
 from graft.sim.flow.task_faults import END, SLOW_EFFECTS
+from graft.sim.flow.verdict.invented import unmatched_params_gap
 from graft.sim.flow.world import FlowWorld
 from graft.sim.full.asyncio_loop import virtual_loop
 from graft.sim.full.calls import TaskCall
@@ -165,6 +166,7 @@ class RunEnvironment:
         self._prepared: dict[str, Stamp] = {}  # the files that imports and `setup` have written
         self._modules = 0  # how many were loaded when the effects of imports were last examined
         world.read_state = self._read_state
+        self._unmatched_params = unmatched_params_gap(world.scenario)
         self._changes = self._change_recorder()
         self._undo_fakes = set[Gap]()
         if script is not None:
@@ -175,11 +177,15 @@ class RunEnvironment:
             world.takes_turns, world.runs = True, world.runs[:: -1 if script.sample % 2 else 1]
 
     def _change_recorder(self) -> ChangeRecorder | None:
-        """Return a recorder if the run may compensate a step. The trials of crash points are many, and do without."""
+        """Return a recorder if the run may compensate a step, or has invented params.
+
+        The trials of crash points are many, and do without.
+        """
         scenario, trial = self.world.scenario, self.world.trial
         may_compensate = scenario.program is not None or any(step.node.undo for step in scenario.planned.values())
         is_crash_point = trial.only is not None and {fault.kind for fault in trial.faults} == {TASK_CRASH}
-        if self._is_reference or not (may_compensate and self.world.review.is_enabled) or is_crash_point:
+        is_needed = may_compensate or self._unmatched_params is not None
+        if self._is_reference or not (is_needed and self.world.review.is_enabled) or is_crash_point:
             return None
         # Mocked steps change models, and the keys of Redis expire.
         has_other_writers = bool(scenario.models) or "redis" in dict(self._settings.services).values()
@@ -514,6 +520,18 @@ class RunEnvironment:
             if self._changes.is_exhausted and any(call.assignment.undoes_key for call in self.calls):
                 text = f"the effects of undos were not checked in runs with more than {MAX_CALLS} calls of real tasks"
                 self.world.covered.gaps.add(Gap("real", "", text, "use fewer items, with [sim] params or setup"))
+            self._note_unmatched_params()
+
+    def _note_unmatched_params(self) -> None:
+        """Report a gap if invented params may have left the tasks no row to change. Any run with a change closes it."""
+        if self._unmatched_params is None or self.finished.status in BAD:
+            return
+        paths = {call.path for call in self.calls if call.uses_database}
+        changes = [change for path, change in self.world.review.history.changes.items() if path in paths]
+        if any(change.parts for change in changes):
+            self.world.covered.closed_gaps.add(self._unmatched_params)
+        elif changes and not self.world.fired:
+            self.world.covered.gaps.add(self._unmatched_params)
 
     def finish(self) -> None:
         """Record the final state of the run, while the sandbox is still open."""

@@ -60,6 +60,7 @@ class BlockingSender:
         return self.call.is_dead or self._scheduler.is_over
 
     def receive(self, link: Link) -> None:
+        self.call.uses_database = True
         self.call.requests += 1
         if self.call.requests > MAX_REQUESTS:
             self.give_up(f"it sends more than {MAX_REQUESTS:,} requests", "give it less input, or sleep between polls")

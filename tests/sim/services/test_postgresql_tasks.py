@@ -143,6 +143,14 @@ def overlap(simulator, seed):
     return simulator.replay(FlowTrial(seed, trial.faults, trial.only))
 
 
+@pytest.mark.release
+@pytest.mark.parametrize(("key", "is_gap"), [(1, False), (3, True)])
+def test_an_update_of_no_row_is_a_gap_if_a_param_is_invented(shop, key, is_gap):
+    body = f"with psycopg.connect(URL) as db:\n    db.execute('update stock set n = n + 1 where k = {key}')"
+    simulator = shop(body, node="[params]\nitem = { type = 'int' }")
+    assert any("the param `item`" in gap.text for gap in simulator.coverage_report().gaps) == is_gap
+
+
 @pytest.mark.parametrize("driver", release_unless(DRIVERS, lambda driver: driver == "psycopg async"))
 def test_an_unsafe_task_is_found_with_its_line(shop, driver):
     module, body = DRIVERS[driver]

@@ -1,7 +1,8 @@
-"""The explanation of a run that fails without faults.
+"""The explanation of a run that fails, or does nothing, on invented values.
 
 The simulator invents the results of mocked steps, the data of signals and requests, and required params. A correct flow
-may fail on such a value, so that failure is a request for input and not a finding.
+may fail on such a value, so that failure is a request for input and not a finding. A faulty flow may also pass on one,
+as when an invented id matches no row.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from typing import Final
 from graft.errors import UsageError
 from graft.formatting import join_names
 from graft.plan.sim_settings import mock_table
+from graft.sim.flow.coverage import Gap
 from graft.sim.flow.mock_values import is_unconstrained
 from graft.sim.flow.steps import known_name, task_name
 from graft.sim.flow.world import FlowResult, Scenario
@@ -42,6 +44,21 @@ def describe_failure(scenario: Scenario, result: FlowResult) -> tuple[str, list[
     return summary, [f"the flow may be correct, because the simulator has invented {join_names(subjects)}", *hints]
 
 
+def unmatched_params_gap(scenario: Scenario) -> Gap | None:
+    """Return the gap to report if the tasks that use a database change nothing, or None if no param is invented."""
+    params = _invented_params(scenario)
+    if not params:
+        return None
+    subjects = join_names([f"the param `{name}`" for name in params[:MAX_NAMED]])
+    text = f"the tasks that use a database changed nothing, perhaps because the simulator has invented {subjects}"
+    return Gap("real", "", text, f"create rows in `setup`, and set params that match them: {_params_setting(params)}")
+
+
+def _params_setting(names: Sequence[str]) -> str:
+    entries = ", ".join(f"{name} = …" for name in names)
+    return f"[sim] params = {{ {entries} }}"
+
+
 def _hints(scenario: Scenario, result: FlowResult, steps: Sequence[str], params: Sequence[str]) -> Iterator[str]:
     gaps = sorted(result.coverage.gaps, key=lambda gap: gap.text)
     for name in steps:
@@ -53,7 +70,7 @@ def _hints(scenario: Scenario, result: FlowResult, steps: Sequence[str], params:
         if mocked := [name for name in started if name not in result.coverage.real]:
             yield f"a value such as a DataFrame must come from a real task: {mock_table(mocked[-1])} real = true"
     if params or " in `params." in result.error:
-        yield f"set the params: [sim] params = {{ {', '.join(f'{name} = …' for name in params or ['NAME'])} }}"
+        yield f"set the params: {_params_setting(params or ['NAME'])}"
     for name in sorted(result.coverage.raised):
         yield f"give `{name}` its input with [sim] params or setup, or mock it: {mock_table(name)} real = false"
     yield from (f"{gap.text}: {gap.hint}" for gap in gaps if gap.kind in ("run", "signal"))
