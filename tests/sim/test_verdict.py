@@ -295,7 +295,7 @@ def test_a_failure_of_real_code_is_not_blamed_on_invented_values():
 
 
 CREDIT = """
-import contextlib, pathlib, {driver}
+import contextlib, {driver}
 
 def sql(statement, *values):
     with contextlib.closing({driver}.connect("bank.db")) as db:
@@ -305,32 +305,28 @@ def sql(statement, *values):
 
 def create():
     sql("create table accounts as select 'acct-7' as id, 0 as cents")
+    sql("create table audit (account text primary key)")
 
 @task
-def look_up(account: str) -> None:
-    sql("select * from accounts where id = ?", account)
+def audit(account: str) -> None:
+    sql("insert or ignore into audit values (?)", account)
 
 @task
 def credit(account: str) -> None:
     {body}
 
-@task
-def mail() -> None:
-    pathlib.Path("mail.txt").write_text("credited")
-
 @flow(sim={{"setup": "judged:create", "params": {params}}})
 {keyword} main(account: str):
-    {wait}look_up(account)
+    {wait}audit(account)
     {wait}credit(account)
-    {last}
 """
 UPDATE = 'sql("update accounts set cents = cents + 5 where id = ?", account)'
 
 
 def credit_flow(body=UPDATE, params=None, driver="sqlite3", is_dag=False):
-    syntax = {"keyword": "async def", "wait": "await ", "last": "await mail()"}
+    syntax = {"keyword": "async def", "wait": "await "}
     if is_dag:
-        syntax = {"keyword": "def", "wait": "", "last": ""}
+        syntax = {"keyword": "def", "wait": ""}
     return CREDIT.format(body=body, params=params or {}, driver=driver, **syntax)
 
 
@@ -351,9 +347,9 @@ def credit_flow(body=UPDATE, params=None, driver="sqlite3", is_dag=False):
 )
 def test_an_invented_param_that_matches_no_row_is_a_gap(options, is_gap):
     report, _ = assess(credit_flow(**options), real=True)
-    hints = [gap.hint for gap in report.gaps if "has invented the param `account`" in gap.text]
-    assert len(hints) == is_gap
-    assert all("params = { account = … }" in hint for hint in hints)
+    gaps = [gap for gap in report.gaps if "has invented the param `account`" in gap.text]
+    assert [gap.subject for gap in gaps] == ["credit"] * is_gap
+    assert all("setup = " in gap.hint and "params = { account = … }" in gap.hint for gap in gaps)
 
 
 def test_an_invented_param_is_no_gap_without_a_database():

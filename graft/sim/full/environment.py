@@ -40,7 +40,7 @@ from graft.sim.flow.interfaces import NotSimulated
 from graft.sim.flow.invariants import Finding
 from graft.sim.flow.steps import known_name, task_name
 from graft.sim.flow.task_faults import END, SLOW_EFFECTS
-from graft.sim.flow.verdict.invented import unmatched_params_gap
+from graft.sim.flow.verdict.invented import invented_params, unmatched_params_gap
 from graft.sim.flow.world import FlowWorld
 from graft.sim.full.asyncio_loop import virtual_loop
 from graft.sim.full.calls import TaskCall
@@ -166,7 +166,7 @@ class RunEnvironment:
         self._prepared: dict[str, Stamp] = {}  # the files that imports and `setup` have written
         self._modules = 0  # how many were loaded when the effects of imports were last examined
         world.read_state = self._read_state
-        self._unmatched_params = unmatched_params_gap(world.scenario)
+        self._invented_params = invented_params(world.scenario)
         self._changes = self._change_recorder()
         self._undo_fakes = set[Gap]()
         if script is not None:
@@ -184,7 +184,7 @@ class RunEnvironment:
         scenario, trial = self.world.scenario, self.world.trial
         may_compensate = scenario.program is not None or any(step.node.undo for step in scenario.planned.values())
         is_crash_point = trial.only is not None and {fault.kind for fault in trial.faults} == {TASK_CRASH}
-        is_needed = may_compensate or self._unmatched_params is not None
+        is_needed = may_compensate or bool(self._invented_params)
         if self._is_reference or not (is_needed and self.world.review.is_enabled) or is_crash_point:
             return None
         # Mocked steps change models, and the keys of Redis expire.
@@ -520,18 +520,21 @@ class RunEnvironment:
             if self._changes.is_exhausted and any(call.assignment.undoes_key for call in self.calls):
                 text = f"the effects of undos were not checked in runs with more than {MAX_CALLS} calls of real tasks"
                 self.world.covered.gaps.add(Gap("real", "", text, "use fewer items, with [sim] params or setup"))
-            self._note_unmatched_params()
+            if self._invented_params:
+                self._note_unmatched_params()
 
     def _note_unmatched_params(self) -> None:
-        """Report a gap if invented params may have left the tasks no row to change. Any run with a change closes it."""
-        if self._unmatched_params is None or self.finished.status in BAD:
-            return
-        paths = {call.path for call in self.calls if call.uses_database}
-        changes = [change for path, change in self.world.review.history.changes.items() if path in paths]
-        if any(change.parts for change in changes):
-            self.world.covered.closed_gaps.add(self._unmatched_params)
-        elif changes and not self.world.fired:
-            self.world.covered.gaps.add(self._unmatched_params)
+        """Report the steps that may have found no row for the invented params. A change in any run closes the gap."""
+        for call in self.calls:
+            change = self.world.review.history.changes.get(call.path)
+            # A check is meant to change nothing.
+            if change is None or not call.uses_database or call.name.endswith("/check"):
+                continue
+            gap = unmatched_params_gap(call.name, self._invented_params)
+            if call.has_returned and not change.parts:
+                self.world.covered.gaps.add(gap)
+            elif change.parts and not change.is_shared:
+                self.world.covered.closed_gaps.add(gap)
 
     def finish(self) -> None:
         """Record the final state of the run, while the sandbox is still open."""

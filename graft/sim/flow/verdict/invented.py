@@ -35,7 +35,7 @@ def explain_failure(scenario: Scenario, result: FlowResult) -> UsageError:
 def describe_failure(scenario: Scenario, result: FlowResult) -> tuple[str, list[str]]:
     """Return a summary of a failed run, and hints that name its invented values and say how to supply them."""
     steps = _invented_results(scenario, result)[:MAX_NAMED]
-    params = _invented_params(scenario)[:MAX_NAMED]
+    params = invented_params(scenario)[:MAX_NAMED]
     subjects = [result.coverage.invented[name] for name in steps] + [f"the param `{name}`" for name in params]
     hints = list(_hints(scenario, result, steps, params))
     if not subjects:
@@ -44,14 +44,12 @@ def describe_failure(scenario: Scenario, result: FlowResult) -> tuple[str, list[
     return summary, [f"the flow may be correct, because the simulator has invented {join_names(subjects)}", *hints]
 
 
-def unmatched_params_gap(scenario: Scenario) -> Gap | None:
-    """Return the gap to report if the tasks that use a database change nothing, or None if no param is invented."""
-    params = _invented_params(scenario)
-    if not params:
-        return None
+def unmatched_params_gap(step: str, params: Sequence[str]) -> Gap:
+    """Return the gap of a step that has used a database without changing anything, given the invented `params`."""
     subjects = join_names([f"the param `{name}`" for name in params[:MAX_NAMED]])
-    text = f"the tasks that use a database changed nothing, perhaps because the simulator has invented {subjects}"
-    return Gap("real", "", text, f"create rows in `setup`, and set params that match them: {_params_setting(params)}")
+    text = f"`{step}` used a database but changed nothing, perhaps because the simulator has invented {subjects}"
+    hint = f'create its rows: [sim] setup = "MODULE:FUNCTION"\nand set params to match: {_params_setting(params)}'
+    return Gap("real", step, text, hint)
 
 
 def _params_setting(names: Sequence[str]) -> str:
@@ -85,7 +83,7 @@ def _invented_results(scenario: Scenario, result: FlowResult) -> list[str]:
     return sorted(names, key=lambda name: name not in untyped)
 
 
-def _invented_params(scenario: Scenario) -> list[str]:
+def invented_params(scenario: Scenario) -> list[str]:
     """Return the required params that the user has not set."""
     flow = scenario.cluster.graph.plan.root
     simulation = scenario.simulation
