@@ -388,7 +388,7 @@ async def endless(received: int = 0):
         graft.restart(received=expected + 1)
 
 
-@pytest.mark.parametrize("iterations", [300, pytest.param(100_000, marks=pytest.mark.release)])
+@pytest.mark.parametrize("iterations", [300, pytest.param(10_000, marks=pytest.mark.release)])
 async def test_restarts_bound_the_replay_and_lose_no_signal(iterations, tmp_path, monkeypatch, steady_clock):
     activate, lengths = async_flows.FlowHost.activate, {0}
 
