@@ -3,10 +3,15 @@
 from __future__ import annotations
 
 import re
+import threading
+import time
+from types import SimpleNamespace
 
 from graft.plan.actions import PythonAction
-from graft.worker.python.watchdogs import BLOCKED_SECONDS
+from graft.worker.python import watchdogs
+from graft.worker.python.watchdogs import BLOCKED_SECONDS, LoopWatchdog
 from tests.support.attempts import Bench, const, everywhere
+from tests.support.waiting import until
 
 # The real limit applies only while the step is on line 8, so that a stall of the machine is not reported elsewhere.
 STEPS = f"""
@@ -42,3 +47,22 @@ async def test_a_step_that_blocks_the_loop_is_named_in_its_log(bench: Bench) -> 
         (line,) = bench.log(name)
         assert re.match(r"graft the step has blocked .* for [1-9]\d*\.\d s at steps\.py:8; ", line), line
     assert bench.log("waits") == []
+
+
+async def test_a_watchdog_that_is_closed_between_two_polls_ends_its_thread(monkeypatch):
+    sleepers = set()
+    closed = threading.Event()
+
+    def sleep(seconds):
+        sleepers.add(threading.current_thread())
+        closed.wait()
+
+    monkeypatch.setattr(watchdogs, "time", SimpleNamespace(monotonic=time.monotonic, sleep=sleep))
+    earlier = set(threading.enumerate())
+    watchdog = LoopWatchdog(lambda *stall: None)
+    watchdog.enter()
+    (thread,) = await until(lambda: sleepers - earlier)
+    watchdog.exit()
+    watchdog.close()
+    closed.set()
+    await until(lambda: not thread.is_alive())

@@ -77,7 +77,8 @@ class LoopWatchdog(trio.abc.Instrument):
         while True:
             if not self._coroutines:
                 self._active.clear()
-                if not self._coroutines:
+                # Clearing the event may have erased a wake-up from `enter` or `close`.
+                if not (self._coroutines or self._closed):
                     self._active.wait()
             if self._closed:
                 return
