@@ -204,11 +204,11 @@ def release(session: nox.Session) -> None:
     _sync(session, "--extra=test", "--group=release")
     for installer in sorted(Path(".ci").glob("install-*")):
         session.run_install(installer.absolute(), external=True)
-    # With `-n`, pytest reports a file that it cannot import only after all the other tests.
-    session.run("pytest", "--collect-only", "-qq", "-m", "release", silent=True)
-    failover = "tests/apps/acceptance/test_backlog_failover.py"  # It counts elections, so it needs idle processors.
-    session.run("pytest", failover)
-    session.run("pytest", "-n", "auto", "-m", "release", f"--ignore={failover}", env={"GRAFT_TEST_SERVERS": "required"})
+    servers = {"GRAFT_TEST_SERVERS": "required"}
+    # This goes first because it stops at a file that cannot be imported, which `-n` reports only after all tests.
+    session.run("pytest", "-m", "exclusive", env=servers)
+    # The tier takes hours, so `-v` names each failure as it happens.
+    session.run("pytest", "-v", "-n", "auto", "-m", "release and not exclusive", env=servers)
     session.run("pytest", "-n", "auto", "docs", env={"GRAFT_TEST_FORK": "0"})  # every command with its own imports
     session.notify("simulate", ["--seeds", "0:300", "--jobs", "2", "--quiet"])
     session.notify("simulate_engine", ["--seeds", "0:500", "--jobs", "2", "--quiet"])

@@ -13,7 +13,7 @@ from graft.api.run_query import RunQuery
 from tests.chaos.fleet import open_fleet, poll
 from tests.support.backlogs import MAX_STEPS, BacklogProject, backlog_size, enqueue
 
-pytestmark = pytest.mark.release
+pytestmark = [pytest.mark.release, pytest.mark.exclusive]
 
 RUNS = backlog_size(50_000)
 CLIENTS_PER_MEMBER = 2

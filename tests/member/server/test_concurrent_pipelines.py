@@ -131,7 +131,7 @@ def run_locally(directory, run_ids):
     scope="module",
     params=[
         pytest.param(["y2012m2", "y2012m1", "y2013m2"], id="3 runs"),
-        pytest.param(list(RUNS), id="20 runs", marks=pytest.mark.release),
+        pytest.param(list(RUNS), id="20 runs", marks=[pytest.mark.release, pytest.mark.exclusive]),
     ],
 )
 def run_ids(request):
