@@ -49,9 +49,10 @@ class Ledger:
         with open(self.directory / "entries", "rb") as file:
             file.seek(self._offset)
             for line in file:
-                if line.endswith(b"\n"):
-                    self._entries.append(json.loads(line))
-                    self._offset += len(line)
+                if not line.endswith(b"\n"):
+                    break  # It is still being written, and reading on would return its remainder as a line.
+                self._entries.append(json.loads(line))
+                self._offset += len(line)
         return [entry for entry in self._entries if entry["kind"] == kind and fields.items() <= entry.items()]
 
     @contextmanager
