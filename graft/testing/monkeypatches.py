@@ -102,8 +102,11 @@ def _recorded_patches() -> Iterator[tuple[object, Any, bool]]:
             yield state["target"], state["attribute"], False
         if (original := state.get("_original")) is not None:  # `patch.dict` keeps this copy after it has ended.
             target = state["in_dict"]
-            keys = {*state["values"], *(original if state["clear"] else ())}
-            yield from ((target, key, True) for key in keys if target.get(key) is not original.get(key))
+            patched = state["values"]
+            for key in {*patched, *(original if state["clear"] else ())}:
+                value = target.get(key)
+                if value is patched.get(key) and value is not original.get(key):
+                    yield target, key, True
 
 
 def _owners(target: Any) -> list[tuple[ModuleType, str]]:

@@ -328,6 +328,17 @@ def test_patches_are_found_only_while_they_are_active(make_patch, name):
     Monkeypatches.find().refuse_ignored()
 
 
+@pytest.mark.parametrize("options", [{"daily": 2}, {"clear": True}])
+def test_an_ended_patch_of_a_dict_is_not_blamed_for_a_later_change(options):
+    write_flow("pass")
+    shop = import_shop()
+    patch = mock.patch.dict(shop.LIMITS, **options)
+    with patch:
+        assert Monkeypatches.find().recorded[shop.__file__] == {"confined_shop.LIMITS['daily']"}
+    shop.LIMITS["daily"] = 3
+    assert shop.__file__ not in Monkeypatches.find().recorded
+
+
 def test_a_function_that_was_replaced_by_assignment_is_found():
     write_flow("pass")
     shop = import_shop()
