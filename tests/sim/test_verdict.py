@@ -352,6 +352,21 @@ def test_an_invented_param_that_matches_no_row_is_a_gap(options, is_gap):
     assert all("setup = " in gap.hint and "params = { account = … }" in gap.hint for gap in gaps)
 
 
+@pytest.mark.parametrize(("params", "is_gap"), [({}, True), ({"account": "acct-7"}, False)])
+def test_an_invented_param_is_a_gap_if_a_run_has_too_many_calls_to_record(monkeypatch, params, is_gap):
+    monkeypatch.setattr("graft.sim.full.changes.MAX_CALLS", 1)
+    report, _ = assess(credit_flow(params=params), real=True)
+    assert any(gap.subject == "credit" and "invented" in gap.text for gap in report.gaps) == is_gap
+
+
+def test_the_change_of_an_overlapping_task_does_not_hide_an_invented_param():
+    source = "import trio\n" + credit_flow(f"await trio.sleep(60); {UPDATE}", is_dag=True)
+    source = source.replace("def credit", "async def credit").replace("def audit", "async def audit")
+    source = source.replace('sql("insert or', 'await trio.sleep(60); sql("insert or')
+    report, _ = assess(source, real=True)
+    assert any(gap.subject == "credit" and "invented" in gap.text for gap in report.gaps)
+
+
 def test_an_invented_param_is_no_gap_without_a_database():
     source = "@task\ndef greet(user: str): ...\n@flow\nasync def main(user: str): await greet(user)"
     report, _ = assess(source, real=True)
@@ -359,7 +374,9 @@ def test_an_invented_param_is_no_gap_without_a_database():
 
 
 @pytest.mark.release
-@pytest.mark.parametrize(("params", "reason"), [({}, "changed nothing"), ({"account": "acct-7"}, "not safe to retry")])
+@pytest.mark.parametrize(
+    ("params", "reason"), [({}, "no change was traced"), ({"account": "acct-7"}, "not safe to retry")]
+)
 def test_an_unsafe_update_fails_a_strict_simulation(params, reason):
     with pytest.raises(AssertionError, match=reason):
         simulate(write(credit_flow(params=params)), seeds=12, real=True, strict=True).play()

@@ -526,15 +526,15 @@ class RunEnvironment:
     def _note_unmatched_params(self) -> None:
         """Report the steps that may have found no row for the invented params. A change in any run closes the gap."""
         for call in self.calls:
-            change = self.world.review.history.changes.get(call.path)
             # A check is meant to change nothing.
-            if change is None or not call.uses_database or call.name.endswith("/check"):
+            if not call.uses_database or call.name.endswith("/check"):
                 continue
             gap = unmatched_params_gap(call.name, self._invented_params)
-            if call.has_returned and not change.parts:
-                self.world.covered.gaps.add(gap)
-            elif change.parts and not change.is_shared:
+            change = self.world.review.history.changes.get(call.path)
+            if change is not None and change.parts and not change.is_shared:
                 self.world.covered.closed_gaps.add(gap)
+            elif call.has_returned:
+                self.world.covered.gaps.add(gap)
 
     def finish(self) -> None:
         """Record the final state of the run, while the sandbox is still open."""

@@ -45,9 +45,9 @@ def describe_failure(scenario: Scenario, result: FlowResult) -> tuple[str, list[
 
 
 def unmatched_params_gap(step: str, params: Sequence[str]) -> Gap:
-    """Return the gap of a step that has used a database without changing anything, given the invented `params`."""
+    """Return the gap of a step that has used a database and made no known change, given the invented `params`."""
     subjects = join_names([f"the param `{name}`" for name in params[:MAX_NAMED]])
-    text = f"`{step}` used a database but changed nothing, perhaps because the simulator has invented {subjects}"
+    text = f"`{step}` used a database, but no change was traced to it, and the simulator has invented {subjects}"
     hint = f'create its rows: [sim] setup = "MODULE:FUNCTION"\nand set params to match: {_params_setting(params)}'
     return Gap("real", step, text, hint)
 
