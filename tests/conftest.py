@@ -100,3 +100,14 @@ def _restore_logging():
         if type(handler) is logging.StreamHandler and handler not in handlers:
             root.removeHandler(handler)
     root.setLevel(level)
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _unload_flows(tmp_path_factory):
+    """Forget the flows that a file's tests have imported, since their modules could shadow those of a later file."""
+    from graft.usercode.loaded_modules import unload_directory
+    from graft.usercode.pinned_code import use_code
+
+    yield
+    use_code(b"")
+    unload_directory(str(tmp_path_factory.getbasetemp()))
