@@ -12,6 +12,7 @@ import os
 import signal
 import sys
 import tomllib
+import warnings
 from pathlib import Path
 
 import pytest
@@ -105,9 +106,17 @@ def _restore_logging():
 @pytest.fixture(autouse=True, scope="module")
 def _unload_flows(tmp_path_factory):
     """Forget the flows that a file's tests have imported, since their modules could shadow those of a later file."""
+    from graft.usercode.by_value.run_copies import free_dropped_code
     from graft.usercode.loaded_modules import unload_directory
     from graft.usercode.pinned_code import use_code
+    from graft.usercode.source_tracking import loaded_sources, modules_in
 
     yield
-    use_code(b"")
-    unload_directory(str(tmp_path_factory.getbasetemp()))
+    directory = str(tmp_path_factory.getbasetemp())
+    has_flows = modules_in(directory) or any(entry.startswith(directory) for entry in (*sys.path, *loaded_sources))
+    # Flows never close their module-level clients. Unless those are freed now, their warnings fail an unrelated test.
+    with warnings.catch_warnings(action="ignore", category=ResourceWarning):
+        use_code(b"")
+        if has_flows:
+            unload_directory(directory)
+            free_dropped_code()

@@ -20,6 +20,9 @@ from tests.support.forking import graft_command
 from tests.support.programs import find_program
 from tests.support.waiting import until_sync
 
+# Nothing closes the module-level clients, which may be collected during any later test of this file.
+pytestmark = pytest.mark.filterwarnings("ignore::ResourceWarning")
+
 HEADER = """\
 import asyncio, os, time, redis, redis.asyncio
 URL = os.environ['REDIS_URL']
