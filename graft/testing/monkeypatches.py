@@ -16,7 +16,8 @@ import sys
 from collections.abc import Iterator, Mapping, Sequence
 from inspect import getattr_static
 from pathlib import Path
-from types import FunctionType, ModuleType
+from traceback import walk_stack
+from types import FunctionType, MethodType, ModuleType
 from typing import Any, Final
 
 from attrs import define
@@ -103,10 +104,22 @@ def _recorded_patches() -> Iterator[tuple[object, Any, bool]]:
         if (original := state.get("_original")) is not None:  # `patch.dict` keeps this copy after it has ended.
             target = state["in_dict"]
             patched = state["values"]
-            for key in {*patched, *(original if state["clear"] else ())}:
-                value = target.get(key)
-                if value is patched.get(key) and value is not original.get(key):
-                    yield target, key, True
+            keys = {*patched, *(original if state["clear"] else ())}
+            changed = {key for key in keys if target.get(key) is not original.get(key)}
+            reassigned = {key for key in changed if target.get(key) is not patched.get(key)}
+            if reassigned and target is not os.environ and not _is_active(patcher):
+                changed -= reassigned
+            yield from ((target, key, True) for key in changed)
+
+
+def _is_active(patcher: Any) -> bool:
+    """Return whether `stop()`, a decorator or a `with` statement has yet to end a `patch.dict`, which has no flag."""
+    mock = vars(sys.modules["unittest.mock"])
+    if patcher in mock["_patch"]._active_patches:
+        return True
+    if any(frame.f_globals is mock and frame.f_locals.get("self") is patcher for frame, _ in walk_stack(None)):
+        return True
+    return any(type(holder) is MethodType and holder.__name__ == "__exit__" for holder in gc.get_referrers(patcher))
 
 
 def _owners(target: Any) -> list[tuple[ModuleType, str]]:

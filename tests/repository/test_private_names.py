@@ -31,7 +31,7 @@ VARIABLES = {
     "importlib._bootstrap": [r"spec\._initializing"],
     "joblib.executor": ["_executor_args"],
     "joblib.externals.loky.reusable_executor": ["_executor", "_executor_kwargs", "_executor_lock"],
-    "unittest.mock": [r"self\.temp_original", r"self\._original"],
+    "unittest.mock": [r"self\.temp_original", r"self\._original", "_active_patches"],
 }
 
 

@@ -339,6 +339,32 @@ def test_an_ended_patch_of_a_dict_is_not_blamed_for_a_later_change(options):
     assert shop.__file__ not in Monkeypatches.find().recorded
 
 
+@pytest.mark.parametrize("options", [{"daily": 2}, {"clear": True}])
+@pytest.mark.parametrize("usage", ["with", "decorator", "start"])
+def test_a_patched_key_that_the_test_reassigns_is_found_until_the_patch_ends(usage, options):
+    if usage == "with" and sys.version_info >= (3, 14):
+        pytest.xfail("a `with` statement no longer holds a bound `__exit__`")
+    write_flow("pass")
+    shop = import_shop()
+    patch = mock.patch.dict(shop.LIMITS, **options)
+
+    def reassign_and_find():
+        shop.LIMITS["daily"] = 3
+        return Monkeypatches.find().recorded.get(shop.__file__)
+
+    if usage == "with":
+        with patch:
+            found = reassign_and_find()
+    elif usage == "decorator":
+        found = patch(reassign_and_find)()
+    else:
+        patch.start()
+        found = reassign_and_find()
+        patch.stop()
+    assert found == {"confined_shop.LIMITS['daily']"}
+    assert reassign_and_find() is None
+
+
 def test_a_function_that_was_replaced_by_assignment_is_found():
     write_flow("pass")
     shop = import_shop()
