@@ -24,7 +24,7 @@ from attrs import define
 
 from graft.errors import UsageError
 from graft.formatting import join_names
-from graft.usercode.source_tracking import is_project_code
+from graft.usercode.source_tracking import module_index
 
 # pytest patches itself, and a simulation has its own streams, temporary directory and clocks.
 IRRELEVANT_PACKAGES: Final = frozenset({"_pytest", "pytest", "pdb", "graft", "graft_dsl", "sys", "tempfile", "time"})
@@ -160,7 +160,8 @@ def _modules() -> list[ModuleType]:
 
 
 def _project_modules() -> list[ModuleType]:
-    return [module for module in _modules() if os.path.isabs(file := _location(module)) and is_project_code(file)]
+    modules = [module for module in module_index.candidates().values() if issubclass(type(module), ModuleType)]
+    return [module for module in modules if _is_relevant(module) and os.path.isabs(_location(module))]
 
 
 def _is_relevant(module: ModuleType) -> bool:

@@ -21,6 +21,8 @@ from pathlib import Path
 from types import CodeType, ModuleType
 from typing import Final
 
+from graft.usercode.module_index import ModuleIndex
+
 TIMESTAMP_RESOLUTION_NS: Final = 2_000_000_000  # on the coarsest file systems
 _INSTALLED: Final = re.compile(r"(^|[/\\])((site|dist)-packages([/\\]|$)|python3)")
 UPGRADE_HINT: Final = "`graft upgrade RUN --to FLOW` moves the run to the current code"
@@ -65,6 +67,9 @@ def is_edited() -> bool:
 def is_project_code(file: str) -> bool:
     """Return whether `file` is outside the standard library and the installed packages."""
     return _INSTALLED.search(file) is None
+
+
+module_index: Final = ModuleIndex(is_library=lambda file: not is_project_code(file))
 
 
 class LoadedSource:
@@ -116,7 +121,7 @@ def track_loaded_modules(directory: str) -> None:
 def modules_in(directory: str) -> dict[str, str]:
     """Return the location of each reloadable module that was imported from `directory`, by module name."""
     locations = {}
-    for name, module in list(sys.modules.items()):
+    for name, module in module_index.candidates().items():
         attributes = getattr(module, "__dict__", {})  # reading an attribute of a lazy module would load it
         location = attributes.get("__file__")
         if location is None and isinstance(attributes.get("__loader__"), NamespaceLoader):

@@ -45,6 +45,7 @@ from graft.sim.full.scratch import MAX_COPY_BYTES, ScratchView
 from graft.sim.in_process.nondeterminism import TaskSources, task_sources
 from graft.sim.patches import Replacement, patched
 from graft.sim.services.proxy import is_proxy
+from graft.usercode.module_index import ModuleIndex
 
 WRITE_FLAGS: Final = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 STREAMS: Final = (os.devnull, "/dev/stdout", "/dev/stderr")
@@ -469,13 +470,16 @@ def _watch_sql(connection: sqlite3.Connection, file: str, view: ScratchView) -> 
     connection.set_authorizer(authorize)
 
 
+_module_index: Final = ModuleIndex(is_library=lambda file: file.startswith(LIBRARIES))
+
+
 def project_modules(project: Path) -> Iterator[ModuleType]:
     """Yield the loaded modules below a directory, other than installed packages and Graft."""
     prefix = f"{project}{os.sep}"
-    for name, module in list(sys.modules.items()):
+    for name, module in _module_index.candidates().items():
         namespace = vars(module) if type(module) is ModuleType else {}  # inspecting a lazy module would load it
         file = namespace.get("__file__") or ""
-        if file.startswith(prefix) and not file.startswith(LIBRARIES) and not name.startswith(("graft.", "graft_dsl")):
+        if file.startswith(prefix) and name != "graft_dsl":
             yield module
 
 
