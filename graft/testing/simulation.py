@@ -29,6 +29,7 @@ from graft.testing.monkeypatches import Monkeypatches
 from graft.testing.notices import report_notice
 from graft.use_cases.simulation.advice import advise, explain_errors, explain_finding
 from graft.use_cases.simulation.app_settings import compile_with_settings
+from graft.use_cases.simulation.database_urls import working_urls
 from graft.use_cases.simulation.declarations import check_services, declared_services
 from graft.use_cases.simulation.isolation import isolated, services_to_hide
 from graft.use_cases.simulation.mocked_flows import NamedFlow
@@ -252,8 +253,10 @@ class _Sweep:
             return check(result, command)
 
         patches.refuse_ignored()
+        recorded = None if self.mocks is None else load_mocks(self.mocks)
         try:
-            return self.run(next_seed, check_unpatched, report, imported)
+            with working_urls(self.flow, real=self.real, recorded=recorded):
+                return self.run(next_seed, check_unpatched, report, imported)
         finally:
             patches.refuse_ignored(imported)  # An ignored patch may also be the cause of a failure.
 

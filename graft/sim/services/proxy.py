@@ -34,6 +34,7 @@ class Proxy(ExitStack):
     Attributes:
         databases: The database behind each variable.
         addresses: The addresses on which it listens.
+        connection_count: The number of connections that it has accepted.
         error: The first unexpected error in one of its threads.
         has_imported_tasks: Whether the modules of the flow's tasks were imported in this process.
     """
@@ -43,6 +44,7 @@ class Proxy(ExitStack):
         self.traffic = Traffic()
         self.databases: dict[str, Database] = {}
         self.addresses: set[tuple[str, int]] = set()
+        self.connection_count = 0
         self.error: Exception | None = None
         self.has_imported_tasks = False
         self._kinds = dict(services)
@@ -111,6 +113,7 @@ class Proxy(ExitStack):
                 link.protocol = module.open_protocol(link, database)
                 threading.Thread(target=self._serve, args=[link], name="graft link", daemon=True).start()
                 self.traffic.links.append(link)
+                self.connection_count += 1
                 stack.pop_all()
         except (BlockingIOError, ConnectionAbortedError):
             pass

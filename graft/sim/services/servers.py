@@ -64,6 +64,22 @@ def with_driver(variable: str, url: str) -> str:
     return f"{json.loads(os.environ.get(_SCHEMES, '{}')).get(variable, scheme)}{separator}{rest}"
 
 
+def names_driver() -> bool:
+    """Return whether the URL of a provided service names a driver of SQLAlchemy."""
+    return any("+" in scheme for scheme in json.loads(os.environ.get(_SCHEMES, "{}")).values())
+
+
+@contextmanager
+def plain_urls() -> Iterator[None]:
+    """Remove the drivers' names until the block ends, from the variables and for the proxies that start meanwhile."""
+    with ExitStack() as stack:
+        stack.enter_context(replaced_variable(_SCHEMES, None))
+        for variable, kind in provided_services():
+            if url := os.environ.get(variable):
+                stack.enter_context(replaced_variable(variable, f"{kind}://{url.partition('://')[2]}"))
+        yield
+
+
 def open_database(variable: str, kind: str) -> Database:
     """Create an empty database on the server that `provide_servers` has started. Raises `UsageError`."""
     module = import_module(f"{__package__}.{kind}.state")

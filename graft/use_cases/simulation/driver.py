@@ -221,13 +221,17 @@ def simulate(flow: str, options: SimulationOptions, reporter: Reporter) -> int:
     if is_command_line() and not os.environb.get(_HASH_SEED, b"").isdigit():
         _restart_for_real_tasks()
     from graft.sim.full.imports import confined_imports
+    from graft.use_cases.simulation.database_urls import working_urls
 
     in_app = split_app_flow(flow)
     services = declared_services(flow, may_import=True) if in_app is None else in_app[0].services()
     with confined_imports(owns_process=is_command_line(), services=services):
         if options.real:
             require_confinement()
-        return _simulate(flow, options, reporter)
+        if in_app is not None:  # An app has always been given the driver's name.
+            return _simulate(flow, options, reporter)
+        with working_urls(flow, real=options.real, allow_outside=options.allow_outside, recorded=options.recorded):
+            return _simulate(flow, options, reporter)
 
 
 def _restart_for_real_tasks() -> NoReturn:
