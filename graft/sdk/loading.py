@@ -17,11 +17,12 @@ from attrs import evolve, frozen
 from graft.errors import GraftError, UsageError
 from graft.plan.apps import app_base
 from graft.plan.calls import is_async
+from graft.platform.launcher import python_command
 from graft.programs.param_checks import param_types
 from graft.programs.records import Program
 from graft.programs.results import ResultType
 from graft.sdk.messages import pop_message
-from graft.sdk.processes import child_command, host_state, notify
+from graft.sdk.processes import child_arguments, host_state, notify
 from graft_dsl.python.app_tasks import AppTask
 from graft_dsl.python.steps import FlowFile, FlowFunction
 
@@ -160,7 +161,8 @@ class _CachedFile:
         if (cached := self._cached) and all(_changed_at(file) == stamp for file, stamp in cached[1].items()):
             return cached[0]
         started_at = time.time_ns()
-        done = subprocess.run(child_command("compiler"), input=os.fsencode(self._target), capture_output=True)
+        command = python_command(*child_arguments("compiler"))
+        done = subprocess.run(command, input=os.fsencode(self._target), capture_output=True)
         match pop_message(bytearray(done.stdout)):
             case (LoadedFlow() as loaded, inputs):
                 stamps = {file: _changed_at(file) for file in inputs or ()}

@@ -17,7 +17,6 @@ import os
 import select
 import shutil
 import socket
-import subprocess
 import sys
 import tempfile
 import threading
@@ -29,7 +28,7 @@ from pathlib import Path
 from typing import IO, Final
 
 from graft.errors import UsageError
-from graft.platform.interpreter import python_executable
+from graft.platform.launcher import start_python
 from graft.sdk.messages import (
     CALL,
     DETACHED,
@@ -63,10 +62,10 @@ def host_state() -> Hashable:
     return frozenset(os.environb.copy().items()), os.getcwd(), tuple(sys.path), sys.executable
 
 
-def child_command(module: str) -> list[str]:
-    """Return the command line that calls `main` in a module of this package, with the host's import path."""
+def child_arguments(module: str) -> list[str]:
+    """Return the arguments with which Python calls `main` in a module of this package, with the host's import path."""
     code = f"import sys; sys.path[:] = sys.argv[1:]; del sys.argv[1:]; from {__package__}.{module} import main; main()"
-    return [python_executable(), "-P", "-c", code, *map(os.path.abspath, sys.path)]
+    return ["-c", code, *map(os.path.abspath, sys.path)]
 
 
 def _open_output() -> IO[bytes]:
@@ -178,8 +177,8 @@ class EngineProcess:
         self._connection: _Connection | None = None
         self.control, theirs = socket.socketpair()
         with theirs:
-            self._process = subprocess.Popen(
-                child_command("engine"),
+            self._process = start_python(
+                *child_arguments("engine"),
                 env=os.environ | terminal_variables(),
                 stdin=theirs.fileno(),
                 stdout=self._output,

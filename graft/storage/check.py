@@ -21,6 +21,7 @@ import msgspec
 from attrs import evolve, frozen
 
 from graft.errors import StorageError, StoreCorrupt
+from graft.platform.launcher import start_python
 from graft.storage.directory import Layout
 from graft.storage.environment import open_environment
 from graft.storage.failures import corruption_error
@@ -105,8 +106,10 @@ class BackgroundCheck:
 
     def __init__(self, root: Path) -> None:
         self._root = root
-        self._child: subprocess.Popen[bytes] | None = subprocess.Popen(
-            [sys.executable, "-P", "-m", "graft.storage", os.fspath(root.absolute())],
+        self._child: subprocess.Popen[bytes] | None = start_python(
+            "-m",
+            "graft.storage",
+            os.fspath(root.absolute()),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,

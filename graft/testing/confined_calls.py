@@ -27,6 +27,7 @@ from attrs import frozen
 from graft.errors import GraftError, UsageError
 from graft.plan.sim_settings import Services
 from graft.platform import LINUX
+from graft.platform.launcher import start_python
 from graft.platform.process_tree import signal_on_parent_death
 from graft.platform.processes import signal_name
 from graft.sim.full.imports import confined_imports
@@ -37,9 +38,7 @@ T = TypeVar("T")
 UNWIND_SECONDS: Final = 5.0  # for the simulator to exit by itself, before SIGHUP
 CLEANUP_SECONDS: Final = 30.0  # for its supervisor to stop the servers and remove the files, before SIGKILL
 POLL_SECONDS: Final = 0.5
-_COMMAND: Final = (
-    f"import sys; sys.path[:] = sys.argv[3:]; from {__name__} import serve; serve(*map(int, sys.argv[1:3]))"
-)
+_COMMAND: Final = f"import sys; sys.path[:] = sys.argv[2:]; from {__name__} import serve; serve(int(sys.argv[1]))"
 
 
 @frozen
@@ -80,11 +79,12 @@ def call_confined(function: Callable[..., T], callbacks: Sequence[Callable[..., 
 @contextmanager
 def _start_subprocess() -> Iterator[tuple[subprocess.Popen[bytes], Connection]]:
     ours, theirs = Pipe()
-    flags = "-BPc" if sys.dont_write_bytecode else "-Pc"
+    flags = ["-B"] if sys.dont_write_bytecode else []
     with ours:
         with theirs:
-            process = subprocess.Popen(
-                [sys.executable, flags, _COMMAND, str(theirs.fileno()), str(os.getpid()), *map(str, sys.path)],
+            arguments = [*flags, "-c", _COMMAND, str(theirs.fileno()), *map(str, sys.path)]
+            process = start_python(
+                *arguments,
                 stdin=subprocess.DEVNULL,
                 pass_fds=[theirs.fileno()],
                 env=os.environb | {b"PYTHONHASHSEED": fixed_hash_seed()},
@@ -133,17 +133,19 @@ def _reap(process: subprocess.Popen[bytes]) -> None:
         process.wait()
 
 
-def serve(descriptor: int, parent: int) -> None:
+def serve(descriptor: int) -> None:
     """Serve one call in the subprocess."""
     os.set_inheritable(descriptor, False)
     # A background job inherits that these signals are ignored.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGHUP, signal.SIG_DFL)
     if LINUX:  # Elsewhere, the next callback notices that the test process is gone.
-        signal_on_parent_death(signal.SIGHUP, parent)
+        signal_on_parent_death(signal.SIGHUP, os.getppid())
     # These exceptions mean that the test process no longer waits for a result.
     with Connection(descriptor) as connection, suppress(KeyboardInterrupt, EOFError, ConnectionError):
         function, count, services = connection.recv()
+        if connection.poll():  # The test process has exited, perhaps before this process asked for that signal.
+            return
         callbacks = [partial(_call_back, connection, index) for index in range(count)]
         try:
             with confined_imports(owns_process=True, services=services):

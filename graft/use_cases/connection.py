@@ -37,7 +37,7 @@ from graft.member.embedded.socket_calls import SocketCalls
 from graft.namespaces import namespace_of, unqualified
 from graft.plan.apps import split_app_base
 from graft.plan.calls import is_async
-from graft.platform.interpreter import python_executable
+from graft.platform.launcher import start_python
 from graft.platform.processes import signal_name
 from graft.platform.system import tune_memory, user_name
 from graft.security.keys import awaits_encryption
@@ -486,8 +486,10 @@ def spawn_daemon(data: Path, command: str) -> subprocess.Popen[bytes] | None:
             return None
         log.truncate(0)
         arguments = [os.fspath(data.absolute()), str(lock.fileno()), command]
-        child = subprocess.Popen(
-            [python_executable(), "-P", "-m", "graft.use_cases.daemon", *arguments],
+        child = start_python(
+            "-m",
+            "graft.use_cases.daemon",
+            *arguments,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             stderr=log,

@@ -2,7 +2,6 @@
 
 import io
 import pickle
-import sys
 
 import numpy as np
 import psutil
@@ -125,9 +124,9 @@ async def test_failures_and_limits_of_the_converter_are_reported(api, monkeypatc
 
     await run_task(api, "nested")
     without_numpy = "import sys; sys.modules['numpy'] = None; from graft.values.tables.__main__ import main; main()"
-    monkeypatch.setattr(converter, "COMMAND", (sys.executable, "-c", without_numpy))
+    monkeypatch.setattr(converter, "ARGUMENTS", ("-c", without_numpy))
     assert await problem("step/output?path=a") == (422, "this needs a recent version of numpy")
-    monkeypatch.setattr(converter, "COMMAND", ("true",))
+    monkeypatch.setattr(converter, "ARGUMENTS", ("-c", "pass"))
     assert await problem("tables/download?pointer=/out/eye") == (422, "the process that converts tables has exited")
     monkeypatch.setattr(converter, "MAX_DOWNLOADS", 0)
     monkeypatch.setattr(converter, "PREVIEW_SECONDS", 0)

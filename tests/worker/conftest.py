@@ -13,7 +13,7 @@ from trio.testing import MockClock
 
 from graft.worker import HostSettings, WorkerSettings, open_hosted_worker, open_worker
 from tests.support.attempts import Bench
-from tests.worker.limits import MEMBER_LIMITS, WORKER_LIMITS, host_command
+from tests.worker.limits import MEMBER_LIMITS, WORKER_LIMITS, host_arguments
 
 
 @pytest.fixture
@@ -61,7 +61,7 @@ def clock() -> MockClock:
 
 @pytest.fixture
 def _patch_hosts(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, limits: dict[str, float]) -> None:
-    monkeypatch.setattr("graft.worker.hosts.pool.COMMAND", host_command(limits, "clock" in request.fixturenames))
+    monkeypatch.setattr("graft.worker.hosts.pool.ARGUMENTS", host_arguments(limits, "clock" in request.fixturenames))
 
 
 @pytest.fixture

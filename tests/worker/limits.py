@@ -10,7 +10,6 @@ fixture, sets a limit of an hour, waits for that point, and then calls `advance`
 from __future__ import annotations
 
 import json
-import sys
 from pathlib import Path
 
 import pytest
@@ -58,10 +57,10 @@ def with_limits(limits: dict[str, float]) -> pytest.MarkDecorator:
     return pytest.mark.parametrize("limits", [qualified], ids=["limits"])
 
 
-def host_command(limits: dict[str, float], has_clock: bool) -> tuple[str, ...]:
-    """Return the command of a host with these limits and, optionally, a clock that `advance` can move."""
+def host_arguments(limits: dict[str, float], has_clock: bool) -> tuple[str, ...]:
+    """Return Python's arguments for a host with these limits and, optionally, a clock that `advance` can move."""
     script = Path(__file__).with_name("patched_host.py")
-    return sys.executable, "-u", "-P", str(script), json.dumps([WORKER_LIMITS | limits, has_clock])
+    return "-u", str(script), json.dumps([WORKER_LIMITS | limits, has_clock])
 
 
 async def advance(bench: Bench, seconds: float) -> None:

@@ -1,4 +1,4 @@
-"""A worker host with the limits and the clock that a test chose. See `limits.host_command`."""
+"""A worker host with the limits and the clock that a test chose. See `limits.host_arguments`."""
 
 import importlib
 import json

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import signal
 import socket
-import sys
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -30,6 +29,7 @@ from graft.plan import Node
 from graft.plan.actions import PythonAction
 from graft.plan.apps import NO_WORKER
 from graft.plan.validators import is_validator
+from graft.platform.launcher import python_command
 from graft.statuses import HOST_LOST, LOST_MEMBER
 from graft.worker.assignment import Outcome
 from graft.worker.attempt import RunningAttempt
@@ -40,7 +40,7 @@ from graft.worker.processes.supervisor_client import SpawnFailed, SupervisorClie
 from graft.worker.python.sentry_scopes import isolate_scopes
 
 # With `faulthandler`, a task that crashes prints its Python stack.
-COMMAND: Final = (sys.executable, "-P", "-X", "faulthandler", "-m", "graft.apps.children")
+ARGUMENTS: Final = ("-X", "faulthandler", "-m", "graft.apps.children")
 OUTPUT_DESCRIPTORS: Final = (1, 2)
 START_SECONDS: Final = 600.0  # A lifespan may load a large model.
 RESTART_SECONDS: Final = 1.0
@@ -138,7 +138,8 @@ class ChildPool:
             ours.setblocking(False)
             theirs.setblocking(True)  # The app may have set a default timeout.
             files = (theirs.fileno(), *OUTPUT_DESCRIPTORS)
-            process = await supervisor.spawn(COMMAND, self._options.environment, self._options.directory, files)
+            command = python_command(*ARGUMENTS)
+            process = await supervisor.spawn(command, self._options.environment, self._options.directory, files)
             on_failure.pop_all()
         return Child(ours, process)
 

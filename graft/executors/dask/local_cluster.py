@@ -23,6 +23,7 @@ from graft.executors.context import ExecutorContext
 from graft.executors.dask.messages import PROTOCOL, dask_resources
 from graft.executors.dask.settings import Settings
 from graft.executors.interface import JobRejected
+from graft.platform.launcher import python_command
 
 LOCK, CONTACT, LOG = "cluster.lock", "cluster.json", "cluster.log"
 POLL_SECONDS: Final = 0.05
@@ -79,7 +80,7 @@ def _start(settings: Settings, context: ExecutorContext, lock: int) -> None:
     program = f"import os; os.fork() and os._exit(0); from {__name__} import main; main()"
     with (directory / LOG).open("wb") as log:
         subprocess.run(
-            [sys.executable, "-P", "-c", program, options],
+            python_command("-c", program, options),
             cwd=directory,
             env=base_environment(context.environ),
             stdin=subprocess.DEVNULL,

@@ -22,6 +22,7 @@ from graft.member.cluster.member import ClusterMember
 from graft.member.server.background import LogSink
 from graft.member.server.configuration import host_settings
 from graft.namespaces import DEFAULT_NAMESPACE
+from graft.platform.launcher import python_command
 from graft.statuses import HOSTS_FAIL
 from graft.worker import HostedWorker
 from graft.worker.hosts.environment import host_environment, resolve_user
@@ -61,7 +62,7 @@ async def _probe(settings: Settings) -> str:
     directory = Path(await trio.Path(settings.storage.directory).resolve())
     hosting = host_settings(settings, directory).for_namespace(DEFAULT_NAMESPACE)
     user = resolve_user(hosting.user, hosting.group)
-    command = (sys.executable, "-P", "-c", _PROBE, str(directory.parent))  # the member opens the rest
+    command = python_command("-c", _PROBE, str(directory.parent))  # the member opens the rest
     variables = host_environment(os.environ, hosting.pass_environment, hosting.environment, user)
     with trio.move_on_after(PROBE_SECONDS):
         try:

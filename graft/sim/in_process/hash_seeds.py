@@ -16,6 +16,7 @@ from contextlib import suppress
 from typing import IO, Any, Final
 
 from graft.errors import GraftError, UsageError
+from graft.platform.launcher import start_python
 from graft.sim.in_process.histories import History, Problem, replay
 from graft.sim.in_process.nondeterminism import ModuleState, Readings
 from graft.sim.in_process.program import Importing, Program
@@ -61,8 +62,9 @@ class HashSeeds:
         return Problem("replay", "hash seed", text, _FIX)
 
     def _start(self, seed: int) -> subprocess.Popen[bytes]:
-        process = subprocess.Popen(
-            [sys.executable, "-P", "-c", _COMMAND],
+        process = start_python(
+            "-c",
+            _COMMAND,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             env=os.environ | {"PYTHONHASHSEED": str(seed)},

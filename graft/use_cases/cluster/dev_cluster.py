@@ -20,6 +20,7 @@ from attrs import define, frozen
 from graft.api.membership import ClusterStatus
 from graft.client import Client
 from graft.errors import GraftError, UsageError
+from graft.platform.launcher import python_command
 from graft.security.certs import generate_dev_certificates
 from graft.security.encryption import KEY_FILE, make_key_file
 from graft.security.tls import ClientSecurity, TlsFiles
@@ -198,7 +199,7 @@ async def _running(process: MemberProcess, directory: Path, plan: DevLayout) -> 
     arguments += ["--set", "resources.worker_environment=*"]  # expose secrets as `graft run` does
     with open(log_path(process, directory), "ab") as log:  # noqa: ASYNC230 - opening does not block for long
         child = await trio.lowlevel.open_process(
-            [sys.executable, "-P", "-m", "graft", *arguments],  # -P keeps the working directory off sys.path
+            python_command("-m", "graft", *arguments),
             stdin=PIPE,
             stdout=DEVNULL,
             stderr=log,

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, NoReturn
 import msgspec
 
 from graft.errors import UsageError
+from graft.platform.launcher import python_command
 from graft.safe_text import plain_text
 from graft.usercode.environments.declarations import find_declaration, is_switched_off
 from graft.usercode.environments.header import Header, read_header
@@ -72,7 +73,8 @@ def is_command_line() -> bool:
 
 def restart_command(interpreter: str, variables: Mapping[bytes, bytes]) -> NoReturn:
     """Replace the `graft` command by the same command in a new interpreter."""
-    os.execve(interpreter, [interpreter, "-P", "-m", "graft", *sys.argv[1:]], variables)
+    command = python_command("-m", "graft", *sys.argv[1:], interpreter=interpreter)
+    os.execve(command[0], command, variables)
 
 
 def _checked_header(file: Path) -> Header | None:

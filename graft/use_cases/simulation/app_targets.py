@@ -19,6 +19,7 @@ from attrs import frozen
 
 from graft.errors import GraftError, UsageError
 from graft.plan.sim_settings import Services
+from graft.platform.launcher import python_command
 from graft.programs.tracing import PythonTarget, python_target
 from graft.sim.apps import load_django_project
 from graft.sim.flow.steps import task_name
@@ -135,7 +136,7 @@ def list_app(target: str, *, is_real: bool) -> dict[str, str] | None:
     """Return an app's flows and tasks, each with the reason to skip it or "". Return None for any other FLOW."""
     if not names_variable(target):
         return None
-    command = [sys.executable, "-P", "-c", _LISTING, target, json.dumps([sys.path, is_real])]
+    command = python_command("-c", _LISTING, target, json.dumps([sys.path, is_real]))
     process = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, check=False)
     if not process.stdout:
         output = process.stderr.decode(errors="replace").strip()

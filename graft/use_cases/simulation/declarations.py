@@ -20,6 +20,7 @@ from typing import Any, Final
 
 from graft.errors import GraftError, UsageError
 from graft.plan.sim_settings import Services, is_service_variable
+from graft.platform.launcher import python_command
 from graft.programs.tracing import python_target
 from graft.sim.apps import load_django_project
 from graft.use_cases.flows.loading import compile_flow
@@ -73,7 +74,7 @@ def _probe(flow: str) -> Services:
     for name, kind in services_in_environment():
         scheme = os.environ[name].partition(":")[0]
         hidden[name] = f"unix://{UNREACHABLE}" if kind == "redis" else f"{scheme}:///none?host={UNREACHABLE}"
-    command = [sys.executable, "-P", "-c", _PROBE, flow, json.dumps(sys.path)]
+    command = python_command("-c", _PROBE, flow, json.dumps(sys.path))
     probe = subprocess.run(command, env=os.environ | hidden, stdin=subprocess.DEVNULL, capture_output=True, check=False)
     result = json.loads(probe.stdout or "{}")
     if "services" not in result and hidden:  # otherwise, it is safe to compile the flow again for a better report

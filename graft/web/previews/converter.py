@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import subprocess
-import sys
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, asynccontextmanager, suppress
 from typing import Final
@@ -15,6 +14,7 @@ import trio
 from graft.api.protocol import RunReader
 from graft.errors import StoreCorrupt
 from graft.plan.tags import Body
+from graft.platform.launcher import python_command
 from graft.values.tables import protocol
 from graft.values.tables.protocol import CHUNK_BYTES, HEADER, RANGE, Job, Output, TablePreview
 from graft.web.problems import HttpError
@@ -22,7 +22,7 @@ from graft.web.problems import HttpError
 MAX_PREVIEWS: Final = 2  # at a time; others wait
 MAX_DOWNLOADS: Final = 4  # at a time; others are rejected, because they could wait indefinitely
 PREVIEW_SECONDS: Final = 20
-COMMAND: Final = (sys.executable, "-P", "-W", "ignore", "-m", "graft.values.tables")
+ARGUMENTS: Final = ("-W", "ignore", "-m", "graft.values.tables")
 _INHERITED: Final = ("PYTHON", "LD_", "DYLD_", "HOME", "TZDIR")  # prefixes; other variables may hold secrets
 _ONE_THREAD: Final = dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "POLARS_MAX_THREADS"), "1")
 
@@ -95,7 +95,7 @@ class Converter:
 async def _open_converter(reader: RunReader) -> AsyncIterator[Converter]:
     variables = {name: value for name, value in os.environ.items() if name.startswith(_INHERITED)} | _ONE_THREAD
     process = await trio.lowlevel.open_process(
-        COMMAND, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=variables, process_group=0
+        python_command(*ARGUMENTS), stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=variables, process_group=0
     )
     try:
         yield Converter(process, reader)

@@ -11,6 +11,7 @@ from typing import Final
 import msgspec
 
 from graft.errors import UsageError
+from graft.platform.launcher import python_command
 from graft.version import __version__
 
 SESSION_VARIABLES: Final = (
@@ -75,10 +76,11 @@ class CallerEnvironment(msgspec.Struct, frozen=True):
                 raise UsageError(f"{owner} cannot access {os.fsdecode(path)}, which this run needs", hint=hint)
         return caller
 
-    def host_command(self, package: str = "graft.worker.hosts") -> tuple[str, ...]:
+    def host_command(self, package: str = "graft.worker.hosts") -> list[str]:
         """Return the command line of a worker host, or of another `package` with a `__main__`."""
         code = _BOOTSTRAP.format(f"{package}.__main__")
-        return (os.fsdecode(self.interpreter), "-u", "-P", "-c", code, *map(os.fsdecode, self.import_path))
+        import_path = map(os.fsdecode, self.import_path)
+        return python_command("-u", "-c", code, *import_path, interpreter=os.fsdecode(self.interpreter))
 
     def host_directory(self) -> Path:
         """Return the working directory of a worker host. The caller's may have been removed since."""

@@ -22,7 +22,7 @@ import os
 import sys
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Iterator, Set
+from collections.abc import AsyncIterator, Iterator, Sequence, Set
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -37,6 +37,7 @@ from graft.plan import ErrorRecord
 from graft.plan.actions import PythonAction
 from graft.plan.calls import needs_coroutine
 from graft.platform.clocks import boottime
+from graft.platform.launcher import python_command
 from graft.statuses import HOST_WAIT
 from graft.worker.assignment import Assignment, Outcome, Settle
 from graft.worker.heartbeat import ProgressNote
@@ -55,7 +56,7 @@ if TYPE_CHECKING:  # most local runs start no host, so the protocol is imported 
 
 log = logging.getLogger("graft.hosts")
 
-COMMAND = (sys.executable, "-u", "-P", "-m", "graft.worker.hosts")
+ARGUMENTS = ("-u", "-m", "graft.worker.hosts")
 BUSY_PING_SECONDS = 0.1
 IDLE_PING_SECONDS = 1.0
 DISPATCH_SECONDS = 0.005  # time spent dispatching before yielding
@@ -514,7 +515,8 @@ class HostedWorker:
         from graft.worker.hosts.process import make_hello, start_host, working_directory
 
         settings, caller, user = group.settings, group.key.environment, group.user
-        worker, command = settings.worker, COMMAND if caller is None else caller.host_command()
+        worker = settings.worker
+        command: Sequence[str] = python_command(*ARGUMENTS) if caller is None else caller.host_command()
         if worker.is_isolated:  # it stands in for this process
             hello = make_hello(worker, [entry for entry in sys.path if entry and not is_flow_directory(entry)])
             variables = with_graft_on_path(os.environ)
@@ -580,7 +582,7 @@ class HostedWorker:
         """Settle the waiting attempts if no host can start or the lease has expired."""
         if group.waiting and (cause := group.failure(now)):
             caller = group.key.environment
-            interpreter = COMMAND[0] if caller is None else os.fsdecode(caller.interpreter)
+            interpreter = sys.executable if caller is None else os.fsdecode(caller.interpreter)
             user = "" if group.user is None else f" as the user {group.user.variables['USER']}"
             title = f"no worker host can be started with the interpreter {interpreter!r}{user}: {cause}"
             may_defer = self._defers and self._task_group(group).minimum

@@ -34,7 +34,8 @@ async def test_a_worker_user_that_cannot_run_python_is_refused(tmp_path, monkeyp
 
 async def test_a_member_is_out_of_service_while_its_hosts_cannot_start(tmp_path, monkeypatch):
     (broken := tmp_path / "broken").touch()
-    monkeypatch.setattr(pool, "COMMAND", ("/bin/sh", "-c", f'test ! -e {broken} && exec "$@"', "sh", *pool.COMMAND))
+    command = ["/bin/sh", "-c", f'test ! -e {broken} && exec "$@"', "sh", *pool.python_command(*pool.ARGUMENTS)]
+    monkeypatch.setattr(pool, "python_command", lambda *arguments: command)
     monkeypatch.setattr(pool, "LAST_BACKOFF_SECONDS", 0.5)
     field = Field(tmp_path, "a")
     async with field.open("a", ["a"], **{"engine.lease": "60s"}) as serving:

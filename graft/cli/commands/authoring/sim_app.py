@@ -19,6 +19,7 @@ from graft.api import exit_codes
 from graft.cli.render.junit import merge_suites, read_verdict, write_suite
 from graft.cli.render.terminal import note, out, out_json
 from graft.errors import UsageError
+from graft.platform.launcher import start_python
 from graft.use_cases.simulation.app_settings import FILE, table_header
 from graft.use_cases.simulation.driver import SEEDS, SimulationOptions
 
@@ -101,8 +102,8 @@ def _run_sweep(name: str, arguments: list[str], *, as_json: bool) -> int:
     if not as_json:
         out(f"== {name}")
         sys.stdout.flush()
-    command = [sys.executable, "-P", "-m", "graft", "sim", *arguments]
-    with subprocess.Popen(command, stdout=subprocess.PIPE if as_json else None, text=True, errors="replace") as process:
+    stdout = subprocess.PIPE if as_json else None
+    with start_python("-m", "graft", "sim", *arguments, stdout=stdout, text=True, errors="replace") as process:
         # Ending this command must end the sweep, which then removes its servers and files.
         previous = signal.signal(signal.SIGTERM, signal.default_int_handler)
         try:
