@@ -1,4 +1,4 @@
-"""Shared test configuration: imports, Hypothesis profiles, collection, and the markers of `tiers.toml`.
+"""Shared test configuration: imports, Hypothesis profiles, collection and plug-ins.
 
 The root of the repository goes to the *end* of sys.path: an installed wheel wins over the source tree.
 """
@@ -11,7 +11,6 @@ import logging
 import os
 import signal
 import sys
-import tomllib
 import warnings
 from pathlib import Path
 
@@ -31,8 +30,6 @@ os.environ["GRAFT_IMPORT_SECONDS"] = "120"
 if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
-TIERS = tomllib.loads(Path(__file__).with_name("tiers.toml").read_text())
-
 # Shared machines stall, so per-example deadlines would be flaky. `nox -s fresh_seeds` draws new examples.
 settings.register_profile(
     "fixed", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=True, print_blob=True
@@ -44,10 +41,20 @@ if settings().derandomize:
     pytest.MonkeyPatch().setattr(providers, "is_local_module_file", lambda path: False)
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--cpu-report", action="store_true", help="print the CPU time by directory")
+
+
 def pytest_configure(config: pytest.Config) -> None:
+    from tests.support import tiers
+    from tests.support.cpu_report import CpuReport
     from tests.support.forking import enable_forking
 
     enable_forking(config)
+    # Unlike the hooks of this file, those of a plug-in also apply to `docs`.
+    config.pluginmanager.register(tiers)
+    if config.getoption("--cpu-report", False):
+        config.pluginmanager.register(CpuReport())
 
 
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
@@ -74,21 +81,6 @@ def pytest_make_collect_report(collector: pytest.Collector):
     with open(collector.path) as file:
         fcntl.flock(file, fcntl.LOCK_EX)
         return (yield)
-
-
-@pytest.hookimpl(tryfirst=True)  # before `-m` selects
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    for marker, patterns in TIERS.items():
-        if missing := [pattern for pattern in patterns if not any(ROOT.glob(pattern))]:
-            raise pytest.UsageError(f"tests/tiers.toml lists paths that do not exist: {', '.join(missing)}")
-        paths = {path for pattern in patterns for path in ROOT.glob(pattern)}
-        files = {file for file in {item.path for item in items} if not paths.isdisjoint((file, *file.parents))}
-        for item in items:
-            if item.path in files:
-                item.add_marker(marker)
-    for item in items:
-        if item.get_closest_marker("release"):
-            item.add_marker("slow")
 
 
 @pytest.fixture(autouse=True)
