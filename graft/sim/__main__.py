@@ -21,7 +21,7 @@ from graft.sim.raft.phases import Result, run
 from graft.sim.raft.region_plans import draw_regional
 from graft.sim.raft.shrink import shrink
 from graft.sim.raft.sweep import BugSearch, Summary, search_all, sweep
-from graft.sim.sweeps import BLOCK, make_parser, select_seeds
+from graft.sim.sweeps import BLOCK, add_budget_options, describe_seeds, limit_seeds, make_parser, select_seeds
 
 RANGES = 9
 END = "<!-- end measured -->"
@@ -43,6 +43,7 @@ def main(arguments: list[str] | None = None) -> int:
 
 def _parser() -> argparse.ArgumentParser:
     parser = make_parser("python -m graft.sim", "Simulate Raft clusters.", seeds="0:200")
+    add_budget_options(parser)
     parser.add_argument("--trace", metavar="N", type=int, default=40, help="trace records to show (0 for all)")
     parser.add_argument("--hash", action="store_true", help="show only the hash of the trace")
     parser.add_argument("--bug", metavar="NAME", choices=sorted(BY_NAME), help="plant this bug")
@@ -63,7 +64,9 @@ def _sweep(options: argparse.Namespace) -> int:
     seeds = select_seeds(options)
     print(f"seeds {seeds.start}:{seeds.stop}", flush=True)
     on_progress = _progress(len(seeds)) if not options.quiet else lambda summary: None
-    total = sweep(seeds, options.jobs, on_progress, draw_regional if options.regions else draw)
+    limited = limit_seeds(seeds, options.budget, options.at_least)
+    total = sweep(limited, options.jobs, on_progress, draw_regional if options.regions else draw)
+    print(describe_seeds(seeds, total.seeds))
     return _report(total, regions=options.regions)
 
 

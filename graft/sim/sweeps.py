@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import argparse
+import math
 import os
+import time
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import ProcessPoolExecutor
+from concurrent.futures import Future, ProcessPoolExecutor
 from itertools import islice
 from multiprocessing import get_context
 from typing import TypeVar
@@ -28,6 +31,32 @@ def make_parser(prog: str, description: str, *, seeds: str) -> argparse.Argument
     parser.add_argument("--bugs", action="store_true", help="search for the planted bugs and print a table")
     parser.add_argument("--limit", metavar="N", type=int, default=2_000, help="with --bugs: seeds per search")
     return parser
+
+
+def add_budget_options(parser: argparse.ArgumentParser, budget_help: str = "start no seed after this time") -> None:
+    parser.add_argument("--budget", metavar="SECONDS", type=float, default=math.inf, help=budget_help)
+    parser.add_argument(
+        "--at-least", metavar="PERCENT", type=int, default=0, help="with --budget: seeds that run however long it takes"
+    )
+
+
+def limit_seeds(
+    seeds: range, budget_seconds: float, at_least_percent: float, clock: Callable[[], float] = time.monotonic
+) -> Iterator[int]:
+    """Yield the seeds in order until the budget is spent, but always the first `at_least_percent` of them."""
+    deadline = clock() + budget_seconds
+    for count, seed in enumerate(seeds):
+        if count and count * 100 >= at_least_percent * len(seeds) and clock() >= deadline:
+            return
+        yield seed
+
+
+def describe_seeds(seeds: range, count: int) -> str:
+    """Name the seeds that ran, which are the first `count`, and any that were left out."""
+    end = seeds.start + count
+    if count < len(seeds):
+        return f"ran seeds {seeds.start}:{end}, out of time for {end}:{seeds.stop}"
+    return f"ran seeds {seeds.start}:{end}"
 
 
 def select_seeds(options: argparse.Namespace) -> range:
@@ -55,4 +84,11 @@ def map_blocks(run_block: Callable[[list[int]], T], seeds: Iterable[int], jobs: 
         yield from map(run_block, blocks)
     else:
         with open_pool(jobs) as pool:
-            yield from pool.map(run_block, blocks)
+            # `pool.map` would take all the seeds at once, before a time budget could end them.
+            pending: deque[Future[T]] = deque()
+            for block in blocks:
+                pending.append(pool.submit(run_block, block))
+                if len(pending) == 2 * jobs:
+                    yield pending.popleft().result()
+            for future in pending:
+                yield future.result()

@@ -5,17 +5,20 @@
     python -m tests.sim.sweep examples/hello                  only this flow
 
 Half of the seeds use three members and half use five. Gallery flows get a tenth as many seeds. Findings are printed
-with a replay command, and the exit code is 1.
+with a replay command, and the exit code is 1. `--budget` applies to each batch, so that a slow flow takes no seeds from
+the others.
 """
 
 from __future__ import annotations
 
 import argparse
+import math
 import os
 import sys
 import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
+from functools import partial
 from multiprocessing import get_context
 from pathlib import Path
 from typing import Final
@@ -23,6 +26,7 @@ from typing import Final
 from attrs import frozen
 
 from graft.sim.flow.sweep import run_seeds
+from graft.sim.sweeps import add_budget_options, describe_seeds, limit_seeds
 from graft.sim.tiers import CORE, FULL
 from graft.testing.simulation import TestedFlow
 
@@ -40,14 +44,17 @@ class Share:
     members: int
     seeds: range
 
-    def play(self) -> str:
-        """Return the first finding with its trace, or an empty string."""
+    def play(self, budget_seconds: float = math.inf, at_least_percent: int = 0) -> tuple[int, str]:
+        """Return the number of seeds that held, and the first finding with its trace or an empty string."""
         tested = TestedFlow.of(self.flow, self.members, (), self.tier)
-        for result in run_seeds(tested.simulator, self.seeds, 1):
+        seeds = limit_seeds(self.seeds, budget_seconds, at_least_percent, time.process_time)
+        held = 0
+        for result in run_seeds(tested.simulator, seeds, 1):
             if result.findings:
                 reproduced = tested.simulator.reproduce(result.trial, result.findings[0])
-                return str(tested.failure(*reproduced, explore=False))
-        return ""
+                return held, str(tested.failure(*reproduced, explore=False))
+            held += 1
+        return held, ""
 
 
 def example_flows() -> list[str]:
@@ -73,21 +80,24 @@ def main() -> int:
     parser.add_argument("--full", metavar="N", type=int, default=5_000, help="seeds on the members as they are")
     parser.add_argument("--fresh", action="store_true", help="seeds that nobody has tried")
     parser.add_argument("--jobs", metavar="N", type=int, default=1, help="processes")
+    add_budget_options(parser, "CPU time for each batch of seeds")
     options = parser.parse_args()
     flows = options.flows or [*example_flows(), *map(str, sorted(GALLERY.glob("*.fixed.toml")))]
     first = int.from_bytes(os.urandom(5), "big") if options.fresh else 0
-    work, failed, started = list(shares(flows, first, options.core, options.full)), 0, time.monotonic()
+    work = list(shares(flows, first, options.core, options.full))
+    play = partial(Share.play, budget_seconds=options.budget, at_least_percent=options.at_least)
+    started = time.monotonic()
+    total = 0
+    failed = 0
     with ProcessPoolExecutor(options.jobs, get_context("spawn")) as pool:
-        for share, problem in zip(work, pool.map(Share.play, work), strict=True):
+        for share, (held, problem) in zip(work, pool.map(play, work), strict=True):
+            total += held + bool(problem)
             failed += bool(problem)
-            verdict = f"\n{problem}\n" if problem else " held"
-            print(
-                f"{share.flow}, {share.members} members, {share.tier}: {len(share.seeds):,} seeds{verdict}", flush=True
-            )
-    seeds = sum(len(share.seeds) for share in work)
-    print(
-        f"{seeds:,} seeds from {first} on, of {len(flows)} flows, in {time.monotonic() - started:.0f} s: {failed} found"
-    )
+            verdict = f"seed {share.seeds[held]} failed\n{problem}\n" if problem else describe_seeds(share.seeds, held)
+            print(f"{share.flow}, {share.members} members, {share.tier}: {verdict}", flush=True)
+    planned = sum(len(share.seeds) for share in work)
+    seconds = time.monotonic() - started
+    print(f"{total:,} of {planned:,} seeds from {first} on, of {len(flows)} flows, in {seconds:.0f} s: {failed} found")
     return 1 if failed else 0
 
 

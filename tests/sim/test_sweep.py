@@ -46,10 +46,10 @@ def test_every_example_gets_seeds_in_both_tiers_and_with_both_sizes(monkeypatch:
 
 
 def test_finding_includes_a_replay_command() -> None:
-    share = Share(str(ROOT / "examples/sim-gallery/double-charge.toml"), CORE, 5, range(20)).play()
-    assert share.startswith("`charge` took effect twice")
-    assert share.splitlines()[-1].startswith("graft sim ")
-    assert share.endswith(" --tier core --members 5")
+    _, finding = Share(str(ROOT / "examples/sim-gallery/double-charge.toml"), CORE, 5, range(20)).play()
+    assert finding.startswith("`charge` took effect twice")
+    assert finding.splitlines()[-1].startswith("graft sim ")
+    assert finding.endswith(" --tier core --members 5")
 
 
 @pytest.fixture

@@ -21,7 +21,15 @@ from graft.sim.engine.regions import draw_regional
 from graft.sim.engine.runner import TrialResult, run_trial
 from graft.sim.engine.trial import KINDS, Trial, draw, draw_with_placement, loads
 from graft.sim.shrinking import Shrinker
-from graft.sim.sweeps import BLOCK, make_parser, map_blocks, select_seeds
+from graft.sim.sweeps import (
+    BLOCK,
+    add_budget_options,
+    describe_seeds,
+    limit_seeds,
+    make_parser,
+    map_blocks,
+    select_seeds,
+)
 
 MIN_SEEDS_FOR_COVERAGE = 2_000
 """The number of seeds that must cover every fault kind."""
@@ -103,6 +111,7 @@ def _with(record: Any, name: str, value: Any) -> Any:
 
 def main(args: list[str]) -> int:
     parser = make_parser("python -m graft.sim --engine", "Simulate the workflow engine.", seeds="0:500")
+    add_budget_options(parser)
     variants = parser.add_mutually_exclusive_group()
     for flag, added in (
         ("--regions", "region losses and failovers"),
@@ -125,7 +134,8 @@ def _sweep(options: argparse.Namespace) -> int:
     seeds = select_seeds(options)
     print(f"engine, seeds {seeds.start}:{seeds.stop}", flush=True)
     fired, commands, done, failures = Counter[str](), 0, 0, 0
-    for block in map_blocks(partial(run_seeds, variant=options.variant), seeds, options.jobs):
+    limited = limit_seeds(seeds, options.budget, options.at_least)
+    for block in map_blocks(partial(run_seeds, variant=options.variant), limited, options.jobs):
         for variant, result in block:
             done += variant == options.variant
             commands, fired = commands + result.commands, fired + result.fired
@@ -137,6 +147,7 @@ def _sweep(options: argparse.Namespace) -> int:
         if not options.quiet and done % 1_000 < BLOCK:
             print(f"  {done} of {len(seeds)}, {failures} failed", flush=True)
     missing = sorted(KINDS.keys() - fired.keys()) if done >= MIN_SEEDS_FOR_COVERAGE else []
+    print(describe_seeds(seeds, done))
     print(f"{done:,} seeds, {commands:,} commands, {failures} failed")
     if missing:
         print(f"not covered: {', '.join(missing)}")
