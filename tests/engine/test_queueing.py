@@ -10,7 +10,7 @@ from graft.sim.engine.runner import run_trial
 from graft.sim.rng import stream
 from tests.engine.test_limits import driven_with
 from tests.support.engines import flow, task
-from tests.support.matrices import sizes
+from tests.support.matrices import seed_sweep
 
 JOB = flow(task("a"))
 
@@ -158,7 +158,7 @@ def test_a_run_with_given_results_cannot_be_delayed(driven):
     assert "cannot have a delay" in start(driven, "r", delay_ms=1, reused=((0, b"1"),)).refused
 
 
-@sizes("seeds", 3, 30)
+@seed_sweep(3, 30)
 def test_the_options_keep_the_invariants_under_faults(seeds, monkeypatch):
     start_run = injectors.start_run
 
@@ -170,6 +170,6 @@ def test_the_options_keep_the_invariants_under_faults(seeds, monkeypatch):
         return start_run(world, plan, run_id, key, **options)
 
     monkeypatch.setattr(injectors, "start_run", start_with_options)
-    for seed in range(seeds):
+    for seed in seeds:
         result = run_trial(draw_app(seed))
         assert not result.rule, f"seed {seed}: {result.text}"

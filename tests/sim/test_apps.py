@@ -12,7 +12,7 @@ from graft.sim.engine.bugs import APP_BUGS, find_bug
 from graft.sim.engine.runner import run_trial, run_world
 from graft.sim.engine.trial import loads
 from graft.statuses import LOST_MEMBER
-from tests.support.matrices import release_unless, sizes
+from tests.support.matrices import release_unless, seed_sweep
 
 SITUATIONS = {
     NO_WORKER,
@@ -29,10 +29,10 @@ SITUATIONS = {
 
 
 @pytest.mark.slow
-@sizes("seeds", 25, 500)
+@seed_sweep(25, 500)
 def test_apps_survive_the_faults_of_workers_releases_and_members(seeds):
     fired = Counter()
-    for seed in range(seeds):
+    for seed in seeds:
         result = run_trial(draw_app(seed))
         assert not result.rule, f"python -m graft.sim --engine --apps --shrink {seed}\n{result.text}"
         fired += result.fired

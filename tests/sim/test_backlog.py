@@ -9,14 +9,14 @@ from graft.sim.engine.apps.backlog import draw_backlog
 from graft.sim.engine.apps.replicas import check_replicas
 from graft.sim.engine.runner import run_trial
 from tests.engine.test_backlog import KEYED, Shop
-from tests.support.matrices import sizes
+from tests.support.matrices import seed_sweep
 
 
 @pytest.mark.slow
-@sizes("seeds", 3, 60)
+@seed_sweep(3, 60)
 def test_shelving_changes_no_outcome(seeds):
     fired = Counter()
-    for seed in range(seeds):
+    for seed in seeds:
         result = run_trial(draw_backlog(seed))
         assert not result.rule, f"python -m graft.sim --engine --backlog --shrink {seed}\n{result.text}"
         fired += result.fired

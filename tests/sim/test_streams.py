@@ -12,17 +12,17 @@ from graft.sim.engine.runner import run_trial
 from graft.sim.engine.trial import Trial, loads
 from graft.sim.faults import Fault
 from tests.engine.test_releases import started, task
-from tests.support.matrices import sizes
+from tests.support.matrices import seed_sweep
 from tests.support.plans import plan_of
 
 SITUATIONS = {"detached", "reclaimed", "resent", "late_loss", "fenced", "expired", "revived", "refused"}
 
 
 @pytest.mark.slow
-@sizes("seeds", 4, 200)
+@seed_sweep(4, 200, first=12)
 def test_attempts_survive_the_loss_of_their_streams(seeds):
     fired = Counter()
-    for seed in range(12, 12 + seeds):
+    for seed in seeds:
         result = run_trial(draw_streams(seed))
         assert not result.rule, f"python -m graft.sim --engine --streams --shrink {seed}\n{result.text}"
         fired += result.fired
