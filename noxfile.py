@@ -8,6 +8,7 @@ from __future__ import annotations
 import hashlib
 import os
 import re
+import shlex
 import shutil
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -200,21 +201,14 @@ def slow(session: nox.Session) -> None:
 
 @nox.session
 def release(session: nox.Session) -> None:
-    """Run what `.ci/run` leaves out: the release tier, longer simulations, other Pythons and the lowest versions."""
+    """Run or resume what `.ci/run` leaves out; `-- --list` shows the stages. See tests/release/README.md."""
     _sync(session, "--extra=test", "--group=release")
-    for installer in sorted(Path(".ci").glob("install-*")):
-        session.run_install(installer.absolute(), external=True)
-    servers = {"GRAFT_TEST_SERVERS": "required"}
-    # This goes first because it stops at a file that cannot be imported, which `-n` reports only after all tests.
-    session.run("pytest", "-m", "exclusive", env=servers)
-    # The tier takes hours, so `-v` names each failure as it happens.
-    session.run("pytest", "-v", "-n", "auto", "-m", "release and not exclusive", env=servers)
-    session.run("pytest", "-n", "auto", "docs", env={"GRAFT_TEST_FORK": "0"})  # every command with its own imports
-    session.notify("simulate", ["--seeds", "0:300", "--jobs", "2", "--quiet"])
-    session.notify("simulate_engine", ["--seeds", "0:500", "--jobs", "2", "--quiet"])
-    session.notify("simulate_flows", ["--core", "100", "--full", "5", "--jobs", "2"])
-    session.notify("pythons-3.13", [])
-    session.notify("smoke_lowest")
+    if "--list" not in session.posargs:
+        for installer in sorted(Path(".ci").glob("install-*")):
+            session.run_install(installer.absolute(), external=True)
+    # Two stages are other sessions. After Ctrl-C, the tests need time to stop their servers.
+    nox_command = {"GRAFT_TEST_NOX": shlex.join([sys.executable, "-m", "nox"])}
+    session.run("python", "-m", "tests.release", *session.posargs, env=nox_command, interrupt_timeout=120)
 
 
 @nox.session
