@@ -93,7 +93,8 @@ def test_a_task_whose_error_is_caught_gets_the_plain_url(chosen_scheme):
 
 
 def test_a_setup_that_only_some_seeds_reach_gets_the_plain_url(chosen_scheme):
-    branch = "when = 'pick.out == 7'\n[nodes.pick]\nrun = 'true'\nreturns = 'int'\n[sim.mock.pick]\nreal = false"
+    # The only real task handles the error of a mocked step.
+    branch = "[nodes.pick]\nrun = 'true'\ncatch = [{ on = ['*'], to = 'save' }]\n[sim.mock.pick]\nreal = false"
     assert chosen_scheme(f"def create():\n    execute({CREATE})", f"execute({INSERT})", node=branch) == "postgresql"
 
 
