@@ -24,6 +24,7 @@ _NAME: Final = re.compile(r"[\w.-]+", re.ASCII)
 _DOLLAR: Final = re.compile(r"\$(?P<escape>\$)?(?:(?P<brace>\{)|(?P<name>[A-Za-z_]\w*))?", re.ASCII)
 _BRACED: Final = re.compile(r"([A-Za-z_][\w.]*)(?:(:?)([-+?])(.*))?", re.ASCII | re.DOTALL)
 _FORM: Final = re.compile(r"(\w*)(:[=?+-]?|##?|%%?|//?|\^\^?|,,?|[=!@\[])?")  # the operators of Bash
+_FOREIGN: Final = re.compile(r"[\w.-]+:[A-Za-z_]", re.ASCII)  # the placeholder of another program, as in `${env:HOME}`
 _ESCAPED_DOLLAR: Final = "\0"  # stands for `\$` while a value is parsed and expanded; no file may contain it
 _DOUBLE_BACKSLASH: Final = re.compile(r"'(?:[^'\\]|\\[^\\])*\\\\")
 _BACKSLASH_WARNING: Final = (
@@ -96,6 +97,12 @@ class _Expander:
                 result += match[0][1:]
             elif name:
                 result += self.variables[name]
+            elif "}" not in text[position:]:
+                result += match[0]
+                self.warn(f"{self.location}: `${{` is not closed, so it is kept; add `}}`, or use single quotes")
+            elif _FOREIGN.match(text, position):
+                result += match[0]
+                self.warn(f"{self.location}: `${{PREFIX:NAME}}` is not expanded; {_LITERAL_HINT}")
             else:
                 end = self._closing_brace(text, position)
                 result += self._substitute(text[position:end])
@@ -117,9 +124,7 @@ class _Expander:
             depth += (text[position] == "{") - (text[position] == "}")
             if not depth:
                 return position
-        if (position := text.rfind("}", start)) < 0:
-            raise self._error("`${` is not closed", f"add `}}`; {_LITERAL_HINT}")
-        return position
+        return text.rindex("}", start)
 
     def _substitute(self, reference: str) -> str:
         """Return the value of `${reference}`."""

@@ -49,6 +49,8 @@ def test_values_are_expanded(read, text, expected):
         ("pa$$word", "pa$$word", "single quotes"),
         ("$T_SHELL/bin", "$T_SHELL/bin", "${T_SHELL}"),
         ("$T_FIRST", "$T_FIRST", "${T_FIRST}"),
+        ("${T_HOST}/pa${word", "db/pa${word", "`${` is not closed"),
+        ("${env:HOME}/${T_HOST}", "${env:HOME}/db", "single quotes"),
         (r"'a\\b'", r"a\b", "double quotes"),
         (r"'it\'s \\\\host'", r"it's \\host", "double quotes"),
         ("${T_UNSET}/bin", "/bin", "${T_UNSET:-}"),
@@ -72,7 +74,6 @@ def test_a_value_that_may_be_unintended_is_reported(read, text, expected, fix):
         ("${T_HOST:1:2}", "unsupported form `${NAME:...}`"),
         ("${#hunter2}", "unsupported form `${#...}`"),
         ("${}", "unsupported form `${...}`"),
-        ("${hunter2", "`${` is not closed"),
         pytest.param("${T_UNSET:-" * 1100 + "}" * 1100, "`${...}` is nested too deeply", id="deep"),
     ],
 )
