@@ -22,7 +22,7 @@ from graft.errors import InvalidConfig
 from graft.executors.context import ExecutorContext
 from graft.executors.interface import Job, JobRejected, JobStatus, Unavailable, parsing
 from graft.executors.slurm import submission
-from graft.executors.slurm.settings import ONE_CLUSTER, Settings
+from graft.executors.slurm.settings import ONE_CLUSTER, Settings, cluster_in
 from graft.plan.error_types import JOB_FAILED, OUT_OF_MEMORY, PREEMPTED, TIME_LIMIT, UNSCHEDULABLE
 
 FORMAT: Final = "Name:|,JobID:|,State:|,exit_code:|,Reason:"
@@ -215,7 +215,7 @@ class SlurmExecutor:
 
 
 def _cluster_options(settings: Settings, context: ExecutorContext) -> list[str]:
-    cluster = settings.cluster or context.environ.get("SLURM_CLUSTERS", "")
+    cluster = cluster_in(settings.sbatch_options) or settings.cluster or context.environ.get("SLURM_CLUSTERS", "")
     if ONE_CLUSTER(cluster):
         message = "the executor `%s` uses the local cluster, because SLURM_CLUSTERS=%s names several; set `cluster`"
         log.warning(message, context.name, cluster)

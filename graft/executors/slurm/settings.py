@@ -4,17 +4,33 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Sequence
+from itertools import zip_longest
 from typing import Final
 
 from attrs import frozen
 
-from graft.config.fields import Seconds, above, at_least, every, matches, setting
+from graft.config.fields import Seconds, above, at_least, matches, setting
 
 ONE_CLUSTER: Final = matches(r"(?!all$)[^\s,\0]*", "the name of one cluster")  # job ids are unique only within one
-_NO_CLUSTER_OPTION: Final = matches(
-    r"(?s)(?!--clusters?(?![\w-])|-[HhIkOQsuvVW]*M).*",  # `-M` may follow other flags
-    "an option other than `--clusters` or `-M`; set `cluster` instead, which also applies to `squeue` and `scancel`",
-)
+_CLUSTER_OPTION: Final = re.compile(r"(?s)(?:--clusters?(?![\w-])=?|-[HhIkOQsuvVW]*M)(.*)")  # `-M` may follow flags
+
+
+def cluster_in(options: Sequence[str]) -> str | None:
+    """Return the value of the last `--clusters` or `-M` among the options of `sbatch`, or None if there is none."""
+    cluster = None
+    for option, following in zip_longest(options, options[1:], fillvalue=""):
+        if match := _CLUSTER_OPTION.fullmatch(option):
+            cluster = match[1] or following
+    return cluster
+
+
+def _check_cluster_option(options: Sequence[str]) -> str | None:
+    cluster = cluster_in(options)
+    if cluster is not None and (not cluster or ONE_CLUSTER(cluster)):
+        return "the name of one cluster after `--clusters` or `-M`"
+    return None
 
 
 @frozen
@@ -34,7 +50,7 @@ class Settings:
     )
     setup: tuple[str, ...] = setting((), "Commands that a login shell runs before each job, such as `module load`.")
     sbatch_options: tuple[str, ...] = setting(
-        (), "Further arguments for `sbatch`, such as `--qos=high`.", check=every(_NO_CLUSTER_OPTION)
+        (), "Further arguments for `sbatch`, such as `--qos=high`.", check=_check_cluster_option
     )
     poll_interval: Seconds = setting(2.0, "The minimum time between status requests.", check=above(0, "s"))
     command_timeout: Seconds = setting(

@@ -86,11 +86,26 @@ async def test_all_commands_address_the_same_cluster(connect, tmp_path, caplog, 
 
 
 @pytest.mark.parametrize(
+    "options",
+    [["--clusters=x"], ["--cluster", "x", "--qos=high"], ["-Mx"], ["-HM", "x"], ["-My", "-Mx"]],
+    ids=" ".join,
+)
+async def test_a_cluster_in_sbatch_options_applies_to_all_commands(connect, tmp_path, options):
+    find_executor("slurm", project=None, member={"slurm": {"sbatch_options": options}})
+    queue = "me-2|8|PENDING|0:0|None"
+    async with connect(queue, "7;x\n", {"SLURM_CLUSTERS": "z"}, sbatch_options=tuple(options)) as executor:
+        await executor.submit(JOB)
+        await executor.cancel("me", ["me-2"])
+    calls = {tuple(line.split()[:2]) for line in (tmp_path / "calls").read_text().splitlines()}
+    assert calls == {(program, "--clusters=x") for program in ("sbatch", "squeue", "scancel")}
+
+
+@pytest.mark.parametrize(
     "settings",
-    [{"sbatch_options": [option]} for option in ("--clusters=x", "--cluster", "-Mx", "-HM", "--clusters x")]
+    [{"sbatch_options": [option]} for option in ("--clusters=x,y", "--cluster", "-Mall", "-HM", "--clusters x")]
     + [{"cluster": "x,y"}, {"cluster": "all"}],
 )
-def test_other_ways_to_select_a_cluster_are_refused(settings):
+def test_anything_but_one_cluster_is_refused(settings):
     find_executor("slurm", project=None, member={"slurm": {"sbatch_options": ["--cluster-constraint=a", "-JMy"]}})
     with pytest.raises(InvalidConfig, match=r"`cluster`|one cluster"):
         find_executor("slurm", project=None, member={"slurm": settings})
