@@ -15,6 +15,7 @@ from graft_dsl.diagnostics import Diagnostic
 from tests.support.python_flows import compile_python
 from tests.support.signatures import fake_signatures
 
+RETIRED = {"GR011", "GR611"}
 SHOWN = [code for code in CODES.values() if code.bad is not None]
 
 
@@ -58,5 +59,11 @@ def test_explain_shows_both_files() -> None:
         explain("GR999")
 
 
+@pytest.mark.parametrize("name", sorted(RETIRED))
+def test_a_retired_code_is_still_explained(name: str) -> None:
+    assert "no longer" in explain(name)
+
+
 def test_only_exempt_codes_lack_an_example() -> None:
-    assert {code.code for code in CODES.values() if code.bad is None} == {"GR003", "GR005", "GR008", "GR403"}
+    exempt = {"GR003", "GR005", "GR008", "GR403", *RETIRED}
+    assert {code.code for code in CODES.values() if code.bad is None} == exempt
