@@ -40,6 +40,10 @@ HINT: Final = (
 )
 
 
+class IgnoredPatch(UsageError):
+    """The test has patched a module that the subprocess imports anew."""
+
+
 @define
 class Monkeypatches:
     """The patches of a test process. Modules are identified by their files, as pytest may give them other names.
@@ -59,7 +63,7 @@ class Monkeypatches:
         return cls(_recorded_names(), {_location(module): _definitions(module) for module in _project_modules()})
 
     def refuse_ignored(self, files: Sequence[Path] = ()) -> None:
-        """Raise `UsageError` if the test process has patched one of `files`, or a module that this process has."""
+        """Raise `IgnoredPatch` if the test process has patched one of `files`, or a module that this process has."""
         if (count := len(sys.modules) + len(files)) == self._checked_modules:
             return
         imported = {*sys.modules, *map(_location, _modules()), *map(str, files)}
@@ -73,7 +77,7 @@ class Monkeypatches:
             ignored.update(f"{module.__name__}.{name}" for name in originals if theirs.get(name, name) != name)
         if ignored:
             names = join_names(sorted(ignored))
-            raise UsageError(f"the simulation cannot see the test's patch of {names}", hint=HINT)
+            raise IgnoredPatch(f"the simulation cannot see the test's patch of {names}", hint=HINT)
         self._checked_modules = count
 
 

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing
 from functools import partial, wraps
 from inspect import Signature, iscoroutinefunction, signature
+from itertools import tee
 from pathlib import Path
 from traceback import extract_tb
 from typing import TYPE_CHECKING, Any, Final
@@ -25,7 +26,7 @@ from graft.sim.full.protection import SWITCH, exposure, require_confinement
 from graft.sim.full.scratch import shared_view
 from graft.sim.tiers import CORE, FULL, choose_tier, make_tier
 from graft.testing.confined_calls import call_confined
-from graft.testing.monkeypatches import Monkeypatches
+from graft.testing.monkeypatches import IgnoredPatch, Monkeypatches
 from graft.testing.notices import report_notice
 from graft.use_cases.simulation.advice import advise, explain_errors, explain_finding
 from graft.use_cases.simulation.app_settings import compile_with_settings
@@ -142,8 +143,9 @@ class simulate:
     A patch of a module that the simulation imports raises `UsageError`.
 
     Otherwise, tasks with `real = true` run in the test process, in a copy of the working directory. So does
-    `real=True` with `GRAFT_SIM_CONFINE=0`, unless the flow declares services. Monkeypatches then apply, but native code
-    and programs can reach real files and databases, as pytest's summary points out.
+    `real=True` with `GRAFT_SIM_CONFINE=0`, or with `partial` instead of that error, unless the flow declares services.
+    Monkeypatches then apply, but native code and programs can reach real files and databases, as pytest's summary
+    points out.
 
     Args:
         flow: The flow to simulate.
@@ -210,14 +212,19 @@ class simulate:
             strict=self.strict,
             real=self.real,
         )
-        next_seed = partial(next, self._seeds(), None)
+        seeds = self._seeds()
         check = partial(_check_claim, claim)
         # With services, modules must be imported anew: those of this process may have connected to real databases.
         services = () if self.tier == CORE else declared_services(sweep.flow, may_import=self.real)
         if services or (self.real and os.environ.get(SWITCH) != "0"):
             run = partial(sweep.run_without, Monkeypatches.find())
-            return call_confined(run, [next_seed, check, report_notice], services)
-        return sweep.run(next_seed, check, report_notice)
+            confined_seeds, seeds = tee(seeds)
+            try:
+                return call_confined(run, [partial(next, confined_seeds, None), check, report_notice], services)
+            except IgnoredPatch:
+                if services or not _accepts_exposure():
+                    raise
+        return sweep.run(partial(next, seeds, None), check, report_notice)
 
     def _seeds(self) -> Iterator[int]:
         is_empty = True
@@ -325,6 +332,11 @@ class _Sweep:
         if missing:
             raise AssertionError("\n".join(filter(None, [*missing, tested.exposure()])))
         return sweep
+
+
+def _accepts_exposure() -> bool:
+    """Return whether the user accepts as little confinement as the test process has, where patches apply."""
+    return os.environ.get(SWITCH) == "partial"
 
 
 def _check_claim(claim: Callable[[FlowResult], object], result: FlowResult, command: str) -> Finding | None:

@@ -272,7 +272,25 @@ def test_fault_plans_refuses_services():
 # Monkeypatches
 
 
+@pytest.fixture
+def must_confine(monkeypatch):
+    """Treat patches as without `GRAFT_SIM_CONFINE`, which these tests set only for the sake of older kernels."""
+    monkeypatch.setattr("graft.testing.simulation._accepts_exposure", lambda: False)
+
+
 @pytest.mark.slow
+def test_with_partial_confinement_a_patch_applies_in_the_test_process(monkeypatch):
+    flow = write_flow("return send()")
+    monkeypatch.setattr(import_shop(), "send", lambda: "fake")
+    results = []
+    with collect_notices() as notices:
+        simulate(flow, real=True, seeds=iter([3])).play(results.append)
+    assert [(result.trial.seed, result.outputs) for result in results] == [(3, {"value": "fake"})]
+    assert any("change real files" in notice for notice in notices)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("must_confine")
 def test_an_ignored_patch_is_refused_before_the_claim_runs(monkeypatch):
     flow = write_flow("return send()")
     monkeypatch.setattr(import_shop(), "send", lambda: "fake")
@@ -281,6 +299,7 @@ def test_an_ignored_patch_is_refused_before_the_claim_runs(monkeypatch):
 
 
 @pytest.mark.release
+@pytest.mark.usefixtures("must_confine")
 def test_a_patch_of_a_module_that_only_the_compiler_imports_is_refused(monkeypatch):
     write_flow("pass")
     Path("confined_graph.py").write_text(
@@ -294,6 +313,7 @@ def test_a_patch_of_a_module_that_only_the_compiler_imports_is_refused(monkeypat
 
 
 @pytest.mark.release
+@pytest.mark.usefixtures("must_confine")
 def test_fakes_from_setup_and_patches_of_other_modules_are_accepted(monkeypatch):
     Path("confined_fakes.py").write_text(
         "import confined_shop\nconfined_shop.send = lambda: 'fake'\ndef install(): pass"
