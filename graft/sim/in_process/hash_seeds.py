@@ -22,7 +22,11 @@ from graft.sim.in_process.nondeterminism import ModuleState, Readings
 from graft.sim.in_process.program import Importing, Program
 
 HASH_SEEDS: tuple[int, ...] = (1, 2, 3, 4, 5, 6)  # all agree on the order of two strings with a probability of 1/32
-_COMMAND: Final = f"import pickle, sys; sys.path[:] = pickle.load(sys.stdin.buffer); import {__name__} as m; m.serve()"
+# Imports are most of a subprocess's life, and they leave no garbage to collect.
+_COMMAND: Final = (
+    "import gc, pickle, sys; gc.disable(); sys.path[:] = pickle.load(sys.stdin.buffer); "
+    f"from {__name__} import serve; gc.freeze(); gc.enable(); serve()"
+)
 _FIX: Final = "iterate over `sorted(…)` instead of a set, and do not use `hash()`"
 
 

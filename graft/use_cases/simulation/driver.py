@@ -216,7 +216,7 @@ def simulate(flow: str, options: SimulationOptions, reporter: Reporter) -> int:
     """
     if options.real and options.tier == CORE:
         raise UsageError("--real and --tier core are mutually exclusive", hint="only the full tier runs real code")
-    if options.tier == CORE or not (options.real or _HAS_REAL_TASKS in os.environb or declares_real_tasks(flow)):
+    if not _has_real_tasks(flow, options):
         return _simulate(flow, options, reporter)
     if is_command_line() and not os.environb.get(_HASH_SEED, b"").isdigit():
         _restart_for_real_tasks()
@@ -234,9 +234,22 @@ def simulate(flow: str, options: SimulationOptions, reporter: Reporter) -> int:
             return _simulate(flow, options, reporter)
 
 
+def _has_real_tasks(flow: str, options: SimulationOptions) -> bool:
+    return options.tier != CORE and (options.real or _HAS_REAL_TASKS in os.environb or declares_real_tasks(flow))
+
+
+def command_variables(flow: str, options: SimulationOptions) -> Mapping[bytes, bytes]:
+    """Return the environment in which a new `graft sim` need not restart, and so imports Graft only once."""
+    return _variables_for_real_tasks() if _has_real_tasks(flow, options) else os.environb
+
+
 def _restart_for_real_tasks() -> NoReturn:
-    """Restart the command with a fixed hash seed, so that a replay iterates over sets in the same order."""
-    restart_command(sys.executable, {**os.environb, _HAS_REAL_TASKS: b"1", _HASH_SEED: fixed_hash_seed()})
+    restart_command(sys.executable, _variables_for_real_tasks())
+
+
+def _variables_for_real_tasks() -> dict[bytes, bytes]:
+    """Return an environment with a fixed hash seed, so that a replay iterates over sets in the same order."""
+    return {**os.environb, _HAS_REAL_TASKS: b"1", _HASH_SEED: fixed_hash_seed()}
 
 
 def fixed_hash_seed() -> bytes:

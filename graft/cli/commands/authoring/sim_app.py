@@ -21,7 +21,7 @@ from graft.cli.render.terminal import note, out, out_json
 from graft.errors import UsageError
 from graft.platform.launcher import start_python
 from graft.use_cases.simulation.app_settings import FILE, table_header
-from graft.use_cases.simulation.driver import SEEDS, SimulationOptions
+from graft.use_cases.simulation.driver import SEEDS, SimulationOptions, command_variables
 
 _STATUSES: Final = {exit_codes.SUCCEEDED: "passed", exit_codes.FAILED: "failed"}
 
@@ -46,7 +46,8 @@ def simulate_app(app: str, flows: Mapping[str, str], options: SimulationOptions)
             if options.budget is not None:
                 seconds = (started + options.budget - time.monotonic()) / (len(pending) - number)
                 arguments.append(f"--budget={max(1, int(seconds * 1000))}ms")
-            code = _run_sweep(name, arguments, as_json=options.as_json)
+            variables = command_variables(f"{app}.{name}", options)
+            code = _run_sweep(name, arguments, variables, as_json=options.as_json)
             if code == exit_codes.INTERRUPTED:
                 return code
             statuses[name] = _STATUSES.get(code, "error") if reports[name].exists() else "error"
@@ -98,12 +99,13 @@ def _file_of(file: str, name: str) -> Path:
     return path.parent / f"{path.stem}.{name}{path.suffix}"
 
 
-def _run_sweep(name: str, arguments: list[str], *, as_json: bool) -> int:
+def _run_sweep(name: str, arguments: list[str], variables: Mapping[bytes, bytes], *, as_json: bool) -> int:
     if not as_json:
         out(f"== {name}")
         sys.stdout.flush()
     stdout = subprocess.PIPE if as_json else None
-    with start_python("-m", "graft", "sim", *arguments, stdout=stdout, text=True, errors="replace") as process:
+    command = ["-m", "graft", "sim", *arguments]
+    with start_python(*command, env=variables, stdout=stdout, text=True, errors="replace") as process:
         # Ending this command must end the sweep, which then removes its servers and files.
         previous = signal.signal(signal.SIGTERM, signal.default_int_handler)
         try:
