@@ -40,12 +40,13 @@ EFFECTS = [
 ]
 
 
-class Shop(Project):
-    """A copy of the app. A `program` is the result of `check_out`, or None for this tree."""
+class AppProject(Project):
+    """A copy of an app and its `driver.py`. A `program` is the result of `check_out`, or None for this tree."""
 
-    def __init__(self, directory):
+    def __init__(self, directory, source, app):
         super().__init__(directory)
-        shutil.copytree(Path(__file__).with_name("app_project"), directory, dirs_exist_ok=True)
+        self.app = app
+        shutil.copytree(Path(__file__).with_name(source), directory, dirs_exist_ok=True)
 
     def spawn(self, command, **variables):
         """Start a process, whose standard error is appended to the file `errors`."""
@@ -57,7 +58,7 @@ class Shop(Project):
 
     def released_worker(self, program, **variables):
         """Start the worker of a release, and return its process once it has registered."""
-        worker = self.spawn([*program, "worker", "shop:app"], **variables)
+        worker = self.spawn([*program, "worker", self.app], **variables)
         until_sync(lambda: "working for" in self.read("errors") or worker.poll() is not None)
         assert worker.poll() is None, self.read("errors")
         return worker
@@ -67,6 +68,11 @@ class Shop(Project):
 
     def drive(self, program, *commands, **variables):
         return json.loads(self.call(*python_of(program), "driver.py", *commands, **variables) or "null")
+
+
+class Shop(AppProject):
+    def __init__(self, directory):
+        super().__init__(directory, "app_project", "shop:app")
 
     def effects(self):
         return sorted(self.read("ledger").split()[::2])

@@ -16,7 +16,6 @@ import os
 import shutil
 import subprocess
 import sys
-import tarfile
 import tempfile
 from contextlib import asynccontextmanager, contextmanager
 from importlib.metadata import version
@@ -25,7 +24,7 @@ from pathlib import Path
 import trio
 
 from tests.compatibility.make_fixture import pack
-from tests.compatibility.releases import FIXTURES, FOURTH, PREVIOUS, check_out, extract, open_mixed_fleet
+from tests.compatibility.releases import FIFTH, FOURTH, PREVIOUS, check_out, open_mixed_fleet, unpack_archive
 
 DIRECTORY = Path("/tmp/graft-async-fixture")
 PROJECT = DIRECTORY / "project"
@@ -99,7 +98,6 @@ OUTCOMES = {
 CORRECTED = {
     "exception_classes": [RESULTS["exception_classes"][0] | {"base": "Abort"}, "a.txt", 1, "exit.3"],
     "exception_groups": [RESULTS["exception_groups"][0], 2, 120, "KeyError('inner')"],
-    "task_group": ["b", "c", "a", "caught"],
     "cancel_then_yield": [True, True, True],
     "wake_up_order": ["c", "event", "a", "b", "main"],
     "cancelled_waiters": ["get 2 item", [0, 3], "acquire 2", [1, 4], [2, 4]],
@@ -107,8 +105,14 @@ CORRECTED = {
     "cancelled_timeout_handler": "cancelled",
     "signals": ["1.50", "timeout", None, "kept"],
 }
-"""The results that differ for runs that 0.4.0 has started."""
-EXPECTED = {FOURTH: OUTCOMES, PREVIOUS: OUTCOMES | {name: {"result": result} for name, result in CORRECTED.items()}}
+"""The results that differ for runs that 0.4.0 or a later release has started."""
+CORRECTED_OUTCOMES = OUTCOMES | {name: {"result": result} for name, result in CORRECTED.items()}
+EXPECTED = {
+    FOURTH: OUTCOMES,
+    FIFTH: CORRECTED_OUTCOMES | {"task_group": {"result": ["b", "c", "a", "caught"]}},
+    PREVIOUS: CORRECTED_OUTCOMES | {"task_group": {"result": ["a", "b", "c", "caught"]}},
+}
+"""A task group cancels its tasks in an order that depends on the run's seed, so each recording has its own."""
 DEPLOYED = ("classes", "large", "wake_up_order", "open_race", "requests", "restart", "sub_flows", "failed", "pinned")
 
 
@@ -140,8 +144,7 @@ def _remove_directory():
 
 def unpack(release):
     """Unpack the archive, edit the project as its author might have since, and return the recorded versions."""
-    with tarfile.open(FIXTURES / f"{release}-async.tar.xz") as archive:
-        extract(archive, DIRECTORY)
+    unpack_archive(f"{release}-async", DIRECTORY)
     (PROJECT / "edition.py").write_text('EDITION = "edited"\n')
     return json.loads((DIRECTORY / "versions.json").read_text())
 
@@ -196,7 +199,7 @@ def main(release):
             unpack(release)
             outcomes = [*drive(program, "finish", OUTCOMES).items(), *trio.run(finish_deployed, program).items()]
     wrong = [f"{name}: {outcome}" for name, outcome in outcomes if outcome != EXPECTED[release][name]]
-    sys.exit("\n".join(wrong) or None)
+    assert not wrong, "\n".join(wrong)
 
 
 if __name__ == "__main__":

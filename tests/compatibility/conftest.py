@@ -4,6 +4,7 @@ import pytest
 
 from tests.compatibility.releases import (
     ENCRYPTED,
+    FIFTH,
     FIRST,
     FOURTH,
     KEY,
@@ -12,7 +13,7 @@ from tests.compatibility.releases import (
     SECOND,
     STORED,
     THIRD,
-    check_out,
+    check_out_once,
 )
 from tests.support.matrices import release_unless
 
@@ -26,25 +27,39 @@ def stored(request, monkeypatch):
 
 
 @pytest.fixture(scope="session")
-def first(tmp_path_factory):
-    return check_out(FIRST, tmp_path_factory.mktemp("first"))
+def program_of(request, tmp_path_factory):
+    """A function that returns the command of a release. All workers of xdist share its code and bytecode."""
+    directory = tmp_path_factory.getbasetemp()
+    if hasattr(request.config, "workerinput"):
+        directory = directory.parent
+    return lambda release: check_out_once(release, directory / "releases")
 
 
 @pytest.fixture(scope="session")
-def second(tmp_path_factory):
-    return check_out(SECOND, tmp_path_factory.mktemp("second"))
+def first(program_of):
+    return program_of(FIRST)
 
 
 @pytest.fixture(scope="session")
-def third(tmp_path_factory):
-    return check_out(THIRD, tmp_path_factory.mktemp("third"))
+def second(program_of):
+    return program_of(SECOND)
 
 
 @pytest.fixture(scope="session")
-def fourth(tmp_path_factory):
-    return check_out(FOURTH, tmp_path_factory.mktemp("fourth"))
+def third(program_of):
+    return program_of(THIRD)
 
 
 @pytest.fixture(scope="session")
-def previous(tmp_path_factory):
-    return check_out(PREVIOUS, tmp_path_factory.mktemp("previous"))
+def fourth(program_of):
+    return program_of(FOURTH)
+
+
+@pytest.fixture(scope="session")
+def fifth(program_of):
+    return program_of(FIFTH)
+
+
+@pytest.fixture(scope="session")
+def previous(program_of):
+    return program_of(PREVIOUS)

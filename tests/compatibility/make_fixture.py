@@ -7,7 +7,8 @@ Append `-encrypted` to the release to record it with a master key. The archive i
 * `backup`: a backup of that cluster;
 * `outputs.json`: the release's own view of the standalone runs.
 
-A run stores the absolute directory of its flow, so the flow is written to /tmp, which exists on every machine.
+A run stores the absolute directory of its flow, so the flow is written to /tmp, which exists on every machine. Its
+steps fail or hang while that file exists. Each release has its own file, so that a recording disturbs no running test.
 """
 
 import json
@@ -17,6 +18,7 @@ import subprocess
 import sys
 import tarfile
 import tempfile
+from contextlib import chdir
 from pathlib import Path
 
 import trio
@@ -24,7 +26,6 @@ import trio
 from tests.compatibility.releases import FIRST, FIXTURES, KEY, KEY_VARIABLE, open_mixed_fleet
 from tests.support.waiting import until_sync
 
-FLOW_FILE = Path("/tmp/graft-fixture.toml")
 RUNS = {"finished": 0, "failed": 1, "sleeping": 3, "crashed": None}  # exit codes of `graft run --no-wait`
 FLOW = """
 graft = 1
@@ -58,7 +59,7 @@ sleep = "36500d"
 # Fails or hangs only while the fixture is being recorded.
 [nodes.group.nodes.work]
 run = '''
-if [ -e graft-fixture.toml ]; then
+if [ -e FLOW_FILE ]; then
   case $MODE in failed) exit 3;; crashed) echo hanging >&2; sleep 300;; esac
 fi
 echo 22
@@ -79,9 +80,9 @@ def call(*command, code=0):
     return result.stdout
 
 
-def record_runs(graft, *location):
+def record_runs(graft, flow_file, *location):
     for run, code in RUNS.items():
-        command = [graft, "run", FLOW_FILE, "--id", run, "--mode", run, *location]
+        command = [graft, "run", flow_file, "--id", run, "--mode", run, *location]
         if "--server" in location and "--no-bundle" in call(graft, "run", "--help"):
             command.append("--no-bundle")
         if code is not None:
@@ -94,14 +95,14 @@ def record_runs(graft, *location):
                 process.kill()
 
 
-def record_standalone(graft):
-    record_runs(graft, "--data", "standalone")
+def record_standalone(graft, flow_file):
+    record_runs(graft, flow_file, "--data", "standalone")
     lines = ["runs", *(f"{command} {run}" for run in RUNS for command in ("show", "events", "logs"))]
     outputs = {line: call(graft, *line.split(), "--json", "--data", "standalone") for line in lines}
     Path("outputs.json").write_text(json.dumps(outputs))
 
 
-async def record_cluster(release, graft):
+async def record_cluster(release, graft, flow_file):
     retained = "storage.keep_log_entries" if release == FIRST else "storage.retain_entries"
     program = ["env", "-u", "PYTHONPATH", graft]  # the fleet would put this tree on its path
     async with open_mixed_fleet(Path(), settings={retained: 100}) as fleet:
@@ -117,7 +118,7 @@ async def record_cluster(release, graft):
         await fleet.all_live()
         await fleet.settled()
         await fleet.shut_down("c")
-        record_runs(graft, *fleet.flags())
+        record_runs(graft, flow_file, *fleet.flags())
         call(graft, "backup", "backup", *fleet.flags())
 
 
@@ -144,14 +145,14 @@ def main(release, executable):
     graft = os.path.abspath(executable)
     if release.endswith("-encrypted"):
         os.environ[KEY_VARIABLE] = KEY
-    with tempfile.TemporaryDirectory() as directory:
-        os.chdir(directory)
-        FLOW_FILE.write_text(FLOW)
+    flow_file = Path(f"/tmp/graft-fixture-{release}.toml")
+    with tempfile.TemporaryDirectory() as directory, chdir(directory):
+        flow_file.write_text(FLOW.replace("FLOW_FILE", flow_file.name))
         try:
-            record_standalone(graft)
-            trio.run(record_cluster, release, graft)
+            record_standalone(graft, flow_file)
+            trio.run(record_cluster, release, graft, flow_file)
         finally:
-            FLOW_FILE.unlink()
+            flow_file.unlink()
         pack(release, Path(), ["standalone", "data", "backup", "outputs.json"])
 
 

@@ -1,10 +1,7 @@
 """Print the public surface of the installed Graft, one fact per line.
 
-To record a release, run this with that release's interpreter:
-
-    python tests/compatibility/public_surface.py CHECKOUT > tests/compatibility/surface/COMMIT.txt
-
-Any further arguments are the command line that runs `graft`.
+The first argument is its checkout, and any further ones are the command line that runs `graft`. `freeze.py` runs this
+with the code of a release, and saves the output as `surface/RELEASE.txt`.
 """
 
 import inspect

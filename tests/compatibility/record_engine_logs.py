@@ -1,10 +1,6 @@
 """A pytest plugin that records the command logs of a release's own engine tests, with their final state hashes.
 
-Copy it into a checkout of the release, and run there:
-
-    PYTHONPATH=.:dsl python -m pytest -p record_engine_logs tests/engine --ignore tests/engine/test_planted_bugs.py
-
-Then move `engine-logs.xz` to `fixtures/RELEASE-engine-logs.xz`.
+`freeze.py` runs it in a checkout of the release, and moves its `engine-logs.xz` to `fixtures/RELEASE-engine-logs.xz`.
 """
 
 import lzma

@@ -1,5 +1,6 @@
 """Released versions of Graft: their stored fixtures, their code, and clusters that mix them with this tree."""
 
+import fcntl
 import io
 import json
 import os
@@ -17,8 +18,12 @@ FIRST = "3d910dd"
 SECOND = "90d14b7c"
 THIRD = "316e125c"  # 0.2.0
 FOURTH = "9f098a2d"  # 0.3.0
-PREVIOUS = "6d3bb0f9"  # 0.4.0
-RELEASES = (FIRST, SECOND, THIRD, FOURTH, PREVIOUS)
+FIFTH = "6d3bb0f9"  # 0.4.0
+PREVIOUS = "8164c4e3b"  # 0.5.0
+RELEASES = (FIRST, SECOND, THIRD, FOURTH, FIFTH, PREVIOUS)
+VERSIONS = {THIRD: "0.2.0", FOURTH: "0.3.0", FIFTH: "0.4.0", PREVIOUS: "0.5.0"}
+CLUSTER_VERSIONS = {SECOND: 10, THIRD: 11, FOURTH: 12, FIFTH: 13, PREVIOUS: 14}
+PREVIOUS_PROTOCOL = 2  # This is `app_wire.VERSION` in the previous release.
 ENCRYPTED = f"{THIRD}-encrypted"
 STORED = (*RELEASES, ENCRYPTED)  # the fixtures of stored data
 KEY_VARIABLE, KEY = "GRAFT_ENCRYPTION__KEY", "the-master-key-of-the-encrypted-fixture"
@@ -30,14 +35,18 @@ def extract(archive, directory):
     archive.extractall(directory)
 
 
+def unpack_archive(name, directory):
+    with tarfile.open(FIXTURES / f"{name}.tar.xz") as archive:
+        extract(archive, directory)
+
+
 def unpack_fixture(release, directory):
     """Unpack the archive that `make_fixture` wrote, and return the release's own output for each command line."""
-    with tarfile.open(FIXTURES / f"{release}.tar.xz") as archive:
-        extract(archive, directory)
+    unpack_archive(release, directory)
     return json.loads((directory / "outputs.json").read_text())
 
 
-def check_out(release, directory):
+def check_out(release, directory, paths=("graft", "dsl")):
     """Extract a release from the git history, and return the command that runs it with the installed dependencies."""
     if not hasattr(os, "pidfd_open"):
         pytest.skip(f"release {release} needs os.pidfd_open, which this Python lacks")
@@ -45,9 +54,26 @@ def check_out(release, directory):
         subprocess.run(["git", "-C", ROOT, "cat-file", "-e", release], capture_output=True, check=True)
     except (FileNotFoundError, subprocess.CalledProcessError):
         pytest.skip(f"needs the git history, to extract release {release}")
-    code = subprocess.check_output(["git", "-C", ROOT, "archive", release, "graft", "dsl"])
+    code = subprocess.check_output(["git", "-C", ROOT, "archive", release, *paths])
     with tarfile.open(fileobj=io.BytesIO(code)) as archive:
         extract(archive, directory)
+    return _program_in(directory)
+
+
+def check_out_once(release, cache):
+    """Return the same as `check_out`, but extract the release only if no process has put it in `cache` yet."""
+    directory = cache / release
+    cache.mkdir(exist_ok=True)
+    with open(cache / f"{release}.lock", "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not directory.exists():
+            partial = cache / f"{release}.partial"
+            check_out(release, partial)
+            partial.rename(directory)
+    return _program_in(directory)
+
+
+def _program_in(directory):
     return ["env", f"PYTHONPATH={directory}:{directory / 'dsl'}", sys.executable, "-P", "-m", "graft"]
 
 

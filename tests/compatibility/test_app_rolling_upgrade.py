@@ -1,4 +1,4 @@
-"""A cluster of the previous release is upgraded under load, while that release's workers stay attached."""
+"""A cluster of 0.4.0 is upgraded under load, while that release's workers stay attached."""
 
 from contextlib import closing
 
@@ -13,16 +13,16 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.release
 
 
-async def test_older_workers_run_each_task_once_through_a_rolling_upgrade(previous, tmp_path):
+async def test_older_workers_run_each_task_once_through_a_rolling_upgrade(fifth, tmp_path):
     settings = {"engine.lease": "60s"}  # These workers would lose their steps if the machine stalled.
     async with open_mixed_fleet(tmp_path, settings=settings) as fleet, fleet.client() as client:
         for member in "abc":
-            fleet.start(member, previous)
+            fleet.start(member, fifth)
         await fleet.all_live()
         addresses = [process.address for process in fleet.processes.values()]
         with closing(Traffic(fleet, client)) as traffic:
-            traffic.spawn_worker("first", addresses, previous)
-            traffic.spawn_worker("second", addresses[::-1], previous)
+            traffic.spawn_worker("first", addresses, fifth)
+            traffic.spawn_worker("second", addresses[::-1], fifth)
             await traffic.wait_for_workers()
             async with traffic.flowing():
                 await traffic.wait_for_progress()

@@ -1,7 +1,9 @@
-"""The stored runs, workers, callers, daemon and server of the previous release, together with those of this tree."""
+"""The stored runs, workers, callers, daemon and server of the releases with apps, together with those of this tree.
+
+A worker replaces or refuses only an engine with an older protocol, so those tests use 0.4.0.
+"""
 
 import signal
-import tarfile
 from contextlib import closing
 
 import pytest
@@ -14,7 +16,7 @@ from graft.use_cases.stored_runs import query_workers
 from tests.apps.harness import owner_of
 from tests.compatibility.app_runs import EFFECTS, OUTCOMES, Shop
 from tests.compatibility.async_histories import python_of
-from tests.compatibility.releases import FIXTURES, PREVIOUS, extract, open_mixed_fleet
+from tests.compatibility.releases import FIFTH, PREVIOUS, VERSIONS, open_mixed_fleet, unpack_archive
 from tests.support.matrices import release_except
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until_sync
 
@@ -35,43 +37,47 @@ def workers_of(shop):
 
 
 @pytest.mark.parametrize("app_release", release_except(["r2", "r1"], in_ci=[0]))
-def test_the_stored_runs_of_an_app_continue(app_release, shop):
-    with tarfile.open(FIXTURES / f"{PREVIOUS}-app.tar.xz") as archive:
-        extract(archive, shop.directory)
+@pytest.mark.parametrize("release", release_except([FIFTH, PREVIOUS], in_ci=[0]))
+def test_the_stored_runs_of_an_app_continue(release, app_release, shop):
+    unpack_archive(f"{release}-app", shop.directory)
     shop.worker("shop:app", SHOP_RELEASE=app_release)
     assert shop.drive(None, "finish", SHOP_RELEASE=app_release) == OUTCOMES
     assert shop.effects() == EFFECTS
 
 
 @pytest.mark.parametrize("caller", release_except(["older", "newer"], in_ci=[0]))
-async def test_a_member_serves_an_older_worker(caller, previous, shop, tmp_path):
+@pytest.mark.parametrize("release", release_except([FIFTH, PREVIOUS], in_ci=[0]))
+async def test_a_member_serves_an_older_worker(release, caller, program_of, shop, tmp_path):
+    older = program_of(release)
     async with open_mixed_fleet(tmp_path, "a", {"engine.lease": "60s"}) as fleet:
         fleet.start("a")
         await fleet.all_live()
         server = fleet.processes["a"].address
-        shop.released_worker(previous, GRAFT_SERVER=server)
-        program = previous if caller == "older" else None
+        shop.released_worker(older, GRAFT_SERVER=server)
+        program = older if caller == "older" else None
         assert shop.drive(program, "start", "enqueue", "finish", GRAFT_SERVER=server) == OUTCOMES
         assert shop.effects() == EFFECTS
-        assert __version__ not in shop.versions()
+        assert shop.versions() == {VERSIONS[release]}
         assert "detached" not in shop.read("errors")
 
 
 @pytest.mark.release
-def test_an_older_worker_continues_the_runs_of_a_newer_one(previous, shop):
+@pytest.mark.parametrize("release", [FIFTH, PREVIOUS])
+def test_an_older_worker_continues_the_runs_of_a_newer_one(release, program_of, shop):
+    older = program_of(release)
     newer = shop.worker("shop:app", SHOP_RELEASE="r2")
     shop.drive(None, "start", "enqueue", SHOP_RELEASE="r2")
-    shop.released_worker(previous)
+    shop.released_worker(older)
     newer.send(signal.SIGTERM)
     newer.end()
-    assert shop.drive(previous, "finish") == OUTCOMES
+    assert shop.drive(older, "finish") == OUTCOMES
     assert shop.effects() == EFFECTS
 
 
-def test_a_newer_worker_replaces_an_older_daemon_and_shares_the_work_with_its_workers(previous, shop):
-    older = shop.released_worker(previous)
+def test_a_newer_worker_replaces_an_older_daemon_and_shares_the_work_with_its_workers(fifth, shop):
+    older = shop.released_worker(fifth)
     daemon = owner_of(shop.data)
-    shop.call(*python_of(previous), "-c", START_HELD)
+    shop.call(*python_of(fifth), "-c", START_HELD)
     until_sync(shop.effects)
 
     newer = shop.start("worker", "shop:app")
@@ -87,18 +93,18 @@ def test_a_newer_worker_replaces_an_older_daemon_and_shares_the_work_with_its_wo
     assert shop.effects() == ["hold"]
 
     shop.write("ledger", "")
-    assert shop.drive(previous, "start", "enqueue", "finish") == OUTCOMES
+    assert shop.drive(fifth, "start", "enqueue", "finish") == OUTCOMES
     assert shop.effects() == EFFECTS
     assert len(shop.versions()) == 2
 
 
 @pytest.mark.release
-def test_an_older_daemon_that_has_only_a_caller_is_replaced(previous, shop):
-    older = shop.released_worker(previous)
+def test_an_older_daemon_that_has_only_a_caller_is_replaced(fifth, shop):
+    older = shop.released_worker(fifth)
     daemon = owner_of(shop.data)
-    shop.drive(previous, "start", "enqueue")
+    shop.drive(fifth, "start", "enqueue")
     wait = "import graft, sys; run = graft.get_run('mug'); print('waiting', file=sys.stderr); run.result()"
-    caller = shop.spawn([*python_of(previous), "-c", wait])
+    caller = shop.spawn([*python_of(fifth), "-c", wait])
     until_sync(lambda: "waiting\n" in shop.read("errors"))
     older.terminate()
     older.wait()
@@ -114,9 +120,9 @@ def test_an_older_daemon_that_has_only_a_caller_is_replaced(previous, shop):
     ("command", "work"),
     [("run nap.toml --id nap", "the run nap"), ("schedule add nap.toml", "triggers of nap")],
 )
-def test_an_older_daemon_with_work_outside_apps_is_left_alone(command, work, previous, shop):
+def test_an_older_daemon_with_work_outside_apps_is_left_alone(command, work, fifth, shop):
     shop.write("nap.toml", "graft = 1\nname = 'nap'\nnodes.nap.run = 'sleep 3600'\n[[schedules]]\ncron = '0 0 29 2 *'")
-    shop.call(*previous, *command.split(), "--detach")
+    shop.call(*fifth, *command.split(), "--detach")
     daemon = owner_of(shop.data)
     code, _, errors = shop.graft("worker", "shop:app")
     assert code == 2
@@ -126,8 +132,8 @@ def test_an_older_daemon_with_work_outside_apps_is_left_alone(command, work, pre
 
 
 @pytest.mark.release
-def test_a_newer_worker_names_the_older_program_that_owns_the_directory(previous, shop):
-    shop.spawn([*python_of(previous), "-c", f"{START_HELD}; import signal; signal.pause()"])
+def test_a_newer_worker_names_the_older_program_that_owns_the_directory(fifth, shop):
+    shop.spawn([*python_of(fifth), "-c", f"{START_HELD}; import signal; signal.pause()"])
     owner = until_sync(lambda: owner_of(shop.data))
     code, _, errors = shop.graft("worker", "shop:app")
     assert code == 2
@@ -136,13 +142,13 @@ def test_a_newer_worker_names_the_older_program_that_owns_the_directory(previous
 
 
 @pytest.mark.release
-async def test_a_newer_worker_asks_for_the_upgrade_of_an_older_server(previous, shop, tmp_path):
+async def test_a_newer_worker_asks_for_the_upgrade_of_an_older_server(fifth, shop, tmp_path):
     async with open_mixed_fleet(tmp_path, "a", {"engine.lease": "60s"}) as fleet:
-        fleet.start("a", previous)
+        fleet.start("a", fifth)
         await fleet.all_live()
         server = fleet.processes["a"].address
-        shop.released_worker(previous, GRAFT_SERVER=server)
-        shop.drive(previous, "start", "enqueue", GRAFT_SERVER=server)
+        shop.released_worker(fifth, GRAFT_SERVER=server)
+        shop.drive(fifth, "start", "enqueue", GRAFT_SERVER=server)
         code, _, errors = shop.graft("worker", "shop:app", GRAFT_SERVER=server)
         assert code == 2
         assert "upgrade Graft on every server first" in errors

@@ -17,10 +17,13 @@ from tests.compatibility.async_histories import (
     installed_versions,
     unpack,
 )
-from tests.compatibility.releases import FOURTH, PREVIOUS
+from tests.compatibility.releases import FIFTH, FOURTH, PREVIOUS
 from tests.support.matrices import release_except
 
-pytestmark = [pytest.mark.slow, pytest.mark.parametrize("release", release_except([PREVIOUS, FOURTH], in_ci=[0]))]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.parametrize("release", release_except([FIFTH, PREVIOUS, FOURTH], in_ci=[0])),
+]
 
 
 @pytest.fixture

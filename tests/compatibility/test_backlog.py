@@ -1,4 +1,4 @@
-"""A data directory and a backup in which the previous release has left a large backlog. BACKLOG_RUNS sets its size.
+"""A data directory and a backup in which 0.4.0 has left a large backlog. BACKLOG_RUNS sets its size.
 
 A fifth of the runs have begun, and wait for a signal or a child. The others wait for a worker or a concurrency key.
 """
@@ -65,24 +65,24 @@ def identities(runs):
 
 
 @pytest.fixture(scope="module")
-def written(previous, tmp_path_factory):
-    """The directory of the previous release's project, and that release's list of its unfinished runs."""
+def written(fifth, tmp_path_factory):
+    """The directory of a project of 0.4.0, and that release's list of its unfinished runs."""
     with closing(BacklogProject(tmp_path_factory.mktemp("backlog"))) as project:
-        worker = project.spawn_worker(previous)
+        worker = project.spawn_worker(fifth)
         until_sync(lambda: "working for" in project.read("workers.log"))
-        project.call(*python_of(previous), "-c", DRIVER, "begin", str(TENTH))
+        project.call(*python_of(fifth), "-c", DRIVER, "begin", str(TENTH))
         trio.run(project.wait_for_effects, 2 * TENTH)
         worker.terminate()
         worker.wait()
-        project.call(*python_of(previous), "-c", DRIVER, "enqueue", str(TENTH))
-        runs = list_runs(project, "--live", program=previous)
-        project.call(*previous, "backup", "backup")
+        project.call(*python_of(fifth), "-c", DRIVER, "enqueue", str(TENTH))
+        runs = list_runs(project, "--live", program=fifth)
+        project.call(*fifth, "backup", "backup")
     assert len(runs) == RUNS
     return project.directory, runs
 
 
 @pytest.mark.parametrize("source", ["directory", "backup"])
-def test_a_backlog_of_the_previous_release_opens_whole_and_drains(source, written, tmp_path):
+def test_a_backlog_of_the_fifth_release_opens_whole_and_drains(source, written, tmp_path):
     directory, runs = written
     shutil.copy(directory / "ledger", tmp_path)
     with closing(BacklogProject(tmp_path)) as project:

@@ -13,6 +13,7 @@ import pytest
 import graft
 from graft.import_aliases import MOVED
 from graft.values.classes import class_reference, find_class
+from tests.compatibility.releases import FIFTH, PREVIOUS
 
 ROOT = Path(__file__).parents[2]
 DOCUMENTED = """
@@ -127,11 +128,12 @@ def test_a_released_module_runs_as_a_program(released, current, tmp_path):
 
 
 @pytest.mark.slow
-def test_tasks_are_stored_exactly_as_by_the_previous_release(previous, tmp_path):
+@pytest.mark.parametrize("release", [FIFTH, PREVIOUS])
+def test_tasks_are_stored_exactly_as_by_the_previous_release(release, program_of, tmp_path):
     """Their targets are part of plan hashes and cache keys, and their files are part of bundles."""
     (script := tmp_path / "script.py").write_text(STORE_TASKS)
     stored = []
-    for name, python in {"previous": previous[:-2], "current": [sys.executable, "-P"]}.items():
+    for name, python in {"previous": program_of(release)[:-2], "current": [sys.executable, "-P"]}.items():
         (base := tmp_path / name).mkdir()
         targets = subprocess.check_output([*python, script, base], text=True)
         stored.append((targets, {file.name: file.read_bytes() for file in base.glob(".graft-tasks/*")}))

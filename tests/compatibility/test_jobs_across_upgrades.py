@@ -1,37 +1,38 @@
 """External jobs whose interpreter has another release than the member that tracks them."""
 
-import os
+import sys
 from types import SimpleNamespace
 
 import pytest
 import trio
 
 from graft.dispatch.jobs.runner import _outcome_of
-from graft.engine.commands import rules_for
+from graft.engine.commands import RULES, rules_for
 from graft.executors.jobs.command import WRONG_VERSION
 from graft.executors.tracking.records import Verdict
 from graft.plan import ErrorRecord
-from tests.compatibility.releases import FOURTH, PREVIOUS, THIRD, check_out
+from tests.compatibility.releases import CLUSTER_VERSIONS, FIFTH, FOURTH, PREVIOUS, THIRD, VERSIONS
 from tests.executors.jobs.test_job_transport import jobs  # noqa: F401
 from tests.support.attempts import value
 from tests.support.matrices import release_except
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("release", "number", "version"),
-    release_except([(PREVIOUS, "0.4.0", 13), (FOURTH, "0.3.0", 12), (THIRD, "0.2.0", 11)], in_ci=[0]),
-)
-async def test_a_release_runs_jobs_until_the_upgrade_is_finalized(release, number, version, jobs, tmp_path):  # noqa: F811
-    check_out(release, code := tmp_path / "release")
-    variables = os.environ | {"PYTHONPATH": f"{code}:{code / 'dsl'}"}
+@pytest.mark.parametrize("release", release_except([FIFTH, PREVIOUS, FOURTH, THIRD], in_ci=[0]))
+async def test_a_release_runs_jobs_until_the_upgrade_is_finalized(release, program_of, jobs):  # noqa: F811
+    number = VERSIONS[release]
+    version = CLUSTER_VERSIONS[release]
+    program = program_of(release)
+    prefix = program[: program.index(sys.executable)]
 
     job, assignment = await jobs.stage("echo done", {"rules": rules_for(version), "may_hint": version >= 12})
-    await trio.run_process(job.command, env=variables)
+    await trio.run_process([*prefix, *job.command])
     assert value(await jobs.collect(job, assignment)) == "done"
 
+    if release == PREVIOUS and rules_for(version) == RULES:
+        return  # This tree has no later rules yet, so the release can run all of its jobs.
     job, _ = await jobs.stage("echo done", {"rules": rules_for(version + 1)})
-    process = await trio.run_process(job.command, env=variables, capture_stderr=True, check=False)
+    process = await trio.run_process([*prefix, *job.command], capture_stderr=True, check=False)
     assert (process.returncode, f"but found {number}" in process.stderr.decode()) == (WRONG_VERSION, True)
 
 

@@ -1,9 +1,10 @@
-"""The previous release's worker reads the marks on fields that hold their defaults (`graft.plan.defaults`)."""
+"""A released worker reads the marks on fields that hold their defaults (`graft.plan.defaults`)."""
 
 import signal
 
 import pytest
 
+from tests.compatibility.releases import FIFTH, PREVIOUS
 from tests.compatibility.test_apps import shop  # noqa: F401
 
 # ruff: noqa: F811
@@ -55,11 +56,12 @@ FINISH = """
 """
 
 
-def test_an_older_worker_reads_marked_params_results_and_signals(previous, shop):
+@pytest.mark.parametrize("release", [FIFTH, PREVIOUS])
+def test_an_older_worker_reads_marked_params_results_and_signals(release, program_of, shop):
     shop.write("shop.py", APP)
     newer = shop.worker("shop:app", SHOP_RELEASE="r2")
     shop.python(START, SHOP_RELEASE="r2")
-    shop.released_worker(previous)
+    shop.released_worker(program_of(release))
     newer.send(signal.SIGTERM)
     newer.end()
     shop.python(FINISH)

@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from graft.engine.commands import CLUSTER_VERSION
-from tests.compatibility.releases import open_mixed_fleet
+from tests.compatibility.releases import CLUSTER_VERSIONS, FIFTH, FOURTH, PREVIOUS, SECOND, THIRD, open_mixed_fleet
 from tests.support.matrices import release_except
 from tests.support.servers import plan_of
 from tests.support.waiting import until
@@ -72,27 +72,28 @@ class Load:
         await until(lambda: self.finished >= goal)
 
 
-async def restart(fleet, client, member, program=None):
+async def restart(fleet, client, member, program=None, version=CLUSTER_VERSION):
+    """Restart a member with `program`, by default with this tree, and wait until it has registered with `version`."""
     assert await fleet.shut_down(member) == 0
     fleet.start(member, program)
 
     async def has_registered():
         view = next(view for view in await client.members() if view.id == member)
-        return view.live and not view.draining and (view.version == CLUSTER_VERSION) == (program is None)
+        return view.live and not view.draining and view.version == version
 
     await until(has_registered)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", release_except(["previous", "fourth", "third", "second"], in_ci=[0]))
-async def test_no_run_is_lost_or_repeated_during_a_rolling_upgrade(release, request, tmp_path):
-    previous = request.getfixturevalue(release)
+@pytest.mark.parametrize("release", release_except([FIFTH, PREVIOUS, FOURTH, THIRD, SECOND], in_ci=[0]))
+async def test_no_run_is_lost_or_repeated_during_a_rolling_upgrade(release, program_of, tmp_path):
+    previous = program_of(release)
     settings = {"engine.lease": "60s"}  # a stalled machine must not turn a `once` step uncertain
     async with open_mixed_fleet(tmp_path, settings=settings) as fleet, fleet.client(patience_seconds=60) as client:
         for member in "abc":
             fleet.start(member, previous)
         await fleet.all_live()
-        assert all(member.version < CLUSTER_VERSION for member in await client.members())
+        assert {member.version for member in await client.members()} == {CLUSTER_VERSIONS[release]}
         load = Load(fleet, client, previous)
         _, spanning = await load.start(hold=True)
         # Upgrade `a`, roll it back, then upgrade everyone. Each version leads followers of the other.
@@ -101,7 +102,8 @@ async def test_no_run_is_lost_or_repeated_during_a_rolling_upgrade(release, requ
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(load.keep_running)
                 nursery.start_soon(load.keep_running)
-                await restart(fleet, client, member, program)
+                version = CLUSTER_VERSION if program is None else CLUSTER_VERSIONS[release]
+                await restart(fleet, client, member, program, version)
                 await until(lambda leader=leader: client.transfer(leader))
                 if member == "c":
                     await until(client.raise_version)

@@ -7,10 +7,11 @@ import pytest
 
 from graft.errors import UsageError
 from graft.worker.hosts import app_wire, wire
+from tests.compatibility.releases import PREVIOUS_PROTOCOL
 from tests.compatibility.worker_protocol import describe_protocol
 
 pytestmark = pytest.mark.pure
-each_version = pytest.mark.parametrize("version", range(1, app_wire.VERSION))
+each_version = pytest.mark.parametrize("version", range(1, max(app_wire.VERSION, PREVIOUS_PROTOCOL + 1)))
 
 
 def frozen_lines(version):
@@ -24,6 +25,11 @@ def fields_of(lines):
         (sender, record, key): (presence == "required", set(types.split("|")))
         for sender, record, _, key, presence, types in rows
     }
+
+
+def test_the_first_change_after_a_release_raises_the_version():
+    if app_wire.VERSION <= PREVIOUS_PROTOCOL:
+        assert describe_protocol() == frozen_lines(PREVIOUS_PROTOCOL)
 
 
 @each_version
@@ -44,7 +50,7 @@ def test_released_records_remain_and_their_new_fields_do_no_harm(version):
     current = describe_protocol()
     assert {line for line in released if line.endswith("unknown fields")} <= set(current)
     records = {tuple(line.split()[:2]) for line in released}
-    truncated = {message.__struct_config__.tag for message in app_wire.FIELD_COUNTS[version]}
+    truncated = {message.__struct_config__.tag for message in app_wire.FIELD_COUNTS.get(version, ())}
     fields = fields_of(current)
     for sender, record, key in fields.keys() - fields_of(released).keys():
         if (sender, record) in records:
@@ -54,7 +60,7 @@ def test_released_records_remain_and_their_new_fields_do_no_harm(version):
             assert record in truncated or not is_rejected, f"an older worker rejects {key} in {record}"
 
 
-@each_version
+@pytest.mark.parametrize("version", range(1, app_wire.VERSION))
 def test_an_older_worker_is_sent_exactly_the_fields_that_it_knows(version):
     released = fields_of(frozen_lines(version))
     reader = wire.FrameReader(msgspec.msgpack.Decoder())

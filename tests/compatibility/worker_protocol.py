@@ -1,6 +1,6 @@
 """Describe the records that a member and an app's worker exchange.
 
-To freeze a version, run this file with the code of its release, and save the output as `protocol/VERSION.txt`.
+`freeze.py` runs this file with the code of a release, and saves the output as `protocol/VERSION.txt`.
 """
 
 from msgspec import inspect

@@ -1,0 +1,73 @@
+"""Record all that the tests need of a release: `python -m tests.compatibility.freeze RELEASE [PART...]`.
+
+First add the release's commit to `releases.py`, and its results to `async_histories.EXPECTED`. Every part is recorded
+by the release's own code, which comes from the git history. A second recording has other times and random ids, but
+passes the same tests, except that it may need another order for `task_group` in `EXPECTED`.
+"""
+
+import shlex
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from tests.compatibility import app_runs, async_histories, background_runs, make_fixture
+from tests.compatibility.async_histories import python_of
+from tests.compatibility.releases import FIXTURES, check_out
+
+HERE = Path(__file__).parent
+
+
+def record_surface(release, checkout, program):
+    facts = subprocess.check_output([*python_of(program), HERE / "public_surface.py", checkout, *program])
+    (HERE / "surface" / f"{release}.txt").write_bytes(facts)
+
+
+def record_protocol(release, checkout, program):
+    """Describe the release's version of the protocol of apps, unless an earlier release has the same version."""
+    python = [*python_of(program), "-P"]
+    code = "from graft.worker.hosts.app_wire import VERSION; print(VERSION)"
+    version = int(subprocess.check_output([*python, "-c", code]))
+    file = HERE / "protocol" / f"{version}.txt"
+    if not file.exists():
+        file.write_bytes(subprocess.check_output([*python, HERE / "worker_protocol.py"]))
+
+
+def record_stored_data(release, checkout, program):
+    executable = checkout / "released-graft"
+    executable.write_text(f'#!/bin/sh\nexec {shlex.join(program)} "$@"\n')
+    executable.chmod(0o700)
+    make_fixture.main(release, executable)
+
+
+def record_engine_logs(release, checkout, program):
+    shutil.copy(HERE / "record_engine_logs.py", checkout)
+    tests = ["tests/engine", "--ignore=tests/engine/test_planted_bugs.py", "-m", "not slow"]
+    command = [*python_of(program), "-m", "pytest", "-q", "-p", "record_engine_logs", *tests]
+    subprocess.run(command, cwd=checkout, check=True)
+    shutil.move(checkout / "engine-logs.xz", FIXTURES / f"{release}-engine-logs.xz")
+
+
+PARTS = {
+    "surface": record_surface,
+    "protocol": record_protocol,
+    "stored-data": record_stored_data,
+    "engine-logs": record_engine_logs,
+    "app": lambda release, *_: app_runs.main(release),
+    "background": lambda release, *_: background_runs.main(release),
+    "async": lambda release, *_: async_histories.main(release),
+}
+
+
+def main(release, *parts):
+    with tempfile.TemporaryDirectory() as directory:
+        checkout = Path(directory)
+        program = check_out(release, checkout, paths=["."])
+        for part in parts or PARTS:
+            print(f"Recording: {part}", flush=True)
+            PARTS[part](release, checkout, program)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
