@@ -4,17 +4,43 @@ import json
 
 import pytest
 
+from graft.cli import main
 from graft.engine.commands import CLUSTER_VERSION
 from tests.compatibility.make_fixture import OUTPUTS, RUNS
-from tests.compatibility.releases import FIRST, FOURTH, SECOND, STORED, THIRD, open_mixed_fleet, unpack_fixture
+from tests.compatibility.releases import (
+    FIRST,
+    FOURTH,
+    PREVIOUS,
+    SECOND,
+    STORED,
+    THIRD,
+    open_mixed_fleet,
+    unpack_fixture,
+)
 from tests.support.matrices import release_unless
 from tests.support.terminals import graft_process
 
 
-def graft(directory, line, data="standalone"):
+@pytest.fixture
+def graft(tmp_path, monkeypatch, capsys):
+    """A function that calls the CLI in this process, and returns its output."""
+    monkeypatch.chdir(tmp_path)
+
+    def call(line, data="standalone"):
+        monkeypatch.setenv("GRAFT_DATA", data)
+        code = main(line.split())
+        out, err = capsys.readouterr()
+        assert code == 0, err
+        return out
+
+    return call
+
+
+def outputs_of(directory, line, data):
+    """Return the outputs of a command that runs steps, which gets a process of its own."""
     code, out, err = graft_process(*line.split(), cwd=directory, env={"GRAFT_DATA": data})
     assert code == 0, err
-    return out
+    return json.loads(out)
 
 
 def records(text):
@@ -34,9 +60,9 @@ def restricted(actual, expected):
     return actual
 
 
-def test_read_only_commands_print_what_the_release_printed(stored, tmp_path):
+def test_read_only_commands_print_what_the_release_printed(stored, graft, tmp_path):
     for line, output in unpack_fixture(stored, tmp_path).items():
-        actual, expected = records(graft(tmp_path, f"{line} --json")), records(output)
+        actual, expected = records(graft(f"{line} --json")), records(output)
         if stored == FIRST:
             for record in expected:  # two changes of presentation that release 90d14b7c made
                 record.pop("seq", None)
@@ -49,23 +75,23 @@ def test_read_only_commands_print_what_the_release_printed(stored, tmp_path):
 
 
 @pytest.mark.parametrize("data", ["standalone", "restored"])
-def test_unfinished_runs_continue_without_repeating_steps(stored, data, tmp_path):
+def test_unfinished_runs_continue_without_repeating_steps(stored, data, graft, tmp_path):
     unpack_fixture(stored, tmp_path)
     if data == "restored":
-        graft(tmp_path, "restore backup restored")
-    assert json.loads(graft(tmp_path, "resume crashed", data)) == OUTPUTS
-    assert json.loads(graft(tmp_path, "retry failed", data)) == OUTPUTS
-    events = records(graft(tmp_path, "events crashed --json", data))
+        graft("restore backup restored")
+    assert outputs_of(tmp_path, "resume crashed", data) == OUTPUTS
+    assert outputs_of(tmp_path, "retry failed", data) == OUTPUTS
+    events = records(graft("events crashed --json", data))
     assert [event["what"] for event in events if event["path"] == "first"].count("running") == 1
-    assert "please report" not in graft(tmp_path, "replay finished", data)
-    graft(tmp_path, "cancel sleeping", data)
-    graft(tmp_path, "rm finished", data)  # needs a newer cluster version than the first
-    graft(tmp_path, "doctor", data)
+    assert "please report" not in graft("replay finished", data)
+    graft("cancel sleeping", data)
+    graft("rm finished", data)  # needs a newer cluster version than the first
+    graft("doctor", data)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "stored", release_unless(STORED, lambda name: name not in (SECOND, THIRD, FOURTH)), indirect=True
+    "stored", release_unless(STORED, lambda name: name not in (SECOND, THIRD, FOURTH, PREVIOUS)), indirect=True
 )
 async def test_a_stopped_cluster_restarts_and_a_lagging_member_reaches_the_same_state(stored, tmp_path):
     unpack_fixture(stored, tmp_path)
