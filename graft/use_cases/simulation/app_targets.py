@@ -11,7 +11,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Mapping
-from contextlib import ExitStack, redirect_stdout
+from contextlib import ExitStack, redirect_stdout, suppress
 from functools import partial
 from typing import Any, Final
 
@@ -26,7 +26,7 @@ from graft.sim.flow.steps import task_name
 from graft.sim.full.protection import require_confinement, scratch_root
 from graft.use_cases.flows.flow_objects import compile_in_process
 from graft.use_cases.simulation.app_settings import FILE, AppSettings, table_header
-from graft.use_cases.simulation.declarations import services_in_environment
+from graft.use_cases.simulation.declarations import services_in_environment, urls_without_drivers
 from graft.use_cases.simulation.isolation import call_isolated
 from graft.use_cases.simulation.service_literals import names_variable, read_services_of_module
 from graft.usercode import importer
@@ -136,8 +136,20 @@ def list_app(target: str, *, is_real: bool) -> dict[str, str] | None:
     """Return an app's flows and tasks, each with the reason to skip it or "". Return None for any other FLOW."""
     if not names_variable(target):
         return None
+    try:
+        return _list_in_child(target, is_real, os.environ)
+    except UsageError:
+        # Unlike an app, a flow may need its database's URL without the driver's name: see `database_urls`.
+        if is_real and (urls := urls_without_drivers()):
+            with suppress(UsageError):
+                if _list_in_child(target, is_real, os.environ | urls) is None:
+                    return None
+        raise
+
+
+def _list_in_child(target: str, is_real: bool, variables: Mapping[str, str]) -> dict[str, str] | None:
     command = python_command("-c", _LISTING, target, json.dumps([sys.path, is_real]))
-    process = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, check=False)
+    process = subprocess.run(command, env=variables, stdin=subprocess.DEVNULL, capture_output=True, check=False)
     if not process.stdout:
         output = process.stderr.decode(errors="replace").strip()
         raise UsageError(f"importing {target} exited with status {process.returncode}", hint=output or None)

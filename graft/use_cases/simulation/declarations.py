@@ -68,6 +68,16 @@ def services_in_environment() -> Services:
     )
 
 
+def urls_without_drivers() -> dict[str, str]:
+    """Return the plain form of each variable that holds a URL with a driver's name, such as `postgresql+psycopg://`."""
+    urls = {}
+    for name, _ in services_in_environment():
+        scheme, separator, rest = os.environ[name].partition("://")
+        if "+" in scheme:
+            urls[name] = scheme.partition("+")[0] + separator + rest
+    return urls
+
+
 def _probe(flow: str) -> Services:
     # The declaration could name any variable that holds the URL of a service.
     hidden = {}

@@ -41,6 +41,19 @@ python = 'notes:save'
 services = {{ DATABASE_URL = 'postgresql' }}
 {hook} = 'notes:create'
 """
+VARIABLE = """\
+from graft import flow, task
+execute('select 1')
+
+@task
+def save():
+    execute('select 1')
+
+def note():
+    save()
+
+main = flow(sim={'services': {'DATABASE_URL': 'postgresql'}})(note)
+"""
 CREATE = "'create table notes (id int primary key)'"
 INSERT = "'insert into notes values (1) on conflict do nothing'"
 
@@ -77,6 +90,14 @@ def test_the_command_gives_a_setup_the_plain_url_in_every_process(monkeypatch):
     setup = f"def create():\n    convert({CREATE})\n    execute('select 1')\n    yield"
     write_flow(setup, f"execute({INSERT})")
     command = [*graft_command(), "sim", "flow.toml", "--real", "--seeds", "1", "--jobs", "2"]
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert (result.returncode, result.stderr) == (0, ""), result.stdout
+
+
+def test_a_flow_that_is_named_by_a_variable_gets_the_plain_url_on_import(monkeypatch):
+    monkeypatch.setenv("DATABASE_URL", WITH_DRIVER)
+    Path("notes.py").write_text(MODULE + VARIABLE)
+    command = [*graft_command(), "sim", "notes.py:main", "--real", "--seeds", "1", "--jobs", "1"]
     result = subprocess.run(command, capture_output=True, text=True, check=False)
     assert (result.returncode, result.stderr) == (0, ""), result.stdout
 
