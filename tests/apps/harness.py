@@ -11,6 +11,7 @@ from textwrap import dedent
 import graft
 from graft.storage import LOCK, read_lock_owner
 from graft.use_cases.data_directory import has_owner
+from tests.support.forking import forked
 from tests.support.terminals import Program, environment, graft_process
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until_sync
 
@@ -74,7 +75,7 @@ class Project:
     def python(self, code, *, timeout=2 * DEFAULT_TIMEOUT_SECONDS, **variables):
         """Run a program that must succeed, and return its `CompletedProcess`."""
         done = subprocess.run(
-            [sys.executable, "-c", dedent(code)],
+            forked([sys.executable, "-c", dedent(code)]),
             cwd=self.directory,
             env=environment(**variables),
             capture_output=True,

@@ -6,6 +6,8 @@ import sys
 
 import pytest
 
+from tests.support.forking import forked
+
 pytestmark = pytest.mark.slow
 
 PROGRAM = """
@@ -73,7 +75,7 @@ def in_script():
 def events_of(function, directory):
     (directory / "shop.py").write_text(PROGRAM)
     command = [sys.executable, "-c", f"import shop; shop.{function}()"]
-    return json.loads(subprocess.check_output(command, cwd=directory))
+    return json.loads(subprocess.check_output(forked(command), cwd=directory))
 
 
 def test_an_error_has_the_user_of_its_own_task_with_or_without_the_logging_integration(tmp_path):

@@ -14,6 +14,7 @@ import pytest
 import graft
 from graft.sim.services.servers import scheme_of
 from graft.testing import play
+from tests.support.forking import forked
 from tests.support.terminals import graft_process
 
 app = graft.App("played")
@@ -129,7 +130,7 @@ async def top_up() -> None:
 def simulate(directory, source, *options):
     (directory / "bank.py").write_text(source)
     command = [sys.executable, "-m", "graft", "sim", "bank.py", "--real", "--seeds=4", "--jobs=1", *options]
-    done = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=300, check=False)
+    done = subprocess.run(forked(command), cwd=directory, capture_output=True, text=True, timeout=300, check=False)
     assert not (directory / "bank.db").exists()
     assert "Traceback" not in done.stderr
     return done.returncode, done.stdout + done.stderr

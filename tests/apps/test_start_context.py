@@ -17,6 +17,7 @@ from graft.errors import Rejected, UsageError
 from graft.sdk.start_context import capture_context
 from tests.apps.attached import open_standalone, open_workers, result_of
 from tests.apps.harness import Project
+from tests.support.forking import forked
 from tests.support.waiting import until
 
 exporter = InMemorySpanExporter()
@@ -201,7 +202,7 @@ def test_an_enqueued_task_continues_the_traces_of_sentry_and_opentelemetry(tmp_p
         if has_children:
             project.worker("traced:app", "--processes", "1")
         command = [sys.executable, "-c", f"import traced; traced.{'call' if has_children else 'in_process'}()"]
-        (first, first_seen), (second, second_seen) = json.loads(subprocess.check_output(command, cwd=tmp_path))
+        (first, first_seen), (second, second_seen) = json.loads(subprocess.check_output(forked(command), cwd=tmp_path))
     assert first_seen == first
     assert second_seen == second
     assert first[0] != second[0]

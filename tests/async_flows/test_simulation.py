@@ -17,6 +17,7 @@ from graft.errors import UsageError
 from graft.sim.in_process import hash_seeds
 from graft.testing import simulate
 from graft.values import Decoder
+from tests.support.forking import forked
 
 SOURCE = Path(__file__).with_name("simulated_flows.py")
 ALL_HASH_SEEDS = hash_seeds.HASH_SEEDS
@@ -103,7 +104,7 @@ def test_the_order_of_a_set_is_found_and_replays_from_its_seed(monkeypatch):
     report = finding_of("iterates_a_set")
     assert re.search(f"order of a set.*{marked_line('iterates_a_set')}(?s:.*)`sorted", report)
     command = shlex.split(report.splitlines()[-1])
-    rerun = subprocess.run([sys.executable, "-m", *command], capture_output=True, text=True, check=False)
+    rerun = subprocess.run(forked([sys.executable, "-m", *command]), capture_output=True, text=True, check=False)
     assert (rerun.returncode, "order of a set" in rerun.stdout + rerun.stderr) == (1, True)
 
 
@@ -143,7 +144,7 @@ def test_real_tasks_return_and_raise_their_own_values():
 def test_a_recorded_run_supplies_mocks(project):
     def graft(*arguments):
         command = [sys.executable, "-m", "graft", *arguments]
-        return subprocess.run(command, capture_output=True, text=True, check=False)
+        return subprocess.run(forked(command), capture_output=True, text=True, check=False)
 
     assert graft("run", "flows.py:child", "--vendor", "north", "--id", "real").returncode == 0
     assert "does not run Python code" in graft("replay", "real").stderr

@@ -25,6 +25,7 @@ from graft_dsl.python.builder import build_object
 from tests.async_flows.sites import eviction, local, probe, site, steady_clock  # noqa: F401
 from tests.async_flows.tasks import echo
 from tests.async_flows.test_interaction import allow_secret_params
+from tests.support.forking import forked
 from tests.support.waiting import until
 
 # ruff: noqa: F811
@@ -329,5 +330,7 @@ print(graft.run(nested, {"point": Point(1), "scale": Scale(by=3), "depth": 1}, d
 @pytest.mark.release
 def test_a_script_starts_the_flows_that_it_sends_by_value(tmp_path):
     (tmp_path / "script.py").write_text(BY_VALUE)
-    done = subprocess.run([sys.executable, "script.py"], cwd=tmp_path, capture_output=True, text=True, check=False)
+    done = subprocess.run(
+        forked([sys.executable, "script.py"]), cwd=tmp_path, capture_output=True, text=True, check=False
+    )
     assert done.stdout == "Point(x=9)\n", done.stderr

@@ -18,6 +18,7 @@ from graft import StepFailed, flow, signal, task
 from graft.errors import GraftError, RunConflict
 from tests.async_flows.sites import eviction, local, probe, steady_clock  # noqa: F401
 from tests.async_flows.test_upgrades import project  # noqa: F401
+from tests.support.forking import forked
 
 # ruff: noqa: F811
 
@@ -419,7 +420,7 @@ def test_a_replay_in_another_process_sees_the_same(tmp_path):
     def graft_with_seed(seed, *arguments):
         command = [sys.executable, "-m", "graft", *arguments]
         environment = os.environ | {"PYTHONHASHSEED": seed}
-        return subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True)
+        return subprocess.run(forked(command), cwd=tmp_path, env=environment, capture_output=True, text=True)
 
     (tmp_path / "program.py").write_text(PROGRAM)
     started = graft_with_seed("1", "run", "program.py", "--id", "r")

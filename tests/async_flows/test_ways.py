@@ -19,7 +19,7 @@ from graft.client import Client
 from graft.use_cases.flows.loading import compile_flow
 from tests.member.server.harness import Field
 from tests.sdk.test_notebooks import cell  # noqa: F401
-from tests.support.forking import graft_command
+from tests.support.forking import forked, graft_command
 from tests.support.plugins import install_plugins
 from tests.support.waiting import until
 from tests.support.web_cluster import web_cluster
@@ -389,7 +389,7 @@ def test_a_flow_of_a_test_module_travels_by_value(sh, monkeypatch):
 def test_a_script_runs_its_own_flow(sh):
     script = sh.project / "script.py"
     script.write_text(f"{FLOWS}\nif __name__ == '__main__':\n    print(quick(4), dag())")
-    done = subprocess.run([sys.executable, script], cwd=sh.home, capture_output=True, text=True, timeout=120)
+    done = subprocess.run(forked([sys.executable, script]), cwd=sh.home, capture_output=True, text=True, timeout=120)
     assert done.stdout == "[8, True] [2, True]\n", done.stderr
 
 
@@ -524,5 +524,5 @@ def check():
 def test_params_defaults_and_the_context_of_an_import_are_as_in_plain_python(sh):
     (sh.home / "exact.py").write_text(EXACT)
     command = [sys.executable, "-c", "import exact; exact.check()"]
-    done = subprocess.run(command, cwd=sh.home, capture_output=True, text=True, timeout=120)
+    done = subprocess.run(forked(command), cwd=sh.home, capture_output=True, text=True, timeout=120)
     assert done.returncode == 0, done.stderr

@@ -28,6 +28,7 @@ from graft.errors import GraftError
 from graft.security.certs import DevCertificates, generate_dev_certificates
 from graft.security.tls import ClientSecurity
 from tests.chaos.relay import Relays
+from tests.support.forking import start_forked
 from tests.support.freezing import frozen_tree
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until
 
@@ -90,7 +91,7 @@ class Fleet:
         process = self.processes[id]
         assert process.child is None or process.child.poll() is not None, f"{id} runs"
         with open(process.log, "ab") as log:
-            process.child = subprocess.Popen(
+            process.child = start_forked(
                 self._command(process),
                 cwd=self.base,
                 env=os.environ | {"CHAOS_MEMBER": id, "PYTHONPATH": os.pathsep.join(sys.path)},

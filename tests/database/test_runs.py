@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.database import banks
+from tests.support.forking import forked
 from tests.support.terminals import Program, environment, graft_process
 from tests.support.waiting import until_sync
 
@@ -253,6 +254,6 @@ def test_async_task(bank, project):
 @pytest.mark.parametrize("arguments", [["flows.py"], ["-c", FLOWS]], ids=["script", "by-value"])
 def test_result_keeps_a_class_of_the_main_module(bank, project, arguments):
     process = subprocess.run(
-        [sys.executable, *arguments], cwd=project, env=environment(), capture_output=True, text=True
+        forked([sys.executable, *arguments]), cwd=project, env=environment(), capture_output=True, text=True
     )
     assert (process.stdout.strip(), bank.balances()) == (RECEIPT, [70, 30]), process.stderr

@@ -19,6 +19,7 @@ import pytest
 
 from graft.errors import StorageError, UnknownRun
 from graft.service.queries.history import open_history
+from tests.support.forking import start_forked
 from tests.support.waiting import pause_sync, until_sync
 
 KILLS = int(os.environ.get("GRAFT_KILLS", "12"))
@@ -119,7 +120,7 @@ class Victim:
         return self._start("resume", "victim")
 
     def _start(self, *words: str) -> subprocess.Popen[bytes]:
-        return subprocess.Popen(
+        return start_forked(
             self.command(*words),
             cwd=self.directory,
             stdin=subprocess.DEVNULL,

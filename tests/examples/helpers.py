@@ -5,12 +5,14 @@ import subprocess
 import sys
 from collections import Counter
 
+from tests.support.forking import forked
+
 TIMEOUT_SECONDS = 600  # each wait spans several processes that import those libraries
 
 
 def python(directory, *arguments):
     done = subprocess.run(
-        [sys.executable, *arguments], cwd=directory, capture_output=True, text=True, timeout=TIMEOUT_SECONDS
+        forked([sys.executable, *arguments]), cwd=directory, capture_output=True, text=True, timeout=TIMEOUT_SECONDS
     )
     assert done.returncode == 0, done.stderr
     return done.stdout

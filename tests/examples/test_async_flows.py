@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 
 from tests.examples.helpers import TIMEOUT_SECONDS, lost_attempts
+from tests.support.forking import start_forked
 from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.slow
@@ -82,9 +83,9 @@ class Project:
         for module in directory.glob("*/*_api.py"):
             module.write_text(module.read_text() + REPORTING.format(url=self.url))
 
-    def spawn(self, *args, stop=subprocess.Popen.kill):
+    def spawn(self, *args, stop=lambda process: process.kill()):
         options = {"cwd": self.directory, "env": self.environment, "stdin": subprocess.DEVNULL, "text": True}
-        process = self.stack.enter_context(subprocess.Popen([*self.command, *args], stdout=subprocess.PIPE, **options))
+        process = self.stack.enter_context(start_forked([*self.command, *args], stdout=subprocess.PIPE, **options))
         self.stack.callback(stop, process)
         return process
 
@@ -162,7 +163,7 @@ def test_example_survives_a_crash(project, name):
 @pytest.mark.release
 def test_examples_survive_the_loss_of_the_leader_of_three_members(project):
     leader = project.directory / ".graft-dev/leader.pid"
-    project.spawn("dev", stop=subprocess.Popen.terminate)
+    project.spawn("dev", stop=lambda process: process.terminate())
     until_sync(leader.exists, TIMEOUT_SECONDS)
     project.command = ["sh", "-c", '. .graft-dev/env && exec "$0" "$@"', *project.command]
     for name in FILES:

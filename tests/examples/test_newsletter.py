@@ -13,6 +13,7 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 
 from tests.apps.harness import Project
+from tests.support.forking import forked
 from tests.support.postgresql import postgresql as postgresql
 from tests.support.terminals import environment
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until_sync
@@ -118,7 +119,7 @@ def test_jobs_run_in_gunicorn_and_survive_a_restart(project):
 def test_its_jobs_are_simulated_with_its_own_settings(project, tmp_path):
     command = [sys.executable, "-m", "graft", "sim", "news.flows:app", "--real", "--seeds=2", "--jobs=1"]
     variables = environment(DJANGO_SETTINGS_MODULE="mysite.settings")
-    done = subprocess.run(command, cwd=tmp_path, env=variables, capture_output=True, text=True)
+    done = subprocess.run(forked(command), cwd=tmp_path, env=variables, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
     assert "3 of 3 tasks ran for real" in done.stdout
     assert not (tmp_path / "db.sqlite3").exists()

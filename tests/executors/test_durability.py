@@ -16,6 +16,7 @@ from graft.api.exit_codes import CANCELLED, FAILED, INTERRUPTED, UNCERTAIN
 from graft.client import Client
 from tests.chaos.fleet import free_port
 from tests.executors.acceptance import HELD, TIMEOUT_SECONDS, WITH_CHILD, Engine, Project, is_alive
+from tests.support.forking import forked
 from tests.support.plugins import install_plugins
 from tests.support.terminals import environment
 from tests.support.waiting import until, until_sync
@@ -49,7 +50,7 @@ def graft_and_clean_up(project, *arguments):
         f"runner.EXIT_SECONDS = runner.SHORT_EXIT_SECONDS = {TIMEOUT_SECONDS}; sys.exit(main())"
     )
     options = {"cwd": project.directory, "env": environment() | project.variables, "stdin": subprocess.DEVNULL}
-    subprocess.run([sys.executable, "-c", program, *arguments], check=True, **options)
+    subprocess.run(forked([sys.executable, "-c", program, *arguments]), check=True, **options)
 
 
 def run_into_outage(project, flow):

@@ -9,7 +9,7 @@ import pytest
 
 from graft.api.exit_codes import CANCELLED
 from graft.platform.processes import initial_variables, start_time
-from tests.support.forking import SCRIPT, graft_command, start_graft
+from tests.support.forking import SCRIPT, graft_command, start_forked
 from tests.support.waiting import until_sync
 
 PROBE = """
@@ -47,7 +47,7 @@ def test_a_task_sees_the_same_process_state(tmp_path, variables):
 @pytest.mark.parametrize(("number", "code"), [(signal.SIGKILL, -signal.SIGKILL), (signal.SIGINT, CANCELLED)])
 def test_the_process_id_is_that_of_the_command(tmp_path, number, code):
     (tmp_path / "flow.toml").write_text(WAIT)
-    with start_graft(["run", "flow.toml"], cwd=tmp_path, env={"PATH": os.defpath, "COLOUR": "red"}) as process:
+    with start_forked([SCRIPT, "run", "flow.toml"], cwd=tmp_path, env={"PATH": os.defpath, "COLOUR": "red"}) as process:
         until_sync((tmp_path / "started").exists)
         variables = initial_variables(process.pid)
         process.send_signal(number)
@@ -58,7 +58,7 @@ def test_the_process_id_is_that_of_the_command(tmp_path, number, code):
 
 def test_killing_the_client_kills_the_command(tmp_path):
     (tmp_path / "flow.toml").write_text(WAIT)
-    with start_graft(["run", "flow.toml"], cwd=tmp_path) as process:
+    with start_forked([SCRIPT, "run", "flow.toml"], cwd=tmp_path) as process:
         until_sync((tmp_path / "started").exists)
         process._client.kill()
     until_sync(lambda: not start_time(process.pid))

@@ -19,7 +19,7 @@ from graft.service.local import LocalService
 from graft.use_cases.data_directory import has_owner
 from graft.use_cases.flows.loading import compile_flow
 from graft.use_cases.location import Location
-from tests.support.forking import graft_command
+from tests.support.forking import forked, graft_command
 from tests.support.waiting import until, until_sync
 
 pytestmark = pytest.mark.slow
@@ -165,7 +165,8 @@ def test_a_schedule_that_nothing_fires_is_reported_once(capsys):
 def test_the_flow_of_a_script_survives_the_replacement_of_its_directory(executor):
     Path("graft.toml").write_text('[executors.copies]\ntype = "dask"\nshared_filesystem = false\n')
     Path("shop.py").write_text(SCRIPT.format(version="v1", executor=executor))
-    subprocess.run([sys.executable, "shop.py"], check=True)
+    subprocess.run(forked([sys.executable, "shop.py"]), check=True)
     shutil.rmtree(".graft-tasks")
     Path("shop.py").write_text(SCRIPT.format(version="v2", executor=executor))
-    assert subprocess.run([sys.executable, "shop.py", "finish"], stdout=subprocess.PIPE, text=True).stdout == "v1\n"
+    finished = subprocess.run(forked([sys.executable, "shop.py", "finish"]), stdout=subprocess.PIPE, text=True)
+    assert finished.stdout == "v1\n"

@@ -19,6 +19,7 @@ from typing import Any
 from graft.errors import StorageError
 from graft.interfaces import TABLES, LogEntry, WriteBatch
 from graft.storage import open_reader, open_store
+from tests.support.forking import start_forked
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -27,7 +28,7 @@ def start(name: str, *arguments: object, prefix: tuple[str, ...] = (), **options
     """Start the child `name`; its standard output is a pipe."""
     program = f"import sys; sys.path.append({str(ROOT)!r}); from tests.storage import children; children.main()"
     command = [*prefix, sys.executable, "-P", "-c", program, name, *map(str, arguments)]
-    return subprocess.Popen(command, stdout=subprocess.PIPE, text=True, **options)
+    return start_forked(command, stdout=subprocess.PIPE, text=True, **options)
 
 
 def run(name: str, *arguments: object, prefix: tuple[str, ...] = (), **options: Any) -> tuple[int, list[str]]:

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from graft.client import Start
 from tests.apps.harness import Project
+from tests.support.forking import forked, start_forked
 from tests.support.terminals import environment
 from tests.support.waiting import until
 
@@ -33,7 +34,9 @@ class BacklogProject(Project):
 
     def call(self, *command, **variables):
         """Run a command without a time limit, and return its output."""
-        done = subprocess.run(command, cwd=self.directory, env=environment(**variables), capture_output=True, text=True)
+        done = subprocess.run(
+            forked(command), cwd=self.directory, env=environment(**variables), capture_output=True, text=True
+        )
         assert done.returncode == 0, done.stderr[-4000:]
         return done.stdout
 
@@ -45,7 +48,7 @@ class BacklogProject(Project):
         """Start a worker, which logs to the file `workers.log`, and return its process."""
         command = [*program, "worker", "backlog_app:app", f"--max-steps={MAX_STEPS}"]
         with open(self.directory / "workers.log", "a") as log:
-            process = subprocess.Popen(command, cwd=self.directory, env=environment(**variables), stderr=log)
+            process = start_forked(command, cwd=self.directory, env=environment(**variables), stderr=log)
         self._processes.enter_context(process)
         self._processes.callback(process.kill)
         return process

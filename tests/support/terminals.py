@@ -17,7 +17,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from types import TracebackType
 
-from tests.support.forking import start_graft
+from tests.support.forking import SCRIPT, start_forked
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until_sync
 
 COMMAND = [sys.executable, "-c", "import sys; from graft.cli import main; sys.exit(main())"]
@@ -48,9 +48,10 @@ class Program:
     """
 
     def __init__(self, *args: str, cwd: Path, env: Mapping[str, str] | None = None, fork: bool = True) -> None:
-        self._process = start_graft(
-            args,
-            fork=fork,
+        start = start_forked if fork else subprocess.Popen
+        self._process = start(
+            [SCRIPT, *args],
+            start_new_session=True,
             cwd=cwd,
             env=environment(**(env or {})),
             stdin=subprocess.DEVNULL,

@@ -9,7 +9,7 @@ import trio
 
 from graft.client import Client
 from tests.chaos.fleet import free_port
-from tests.support.forking import start_graft
+from tests.support.forking import SCRIPT, start_forked
 from tests.support.waiting import until, until_sync
 
 
@@ -55,7 +55,9 @@ class WebCluster:
         command += ["--data", self.directory / name, "--listen", self.addresses[name]]
         command += [f"--set={key}={value}" for key, value in settings.items()]
         with open(self.directory / f"{name}.log", "wb") as log:
-            self.processes[name] = start_graft(command, stdin=subprocess.PIPE, stdout=log, stderr=log)
+            self.processes[name] = start_forked(
+                [SCRIPT, *command], start_new_session=True, stdin=subprocess.PIPE, stdout=log, stderr=log
+            )
 
     def is_serving(self, name):
         log = (self.directory / f"{name}.log").read_text()

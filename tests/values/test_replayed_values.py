@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.forking import forked
 from tests.support.matrices import sizes
 
 ROOT = Path(__file__).parents[2]
@@ -17,7 +18,7 @@ REFUSAL = re.compile(r"[a-z]+_(add_required|remove|rename) (no longer has|requir
 
 def run_role(role, hash_seed, count, file):
     command = [sys.executable, "-m", "tests.values.generated_values", role, "0", str(count), file]
-    subprocess.run(command, cwd=ROOT, env=os.environ | {"PYTHONHASHSEED": str(hash_seed)}, check=True)
+    subprocess.run(forked(command), cwd=ROOT, env=os.environ | {"PYTHONHASHSEED": str(hash_seed)}, check=True)
     return json.loads(Path(f"{file}.{role}").read_text())
 
 

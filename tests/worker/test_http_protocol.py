@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from graft.plan.actions import HttpAction
 from graft.plan.error_types import is_definite
 from tests.support.attempts import const, error, value
+from tests.support.forking import forked
 from tests.support.http_server import answer, open_server
 from tests.worker.test_http import request
 
@@ -97,7 +98,7 @@ async def test_a_check_looks_up_the_key_that_was_sent(server, tmp_path):
         check_delay = "0s"
         check = {{ http = {{ method = "POST", url = "{server.url}/find", json = "${{ pay.key }}" }} }}
     """)
-    await trio.run_process([sys.executable, "-m", "graft", "run", "flow.toml"], cwd=tmp_path)
+    await trio.run_process(forked([sys.executable, "-m", "graft", "run", "flow.toml"]), cwd=tmp_path)
     assert requests(server) == ["POST /pay", "POST /find"]
 
 

@@ -15,6 +15,7 @@ from graft.member.embedded.socket import short_path
 from graft.storage import LOCK, read_lock_owner
 from tests.apps.harness import kill_owner, owner_of
 from tests.chaos.fleet import free_port, open_fleet, poll
+from tests.support.forking import start_forked
 from tests.support.processes import kill_marked
 from tests.support.terminals import environment
 
@@ -149,7 +150,7 @@ class Processes:
     def start(self, name, command, variables, **options):
         """Start a process whose output goes to `NAME.log`."""
         with open(self._directory / f"{name}.log", "ab") as log:
-            child = subprocess.Popen(
+            child = start_forked(
                 command,
                 env=environment(**self._variables, **variables),
                 stdin=subprocess.DEVNULL,

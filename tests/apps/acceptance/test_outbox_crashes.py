@@ -6,7 +6,6 @@ Finished runs are removed as the test proceeds, as by a short retention, so thei
 import os
 import random
 import shutil
-import subprocess
 import sys
 from collections import Counter
 from contextlib import closing
@@ -18,6 +17,7 @@ import pytest
 
 from graft.api.run_query import RunQuery
 from tests.chaos.fleet import open_fleet
+from tests.support.forking import start_forked
 from tests.support.postgresql import postgresql  # noqa: F401
 from tests.support.terminals import environment
 from tests.support.waiting import until
@@ -53,7 +53,7 @@ class Processes:
         if name in CALLERS:
             arguments = ["-c", f"import outbox_app; outbox_app.call({TRANSACTIONS})"]
         variables = environment(PGAPPNAME=name, PYTHONPATH=os.pathsep.join(sys.path), **self._variables)
-        self.running[name] = subprocess.Popen([sys.executable, *arguments], cwd=self._directory, env=variables)
+        self.running[name] = start_forked([sys.executable, *arguments], cwd=self._directory, env=variables)
 
     def are_calling(self):
         codes = {self.running[name].poll() for name in CALLERS}

@@ -19,6 +19,7 @@ from graft.platform.processes import children_of
 from graft.testing import fault_plans, simulate
 from graft.testing.monkeypatches import Monkeypatches
 from graft.testing.notices import collect_notices
+from tests.support.forking import forked
 from tests.support.postgresql import postgresql  # noqa: F401
 from tests.support.processes import kill_marked, marked
 from tests.support.waiting import until_sync
@@ -81,7 +82,11 @@ def run_pytest(*arguments):
     command = [sys.executable, "-m", "pytest", "-c", os.devnull, "--rootdir", ".", "-W", "error", *arguments]
     variables = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     return subprocess.run(
-        [*command, "-p", "graft.testing.pytest_plugin"], capture_output=True, text=True, env=variables, check=False
+        forked([*command, "-p", "graft.testing.pytest_plugin"]),
+        capture_output=True,
+        text=True,
+        env=variables,
+        check=False,
     )
 
 
@@ -126,7 +131,9 @@ def test_the_printed_command_reproduces_a_finding():
     with pytest.raises(AssertionError, match="not safe to retry") as failure:
         simulate(write_flow(body), real=True).play()
     lines = str(failure.value).splitlines()
-    rerun = subprocess.run([sys.executable, "-m", *lines[-1].split()], capture_output=True, text=True, check=False)
+    rerun = subprocess.run(
+        forked([sys.executable, "-m", *lines[-1].split()]), capture_output=True, text=True, check=False
+    )
     assert rerun.returncode == 1
     assert lines[0] in " ".join(rerun.stdout.split())
 

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.commands import Graft
+from tests.support.forking import start_forked
 from tests.support.waiting import until_sync
 
 GRAFT = str(Path(sys.executable).with_name("graft"))
@@ -196,7 +197,7 @@ def test_killed_run_resumes(graft: Graft, write: Write) -> None:
             return {"n": second(first())}
         """,
     )
-    process = subprocess.Popen([GRAFT, "run", "steps.py", "--id", "one"], stderr=subprocess.DEVNULL)
+    process = start_forked([GRAFT, "run", "steps.py", "--id", "one"], stderr=subprocess.DEVNULL)
     until_sync(lambda: Path("notes").exists() and "second" in Path("notes").read_text())
     os.kill(process.pid, signal.SIGKILL)
     process.wait()

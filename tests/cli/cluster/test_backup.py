@@ -17,6 +17,7 @@ from graft.errors import Unreachable
 from tests.cli.cluster.test_operator_commands import Cluster
 from tests.support.background import background_server
 from tests.support.commands import Graft
+from tests.support.forking import start_forked
 from tests.support.waiting import until_sync
 
 FLOW = """
@@ -74,7 +75,7 @@ def test_a_url_is_not_taken_for_a_path(graft: Graft, tmp_path: Path) -> None:
 def test_backup_after_process_is_killed(graft: Graft, tmp_path: Path) -> None:
     """The backup includes changes that are only in the log."""
     command = [sys.executable, "-m", "graft", "run", "flow.toml", "--id", "cut"]
-    with subprocess.Popen(command, cwd=tmp_path, stdin=subprocess.DEVNULL, stderr=subprocess.PIPE) as process:
+    with start_forked(command, cwd=tmp_path, stdin=subprocess.DEVNULL, stderr=subprocess.PIPE) as process:
         ran = tmp_path / "ran"
         until_sync(lambda: ran.exists() and "second" in ran.read_text())
         os.kill(process.pid, signal.SIGKILL)

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.commands import Graft
+from tests.support.forking import start_forked
 from tests.support.waiting import until_sync
 
 GRAFT = str(Path(sys.executable).with_name("graft"))
@@ -39,10 +40,10 @@ def wide_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_concurrency_key_order_survives_crash(graft: Graft, tmp_path: Path) -> None:
     (tmp_path / "flow.toml").write_text(FLOW)
     order = tmp_path / "order"
-    owner = subprocess.Popen([GRAFT, "run", "flow.toml", "--id", "one"], cwd=tmp_path, stderr=subprocess.DEVNULL)
+    owner = start_forked([GRAFT, "run", "flow.toml", "--id", "one"], cwd=tmp_path, stderr=subprocess.DEVNULL)
     try:
         until_sync(lambda: order.exists() and order.read_text() == "one\n")
-        second = subprocess.Popen([GRAFT, "run", "flow.toml", "--id", "two"], cwd=tmp_path, stderr=subprocess.DEVNULL)
+        second = start_forked([GRAFT, "run", "flow.toml", "--id", "two"], cwd=tmp_path, stderr=subprocess.DEVNULL)
         try:
             until_sync(lambda: '"status":"queued"' in graft("runs", "--json").out)
             shown = [json.loads(line) for line in graft("resources", "--json").out.splitlines()]
@@ -86,7 +87,7 @@ resources = { cpu = 5000 }
 
 def test_step_exceeding_machine_capacity_is_unplaceable(graft: Graft, tmp_path: Path) -> None:
     (tmp_path / "flow.toml").write_text(LARGE)
-    run = subprocess.Popen([GRAFT, "run", "flow.toml", "--id", "t"], cwd=tmp_path, stderr=subprocess.PIPE, text=True)
+    run = start_forked([GRAFT, "run", "flow.toml", "--id", "t"], cwd=tmp_path, stderr=subprocess.PIPE, text=True)
     try:
         until_sync(lambda: "t/small" in graft("resources", "--json").out)
         cpu, memory = graft("resources").out.splitlines()[1:]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import subprocess
 import sys
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -22,6 +21,7 @@ from graft.use_cases.analysis.recordings import read_recording
 from graft.worker import Outcome
 from graft_dsl import compile_text
 from tests.support.commands import Graft
+from tests.support.forking import start_forked
 from tests.support.matrices import release_except
 from tests.support.waiting import pause, until, until_sync
 
@@ -192,7 +192,7 @@ LONG = "[nodes.long]\nrun = 'test -e began || { touch began; sleep 300; }'\n"
 @pytest.mark.parametrize("more", ["", "undo = { run = 'true' }", "effect = 'once'"])
 def test_replay_matches_after_crash(graft: Graft, more: str, then: str) -> None:
     Path("flow.toml").write_text(LONG + more)
-    with subprocess.Popen([sys.executable, "-m", "graft", "run", "flow.toml", "--id", "r", "-q"]) as process:
+    with start_forked([sys.executable, "-m", "graft", "run", "flow.toml", "--id", "r", "-q"]) as process:
         try:
             until_sync(Path("began").exists)
         finally:

@@ -14,6 +14,7 @@ import pytest
 
 from tests.support.background import background_server
 from tests.support.commands import Graft
+from tests.support.forking import start_forked
 from tests.support.waiting import until_sync
 
 Write = Callable[[str, str], Path]
@@ -118,7 +119,7 @@ def test_upgrade_survives_crash(graft: Graft, write: Write) -> None:
     graft("run", "flow.toml", "--id", "r")
     write("flow.toml", FIXED.replace("echo built >> told", "echo built >> told; test -e go || exec sleep 60"))
     command = [sys.executable, "-m", "graft", "upgrade", "r", "--to", "flow.toml"]
-    process = subprocess.Popen(command, stderr=subprocess.DEVNULL, start_new_session=True)
+    process = start_forked(command, stderr=subprocess.DEVNULL, start_new_session=True)
     until_sync(lambda: "built" in recorded_lines())
     os.kill(process.pid, signal.SIGKILL)
     process.wait()

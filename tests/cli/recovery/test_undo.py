@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from tests.support.commands import Graft
+from tests.support.forking import start_forked
 from tests.support.waiting import until_sync
 
 ORDER = """
@@ -107,7 +108,7 @@ def test_undo_resumes_after_crash(graft: Graft, write: Any) -> None:
     write("flow.toml", ORDER)
     Path("slow").touch()
     command = [sys.executable, "-m", "graft", "run", "flow.toml", "--id", "r"]
-    process = subprocess.Popen(command, stderr=subprocess.DEVNULL, start_new_session=True)
+    process = start_forked(command, stderr=subprocess.DEVNULL, start_new_session=True)
     until_sync(lambda: not Path("slow").exists())  # the refund has started
     os.kill(process.pid, signal.SIGKILL)
     process.wait()
@@ -134,7 +135,7 @@ def test_undo_retry_resumes_after_crash(graft: Graft, write: Any) -> None:
         """,
     )
     command = [sys.executable, "-m", "graft", "run", "flow.toml", "--id", "r"]
-    process = subprocess.Popen(command, stderr=subprocess.DEVNULL, start_new_session=True)
+    process = start_forked(command, stderr=subprocess.DEVNULL, start_new_session=True)
     until_sync(Path("slow").exists)  # the second attempt has started
     os.kill(process.pid, signal.SIGKILL)
     process.wait()
@@ -257,7 +258,7 @@ def test_inconclusive_check(graft: Graft, write: Any) -> None:
 def test_crash_leaves_once_step_uncertain(graft: Graft, write: Any) -> None:
     write("flow.toml", "[nodes.pay]\nrun = 'echo pay >> told; sleep 60'\neffect = 'once'")
     command = [sys.executable, "-m", "graft", "run", "flow.toml", "--id", "r"]
-    process = subprocess.Popen(command, stderr=subprocess.DEVNULL, start_new_session=True)
+    process = start_forked(command, stderr=subprocess.DEVNULL, start_new_session=True)
     until_sync(Path("told").exists)
     os.kill(process.pid, signal.SIGKILL)
     process.wait()

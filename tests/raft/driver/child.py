@@ -16,6 +16,7 @@ import trio
 from graft.raft.driver import Founding, RaftDriver
 from graft.storage import open_store
 from tests.raft.driver.members import Clock, KeyValues, SplitMix64
+from tests.support.forking import start_forked
 
 ROOT = Path(__file__).resolve().parents[3]
 IN_FLIGHT = 8
@@ -27,7 +28,7 @@ def key(number: int) -> bytes:
 
 def start(path: Path) -> subprocess.Popen[str]:
     program = f"import sys; sys.path.append({str(ROOT)!r}); from tests.raft.driver import child; child.main()"
-    return subprocess.Popen([sys.executable, "-P", "-c", program, str(path)], stdout=subprocess.PIPE, text=True)
+    return start_forked([sys.executable, "-P", "-c", program, str(path)], stdout=subprocess.PIPE, text=True)
 
 
 async def propose_for_ever(path: str) -> None:

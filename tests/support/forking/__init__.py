@@ -1,11 +1,11 @@
 """Python processes that are forked from a server that has already imported Graft.
 
-Importing takes most of a short process's time. `graft_command()` and `forked_python()` instead name a small client,
-which hands its arguments, descriptors, directory and environment to the server, and then exits as the fork does.
-Graft's own children take the same route, because the test process and the forks have a `ForkingLauncher`.
+Importing takes most of a short process's time. `forked(command)` instead runs a small client, which hands its
+arguments, descriptors, directory and environment to the server, and then exits as the fork does. Graft's own children
+take the same route, because the test process and the forks have a `ForkingLauncher`.
 
 A fork is not a new interpreter: it has the server's modules, no controlling terminal, and a parent other than its
-caller. Tests about any of these, or about start-up, have the marker `unforked`, or run `python -m graft`.
+caller. Tests about any of these, or about start-up, use `subprocess` directly, or have the marker `unforked`.
 `GRAFT_TEST_FORK=0` turns forking off for all tests. So does running outside pytest.
 
 The client starts a new interpreter by itself when it sees that a fork would differ in another way, such as in its user,
@@ -65,31 +65,29 @@ def _start_listener(directory: Path, cleanup: ExitStack) -> None:
     assert process.stdout.readline() == b"ready\n", "the fork server failed to start"
 
 
-def forked_python() -> list[str]:
-    """Return a replacement for `[sys.executable]`, for programs that import Graft and are left to finish."""
-    return launcher.current.command(sys.executable, [])
+def forked(command) -> list[str]:
+    """Return a command that runs `python …` or `graft …` in a fork, for a process that is left to finish."""
+    return launcher.current.command(*_split(command))
+
+
+def start_forked(command, **options) -> subprocess.Popen | ForkedProcess:
+    """Return a `Popen` of `python …` or `graft …` in a fork, for a process that the test signals or kills."""
+    return launcher.current.start(*_split(command), **options)
+
+
+def _split(command):
+    program, *arguments = map(os.fspath, command)
+    return (sys.executable, [program, *arguments]) if program == str(SCRIPT) else (program, arguments)
 
 
 def graft_command() -> list[str]:
-    """Return the command line of `graft`, for commands that are left to finish. See `start_graft` for others."""
-    return [*forked_python(), str(SCRIPT)]
+    """Return the command line of `graft`, for commands that are left to finish."""
+    return forked([SCRIPT])
 
 
 def graft_script() -> Path:
     """Return the equivalent of `graft_command` for a shell's PATH."""
     return SCRIPT if _directory is None else _directory / "bin" / "graft"
-
-
-def start_forked(arguments, **options) -> subprocess.Popen | ForkedProcess:
-    """Return a `Popen` of `python ARGUMENTS`, for a program that imports Graft and that the test signals or kills."""
-    return launcher.current.start(sys.executable, arguments, **options)
-
-
-def start_graft(arguments, fork=True, **options) -> subprocess.Popen | ForkedProcess:
-    """Return a `Popen` of `graft ARGUMENTS` in a new session."""
-    if not fork:
-        return subprocess.Popen([SCRIPT, *arguments], start_new_session=True, **options)
-    return start_forked([SCRIPT, *arguments], start_new_session=True, **options)
 
 
 def forked_cpu_seconds() -> float:

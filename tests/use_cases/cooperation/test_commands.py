@@ -8,6 +8,7 @@ import sys
 import pytest
 
 from graft.dispatch.environment_fingerprints import Fingerprint, FingerprintFiles
+from tests.support.forking import start_forked
 from tests.support.terminals import Program, Terminal, environment
 from tests.use_cases.cooperation.steps import RED, SEEN, edit_flows, exists, kill_at, run, statuses, wait_for_file
 
@@ -200,7 +201,7 @@ def test_a_command_names_the_interrupted_run_behind_which_its_awaited_run_is_que
         "run holder, which holds the key" in run(project, "run", "flows.py:enqueue", "--wait", "--id", "e", code=3)[1]
     )
     code = "import graft\ngraft.get_run('e').result(timeout=600)"
-    with subprocess.Popen(
+    with start_forked(
         [sys.executable, "-c", code], cwd=project.directory, env=environment(**RED), stderr=subprocess.PIPE, text=True
     ) as program:
         try:

@@ -8,6 +8,7 @@ import sys
 import pytest
 
 from tests.apps.harness import owner_of
+from tests.support.forking import start_forked
 from tests.support.terminals import environment
 from tests.support.waiting import until_sync
 from tests.use_cases.cooperation.steps import RED, edit_flows, kill_at, run, wait_for_file
@@ -69,7 +70,7 @@ def test_shutdown_says_what_it_leaves(project):
 @release
 def test_a_killed_program_resumes_every_generation(project):
     code = "import graft, flows\nprint(graft.run(flows.top, {'gate': 'go'}, id='top'))"
-    with subprocess.Popen([sys.executable, "-c", code], cwd=project.directory, env=environment(**RED)) as program:
+    with start_forked([sys.executable, "-c", code], cwd=project.directory, env=environment(**RED)) as program:
         try:
             wait_for_file(project, "leaf.began")
         finally:
@@ -85,7 +86,7 @@ def test_the_descendants_of_a_finished_run_continue_under_the_next_owner(project
     owner = project.start("run", "flows.py:leaf", "--gate", "never", COLOR="blue")
     wait_for_file(project, "leaf.began")
     code = WAIT + "import graft, flows\ngraft.run(flows.forget)\nopen('returned', 'w')\nwait_for('leaf0.seen')"
-    with subprocess.Popen([sys.executable, "-c", code], cwd=project.directory, env=environment(**RED)) as program:
+    with start_forked([sys.executable, "-c", code], cwd=project.directory, env=environment(**RED)) as program:
         try:
             wait_for_file(project, "returned")
             wait_for_file(project, "leaf0.began")
@@ -124,7 +125,7 @@ def test_result_raises_for_an_uncertain_step_of_an_awaited_run(project):
 def test_result_names_the_approval_of_an_awaited_run(project):
     code = "import graft, flows\nprint(graft.run(flows.patient, id='p'))"
     options = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
-    with subprocess.Popen(
+    with start_forked(
         [sys.executable, "-c", code], cwd=project.directory, env=environment(**RED), **options
     ) as program:
         try:

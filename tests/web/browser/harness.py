@@ -14,7 +14,7 @@ from attrs import frozen
 from playwright.sync_api import BrowserContext, expect, sync_playwright
 
 from graft.storage import LOCK, read_lock_owner
-from tests.support.forking import SCRIPT
+from tests.support.forking import SCRIPT, start_forked
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until_sync
 
 NODE_MODULES = Path(__file__).resolve().parents[3] / "graft/web/ui/node_modules"
@@ -130,7 +130,7 @@ def serve_ui(data, browser, **process_options):
     command = [SCRIPT, "ui", "--data", str(data), "--listen", "127.0.0.1:0"]
     with (
         tempfile.NamedTemporaryFile() as log,
-        subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, **process_options) as process,
+        start_forked(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, **process_options) as process,
     ):
 
         def printed_links():

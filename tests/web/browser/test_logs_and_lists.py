@@ -5,7 +5,7 @@ import subprocess
 import pytest
 from playwright.sync_api import expect
 
-from tests.support.forking import SCRIPT
+from tests.support.forking import SCRIPT, forked
 from tests.web.browser.harness import PHONE, check_accessibility, serve_ui
 from tests.web.browser.run_page import button, confirm, region
 
@@ -45,7 +45,7 @@ def ui(tmp_path_factory, browser):
         (project / f"{name}.toml").write_text(f"graft = 1\nname = '{name}'\n{text}")
         params = ["--who", REVERSED, "--no-wait"] if name == "expense" else []
         command = [SCRIPT, "run", f"{name}.toml", "--id", name, *params]
-        result = subprocess.run(command, cwd=project, input="", capture_output=True, text=True, check=False)
+        result = subprocess.run(forked(command), cwd=project, input="", capture_output=True, text=True, check=False)
         assert result.returncode == (3 if params else 0), result.stderr
     with serve_ui(project / ".graft", browser) as ui:
         yield ui

@@ -7,7 +7,7 @@ import httpx2
 import pytest
 from playwright.sync_api import expect
 
-from tests.support.forking import SCRIPT
+from tests.support.forking import SCRIPT, forked
 from tests.support.waiting import until_sync
 from tests.support.web_cluster import web_cluster
 from tests.support.webhook_senders import OTHER_SECRET, SECRET, sign
@@ -30,7 +30,7 @@ PAID = json.dumps({"id": "evt_1QZk8x2eZvKYlo2CqT7mWn4R", "type": "invoice.paid"}
 
 
 def graft(*arguments):
-    return subprocess.check_output([SCRIPT, *map(str, arguments)], text=True)
+    return subprocess.check_output(forked([SCRIPT, *map(str, arguments)]), text=True)
 
 
 def post(cluster, trigger, body, headers):
