@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import inspect
 import typing
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
@@ -31,7 +31,6 @@ from graft.values.encoding import has_part
 from graft.values.params import unmarked
 from graft.values.subclasses import is_subclass_without_codec
 
-MIN_SIMILARITY: Final = 0.75  # that of `dyas` and `days`; `user_id` and `user_name` have less
 _RULE_PACKAGES: Final = ("pydantic", "annotated_types")
 
 
@@ -194,13 +193,6 @@ def _defaulted(cls: type) -> set[str]:
     return {name for name, _, omittable in class_fields(cls) or () if omittable == "argument"}
 
 
-def _resembles(key: str, names: Iterable[str]) -> bool:
-    """Return whether a key looks like a misspelling of one of the names."""
-    from difflib import get_close_matches  # lazy: most values have no unknown field
-
-    return bool(get_close_matches(key.lower(), [name.lower() for name in names], 1, MIN_SIMILARITY))
-
-
 def input_type(annotation: Any, seen: tuple[Any, ...] = ()) -> Type:
     """Return a type that shows where the submitted value has strings, also inside models. The rest is `any`."""
     annotation = unwrap_annotation(annotation)
@@ -263,17 +255,11 @@ class _Validating(TypedStructurer):
         cls = typing.get_origin(annotation) or annotation
         known = [*getattr(cls, "__struct_encode_fields__", field_annotations(cls) or ())]
         tag = getattr(getattr(cls, "__struct_config__", None), "tag_field", None)
-        unknown = [key for key in value if key not in known and key != tag] if self.checks_spelling else []
-        if self._is_instance or self.may_be_default:
-            # Another version of the class has written this value, so any field may have been renamed.
-            suspects = unknown if _defaulted(cls) - value.keys() else []
-        else:
-            # Plain JSON, such as a webhook's payload, often has more fields than the flow needs.
-            omitted = [name for name in known if name not in value] if _defaulted(cls) else []
-            suspects = [key for key in unknown if _resembles(key, omitted)]
-        for key in suspects:
-            hint = did_you_mean(key.lower(), known) or f"the fields are {', '.join(known)}"
-            raise ValueError(at_location(f"unknown field `{key[:80]}`; {hint}", location))
+        omittable = _defaulted(cls) - (value.keys() if self._is_instance or self.may_be_default else set())
+        for key in value if omittable and self.checks_spelling else ():
+            if key not in known and key != tag:
+                hint = did_you_mean(key, known) or f"the fields are {', '.join(known)}"
+                raise ValueError(at_location(f"unknown field `{key[:80]}`; {hint}", location))
         return super()._record(annotation, value, location)
 
     def construct(self, cls: Any, fields: dict[str, Any]) -> Any:
