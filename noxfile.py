@@ -26,6 +26,7 @@ nox.options.sessions = ["lint", "layers", "types", "pure"]
 PYTHON = ["graft", "dsl", "tests", "examples", "fuzz", "docs", "noxfile.py"]
 PYTHONS = ["3.11", "3.12", "3.13", "3.14", "3.15"]
 SMOKE = ["tests/transport/test_loop.py", "tests/repository/test_pythons.py"]
+EVERY_TIER = ("-m", "quick or not quick")  # Without a selection, pytest runs only the quick tier.
 DIST = Path("dist")
 STATIC = Path("graft/web/static")
 LINT_CACHE = Path(os.environ.get("XDG_CACHE_HOME") or "~/.cache").expanduser() / "graft-lint"
@@ -137,12 +138,12 @@ def tests(session: nox.Session) -> None:
     session.install("build", "hatchling")
     wheel = _build(session)
     session.install(f"--constraint={CONSTRAINTS}", f"{wheel}[test]")
-    session.run("pytest", *session.posargs)
+    session.run("pytest", *EVERY_TIER, *session.posargs)
 
 
 @nox.session
 def tests_lowest(session: nox.Session) -> None:
-    """Run the default tier on the lowest allowed versions of the direct dependencies."""
+    """Run the quick and standard tiers on the lowest allowed versions of the direct dependencies."""
     session.install("--resolution=lowest-direct", "-e", ".[test]")
     session.run("pytest", *(session.posargs or ["-m", "not slow"]))
 
@@ -163,7 +164,7 @@ def smoke_lowest(session: nox.Session) -> None:
 def tests_newest(session: nox.Session) -> None:
     """Run the whole suite on the newest versions of all dependencies."""
     session.install("--upgrade", "-e", ".[test]")
-    session.run("pytest", *session.posargs)
+    session.run("pytest", *EVERY_TIER, *session.posargs)
 
 
 @nox.session(python=PYTHONS, download_python="never")
@@ -187,7 +188,14 @@ def pure(session: nox.Session) -> None:
 
 @nox.session
 def quick(session: nox.Session) -> None:
-    """Run the default tier against the source tree."""
+    """Run the quick tier against the source tree."""
+    _sync(session, "--extra=test")
+    session.run("pytest", "-n", "auto", "-m", "quick", *session.posargs)
+
+
+@nox.session
+def standard(session: nox.Session) -> None:
+    """Run the quick and standard tiers against the source tree. They need no server or browser."""
     _sync(session, "--extra=test")
     session.run("pytest", "-n", "auto", "-m", "not slow", *session.posargs)
 

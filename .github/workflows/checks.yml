@@ -1,4 +1,4 @@
-# Lint, types and the default tier of tests. `.ci/run` has the remaining checks.
+# Lint, types and the quick and standard tiers of tests. `.ci/run` has the remaining checks.
 # This workflow passes actionlint, but has not been run on GitHub, and Graft has not been run on a Mac.
 name: Checks
 
@@ -46,4 +46,4 @@ jobs:
         with:
           python-version: "3.11"
       - run: pip install nox uv
-      - run: nox --sessions quick
+      - run: nox --sessions standard

@@ -113,21 +113,25 @@ def install_finder() -> None:
 def track_loaded_modules(directory: str) -> None:
     """Record the modules that bypassed the hook: those imported earlier, or by a custom loader."""
     sources = loaded_sources.setdefault(directory, {})
-    for file in set(modules_in(directory).values()) - sources.keys():
+    for file in set(modules_in(directory, with_namespace_packages=False).values()) - sources.keys():
         with suppress(OSError):
             sources[file] = LoadedSource(file)
 
 
-def modules_in(directory: str) -> dict[str, str]:
-    """Return the location of each reloadable module that was imported from `directory`, by module name."""
+def modules_in(directory: str, *, with_namespace_packages: bool = True) -> dict[str, str]:
+    """Return the location of each reloadable module that was imported from `directory`, by module name.
+
+    A namespace package has no file. Locating it searches the import path again whenever that has changed.
+    """
+    prefix = directory + os.sep
     locations = {}
     for name, module in module_index.candidates().items():
         attributes = getattr(module, "__dict__", {})  # reading an attribute of a lazy module would load it
         location = attributes.get("__file__")
-        if location is None and isinstance(attributes.get("__loader__"), NamespaceLoader):
+        if location is None and with_namespace_packages and isinstance(attributes.get("__loader__"), NamespaceLoader):
             with suppress(KeyError):  # its parent package is unloaded
                 location = next(iter(attributes["__path__"]), None)
-        if not isinstance(location, str) or not location.startswith(directory + os.sep):
+        if not isinstance(location, str) or not location.startswith(prefix):
             continue
         if is_project_code(location) and name.partition(".")[0] not in NEVER_RELOADED:
             locations[name] = location

@@ -70,7 +70,7 @@ def test_readme_opens_with_run_and_test_commands() -> None:
     for command in (run, test):
         assert "pip install --quiet -c constraints.txt " in command
     assert run.endswith("graft run examples/hello/flow.toml")
-    assert test.endswith("pytest -n auto -m 'not slow'")
+    assert test.endswith("pytest -n auto")
     blocks = re.findall(r"^```(\w.*)$", (ROOT / "README.md").read_text(), re.MULTILINE)
     assert blocks[:2] == ["sh run", "sh test"]
 
