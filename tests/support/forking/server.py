@@ -4,7 +4,9 @@ Standard output is the listening socket. Each fork has a monitor as its parent, 
 it if the client disappears.
 """
 
+import atexit
 import builtins
+import ctypes
 import faulthandler
 import fcntl
 import gc
@@ -51,6 +53,15 @@ def preload(name):
         for module in pkgutil.iter_modules(getattr(importlib.import_module(name), "__path__", ()), f"{name}."):
             if not module.name.endswith(".__main__"):
                 preload(module.name)
+
+
+def spare_from_teardown(preloaded):
+    """Keep modules out of the interpreter's teardown, which would copy all their pages and take longer than a command.
+
+    The modules that a fork has imported itself are finalized as usual.
+    """
+    for name in preloaded:
+        sys.modules.pop(name, None)
 
 
 def install_launcher(directory):
@@ -213,12 +224,16 @@ def open_output(descriptor, errors, is_unbuffered):
 
 if __name__ == "__main__":
     gc.disable()
+    preloaded = {}
+    atexit.register(spare_from_teardown, preloaded)  # The first handler runs last.
     client = install_launcher(sys.argv[1])
     sys.modules.update(dict.fromkeys(NOT_PRELOADED))  # None makes an import fail
     for name in PRELOADED if os.environ["PYTHONHASHSEED"] in ("random", "1") else PRELOADED_FOR_REPLAYS:
         preload(name)
     for name in NOT_PRELOADED:
         del sys.modules[name]
+    preloaded |= {name: module for name, module in sys.modules.items() if name not in ("sys", "builtins", "__main__")}
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(preloaded))  # It is never freed.
     gc.freeze()  # a collection would copy the pages that forks share
     gc.enable()
     fork_program(serve(), os.path.join(sys.argv[1], client.LEDGER)).run()
