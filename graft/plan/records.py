@@ -313,3 +313,11 @@ class Plan:
     @property
     def root(self) -> Block:
         return self.blocks[0]
+
+
+def without_secrets(plan: Plan) -> Plan:
+    """Mark all params as non-secret. A simulation persists nothing, so they need no encryption."""
+    blocks = [
+        evolve(block, params=tuple(evolve(param, secret=False) for param in block.params)) for block in plan.blocks
+    ]
+    return evolve(plan, blocks=tuple(blocks))

@@ -17,10 +17,11 @@ from graft.errors import InvalidParams, UsageError
 from graft.expressions.trees import free_vars, walk
 from graft.plan import Plan
 from graft.plan.calls import is_async
+from graft.plan.records import without_secrets
 from graft.plan.sim_settings import STATE_VARIABLES, CallResults, FlowInvariant, RunSpec, Simulation
 from graft.sim.flow.approval_gates import gated_steps
 from graft.sim.flow.cluster import BootstrappedCluster, ClusterSetup, HeapTier, bootstrap_cluster
-from graft.sim.flow.cooperation.supplied import run_key, setup_commands, without_secrets
+from graft.sim.flow.cooperation.supplied import run_key, setup_commands
 from graft.sim.flow.coverage import Gap
 from graft.sim.flow.expected_limits import with_expected_limits
 from graft.sim.flow.faults import RunProfile, draw_faults

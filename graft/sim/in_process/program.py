@@ -19,11 +19,11 @@ from graft.async_flows.templates import placed_anywhere
 from graft.errors import UsageError
 from graft.plan import Block, Node, Plan
 from graft.plan.actions import PythonAction
+from graft.plan.records import without_secrets
 from graft.plan.sim_settings import OtherFlow, Simulation
 from graft.plan.task_runs import APP_MODULE, target_name
 from graft.plan.types import problems
 from graft.sim.apps import find_app, load_django_project
-from graft.sim.flow.cooperation.supplied import without_secrets
 from graft.sim.in_process.examples import example_of, json_form
 from graft.sim.in_process.reachable import reachable_tasks
 from graft.sim.services.proxy import start_proxy

@@ -1,4 +1,4 @@
-"""The runs and deployed flows that the user supplies, and the changes that any plan needs to be simulated."""
+"""The runs and deployed flows that the user supplies for a simulation."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import os
 from collections.abc import Callable, Iterator
 
 import msgspec
-from attrs import evolve
 
 from graft.api.validation import parse_params, validate_run_id
 from graft.engine.commands import Command, DeployFlow, RegisterPlan, StartRun
@@ -15,14 +14,6 @@ from graft.errors import InvalidParams, UsageError
 from graft.expressions import evaluate
 from graft.plan import Plan, encode, plan_hash
 from graft.plan.sim_settings import OtherFlow, OtherRunSpec, Simulation
-
-
-def without_secrets(plan: Plan) -> Plan:
-    """Mark all params as non-secret: nothing is persisted, so they need no encryption."""
-    blocks = [
-        evolve(block, params=tuple(evolve(param, secret=False) for param in block.params)) for block in plan.blocks
-    ]
-    return evolve(plan, blocks=tuple(blocks))
 
 
 def run_key(plan: Plan, id: str, params: dict[str, object]) -> str:
