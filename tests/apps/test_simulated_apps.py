@@ -335,3 +335,33 @@ def test_the_closing_list_of_an_app_shows_the_gaps_of_a_flow_that_passed(tmp_pat
     (verdict,) = [line for line in out.splitlines() if line.startswith("no violations, but ")]
     assert "coverage gap" in verdict
     assert f"passed   mixed: {verdict}" in out.splitlines()
+
+
+RECORD_STARTS = """
+import contextlib, sys
+
+with contextlib.suppress(OSError), open("starts", "a") as starts:  # A confined process cannot write here.
+    print(*sys.orig_argv[1:6], file=starts)
+"""
+SMALL = """
+import graft
+
+app = graft.App("small")
+
+@graft.task
+def compute() -> None: ...
+
+@app.flow
+async def main() -> None:
+    await compute()
+"""
+
+
+@pytest.mark.slow
+def test_the_sweep_of_an_app_starts_each_flow_once(tmp_path):
+    (tmp_path / "small.py").write_text(SMALL)
+    (tmp_path / "sitecustomize.py").write_text(RECORD_STARTS)
+    variables = {"PYTHONPATH": str(tmp_path)}
+    code, out, err = graft_process("sim", "small:app", "--real", "--seeds=1", "--jobs=1", cwd=tmp_path, env=variables)
+    assert (code, "passed   main" in out) == (0, True), out + err
+    assert (tmp_path / "starts").read_text().count("-m graft sim small:app.main") == 1

@@ -48,3 +48,9 @@ def test_plain_pytest_does_not_import_other_files(path):
 def test_a_selection_is_not_limited_to_the_quick_tier(selection):
     assert configure().option.markexpr == QUICK
     assert configure(**selection).option.markexpr != QUICK
+
+
+@pytest.mark.parametrize("kind", tiers.REAL_STARTS)
+def test_each_real_start_names_a_test(kind):
+    file, *_, name = tiers.REAL_STARTS[kind].split("::")
+    assert f"def {name}(" in (ROOT / file).read_text()

@@ -11,6 +11,7 @@ from tests.support.forking.client import FORK_VARIABLE
 ROOT = Path(__file__).resolve().parents[2]
 QUICK = "quick"
 PATTERNS = tomllib.loads((ROOT / "tests" / "tiers.toml").read_text())
+REAL_STARTS = PATTERNS.pop("real_starts")
 NOT_QUICK_HINT = "only the quick tier ran; name a path, or pass -m 'not release' for the tests of CI"
 
 
@@ -51,6 +52,8 @@ def pytest_collection_modifyitems(items):
         for marker in markers:
             if marker != QUICK:
                 item.add_marker(marker)
+        if item.nodeid.partition("[")[0] in REAL_STARTS.values():
+            item.add_marker("unforked")
         if item.get_closest_marker("release"):
             item.add_marker("slow")
         if QUICK in markers and not item.get_closest_marker("slow"):
