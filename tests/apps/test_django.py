@@ -288,6 +288,7 @@ def test_missing_settings_are_explained(site, command, settings, expected):
 
 
 @pytest.mark.release
+@pytest.mark.unforked
 def test_child_processes_set_up_django_and_close_their_connections(site):
     site.python(MIGRATE, **variables())
     worker = site.worker("accounts.flows:app", "--processes", "2", **variables(SQLITE | {"CONN_MAX_AGE": None}))
