@@ -1,4 +1,7 @@
-"""Repository-wide lint rules that ruff does not offer. Each returns its violations as a key and a location."""
+"""Repository-wide lint rules that ruff does not offer. Each returns its violations as a key and a location.
+
+Parsing and walking all files is slow, so each rule skips those whose text cannot contain a violation.
+"""
 
 from __future__ import annotations
 
@@ -46,17 +49,21 @@ class Tree:
     code: tuple[str, ...] = CODE
 
     @cached_property
-    def modules(self) -> dict[str, ast.Module]:
-        """Every Python file by its path in the tree."""
+    def sources(self) -> dict[str, str]:
+        """The text of every Python file by its path in the tree."""
         paths = sorted(path for package in self.code for path in (self.root / package).rglob("*.py"))
         names = {path.relative_to(self.root).as_posix(): path for path in paths}
-        return {name: ast.parse(path.read_text()) for name, path in names.items() if not name.startswith(FOREIGN)}
+        return {name: path.read_text() for name, path in names.items() if not name.startswith(FOREIGN)}
+
+    @cached_property
+    def modules(self) -> dict[str, ast.Module]:
+        """The syntax tree of every file in the packages."""
+        return {name: ast.parse(source) for name, source in self.sources.items() if name.startswith(self.packages)}
 
     def classes(self) -> Iterator[tuple[str, ast.ClassDef]]:
         """Yield the top-level classes of the packages."""
         for name, module in self.modules.items():
-            if name.startswith(self.packages):
-                yield from ((name, statement) for statement in module.body if isinstance(statement, ast.ClassDef))
+            yield from ((name, statement) for statement in module.body if isinstance(statement, ast.ClassDef))
 
 
 def import_cycles(tree: Tree) -> Violations:
@@ -73,12 +80,12 @@ def import_cycles(tree: Tree) -> Violations:
 def sleeps(tree: Tree) -> Violations:
     """Find tests that sleep on a real clock instead of using `support/waiting.py`."""
     violations = {}
-    for name, module in tree.modules.items():
+    for name, source in tree.sources.items():
         if not name.startswith("tests/") or name.startswith(MAY_SLEEP):
             continue
-        if "autojump" in (tree.root / name).read_text():
+        if ".sleep" not in source or "autojump" in source:
             continue
-        for node in ast.walk(module):
+        for node in ast.walk(ast.parse(source)):
             if isinstance(node, ast.Call) and ast.unparse(node.func) in ("trio.sleep", "time.sleep"):
                 violations[name] = f"line {node.lineno}"
     return violations
@@ -88,7 +95,7 @@ def missing_f_prefixes(tree: Tree) -> Violations:
     """Find concatenated f-strings in which a part has a placeholder but no `f` prefix."""
     violations = {}
     for name, module in tree.modules.items():
-        if not name.startswith(tree.packages):
+        if not PLACEHOLDER.search(tree.sources[name]):
             continue
         texts = [part for node in ast.walk(module) if isinstance(node, ast.JoinedStr) for part in node.values]
         for part in texts:
@@ -107,7 +114,7 @@ def address_sets(tree: Tree) -> Violations:
     }
     violations = {}
     for name, module in tree.modules.items():
-        if not name.startswith(tree.packages) or name.startswith(NOT_SIMULATED):
+        if "set[" not in tree.sources[name] or name.startswith(NOT_SIMULATED):
             continue
         classes = {cls.name for cls in module.body if isinstance(cls, ast.ClassDef) and _is_hashed_by_address(cls)}
         imports = (node for node in ast.walk(module) if isinstance(node, ast.ImportFrom))
@@ -123,7 +130,7 @@ def unnamed_rules(tree: Tree) -> Violations:
     """Find comparisons of the version of the replay rules with a bare number."""
     violations = {}
     for name, module in tree.modules.items():
-        if not name.startswith(tree.packages):
+        if "rules" not in tree.sources[name]:
             continue
         for node in ast.walk(module):
             if not isinstance(node, ast.Compare):

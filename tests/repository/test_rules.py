@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gc
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -42,8 +44,11 @@ VIOLATIONS = {
 
 
 @pytest.fixture(scope="module")
-def tree() -> Tree:
-    return Tree(ROOT)
+def tree() -> Iterator[Tree]:
+    """The repository. Garbage collection is off, because it would scan the growing syntax trees again and again."""
+    gc.disable()
+    yield Tree(ROOT)
+    gc.enable()
 
 
 @pytest.mark.parametrize("name", RULES)
