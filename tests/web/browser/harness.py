@@ -22,7 +22,16 @@ AXE = NODE_MODULES / "axe-core/axe.min.js"
 THEMES = ("dark", "light")
 PHONE = {"width": 390, "height": 844}
 LOOPBACK = ("127.0.0.1", "localhost")
+# Chromium would load these two pages of its address bar for each profile, which costs over a second of CPU time.
+ADDRESS_BAR_FEATURES = ["WebUIOmniboxPopup", "WebUIOmniboxAimPopup"]
+# Only the last `--disable-features` counts, so ours repeats the features that Playwright disables on Linux.
+PLAYWRIGHT_FEATURES = """
+    AimEnabled AvoidCorsURLLoaderRestartOnRedirect AvoidUnnecessaryBeforeUnloadCheckSync DestroyProfileOnBrowserClose
+    HttpsFirstBalancedModeAutoEnable HttpsUpgrades LensOverlay MediaRouter NetworkTimeServiceQuerying OptimizationHints
+    PaintHolding PreconnectToSearch SuppressFullscreenFromUnfocusedView ThirdPartyStoragePartitioning
+""".split()  # noqa: SIM905
 CHROMIUM_FLAGS = [
+    f"--disable-features={','.join(ADDRESS_BAR_FEATURES + PLAYWRIGHT_FEATURES)}",
     "--disable-background-networking",
     "--disable-component-update",
     "--disable-sync",
