@@ -181,7 +181,10 @@ class ScratchView:
 
     def _name(self, location: Path) -> str:
         """Return the name of a resolved location, or "" if it is outside the mirror."""
-        return str("/" / location.relative_to(self._mirror)) if location.is_relative_to(self._mirror) else ""
+        mirror = self._location("")
+        if not f"{location}/".startswith(f"{mirror}/"):
+            return ""
+        return str(location).removeprefix(mirror) or "/"
 
     def _relative(self, names: Iterable[str]) -> list[str]:
         prefix = os.path.join(self.original, "")
@@ -227,8 +230,15 @@ class ScratchView:
 
     def _expand(self, path: Path, max_bytes: float) -> None:
         """Replace the placeholders along a path with copies, except for a file that exceeds `max_bytes`."""
-        for prefix in (*reversed(path.parents), path) if path.is_relative_to(self.root) else ():
-            if (name := self._name(_resolve_parent(prefix))) in self._aliases:
+        if not path.is_relative_to(self.root):
+            return
+        prefix = str(self.root)
+        for part in path.parts[len(self.root.parts) :]:
+            prefix = f"{prefix}/{part}"
+            # Placeholders and aliases are links. Resolving every other prefix too would take quadratic time.
+            if not os.path.islink(prefix):
+                continue
+            if (name := self._name(_resolve_parent(Path(prefix)))) in self._aliases:
                 self._expand(Path(self._location(self._aliases[name])), max_bytes)
             elif name in self._placeholders and (not os.path.isfile(name) or os.path.getsize(name) <= max_bytes):
                 self._copy(name)
