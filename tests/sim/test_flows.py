@@ -201,6 +201,13 @@ def test_simulation_does_not_affect_logging(tmp_path: Path, caplog: pytest.LogCa
     assert caplog.text == ""
 
 
+def test_members_with_different_states_are_found(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    sim = written(tmp_path, "[nodes.a]\nrun = 'a'\n[nodes.b]\nrun = 'b'\nneeds = ['a']\n[sim]\nmembers = 3")
+    monkeypatch.setattr("graft.engine.engine.Engine.state_hash", lambda engine: id(engine))
+    (finding,) = sim.replay(sim.baseline.trial).findings
+    assert "diverged after entry" in finding.text
+
+
 def _levels() -> dict[str, int]:
     logs = logging.root.manager.loggerDict
     return {name: log.level for name, log in logs.items() if isinstance(log, logging.Logger)}
