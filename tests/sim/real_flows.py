@@ -87,17 +87,23 @@ def findings(simulator, *faults):
     return "\n".join(finding.text.partition("\n")[0] for finding in result.findings)
 
 
-def sweep_tasks(simulator):
-    """Try every fault inside the tasks, and return the sweep."""
+def sweep_tasks(simulator, until=""):
+    """Try every fault inside the tasks, and return the sweep. It stops at a finding with the text `until`, if given."""
     assert (simulator.baseline.status, simulator.baseline.findings) == ("succeeded", ())
     sweep = FlowSweep()
     with unchanged():
         for seed in range(simulator.seeds_for_tasks):
             if seed % CYCLE != CYCLE - 1:
                 sweep.add(simulator.run_seed(seed))
+            if until and until in _findings_text(sweep):
+                break
     return sweep
 
 
-def problems(simulator):
+def problems(simulator, until=""):
     """Return the text of all that `sweep_tasks` finds."""
-    return "\n".join(failure.finding.text for failure in sweep_tasks(simulator).findings.values())
+    return _findings_text(sweep_tasks(simulator, until))
+
+
+def _findings_text(sweep):
+    return "\n".join(failure.finding.text for failure in sweep.findings.values())

@@ -211,7 +211,8 @@ PAYMENTS = [
 @pytest.mark.parametrize("case", release_unless(range(len(PAYMENTS)), lambda case: case != 2))
 def test_each_request_fails_in_turn(url, case):
     body, mock, problem = PAYMENTS[case]
-    text = problems(routed(url, "model = 'payments'", body, module="import requests", mock=f"real = true\n{mock}"))
+    simulator = routed(url, "model = 'payments'", body, module="import requests", mock=f"real = true\n{mock}")
+    text = problems(simulator, until=problem)
     assert problem in text
     assert bool(text) == bool(problem)
 

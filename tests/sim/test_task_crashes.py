@@ -95,7 +95,7 @@ def flow(body, module="", **options):
     ids=range(17),
 )
 def test_a_crash_reveals_the_bug(body, problem):
-    assert problem in problems(flow(body))
+    assert problem in problems(flow(body), until=problem)
 
 
 @pytest.mark.parametrize(
@@ -190,7 +190,7 @@ def test_a_once_step_is_crashed_if_its_check_is_real(check, problem):
     node = "effect = 'once'\n" + "check = { python = 'real_code:check' }" * bool(check)
     module = f"def check(): return Path('{check}').exists() and Path('{check}').read_text()"
     body = "append('sent', 1)\nif True: Path('done').write_text('1')" if check != "sent" else "append('sent', 1)"
-    text = problems(flow(body, f"{module} or False", node=node))
+    text = problems(flow(body, f"{module} or False", node=node), until=problem)
     assert problem in text
     assert bool(text) == bool(problem)
 
@@ -275,7 +275,7 @@ CLAIM = (
     ids=range(4),
 )
 def test_whole_runs_are_repeated_and_overlapped(fault, body, problem):
-    text = problems(flow(body, faults=[fault]))
+    text = problems(flow(body, faults=[fault]), until=problem)
     assert text.startswith(problem)
     assert bool(text) == bool(problem)
 
