@@ -4,6 +4,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from attrs import evolve
 
 from graft.errors import UsageError
 from graft.sim.flow.sweep import FlowSweep
@@ -162,7 +163,8 @@ def test_the_gap_for_a_mocked_command_of_an_async_flow_names_the_remedy():
         "from graft import flow, shell\n"
         "@flow(sim={'mock': {'make': {'real': True}}})\nasync def build(): await shell('true', name='make')"
     )
-    simulator, sweep = simulator_of("real_build.py", real=False), FlowSweep()
+    simulator = evolve(simulator_of("real_build.py", real=False), hash_seeds=None)  # They take six processes.
+    sweep = FlowSweep()
     sweep.add(simulator.run_seed(1, frozenset()))
     (gap,) = (gap for gap in simulator.coverage_report(sweep).gaps if gap.kind == "real")
     assert "`--real` runs commands" in gap.hint

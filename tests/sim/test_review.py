@@ -366,7 +366,8 @@ RECEIVE = "request = await anext(graft.requests('add'))\n"
         (f"with graft.move_on_after(0.5):\n    {RECEIVE}await sleep('1m')", ""),
     ],
 )
-def test_a_received_request_must_be_answered(body, subject):
+def test_a_received_request_must_be_answered(monkeypatch, body, subject):
+    monkeypatch.setattr("graft.sim.flow.sweep.MAX_ROUNDS", 10)  # Every round of these endless flows is the same.
     findings = simulator_of(body, real=False).baseline.findings
     expected = f"{subject} without answering the request `add`, which it had received at {line_of('anext')}"
     assert [finding.text for finding in findings] == [expected] * bool(subject)
