@@ -83,8 +83,7 @@ def test_lowering_a_limit_below_current_usage_is_no_violation() -> None:
 def test_failure_is_shrunk() -> None:
     bug = next(bug for bug in BUGS if bug.name == "25")
     with planted(bug):
-        verdict = run_trial(draw(1_000_060))
-        assert verdict.rule, "choose another seed that reveals the bug"
+        verdict = next(verdict for seed in range(1_000_000, 1_000_100) if (verdict := run_trial(draw(seed))).rule)
         small = shrink_trial(verdict, runs=100)
     assert small.rule == verdict.rule
     assert len(small.trial.dumps()) < len(verdict.trial.dumps())

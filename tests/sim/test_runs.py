@@ -314,8 +314,8 @@ def test_sweep_reports_faults_that_never_fired() -> None:
 
 @pytest.mark.slow
 def test_the_command_line_sweeps(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
-    assert main(["--seeds", "0:2", "--quiet"]) == 0
-    assert "2 seeds" in capsys.readouterr().out
+    assert main(["--seeds", "0:5", "--quiet"]) == 0
+    assert "5 seeds" in capsys.readouterr().out
     monkeypatch.setattr("os.urandom", lambda size: b"\x07" * size)
     assert main(["--fresh", "2", "--quiet"]) == 0
     assert "2 seeds" in capsys.readouterr().out

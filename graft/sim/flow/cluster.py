@@ -193,7 +193,6 @@ class FlowCluster:
         self.pending_requests = 0
         self.compares_states = True  # which takes quadratic time
         self._states: dict[int, int] = {}  # state hash by applied index
-        self._last_compared: tuple[FlowMember, int] | None = None  # a process and its applied index
         self._reported: dict[int, int] = {}  # last reported index, per run: one entry may change several
         self._reported_at = 0  # the event count at the last report
         self._tokens: dict[StepKey, int] = {}  # the newest token of each step
@@ -248,21 +247,12 @@ class FlowCluster:
 
     def run_changed(self, process: FlowMember, report: Happened) -> None:
         if self.compares_states:
-            self._compare_state(process)
+            applied, state = process.applied, process.orchestrator.engine.state_hash()
+            known = self._states.setdefault(applied, state)
+            assert known == state, f"the state of {process.id} diverged after entry {applied}"
         if report.index > self._reported.get(report.run, 0):
             self._reported[report.run], self._reported_at = report.index, self.events
             self._on_report(process, report)
-
-    def _compare_state(self, process: FlowMember) -> None:
-        """Check that a member has the same state as all others that have applied the same entries."""
-        applied = process.applied
-        # A batch of entries yields a report for each change of a run, and all of those see the same state.
-        if self._last_compared == (process, applied):
-            return
-        self._last_compared = (process, applied)
-        state = process.orchestrator.engine.state_hash()
-        known = self._states.setdefault(applied, state)
-        assert known == state, f"the state of {process.id} diverged after entry {applied}"
 
     def step_path(self, member: FlowMember, key: StepKey) -> str:
         """Return the path of a step in the trace."""

@@ -79,7 +79,7 @@ def test_full_tier_reruns_find_driver_bugs(graft: Graft, tmp_path: Path) -> None
 
 def test_one_in_fifty_seeds_is_rerun(graft: Graft) -> None:
     flow = str(EXAMPLES / "hello")
-    result = graft("sim", flow, "--seeds", "101", "--faults", "crash", "--members", "1")
+    result = graft("sim", flow, "--seeds", "101", "--faults", "network")
     assert "\n3 of the seeds rerun in the full tier; injected faults: " in result.out
     cut = json.loads(graft("sim", flow, "--budget", "1ms", "--json").out)
     assert (cut["runs"], cut["again"]["runs"]) == (1, 1)
