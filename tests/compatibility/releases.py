@@ -4,6 +4,7 @@ import fcntl
 import io
 import json
 import os
+import signal
 import subprocess
 import sys
 import tarfile
@@ -11,8 +12,10 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
+import trio
 
 from tests.chaos.fleet import ROOT, Fleet
+from tests.support.forking.client import FORK_VARIABLE
 
 FIRST = "3d910dd"
 SECOND = "90d14b7c"
@@ -75,6 +78,38 @@ def check_out_once(release, cache):
 
 def _program_in(directory):
     return ["env", f"PYTHONPATH={directory}:{directory / 'dsl'}", sys.executable, "-P", "-m", "graft"]
+
+
+@asynccontextmanager
+async def open_command_line(program):
+    """Yield an async function that runs a release's command line, one command at a time, and returns its output.
+
+    The release is imported before this yields, unless forking is off.
+    """
+
+    async def run_in_new_interpreter(*arguments):
+        return (await trio.run_process([*program, *arguments], capture_stdout=True)).stdout.decode()
+
+    async def run_in_fork(*arguments):
+        print(json.dumps(list(map(str, arguments))), file=server.stdin, flush=True)
+        code, output = json.loads(await read_line())
+        assert code == 0, output
+        return output
+
+    async def read_line():
+        return await trio.to_thread.run_sync(server.stdout.readline, abandon_on_cancel=True)
+
+    if os.environ.get(FORK_VARIABLE) == "0":
+        yield run_in_new_interpreter
+        return
+    command = [*program[: program.index("-m")], Path(__file__).with_name("forking_cli.py")]
+    options = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True, "start_new_session": True}
+    with subprocess.Popen(command, **options) as server:  # noqa: ASYNC220
+        try:
+            assert await read_line() == "ready\n"
+            yield run_in_fork
+        finally:
+            os.killpg(server.pid, signal.SIGKILL)
 
 
 class MixedFleet(Fleet):

@@ -7,7 +7,16 @@ import pytest
 import trio
 
 from graft.engine.commands import CLUSTER_VERSION
-from tests.compatibility.releases import CLUSTER_VERSIONS, FIFTH, FOURTH, PREVIOUS, SECOND, THIRD, open_mixed_fleet
+from tests.compatibility.releases import (
+    CLUSTER_VERSIONS,
+    FIFTH,
+    FOURTH,
+    PREVIOUS,
+    SECOND,
+    THIRD,
+    open_command_line,
+    open_mixed_fleet,
+)
 from tests.support.matrices import release_except
 from tests.support.servers import plan_of
 from tests.support.waiting import until
@@ -43,8 +52,10 @@ total = "${ sum(multiples.out) }"
 class Load:
     """Numbered runs from this tree's client and from the previous release's command line."""
 
-    def __init__(self, fleet, client, previous):
-        self.fleet, self.client, self.previous = fleet, client, previous
+    def __init__(self, fleet, client, run_previous):
+        self.fleet = fleet
+        self.client = client
+        self.run_previous = run_previous
         self.flow = fleet.base / "project/flow.toml"
         self.flow.parent.mkdir()
         self.flow.write_text(FLOW)
@@ -67,8 +78,7 @@ class Load:
         goal = self.finished + 3
         number = self.started = self.started + 1
         arguments = ["run", self.flow, f"--number={number}", f"--ledger={self.ledger}", *self.fleet.flags()]
-        result = await trio.run_process([*self.previous, *arguments], capture_stdout=True)
-        assert json.loads(result.stdout) == {"total": 6 * number}
+        assert json.loads(await self.run_previous(*arguments)) == {"total": 6 * number}
         await until(lambda: self.finished >= goal)
 
 
@@ -89,12 +99,16 @@ async def restart(fleet, client, member, program=None, version=CLUSTER_VERSION):
 async def test_no_run_is_lost_or_repeated_during_a_rolling_upgrade(release, program_of, tmp_path):
     previous = program_of(release)
     settings = {"engine.lease": "60s"}  # a stalled machine must not turn a `once` step uncertain
-    async with open_mixed_fleet(tmp_path, settings=settings) as fleet, fleet.client(patience_seconds=60) as client:
+    async with (
+        open_command_line(previous) as run_previous,
+        open_mixed_fleet(tmp_path, settings=settings) as fleet,
+        fleet.client(patience_seconds=60) as client,
+    ):
         for member in "abc":
             fleet.start(member, previous)
         await fleet.all_live()
         assert {member.version for member in await client.members()} == {CLUSTER_VERSIONS[release]}
-        load = Load(fleet, client, previous)
+        load = Load(fleet, client, run_previous)
         _, spanning = await load.start(hold=True)
         # Upgrade `a`, roll it back, then upgrade everyone. Each version leads followers of the other.
         for member, program, leader in [("a", None, "a"), ("a", previous, "b"), *((id, None, "c") for id in "abc")]:
