@@ -16,7 +16,7 @@ Each page runs top to bottom in a temporary directory that contains a copy of `e
 
 Other blocks are ignored. `$TERMINAL_1` is the process group of the first background block, and so on.
 At the end of the page, background blocks receive SIGINT, then SIGKILL if necessary.
-`graft` runs in the tests' fork server, except in background blocks and in blocks that control jobs.
+`graft`, `python` and `pytest` run in the tests' fork server, except in blocks that use `&` or `timeout`.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ import shlex
 import shutil
 import signal
 import subprocess
+import sys
 import time
 from collections.abc import Iterator
 from contextlib import suppress
@@ -39,7 +40,7 @@ from typing import Any
 from sybil import Document, Example, Region, Sybil
 from sybil.parsers.markdown.lexers import RawFencedCodeBlockLexer
 
-from tests.support.forking import SCRIPT, enable_forking, graft_script
+from tests.support.forking import SCRIPT, enable_forking, forked, graft_script
 from tests.support.forking.client import FORK_VARIABLE
 from tests.support.processes import kill_marked
 
@@ -47,9 +48,18 @@ ROOT = Path(__file__).resolve().parent.parent
 TIMEOUT_SECONDS = 600  # only for blocks that hang
 STOP_SECONDS = 20
 SHELL = ["bash", "-euo", "pipefail", "-c"]
-JOB_CONTROL = re.compile(r"(?<![&>])&(?![&>])|\b(kill|timeout) ")
+JOB_CONTROL = re.compile(r"(?<![&>])&(?![&>])|(?<![\w-])timeout ")
 FIXED_PORT = re.compile(r"127\.0\.0\.1:\d{4}")
 HIDDEN_COMMAND = re.compile(r"^ *<!-- test: (.+?) -->$", re.MULTILINE | re.DOTALL)
+# This page compares the stderr of a member's hosts. In a fork, `runpy` warns that their `__main__` is already imported.
+UNFORKED_PAGES = ("reference/library.md",)
+FORKING_BIN = ".venv/forking-bin"  # in each page's directory
+PYTEST_OPTIONS = [
+    # A reader has none of these plugins, and importing them takes seconds.
+    *(f"-pno:{plugin}" for plugin in ("hypothesispytest", "schemathesis", "xdist", "xdist.looponfail")),
+    # A fork has imported Graft before pytest starts.
+    "-Wignore:Module already imported:pytest.PytestAssertRewriteWarning",
+]
 fences = RawFencedCodeBlockLexer(re.compile(r"(?P<language>\w+)[ \t]*(?P<attributes>[^\n]*)\n"))
 
 
@@ -87,11 +97,15 @@ def write_file(example: Example) -> None:
     path.write_text(example.parsed, encoding="utf-8")
 
 
+def may_fork(example: Example) -> bool:
+    return not JOB_CONTROL.search(example.parsed) and not example.path.endswith(UNFORKED_PAGES)
+
+
 def run_shell(example: Example) -> None:
     attributes = example.region.lexemes["attributes"]
     stdout_only = attributes.startswith("stdout")
     expected = int(attributes.removeprefix("stdout").strip().removeprefix("exit=") or 0)
-    environment = make_environment(example.namespace["directory"], fork=not JOB_CONTROL.search(example.parsed))
+    environment = make_environment(example.namespace["directory"], fork=may_fork(example))
     for number, (process, _) in enumerate(example.namespace["terminals"], start=1):
         environment[f"TERMINAL_{number}"] = str(process.pid)
     result = subprocess.run(
@@ -123,7 +137,7 @@ def open_terminal(example: Example) -> None:
         process = subprocess.Popen(
             [*SHELL, example.parsed],
             cwd=directory,
-            env=make_environment(directory, fork=False),
+            env=make_environment(directory, fork=may_fork(example)),
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=subprocess.STDOUT,
@@ -179,9 +193,9 @@ def make_environment(home: Path, fork: bool = True) -> dict[str, str]:
     inherited = {
         name: value for name, value in os.environ.items() if not name.startswith(("GRAFT", "PYTHON", "PYTEST"))
     }
-    path = os.pathsep.join(dict.fromkeys([str(graft_script().parent), str(SCRIPT.parent), os.environ["PATH"]]))
+    directories = [home / FORKING_BIN, graft_script().parent, SCRIPT.parent, os.environ["PATH"]]
     return inherited | {
-        "PATH": path,
+        "PATH": os.pathsep.join(dict.fromkeys(map(str, directories))),
         FORK_VARIABLE: str(int(fork)),
         "GRAFT_IMPORT_SECONDS": str(TIMEOUT_SECONDS),
         "HOME": str(home),
@@ -189,8 +203,17 @@ def make_environment(home: Path, fork: bool = True) -> dict[str, str]:
         "COLUMNS": "100",
         "LC_ALL": "C.UTF-8",
         # By default, pytest deletes the temporary files of the machine's earlier test runs, which can take minutes.
-        "PYTEST_ADDOPTS": shlex.quote(f"--basetemp={home / '.pytest'}"),
+        "PYTEST_ADDOPTS": shlex.join([f"--basetemp={home / '.pytest'}", *PYTEST_OPTIONS]),
     }
+
+
+def write_forking_scripts(directory: Path) -> None:
+    """Write the commands `python` and `pytest`, which start new interpreters only if forking is off."""
+    directory.mkdir()
+    for name, arguments in {"python": [], "pytest": [SCRIPT.with_name("pytest")]}.items():
+        script = directory / name
+        script.write_text(f'#!/bin/sh\nexec {shlex.join(forked([sys.executable, *arguments]))} "$@"\n')
+        script.chmod(0o700)
 
 
 def set_up(namespace: dict[str, Any]) -> None:
@@ -199,6 +222,7 @@ def set_up(namespace: dict[str, Any]) -> None:
     namespace["terminals"] = []
     (namespace["directory"] / ".venv").mkdir()  # as in the installation instructions
     (namespace["directory"] / ".venv" / "bin").symlink_to(SCRIPT.parent)
+    write_forking_scripts(namespace["directory"] / FORKING_BIN)
     shutil.copytree(ROOT / "examples", namespace["directory"] / "examples", ignore=shutil.ignore_patterns("out"))
 
 
