@@ -51,8 +51,6 @@ SHELL = ["bash", "-euo", "pipefail", "-c"]
 JOB_CONTROL = re.compile(r"(?<![&>])&(?![&>])|(?<![\w-])timeout ")
 FIXED_PORT = re.compile(r"127\.0\.0\.1:\d{4}")
 HIDDEN_COMMAND = re.compile(r"^ *<!-- test: (.+?) -->$", re.MULTILINE | re.DOTALL)
-# This page compares the stderr of a member's hosts. In a fork, `runpy` warns that their `__main__` is already imported.
-UNFORKED_PAGES = ("reference/library.md",)
 FORKING_BIN = ".venv/forking-bin"  # in each page's directory
 PYTEST_OPTIONS = [
     # A reader has none of these plugins, and importing them takes seconds.
@@ -98,7 +96,7 @@ def write_file(example: Example) -> None:
 
 
 def may_fork(example: Example) -> bool:
-    return not JOB_CONTROL.search(example.parsed) and not example.path.endswith(UNFORKED_PAGES)
+    return not JOB_CONTROL.search(example.parsed)
 
 
 def run_shell(example: Example) -> None:

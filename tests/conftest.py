@@ -42,7 +42,8 @@ if settings().derandomize:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--cpu-report", action="store_true", help="print the CPU time by directory")
+    description = "print the CPU time by directory, which is the default if the variable CI is set"
+    parser.addoption("--cpu-report", action="store_true", default="CI" in os.environ, help=description)
 
 
 def pytest_configure(config: pytest.Config) -> None:

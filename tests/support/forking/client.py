@@ -18,6 +18,7 @@ IDENTITY = "identity"  # a file with the servers' `identity()`
 LEDGER = "ledger"  # a file with the CPU seconds of each fork that has exited
 SUPPORTED_VARIABLES = (b"PYTHONPATH", b"PYTHONUNBUFFERED", b"PYTHONHASHSEED")
 LIMITS = (resource.RLIMIT_NOFILE, resource.RLIMIT_AS, resource.RLIMIT_FSIZE, resource.RLIMIT_CPU)
+FORWARDED_SIGNALS = (_signal.SIGINT, _signal.SIGTERM, _signal.SIGHUP)
 INHERITED_STATUS = (b"Uid", b"Gid", b"Groups", b"Cap", b"NoNewPrivs", b"Seccomp", b"Cpus_allowed:")
 
 
@@ -75,19 +76,30 @@ def report_pid(descriptor, pid):
         os.close(descriptor)
 
 
+def forward_signal(pid, number):
+    try:  # noqa: SIM105 - `contextlib` is slow to import
+        os.kill(pid, number)
+    except ProcessLookupError:  # The exit code is on its way.
+        pass
+
+
 def main():
     _, directory, *arguments = sys.argv
     report = int(os.environ.pop(PID_VARIABLE, -1))
     may_fork = os.environ.pop(FORK_VARIABLE, "") != "0"
     descriptors = [number for number in inherited_descriptors() if number != report]
+    # The fork may be running, and a test may signal it, before this process knows where to forward that.
+    mask = _signal.pthread_sigmask(_signal.SIG_BLOCK, FORWARDED_SIGNALS)
     fork = request_fork(directory, arguments, descriptors) if may_fork else None
     if fork is None:
+        _signal.pthread_sigmask(_signal.SIG_SETMASK, mask)
         report_pid(report, os.getpid())
         os.execv(sys.executable, [sys.executable, *arguments])
 
     pid, server = fork
-    for number in (_signal.SIGINT, _signal.SIGTERM, _signal.SIGHUP):
-        _signal.signal(number, lambda number, _: os.kill(pid, number))
+    for number in FORWARDED_SIGNALS:
+        _signal.signal(number, lambda number, _: forward_signal(pid, number))
+    _signal.pthread_sigmask(_signal.SIG_SETMASK, mask)
     # From here on, only the fork holds the pipes and locks, and only the fork can be found by its arguments.
     for number in descriptors:
         os.close(number)

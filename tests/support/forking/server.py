@@ -130,8 +130,9 @@ class Invocation:
         main = sys.modules["__main__"] = ModuleType("__main__")
         main.__builtins__ = builtins
         if self.mode == "-m":
-            if not hasattr(sys.modules.get(self.program), "__path__"):
-                sys.modules.pop(self.program, None)  # `runpy` warns about a module that is already imported.
+            is_package = hasattr(sys.modules.get(self.program), "__path__")
+            # `runpy` warns about a module that is already imported.
+            sys.modules.pop(f"{self.program}.__main__" if is_package else self.program, None)
             runpy._run_module_as_main(self.program)
         elif self.mode == "-c":
             exec(compile(self.program, "<string>", "exec"), vars(main))
