@@ -12,6 +12,7 @@ import os
 import re
 import signal
 import sys
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -246,7 +247,7 @@ class PythonEnvironments(Stage):
         variables = {name: value for name, value in os.environ.items() if name.startswith(prefixes)}
         variables |= {os.fsdecode(name): os.fsdecode(value) for name, value in origin.variables.items()}
         options: dict[str, Any] = {"env": variables, "cwd": origin.host_directory(), "start_new_session": True}
-        command = origin.host_command("graft.usercode.environments")
+        command: Sequence[str] = origin.host_command("graft.usercode.environments")
         if user := resolve_user(settings.user, settings.group):
             variables |= {**user.variables, **settings.environment}
             command, options["cwd"] = user.command(command), "/"
