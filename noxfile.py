@@ -210,8 +210,8 @@ def slow(session: nox.Session) -> None:
 @nox.session
 def release(session: nox.Session) -> None:
     """Run or resume what `.ci/run` leaves out; `-- --list` shows the stages. See tests/release/README.md."""
-    _sync(session, "--extra=test", "--group=release")
     if "--list" not in session.posargs:
+        _sync(session, "--extra=test", "--group=release")
         for installer in sorted(Path(".ci").glob("install-*")):
             session.run_install(installer.absolute(), external=True)
     # Two stages are other sessions. After Ctrl-C, the tests need time to stop their servers.
