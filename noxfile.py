@@ -210,7 +210,9 @@ def slow(session: nox.Session) -> None:
 @nox.session
 def release(session: nox.Session) -> None:
     """Run or resume what `.ci/run` leaves out; `-- --list` shows the stages. See tests/release/README.md."""
-    if "--list" not in session.posargs:
+    if "--list" in session.posargs:
+        session.install(f"--constraint={CONSTRAINTS}", "pytest")
+    else:
         _sync(session, "--extra=test", "--group=release")
         for installer in sorted(Path(".ci").glob("install-*")):
             session.run_install(installer.absolute(), external=True)
