@@ -3,6 +3,7 @@
 import os
 import signal
 import sys
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -17,6 +18,7 @@ from graft.worker.kinds.commands import BACKGROUND_KILLED
 from graft.worker.processes import reservations
 from tests.support.attempts import error, everywhere, long_grace, value
 from tests.support.waiting import until
+from tests.worker.limits import HOUR_SECONDS, advance, with_limits
 
 HOUR_MS = 3_600_000
 FOREVER = "while true; do sleep 0.02; done"
@@ -104,6 +106,45 @@ async def test_step_that_is_stopped_before_readiness_logs_the_last_probe(bench):
     log = "\n".join(bench.log())
     assert "waiting for the service `db`: `ready` exited with 7" in log
     assert "refused" in log
+
+
+def numbered_probe(cases):
+    """Return a service whose nth probe writes its pid to `probe-n`, and then runs its branch of a shell `case`."""
+    number = 'n=1; until mkdir "turn-$n" 2> /dev/null; do n=$((n + 1)); done; echo $$ > pid-$n; mv pid-$n probe-$n'
+    return StepService("db", FOREVER, f"{number}; case $n in {cases} esac", 100 * HOUR_MS)
+
+
+def is_probing(bench, number):
+    path = bench.base / f"probe-{number}"
+    return path.exists() and bool(start_time(int(path.read_text())))
+
+
+@with_limits({"kinds.services.PROBE_LIMIT_SECONDS": HOUR_SECONDS})
+async def test_stuck_probes_are_killed_and_repeated(bench, clock):
+    pending = bench.start(
+        bench.assign(RunAction("true", services=(numbered_probe(f"1|2) {FOREVER};;"),)), timeout_ms=None)
+    )
+    for number in (1, 2):
+        await until(partial(is_probing, bench, number))
+        await advance(bench, HOUR_SECONDS)
+    value(await pending.wait())
+    assert not is_probing(bench, 1)
+    assert not is_probing(bench, 2)
+
+
+@with_limits({"kinds.services.PROBE_LIMIT_SECONDS": HOUR_SECONDS})
+async def test_slow_probe_may_take_all_of_the_ready_timeout(bench, clock):
+    slow = numbered_probe(f"1) until test -e go; do sleep 0.02; done;; *) {FOREVER};;")
+    pending = bench.start(bench.assign(RunAction("true", services=(slow,)), timeout_ms=None))
+    for number, hours in ((1, 1), (2, 1), (3, 2)):
+        await until(partial(is_probing, bench, number))
+        await advance(bench, hours * HOUR_SECONDS)
+    await until(partial(is_probing, bench, 4))
+    await advance(bench, 3 * HOUR_SECONDS)  # The limit has doubled to four hours.
+    assert [is_probing(bench, number) for number in range(1, 6)] == [True, False, False, True, False]
+    (bench.base / "go").touch()
+    value(await pending.wait())
+    assert not is_probing(bench, 4)
 
 
 async def test_output_of_a_service_is_no_heartbeat(bench):

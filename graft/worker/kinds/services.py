@@ -3,11 +3,14 @@
 A service is not a step, because a running process cannot be recorded. If "the server is ready" were a durable result,
 a resumed or retried run would trust it although the server is gone. So the engine knows nothing of services, and every
 attempt starts its own.
+
+A `ready` probe that takes long may be stuck, or may be a script that waits for the server. No time limit suits both. So
+the first slow probe keeps running, and meanwhile others run next to it, one at a time and each with a time limit.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
 from typing import Any, Final
@@ -41,6 +44,8 @@ from graft.worker.processes.supervisor_client import OutputCallback, SupervisedP
 
 MIN_PROBE_SECONDS: Final = 0.02
 MAX_PROBE_SECONDS: Final = 0.5
+PROBE_LIMIT_SECONDS: Final = 5.0
+"""The time after which a probe counts as slow, unless a quarter of `ready_timeout` is less."""
 EXIT_DELAY_SECONDS: Final = 0.1
 """The wait after a failed command, which may have lost its connection just before the service's shell has exited."""
 
@@ -115,6 +120,62 @@ class _ServiceOutput:
         self._attempt.log.write("log", labelled, f"{self._name} {stream}")
 
 
+class _Readiness:
+    """The probes of one service, of which at most two run at a time. `report` describes the last that has failed."""
+
+    def __init__(self, probe: Callable[[], Awaitable[tuple[int, str]]], timeout_seconds: float) -> None:
+        self.report = "`ready` did not finish"
+        self._probe = probe
+        self._timeout_seconds = timeout_seconds
+        self._slow_seconds = min(PROBE_LIMIT_SECONDS, timeout_seconds / 4)
+        # This is when the latest probe without a limit becomes slow.
+        self._slow_at = trio.current_time() + self._slow_seconds
+        self._delay_seconds = MIN_PROBE_SECONDS
+        self._scope = trio.CancelScope()
+        self._is_ready = False
+        self._failure: StepFailure | None = None
+
+    async def wait(self) -> bool:
+        """Return whether a probe has succeeded in time, once all of them have stopped. Raises StepFailure."""
+        with trio.move_on_after(self._timeout_seconds), self._scope:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._probe_with_limits)
+                while True:
+                    await self._probe_once()
+                    self._slow_at = trio.current_time() + self._slow_seconds
+        if self._failure is not None and not self._is_ready:
+            raise self._failure
+        return self._is_ready
+
+    async def _probe_with_limits(self) -> None:
+        """Probe while the other probe is slow. The limit doubles whenever it expires."""
+        limit_seconds = self._slow_seconds
+        while True:
+            await trio.sleep_until(self._slow_at)
+            if trio.current_time() < self._slow_at:  # That probe has finished in time.
+                continue
+            with trio.move_on_after(limit_seconds) as limit:
+                await self._probe_once()
+            if limit.cancelled_caught:
+                limit_seconds *= 2
+
+    async def _probe_once(self) -> None:
+        """Run a probe, and end the wait if it succeeds. Otherwise pause before the next."""
+        try:
+            status, output = await self._probe()
+        except StepFailure as error:  # The nursery would wrap it in an exception group.
+            self._failure = error
+            self._scope.cancel()
+        else:
+            if status == 0:
+                self._is_ready = True
+                self._scope.cancel()
+            else:
+                self.report = f"`ready` {_describe_exit(status)}\n{output}".rstrip()
+        await trio.sleep(self._delay_seconds)
+        self._delay_seconds = min(2 * self._delay_seconds, MAX_PROBE_SECONDS)
+
+
 class _ServiceGroup:
     """The running services of one attempt. Closing `cleanup` stops them in reverse order."""
 
@@ -182,27 +243,22 @@ class _ServiceGroup:
         await trio.lowlevel.checkpoint_if_cancelled()
 
     async def _wait_until_ready(self, service: StepService) -> None:
-        report = "`ready` did not finish"
-        delay = MIN_PROBE_SECONDS
+        readiness = _Readiness(partial(self._probe, service), service.ready_timeout_ms / 1000)
         try:
-            with trio.move_on_after(service.ready_timeout_ms / 1000):
-                while True:
-                    status, output = await self._probe(service)
-                    if status == 0:
-                        return
-                    report = f"`ready` {_describe_exit(status)}\n{output}".rstrip()
-                    await trio.sleep(delay)
-                    delay = min(2 * delay, MAX_PROBE_SECONDS)
-        except trio.Cancelled:
+            if await readiness.wait():
+                return
+        except* trio.Cancelled:
             if self._exited:
                 raise
             # The step's own timeout may expire first, and its error does not mention the service.
+            report = readiness.report
             if redactor := self._attempt.redactor:
                 report = redactor.excerpt(report)
             self._attempt.log.note(f"stopped while waiting for the service `{service.name}`: {report}")
             raise
         title = f"the service `{service.name}` was not ready after {render_seconds(service.ready_timeout_ms)}"
-        raise StepFailure(SERVICE_UNREADY, title, f"{self._outputs[service.name].tail.text()}\n{report}".lstrip("\n"))
+        detail = f"{self._outputs[service.name].tail.text()}\n{readiness.report}"
+        raise StepFailure(SERVICE_UNREADY, title, detail.lstrip("\n"))
 
     async def _probe(self, service: StepService) -> tuple[int, str]:
         """Run `ready` once, and return its exit status and the end of its output."""
