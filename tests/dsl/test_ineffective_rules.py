@@ -116,3 +116,32 @@ def test_concurrency_of_a_sub_flow_is_ineffective_in_a_dag(tmp_path: Path) -> No
     (tmp_path / "inner.toml").write_text("name = 'inner'\nconcurrency.limit = 1\n[nodes.a]\nvalue = 1\n")
     (warning,) = compile_text("[nodes.call]\nflow = 'inner.toml'\n", base=tmp_path).warnings
     assert warning.message == "the `[concurrency]` of `inner` has no effect in a sub-flow of a DAG"
+
+
+REPORT = "[nodes.report]\nneeds = ['test']\njoin = 'all_done'\nrun = 'true'\n"
+
+
+@pytest.mark.parametrize("head", ["", "fail_fast = false\n"])
+def test_all_done_after_a_failure_that_ends_the_scope_points_to_finally(head: str) -> None:
+    (warning,) = compile_text(f"{head}[nodes.test]\nrun = 'false'\n{REPORT}").warnings
+    assert warning.message == "`all_done` has no effect: `report` does not run if `test` fails"
+    assert "`finally`" in (warning.suggestion or "")
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        f"[nodes.test]\nrun = 'false'\non_failure = 'continue'\n{REPORT}",
+        f"[defaults]\non_failure = 'continue'\n[nodes.test]\nrun = 'false'\n{REPORT}",
+        f"[nodes.test]\nrun = 'false'\ncatch = [{{ on = ['*'], to = 'handler' }}]\n{HANDLER}{REPORT}",
+        f"[nodes.test]\nrun = 'false'\nskip_on = [1]\n{REPORT}",
+        f"[nodes.test]\nrun = 'false'\nfor_each = [1, 2]\ntolerate = 1\n{REPORT}",
+        f"{HEAD}[nodes.test]\nrun = 'false'\nneeds = ['slow']\n{REPORT}",
+        f"[nodes.test]\nvalue = 1\n{REPORT}",
+        f"[nodes.test]\nfail = {{ type = 'todo', message = 'not translated' }}\n{REPORT}",
+        "[nodes.test]\nrun = 'false'\n[nodes.carried]\njoin = 'all_done'\nvalue = '${ test.out }'",
+        f"[nodes.a]\nvalue = 1\n[finally.test]\nrun = 'false'\n{REPORT.replace('nodes', 'finally')}",
+    ],
+)
+def test_all_done_that_no_failure_defeats(text: str) -> None:
+    assert warning_messages(text) == []

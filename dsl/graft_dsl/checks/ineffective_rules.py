@@ -13,12 +13,14 @@ from graft.plan.joins import DEFAULT_JOIN
 from graft.plan.quantities import render_duration
 from graft_dsl.checks.joins import Outcome, Outcomes, may_start
 from graft_dsl.checks.loops import find_ineffective_repeat
+from graft_dsl.checks.reachability import RUN_AFTER_FAILURE_HINT
 from graft_dsl.declarations import BlockDecl, Expr, FlowDecl, NodeDecl
-from graft_dsl.suggest import quoted
+from graft_dsl.suggest import format_names, quoted
 
 _ANY_OUTCOME: Outcomes = frozenset({"ok", "bad", "skipped", "open"})
 _BAD = frozenset({"failed", "timed_out", "cancelled"})
 _DEADLINES = ("timeout", "total_timeout", "queue_timeout", "heartbeat")
+_NO_WORK = ("value", "sleep", "until", "fail")  # The checks of reachability cover `fail`.
 
 Finding = tuple[tuple[str | int, ...], str, str | None]
 """The key path within the node, the message and the hint."""
@@ -41,6 +43,8 @@ def _find_ineffective(flow: FlowDecl, block: BlockDecl, node: NodeDecl) -> Itera
         yield from _tolerance(node)
     if "when" in node.keys:
         yield from _condition(block, node)
+    if "join" in written and node.keys.get("join") == "all_done":
+        yield from _all_done(node)
     if not written.keys().isdisjoint(_DEADLINES):
         yield from _deadlines(flow, block, node)
     if "repeat" in node.keys:
@@ -108,6 +112,21 @@ def _condition(block: BlockDecl, node: NodeDecl) -> Iterator[Finding]:
                 + ("" if contained else f', and `on_failure = "continue"` on {quoted(name)} so that the run continues'),
             )
             return
+
+
+def _all_done(node: NodeDecl) -> Iterator[Finding]:
+    """Find an `all_done` whose dependencies either succeed or fail the scope, so that it never sees a failure."""
+    # The compiler gives this join to the `value` steps that carry a loop's variables.
+    if node.final or node.kind == "value":
+        return
+    if any(need.partial or need.skips_itself or "tolerate" in need.keys for need in node.needed):
+        return
+    if fallible := [need.name for need in node.needed if need.kind not in _NO_WORK]:
+        yield (
+            ("join",),
+            f"`all_done` has no effect: {quoted(node.name)} does not run if {format_names(fallible, 'or')} fails",
+            RUN_AFTER_FAILURE_HINT,
+        )
 
 
 def _failed_need(tree: Any) -> str | None:

@@ -17,6 +17,10 @@ from graft_dsl.suggest import format_names, quoted
 
 MAX_VISITS = 500  # per query, after which the result is assumed present
 MAX_TOTAL_VISITS = 200_000
+RUN_AFTER_FAILURE_HINT = (
+    "move it to `finally`, which also runs after a failure; "
+    'or, if the run should succeed, set `on_failure = "continue"` on a dependency or `catch` its failure'
+)
 
 _ANY_OUTCOME: Outcomes = frozenset({"ok", "bad", "skipped", "open"})
 
@@ -141,7 +145,7 @@ def report_unreachable(flow: FlowDecl, block: BlockDecl) -> None:
                 "GR204",
                 f"{quoted(node.name)} can never start: a failed dependency fails the scope first",
                 (*at, "join"),
-                suggestion='set `on_failure = "continue"` on a dependency, or `catch` its failure',
+                suggestion=RUN_AFTER_FAILURE_HINT,
             )
         else:
             _check_exclusive_needs(flow, node, needs, join)

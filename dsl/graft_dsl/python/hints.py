@@ -58,6 +58,7 @@ MESSAGE_REWRITES: Final = (
 _FUNCTIONS: Final = "|".join(FUNCTIONS)
 HINT_REWRITES: Final = (
     *MESSAGE_REWRITES,
+    (re.compile("move it to `finally`"), "move it into `with finally_():`"),
     (re.compile(r" \(in a flow file `[^`]*`\)"), ""),
     (re.compile(r"f'\{a\}(/?)\{b\}'"), r"`template('{}\1{}', a, b)`"),
     (re.compile(r"^did you mean `[\w-]+\.out[\w.]*(\.\w+)`"), r"did you mean `\1`"),
@@ -77,7 +78,7 @@ def translate_to_python(diagnostic: Diagnostic) -> Diagnostic:
     if code == "GR010" and message.endswith(_TOP):
         message = message.replace(_TOP, "in `@flow`")
         return evolve(
-            diagnostic, message=message, wanted=diagnostic.wanted and f"one of {format_names(FLOW_KEYS, limit=20)}"
+            diagnostic, message=message, wanted=diagnostic.wanted and f"one of {format_names(FLOW_KEYS, limit=30)}"
         )
     if code == "GR025":
         return evolve(
