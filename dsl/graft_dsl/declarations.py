@@ -181,6 +181,7 @@ class FlowDecl:
     hosts: Literal["private", "shared"] | None = None  # None if not declared
     hold_alias: bool = True
     fail_fast: bool = True
+    targets: tuple[str, ...] = ()  # as written; empty if all nodes run
     params: dict[str, ParamDecl] = field(factory=dict)
     secrets: dict[str, SecretDecl] = field(factory=dict)
     pools: dict[str, DeclaredPool] = field(factory=dict)  # by their names in `uses`, which lack `SHARED_PREFIX`

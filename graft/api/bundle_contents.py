@@ -319,8 +319,8 @@ def _locate_code(
     trees = imported_trees(declaration)
     targets = {
         (node.action.target, Path(os.path.normpath(base / block.directory)))
-        for block in plan.blocks
-        for node in (*block.nodes, *block.finals, *(plan.hooks if block is plan.root else ()))
+        for number, block in enumerate(plan.declared_blocks)
+        for node in (*block.nodes, *block.finals, *(plan.hooks if number == 0 else ()))
         if isinstance(node.action, PythonAction)
     }
     modules = [file for target, home in targets if (file := source_of(target, home)) and file.is_relative_to(home)]
@@ -340,7 +340,8 @@ def flow_roots(base: Path, plan: Plan) -> list[Path]:
 
     A `.graftignore` in a parent directory makes that parent the root.
     """
-    flows = {Path(os.path.normpath(base / block.directory)) for block in plan.blocks if block.kind == "flow"} | {base}
+    directories = (block.directory for block in plan.declared_blocks if block.kind == "flow")
+    flows = {Path(os.path.normpath(base / directory)) for directory in directories} | {base}
     roots = {
         next((parent for parent in (directory, *directory.parents) if (parent / IGNORE_FILE).is_file()), directory)
         for directory in flows
@@ -364,7 +365,7 @@ def _outside_references(base: Path, plan: Plan, roots: Sequence[Path]) -> list[s
 def _secret_files(base: Path, plan: Plan) -> frozenset[Path]:
     """Return the files that hold declared secrets. They are read on the members and never uploaded."""
     files = {Path(name).resolve() for name in os.environ.get(ENV_FILE_VARIABLE, "").split(os.pathsep) if name}
-    for block in plan.blocks:
+    for block in plan.declared_blocks:
         for secret in block.secrets:
             if secret.source != "file":
                 continue

@@ -58,7 +58,7 @@ class BundledFile:
 
 def reads_files(plan: Plan) -> bool:
     """Return whether the plan has a task, which could read from the flow directory."""
-    nodes = [node for block in plan.blocks for node in (*block.nodes, *block.finals)]
+    nodes = [node for block in plan.declared_blocks for node in (*block.nodes, *block.finals)]
     return any(node.action.is_task for node in (*nodes, *plan.hooks))
 
 

@@ -7,7 +7,7 @@ The failure's descendants are listed in `Scope.blocked`, and are skipped instead
 Passing a skip along the edges would not be enough. It would stop at a step that was decided before the failure, such as
 the join of a race, and the successors of that step would start.
 
-No replay rule is needed, because only plans that set `fail_fast` defer a failure.
+No replay rule is needed, because only plans that set `fail_fast` and runs with `keep_going` defer a failure.
 """
 
 from __future__ import annotations
@@ -24,7 +24,9 @@ def fails_fast(s: State, scope: Scope) -> bool:
     while scope.of == NONE and scope.history is None:
         block = s.graph_of(scope).block
         parent = s.parent_of(scope)
-        if parent is None or (scope.kind == "body" and block.kind == "flow"):
+        if parent is None:
+            return block.fail_fast and not s.run_of(scope).keep_going
+        if scope.kind == "body" and block.kind == "flow":
             return block.fail_fast
         if (fail_fast := s.node_of(parent).fail_fast) is not None:
             return fail_fast

@@ -68,6 +68,7 @@ from graft.engine.scheduler.concurrency_keys import KeyIndex, run_owner
 from graft.engine.scheduler.fair_queue import FairQueue, Rank
 from graft.engine.scheduler.placement import Placement
 from graft.engine.scheduler.pool_ledger import DeclarationIndex, PoolLedger, wait_ms
+from graft.engine.scheduler.run_limits import with_run_claim
 from graft.engine.scheduler.slot_ledger import SlotLedger
 from graft.engine.scheduler.type_limits import has_type_pools, with_type_claims
 from graft.engine.scheduler.wait_index import WaitIndex
@@ -455,6 +456,8 @@ class State:
         line = self.graph_of(scope).lines[step.ordinal if scope.node == NONE else scope.node]
         line = with_type_claims(line, self.node_of(step)) if self.has_type_limits else line
         run = self.runs[step.run]
+        if run.max_parallel and not is_function(self.node_of(step)):
+            line = with_run_claim(line, run)
         if run.base.startswith(SCHEME) and (own := release_of(run.name, run.base)) is not None:
             # The member only relays the attempt, so its labels, resources and location are irrelevant.
             release = AppRelease(own.app, step.release) if step.member else own

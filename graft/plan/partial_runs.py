@@ -14,8 +14,17 @@ import attrs
 from attrs import evolve
 
 from graft.plan.actions import Action
+from graft.plan.placement import with_executor
 from graft.plan.records import Block, Node, Plan
 from graft.plan.trees import Tree
+
+
+def whole_flow(plan: Plan) -> Plan:
+    """Return the plan that a flow would have without its `targets` (`graft.plan.targets`)."""
+    if not plan.all_blocks:
+        return plan
+    whole = evolve(plan, blocks=plan.all_blocks, targets=(), all_blocks=(), executor="")
+    return with_executor(whole, plan.executor)
 
 
 def isolate(plan: Plan, name: str) -> Plan:
@@ -27,9 +36,11 @@ def isolate(plan: Plan, name: str) -> Plan:
 
 def isolate_like(partial: Plan, flow: Plan) -> Plan:
     """Return `flow` with the isolation, if any, of the plan of a partial run."""
-    for node in flow.root.nodes:
+    # A run of a node outside the flow's `targets` has the plan of the whole flow.
+    source = flow if partial.targets else whole_flow(flow)
+    for node in source.root.nodes:
         if partial.root.outputs == outputs_of(node.name):
-            return isolate(flow, node.name)
+            return isolate(source, node.name)
     return flow
 
 

@@ -1,7 +1,10 @@
-"""The plan of a run that was started with `--up-to`: its target nodes, their dependencies and their handlers.
+"""The plan of a run with targets: its target nodes, their dependencies and their handlers.
 
-The other nodes are removed from the plan, which records the targets in `Plan.up_to`. The engine sees an ordinary flow,
-so no retry can start them, and an upgrade selects from the new flow again.
+The other nodes are removed from the plan, which records those of `--up-to` in `Plan.up_to`. The engine sees an ordinary
+flow, so no retry can start them, and an upgrade selects from the new flow again.
+
+The compiler applies a flow's own `targets` in the same way, so they hold for every kind of start. The plan keeps what
+they have removed in `Plan.all_blocks`, because `--up-to` may select from a deployed flow, which has no source.
 
 Excluding them when the run starts, as `--only` does, was rejected. That fixes a set of names, so an upgrade would run
 every new node and miss a target's new dependencies. Such a run could not wait for its concurrency key either.
@@ -9,52 +12,111 @@ every new node and miss a target's new dependencies. Such a run could not wait f
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Set
+from collections.abc import Iterable, Mapping, Set
 from typing import Any, Final
 
-from attrs import evolve
+from attrs import astuple, evolve, has
 
 from graft.errors import UsageError
-from graft.plan.actions import ValueAction
-from graft.plan.partial_runs import names_read, outputs_of
+from graft.plan.actions import GroupAction, ValueAction
+from graft.plan.partial_runs import names_read, outputs_of, whole_flow
 from graft.plan.placement import anchor_names
 from graft.plan.records import Block, Node, Plan
-from graft.plan.validators import is_validator
+from graft.plan.validators import is_validator, retain_validators
 
 _PLACEHOLDER: Final = Node("", ValueAction(("const", None)), when=("const", False), doc="not selected by `--up-to`")
 """The replacement of a removed node that a handler or a `finally` node refers to. It is always skipped."""
 
+_UNTARGETED: Final = evolve(_PLACEHOLDER, doc="not selected by `targets`")
+"""The same, for a node that the flow's own `targets` have removed."""
 
-def with_targets(flow: Plan, targets: Iterable[str]) -> Plan:
-    """Return the plan that runs the given root nodes and outputs their results."""
+
+def with_targets(flow: Plan, targets: Iterable[str], given: Iterable[str] = ()) -> Plan:
+    """Return the plan that runs the given root nodes and outputs their results.
+
+    The params that it does not read become optional, except for those that the run is `given`.
+    """
+    flow = whole_flow(flow)
     up_to = tuple(sorted(set(targets)))
-    selected = _select(flow.root, set(up_to))
-    nodes = tuple(node for node in flow.root.nodes if node.name in selected)
-    root = evolve(flow.root, nodes=nodes, outputs=outputs_of(*up_to))
-    blocks = _reachable_blocks((root, *flow.blocks[1:]))
-    plan = evolve(flow, blocks=blocks, hooks=partial_hooks(flow.hooks), up_to=up_to)
+    root = evolve(flow.root, outputs=outputs_of(*up_to))
+    partial = evolve(flow, blocks=(root, *flow.blocks[1:]), hooks=partial_hooks(flow.hooks), up_to=up_to)
+    return _with_optional_params(_narrowed(partial, {0: up_to}, _PLACEHOLDER), given)
 
-    referenced = set(anchor_names(plan) or ())
-    for node in (*nodes, *root.finals):
-        referenced.update(node.needs, node.after)
-        # A `finally` node has no edges from the nodes that it reads.
-        referenced.update(variable.partition(".")[0] for variable in names_read(flow, node))
-    missing = referenced - selected
-    placeholders = (evolve(_PLACEHOLDER, name=node.name) for node in flow.root.nodes if node.name in missing)
-    root = evolve(plan.root, nodes=(*plan.root.nodes, *placeholders))
-    return evolve(plan, blocks=(root, *blocks[1:]))
+
+def with_declared_targets(flow: Plan, targets: Mapping[int, Iterable[str]]) -> Plan:
+    """Apply the `targets` of a flow and of its sub-flows, which are given by the numbers of their blocks."""
+    own = tuple(sorted(set(targets.get(0, ()))))
+    if inner := {number: names for number, names in targets.items() if number}:
+        flow = _narrowed(flow, inner, _UNTARGETED)
+    if not own or len(selected_nodes(flow.root, set(own))) == len(flow.root.nodes):
+        return flow
+    plan = _with_optional_params(_narrowed(flow, {0: own}, _UNTARGETED), ())
+    return evolve(plan, targets=own, all_blocks=flow.blocks)
+
+
+def _narrowed(flow: Plan, targets: Mapping[int, Iterable[str]], placeholder: Node) -> Plan:
+    """Remove the nodes that their targets do not select from the blocks with these numbers."""
+    blocks = list(flow.blocks)
+    for number, names in targets.items():
+        selected = selected_nodes(blocks[number], set(names))
+        nodes = tuple(node for node in blocks[number].nodes if node.name in selected)
+        blocks[number] = evolve(blocks[number], nodes=nodes)
+
+    anchors = anchor_names(evolve(flow, blocks=_reachable_blocks(tuple(blocks)))) or ()
+    for number in targets:
+        block = blocks[number]
+        referenced = set(anchors)
+        for node in (*block.nodes, *block.finals):
+            referenced.update(node.needs, node.after)
+            # A `finally` node has no edges from the nodes that it reads.
+            referenced.update(variable.partition(".")[0] for variable in names_read(flow, node))
+        missing = referenced - {node.name for node in block.nodes}
+        placeholders = (
+            evolve(placeholder, name=node.name) for node in flow.blocks[number].nodes if node.name in missing
+        )
+        blocks[number] = evolve(block, nodes=(*block.nodes, *placeholders))
+    return evolve(flow, blocks=_reachable_blocks(tuple(blocks)))
+
+
+def _with_optional_params(plan: Plan, given: Iterable[str]) -> Plan:
+    """Make the required params optional, and remove their validators, unless they are read or `given`."""
+    names = {param.name for param in plan.root.params}
+    unread = {param.name for param in plan.root.params if param.is_required} - {*given} - _params_in_use(plan)
+    params = tuple(evolve(param, is_optional=True) if param.name in unread else param for param in plan.root.params)
+    root = retain_validators(evolve(plan.root, params=params), names - unread)
+    return evolve(plan, blocks=(root, *plan.blocks[1:]))
+
+
+def _params_in_use(plan: Plan) -> set[str]:
+    """Return the params that a run of `plan` may read, other than to validate them."""
+    names: set[str] = set()
+    pending: list[Any] = [retain_validators(plan.root, ()), plan.hooks]
+    while pending:
+        match part := pending.pop():
+            case ("attr", ("var", "params"), name):
+                names.add(name)
+            case ("var", "params"):
+                return {param.name for param in plan.root.params}
+            case tuple():
+                pending += part
+            case _ if has(type(part)):
+                pending += astuple(part, recurse=False)
+        # A sub-flow has its own params.
+        if isinstance(part, GroupAction):
+            pending.append(plan.blocks[part.block])
+    return names
 
 
 def with_same_targets(old: Plan, flow: Plan) -> Plan:
     """Return `flow` with the targets, if any, of a run's plan. Raises UsageError if it lacks one of them."""
     if not old.up_to or flow.up_to == old.up_to:
         return flow
-    if missing := set(old.up_to) - {node.name for node in flow.root.nodes}:
+    if missing := set(old.up_to) - {node.name for node in flow.declared_blocks[0].nodes}:
         raise UsageError(
             f"the run was started with --up-to {min(missing)}, but the new flow has no such node",
             hint="restore the node, or start a new run",
         )
-    return with_targets(flow, old.up_to)
+    return with_targets(flow, old.up_to, (param.name for param in old.root.params if not param.is_optional))
 
 
 def partial_hooks(hooks: Iterable[Node]) -> tuple[Node, ...]:
@@ -63,10 +125,15 @@ def partial_hooks(hooks: Iterable[Node]) -> tuple[Node, ...]:
 
 
 def omitted_nodes(plan: Plan, names: Iterable[str]) -> set[str]:
-    """Return those of a flow's root nodes that `--up-to` has left out of `plan`."""
-    if not plan.up_to:
+    """Return those of a flow's root nodes that `--up-to` or `targets` has left out of `plan`."""
+    if not (plan.up_to or plan.targets):
         return set()
-    return set(names) - {node.name for node in plan.root.nodes if node.doc != _PLACEHOLDER.doc}
+    return set(names) - {node.name for node in plan.root.nodes if not is_placeholder(node)}
+
+
+def is_placeholder(node: Node) -> bool:
+    """Return whether a node only stands in for one that was left out."""
+    return node.doc in (_PLACEHOLDER.doc, _UNTARGETED.doc)
 
 
 class _Dependencies:
@@ -91,7 +158,7 @@ class _Dependencies:
         return reached
 
 
-def _select(block: Block, targets: Set[str]) -> set[str]:
+def selected_nodes(block: Block, targets: Set[str]) -> set[str]:
     """Return the names of the nodes to run."""
     graph = _Dependencies(block)
     selected = graph.closure([*targets, *filter(is_validator, graph.nodes)])

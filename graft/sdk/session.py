@@ -585,15 +585,16 @@ class CallerSession:
             old = earlier.get(param.name)
             if old is None or old.type != param.type or old.secret or param.secret:
                 continue
-            value = params[param.name]
+            value = params.get(param.name)
             is_new_default = param.default not in (None, old.default) and value == json.loads(param.default or "")
-            if not is_new_default and value != run.params[param.name]:
+            if not is_new_default and value != run.params.get(param.name):
                 raise _conflict(run.run_id, "different params")
 
     async def _has_params(self, run: RunView, params: dict[str, Any], uploads: Blobs) -> bool:
         if run.upgrades:  # the service would compare them together with the original plan
             params = reported_params(params, await trio.to_thread.run_sync(load_params, params, uploads))
-            return all(param.secret or run.params[param.name] == params[param.name] for param in run.plan.root.params)
+            public = (param.name for param in run.plan.root.params if not param.secret)
+            return all(run.params.get(name) == params.get(name) for name in public)
         try:
             await self._service.start_run(Start(run.plan, params, run_id=run.run_id))  # this covers secret ones too
         except RunConflict:

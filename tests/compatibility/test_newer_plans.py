@@ -3,6 +3,7 @@
 import pytest
 import trio
 
+from graft.api.starts import Start
 from graft.errors import GraftError, PlanError, Rejected
 from graft.plan.codec import decode, encode_for_client
 from graft_dsl import compile_text
@@ -79,3 +80,18 @@ async def test_a_client_from_before_started_runs_shows_a_run_that_has_called_ano
         for command in ("show", "explain"):
             shown = await trio.run_process([*fourth, command, "r", *fleet.flags()], capture_stdout=True)
             assert b"run_one" in shown.stdout
+
+
+@pytest.mark.slow
+async def test_the_previous_release_is_not_sent_what_it_would_ignore(previous, tmp_path):
+    plain = compile_text(FLOW, base=tmp_path).plan
+    with_targets = compile_text(f'targets = ["a"]\n{FLOW}[nodes.clean]\nrun = "true"', base=tmp_path).plan
+    async with open_mixed_fleet(tmp_path, "a") as fleet:
+        fleet.start("a", previous)
+        await fleet.all_live()
+        async with fleet.client() as client:
+            with pytest.raises(GraftError, match="has no all_blocks, targets"):
+                await client.start(with_targets, base=tmp_path)
+            for settings in ({"max_parallel": 1}, {"keep_going": True}):
+                with pytest.raises(Rejected, match="15"):
+                    await client.start_run(Start(plain, base=tmp_path, **settings))

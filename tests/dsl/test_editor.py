@@ -144,6 +144,15 @@ def test_node_rename_round_trips(path: Path) -> None:
         assert (one_quote(back), broken) == (one_quote(text), None)
 
 
+def test_rename_covers_targets() -> None:
+    known = inspected('targets = ["a"]\nnodes.a.value = 1\n')
+    assert known.flow is not None
+    assert rename_node(MentionIndex(known), known.flow.nodes()[0], "b") == (
+        'targets = ["b"]\nnodes.b.value = 1\n',
+        None,
+    )
+
+
 def test_rename_detects_shadowing() -> None:
     """Renaming `near` to `a` would silently change which node its siblings read."""
     text = "[nodes]\na.value = 1\nb.value = 2\ng.nodes.near.value = 3\nh.nodes.far.value = 4\n"

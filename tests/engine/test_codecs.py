@@ -91,6 +91,7 @@ COMMANDS: list[Command] = [
     AttemptSettled(1, 0, 2, token=3, status="succeeded", value=b"1", cache_key=(("code", b"1"),), path="a", reason="r"),
     ForgetResults(((b"ab", 1), (b"cd", 2))),
     StartRun("r", "ab", b"{}", no_cache=True),
+    StartRun("r", "ab", b"{}", max_parallel=2, keep_going=True),
 ]
 
 

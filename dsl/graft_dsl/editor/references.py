@@ -1,4 +1,4 @@
-"""Find-references and rename for nodes, across table headers, `needs`, `catch` and expressions."""
+"""Find-references and rename for nodes, across table headers, `targets`, `needs`, `catch` and expressions."""
 
 from __future__ import annotations
 
@@ -127,8 +127,11 @@ def _keys_of_pair(pair: Pair, table: KeyPath, nodes: dict[KeyPath, NodeDecl]) ->
 
 
 def _texts(analysis: FlowAnalysis, flow: FlowDecl) -> Iterator[tuple[Mention, NodeDecl]]:
-    """Yield the mentions in `needs` and `catch`."""
+    """Yield the mentions in `targets`, `needs` and `catch`."""
     values = analysis.source.index.values
+    for index, name in enumerate(flow.targets):
+        if name in flow.root.nodes and ("targets", index) in values:
+            yield Mention(*values["targets", index], "text"), flow.root.nodes[name]
     for block in flow.blocks():
         for node in (*block.nodes.values(), *block.finals.values()):
             for at, name in _named(node):

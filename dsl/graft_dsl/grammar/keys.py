@@ -25,6 +25,7 @@ from graft_dsl.grammar.shapes import (
     InvariantExpression,
     KeySpec,
     ListOf,
+    Name,
     Nodes,
     Number,
     OneOf,
@@ -272,6 +273,9 @@ TOP_LEVEL_KEYS: dict[str, KeySpec] = {
     "version": KeySpec(Text(empty=True, plain=True), "the flow's version"),
     "doc": KeySpec(Text(empty=True), "a description of the flow"),
     "labels": KeySpec(TableOf(Text(empty=True, plain=True)), "arbitrary key-value labels"),
+    "targets": KeySpec(
+        ListOf(Name(), min_length=1), "the nodes to run, with their dependencies; others run only when named"
+    ),
     "timeout": KeySpec(Duration(positive=True), "the time limit for the whole run"),
     "fail_fast": KeySpec(Bool(), "`false` lets independent steps finish before a failure fails the flow"),
     "hosts": KeySpec(

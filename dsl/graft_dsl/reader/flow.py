@@ -119,6 +119,7 @@ class _FlowReader:
             "version",
             "doc",
             "labels",
+            "targets",
             "timeout",
             "fail_fast",
             "hosts",
@@ -145,6 +146,7 @@ class _FlowReader:
         self.flow.version = valid.get("version", "")
         self.flow.doc = valid.get("doc", "")
         self.flow.labels = tuple(sorted(valid.get("labels", {}).items()))
+        self.flow.targets = tuple(valid.get("targets", ()))
         self.flow.timeout_ms = valid.get("timeout")
         self.flow.fail_fast = valid.get("fail_fast", True)
         self.flow.hosts = valid.get("hosts")

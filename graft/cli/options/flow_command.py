@@ -33,7 +33,7 @@ COMPILED, FLAGS, PROBLEM, INTERRUPTS = (f"graft.cli.{name}" for name in ("compil
 DEPLOYED = "graft.cli.deployed"  # a `Start` without params, if FLOW is the name of a deployed flow
 APP_FLOW = "graft.cli.app_flow"  # an `AppFlow`, if FLOW is the file or module of an app's flow
 NO_FLAGS = Flags((), ())
-LATER_OPTIONS = frozenset({ENV_FILE, NAMESPACE, "--pdb", "--executor", "--alias", "--up-to"})
+LATER_OPTIONS = frozenset({ENV_FILE, NAMESPACE, "--pdb", "--executor", "--alias", "--up-to", "--keep-going"})
 """Options that existing flows may use as parameters. The parameter keeps the flag; the option has a variable."""
 
 
@@ -173,7 +173,7 @@ def first_positional(args: Sequence[str], options: Sequence[click.Parameter]) ->
         if not arg.startswith("-") or arg == "-":
             return arg
         name, equals, _value = arg.partition("=")
-        if equals:
+        if equals or (len(name) > 2 and takes_value.get(name[:2])):  # `-j4` contains its value too.
             continue
         if takes_value.get(name):
             next(rest, None)

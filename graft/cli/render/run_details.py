@@ -193,6 +193,8 @@ def extra_fields(view: RunView) -> Iterator[str]:
         yield f"bundle {bundle[0][:HASH_DIGITS]}"
     if view.plan.up_to:
         yield f"up to {', '.join(view.plan.up_to)}"
+    if view.plan.targets:
+        yield f"targets {', '.join(view.plan.targets)}"
     if view.upgrades:
         yield f"plan {short_hash(view.plan)}"
     if view.tolerated:

@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from graft.engine.graph import PlanGraph, Uses, pool_name
 from graft.engine.records import Pool
 from graft.engine.scheduler.pool_ledger import PoolLedger, debt, wait_ms
+from graft.engine.scheduler.run_limits import run_pool
 from graft.engine.scheduler.type_limits import default_pool, has_type_pools
 from graft.engine.state import State
 from graft.ids import StepKey
@@ -21,7 +22,7 @@ from graft.plan.pools import CLUSTER_PREFIX, SHARED_PREFIX, has_prefix
 
 
 def find_pool(s: State, name: str) -> Pool | None:
-    return s.pools.get(name) or default_pool(s.pools, name)
+    return s.pools.get(name) or default_pool(s.pools, name) or run_pool(name)
 
 
 def has_capacity(s: State, name: str, count: int) -> bool:

@@ -16,6 +16,7 @@ from graft.formatting import counted
 from graft.plan import Node
 from graft.plan.error_types import without_class_patterns
 from graft.plan.sim_settings import mock_table
+from graft.plan.targets import is_placeholder
 from graft.plan.undo_blocks import SUFFIX
 
 WHEN: Final = "when"
@@ -136,6 +137,7 @@ def sibling(step: str, node: str) -> str:
 
 def report_coverage(nodes: Mapping[str, Node], covered: FlowCoverage, other_gaps: Iterable[Gap] = ()) -> CoverageReport:
     """Compare what the runs reached with the flow's nodes, which are keyed by step name."""
+    nodes = {name: node for name, node in nodes.items() if not is_placeholder(node)}
     conditions = tuple(
         ConditionCoverage(name, keyword, brief(tree), covered.outcomes_of(name, keyword))
         for name, node in nodes.items()

@@ -43,7 +43,7 @@ async def prepare_base(
     refuse_app_flow(compiled)
     check_project_executors(compiled, location)
     file = compiled.path
-    has_async = any(map(is_async, compiled.plan.blocks))
+    has_async = any(map(is_async, compiled.plan.declared_blocks))
     if has_async:
         from graft.use_cases.flows.pinning import pin_code, pin_next_to_flow, unpinned_warnings
 

@@ -52,8 +52,8 @@ def project_modules(plan: Plan, base: Path) -> list[Path]:
     """
     targets = {
         (step.action.target, Path(os.path.normpath(base.resolve() / block.directory)))
-        for block in plan.blocks
-        for node in (*nodes_of(block), *(plan.hooks if block is plan.root else ()))
+        for number, block in enumerate(plan.declared_blocks)
+        for node in (*nodes_of(block), *(plan.hooks if number == 0 else ()))
         for step in (node, node.check, node.undo, node.undo and node.undo.check)
         if step is not None and isinstance(step.action, PythonAction)
     }

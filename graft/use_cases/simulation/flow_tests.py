@@ -8,6 +8,7 @@ from pathlib import Path
 
 from graft.plan import Node
 from graft.plan.joins import DEFAULT_JOIN
+from graft.plan.targets import is_placeholder
 from graft.sim.flow.cases import CaseResult, StepEnd
 from graft.sim.flow.invariants import PlannedStep
 from graft.sim.flow.steps import known_name
@@ -44,6 +45,8 @@ def coverage_gaps(runs: Sequence[Mapping[str, StepEnd]], planned: Mapping[str, P
     for name, step in planned.items():
         if name.endswith("/check"):
             continue  # runs only after a fault, which `graft sim` covers
+        if is_placeholder(step.node):
+            continue
         ends = outcomes.get(name, [])
         was_false = [end.reason.startswith(WHEN) for end in ends]
         if all(end.status == "skipped" for end in ends):

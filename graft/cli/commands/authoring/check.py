@@ -15,6 +15,7 @@ from graft.cli.options.location import location_options, with_app_location
 from graft.cli.render.terminal import Paint, note, out, out_json, warn
 from graft.errors import GraftError, InvalidFlow, UsageError
 from graft.plan.calls import is_async
+from graft.plan.partial_runs import whole_flow
 from graft.plan.validators import without_validators
 from graft.programs.tracing import PythonTarget, python_target
 from graft.use_cases.flows.executors import executor_warnings
@@ -234,7 +235,7 @@ def _describe_plan(plan: Plan) -> str:
     """Return the number of nodes of a DAG. The steps of an async flow are not known until it runs."""
     if is_async(plan.root):
         return "async flow"
-    nodes = sum(len(block.nodes) + len(block.finals) for block in without_validators(plan).blocks)
+    nodes = sum(len(block.nodes) + len(block.finals) for block in without_validators(whole_flow(plan)).blocks)
     return f"{nodes} node{'s' if nodes != 1 else ''}"
 
 

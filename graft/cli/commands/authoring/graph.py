@@ -14,6 +14,7 @@ from graft.cli.render.terminal import note, out
 from graft.errors import UsageError
 from graft.plan import Plan
 from graft.plan.calls import is_async
+from graft.plan.partial_runs import whole_flow
 from graft.plan.validators import without_validators
 from graft.use_cases.analysis.run_tree import render_run
 from graft.use_cases.files import replace_file
@@ -56,7 +57,7 @@ def _render(declared: Plan | None, run: str | None, format_: str, location: Loca
             raise UsageError("expected FLOW or --run", hint="graft graph FLOW, or graft graph --run RUN")
         if is_async(declared.root):
             note(f"{declared.name} is an async flow: run it, then draw its calls with `graft graph --run RUN`")
-        return render_graph(without_validators(declared), format_)
+        return render_graph(without_validators(whole_flow(declared)), format_)
     view = read(location, lambda source: find_run(source, run))
     return render_run(view.plan if declared is None else declared, format_, view)
 
