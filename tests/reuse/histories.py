@@ -1,0 +1,225 @@
+"""Random histories of edits and commands, which depend on the seed alone and never on Graft's answers.
+
+A history is a few episodes. Each makes a run, disturbs its files, and then reuses its results. A seed has at most two
+kinds of reuse and two kinds of disturbance. Every edit switches between two versions, so files often change back.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from random import Random
+
+from tests.reuse.flows import Flow, Step, Task
+
+EPISODES = 3
+REUSES = ("cache", "up-to", "retry", "retry-from", "resume", "from", "only", "upgrade")
+DISTURBANCES = ("source", "code", "definition", "param", "detour", "delete", "overwrite", "touch")
+EDIT_STYLES = ("in place", "renamed", "linked", "during a run")
+
+
+@dataclass(frozen=True)
+class Fault:
+    """What happens when `task` starts: it will `fail`, `kill` Graft, or `edit` a file by running `script`."""
+
+    kind: str
+    task: Task
+    script: str = ""
+
+
+@dataclass(frozen=True)
+class Command:
+    """An invocation of `graft run`, `retry`, `resume` or `upgrade`."""
+
+    verb: str
+    run_id: str
+    mode: str = ""  # the param of a new run
+    option: str = ""  # "--from", "--only" or "--up-to", which applies to `node`
+    node: str = ""
+    stale: str = ""
+    is_stale_a_variable: bool = False
+    display: str = ""  # "-q" or "--json"
+    fault: Fault | None = None
+
+    @property
+    def arguments(self) -> list[str]:
+        if self.verb == "run":
+            arguments = ["run", "flow.toml", "--id", self.run_id, "--mode", self.mode]
+        else:
+            arguments = [self.verb, self.run_id]
+        if self.verb == "upgrade":
+            arguments += ["--to", "flow.toml"]
+        if self.option:
+            arguments += [self.option, self.node]
+        if self.stale and not self.is_stale_a_variable:
+            arguments += ["--stale", self.stale]
+        return [*arguments, self.display] if self.display else arguments
+
+    @property
+    def variables(self) -> dict[str, str]:
+        return {"GRAFT_STALE": self.stale} if self.stale and self.is_stale_a_variable else {}
+
+
+@dataclass(frozen=True)
+class History:
+    """Commands, and between them shell scripts that change the project's files."""
+
+    actions: list[Command | str]
+    edit_style: str
+
+
+def generate_history(rng: Random, flow: Flow) -> History:
+    writer = _HistoryWriter(rng, flow)
+    reuses = rng.choices(REUSES, weights=[2, 1, 3, 2, 2, 2, 2, 2], k=2)
+    for _ in range(EPISODES):
+        writer.add_episode(rng.choice(reuses))
+    return History(writer.actions, writer.edit_style)
+
+
+class _HistoryWriter:
+    def __init__(self, rng: Random, flow: Flow) -> None:
+        self.actions: list[Command | str] = []
+        self.edit_style = rng.choices(EDIT_STYLES, weights=[5, 1, 1, 1])[0]
+        self._rng = rng
+        self._flow = flow
+        self._mode = "x"
+        self._run_count = 0
+        self._edited: set[str] = set()  # the files and steps that are at their second version
+        self._outputs = [task.output_file for task in flow.tasks if task.output_file]
+        self._code_files = [step.code_file for step in flow.steps if step.code_file]
+        # Edits return to the same two files and the same step, so that they undo each other.
+        self._sources = rng.choices([task.source_file for task in flow.tasks if task.source_file], k=2)
+        self._redefined = rng.choice(flow.steps)
+        has_outputs = bool(self._outputs)
+        weights = [5, 3 * bool(self._code_files), 1, 3, 2, 2 * has_outputs, 2 * has_outputs, 1]
+        self._disturbances = rng.choices(DISTURBANCES, weights, k=2)
+
+    def add_episode(self, reuse: str) -> None:
+        rng = self._rng
+        nodes = self._flow.nodes
+        node = rng.choice([*nodes[1:], nodes[-1]])
+        if reuse in ("cache", "up-to"):
+            self._run()
+            self._disturb()
+            self._run("--up-to" if reuse == "up-to" else "", node)
+        elif reuse in ("from", "only"):
+            self._run(fault=rng.choice([None, None, None, self._fault("fail")]))
+            for _ in range(rng.choice([1, 1, 2])):
+                self._disturb()
+                fault = rng.choice([None, None, None, self._fault("fail", self._flow.steps_of(node))])
+                run_id = self._run(f"--{reuse}", node, fault)
+                if fault:
+                    self._continue("retry", run_id)
+                node = rng.choice(nodes[1:])
+        elif reuse == "retry-from":
+            run_id = self._run(fault=rng.choice([None, None, self._fault("fail", self._flow.steps[-1:])]))
+            for _ in range(rng.choice([1, 1, 2])):
+                self._continue("retry", run_id, rng.choice([node, nodes[-1]]))
+        elif reuse == "upgrade":
+            run_id = self._run(fault=rng.choice([None, self._fault("fail"), self._fault("kill")]))
+            if rng.random() < 0.8:
+                self._edit_definition(rng.choice(self._flow.steps[1:]))
+            self._continue("upgrade", run_id)
+        else:
+            self._add_recovery(reuse)
+
+    def _add_recovery(self, verb: str) -> None:
+        """Add a run that fails or is killed, perhaps twice, and its recovery."""
+        fault_kinds = {"retry": "fail", "resume": "kill"}
+        option = self._rng.choice(["", "", "", "", "--up-to"])
+        run_id = self._run(option, self._flow.nodes[-1], self._fault(fault_kinds[verb]))
+        if self._rng.random() < 0.25:
+            next_verb = self._rng.choice(["retry", "resume"])
+            self._continue(verb, run_id, fault=self._fault(fault_kinds[next_verb], self._flow.steps[-1:]))
+            verb = next_verb
+        self._continue(verb, run_id)
+
+    def _run(self, option: str = "", node: str = "", fault: Fault | None = None) -> str:
+        self._run_count += 1
+        run_id = f"run-{self._run_count}"
+        if fault is None and not option and self.edit_style == "during a run":
+            fault = self._late_edit()
+        display = self._choose_display()
+        self.actions.append(Command("run", run_id, self._mode, option, node, display=display, fault=fault))
+        return run_id
+
+    def _continue(self, verb: str, run_id: str, node: str = "", fault: Fault | None = None) -> None:
+        self._disturb()
+        command = Command(
+            verb,
+            run_id,
+            option="--from" if node else "",
+            node=node,
+            stale=self._rng.choices(["", "rerun", "keep", "fail"], weights=[5, 3, 1, 1])[0],
+            is_stale_a_variable=self._rng.random() < 0.3,
+            display=self._choose_display(),
+            fault=fault,
+        )
+        self.actions.append(command)
+
+    def _choose_display(self) -> str:
+        return self._rng.choice(["", "-q", "--json"])
+
+    def _fault(self, kind: str, steps: list[Step] | None = None) -> Fault:
+        """Return a fault in one of `steps`, by default in a late step that always runs."""
+        if steps is None:
+            steps = [step for step in self._flow.steps[1:] if step.effect != "cached" and not step.condition]
+        step = self._rng.choice([*steps, steps[-1]])
+        return Fault(kind, self._rng.choice(step.tasks))
+
+    def _late_edit(self) -> Fault | None:
+        """Return an edit of a source while the last step runs, if all its readers have finished by then."""
+        file = self._rng.choice(self._sources)
+        last = self._flow.tasks[-1]
+        readers = {task for task in self._flow.tasks if task.source_file == file}
+        if readers <= self._flow.with_ancestors([last]) - {last}:
+            return Fault("edit", last, f"echo {self._switch(file)} > {file}")
+        return None
+
+    def _disturb(self) -> None:
+        for _ in range(self._rng.choice([0, 1, 1, 1, 1, 2])):
+            self._add_disturbance(self._rng.choice(self._disturbances))
+
+    def _add_disturbance(self, kind: str) -> None:
+        rng = self._rng
+        source = rng.choice(self._sources)
+        if kind == "source":
+            self._edit_source(source)
+        elif kind == "code":
+            file = rng.choice(self._code_files)
+            self.actions.append(f"""sed -i '1s/.*/CODE="{self._switch(file)}"/' {file}""")
+        elif kind == "definition":
+            self._edit_definition(self._redefined)
+        elif kind == "param":
+            self._mode = "y"
+            self._run()
+            self._mode = "x"
+        elif kind == "detour":
+            self._edit_source(source)
+            if rng.random() < 0.7:
+                self._run()
+            self._edit_source(source)
+        elif kind == "delete":
+            self.actions.append(f"rm -f {rng.choice(self._outputs)}")
+        elif kind == "overwrite":
+            self.actions.append(f"echo junk > {rng.choice(self._outputs)}")
+        else:
+            self.actions.append(f"touch -c {rng.choice([source, *self._outputs, *self._code_files])}")
+
+    def _edit_source(self, file: str) -> None:
+        content = self._switch(file)
+        if self.edit_style == "renamed":
+            script = f"echo {content} > new && touch -r {file} new && mv new {file}"
+        elif self.edit_style == "linked":
+            script = f"ln -sf ../versions/{content} {file}"
+        else:
+            script = f"echo {content} > {file}"
+        self.actions.append(script)
+
+    def _edit_definition(self, step: Step) -> None:
+        version = {"A": "v1", "B": "v2"}[self._switch(step.name)]
+        self.actions.append(f"sed -i 's/{step.name}[.]v./{step.name}.{version}/' {step.definition_file}")
+
+    def _switch(self, name: str) -> str:
+        """Return the other version of a file or a step, and remember it."""
+        self._edited ^= {name}
+        return "B" if name in self._edited else "A"

@@ -1,0 +1,308 @@
+"""The judgement of each command: the promise must hold, and nothing may rerun, be refused or be warned of needlessly.
+
+A warning excuses only the step that it names, and the results that were computed from that step's result.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import re
+from dataclasses import dataclass
+
+from graft.statuses import NOT_SELECTED
+from tests.reuse import model
+from tests.reuse.flows import Flow, Step, Task
+from tests.reuse.harness import Observation
+from tests.reuse.histories import Command
+from tests.reuse.model import Result, Run
+from tests.reuse.staleness import Staleness
+
+REFUSED = 2
+FILE_NAME = re.compile(r"\b(?:in|out|code)\d[ab]?\.(?:src|txt|sh|py)\b")
+STEP_PATH = re.compile(r"\b(?:(?:group|subflow)\d(?:/step\d)?|step\d(?:\[[ab]\])?)(?![\w.]\w)")
+
+
+class Violation(AssertionError):
+    """A command that did something wrong. `kind` classifies it for the summary of a sweep."""
+
+    def __init__(self, kind: str, detail: str) -> None:
+        super().__init__(f"{kind}: {detail}")
+        self.kind = kind
+
+
+@dataclass(frozen=True)
+class Message:
+    """The steps and files that a warning or an error names, apart from those in the command that it suggests."""
+
+    text: str
+    paths: set[str]
+    files: set[str]
+
+    @classmethod
+    def parse(cls, text: str) -> Message:
+        prose = re.sub(r"`graft [^`]*`", "", text)
+        return cls(text, set(STEP_PATH.findall(prose)), set(FILE_NAME.findall(prose)))
+
+    def names(self, task: Task) -> bool:
+        return bool(self.paths & _names(task))
+
+
+def _names(task: Task) -> set[str]:
+    return {task.path, task.step.path, task.step.node}
+
+
+class Oracle:
+    """The judge of the commands of one history, in order."""
+
+    def __init__(self, flow: Flow, edit_style: str) -> None:
+        self._flow = flow
+        self._edit_style = edit_style
+        self._runs: dict[str, Run] = {}
+        self._cache: set[tuple] = set()  # the lineages of the results that the cache must have
+
+    def is_applicable(self, command: Command) -> bool:
+        """Return whether the run is in the state that the history assumes. It may have been refused, for example."""
+        if command.verb == "run":
+            return True
+        statuses = {
+            "retry": ("failed", "succeeded") if command.node else ("failed",),
+            "resume": ("interrupted",),
+            "upgrade": ("failed", "succeeded", "interrupted"),
+        }
+        run = self._runs.get(command.run_id)
+        if run is None or run.status not in statuses[command.verb]:
+            return False
+        return not command.node or run.steps[command.node]["started_at"] is not None
+
+    def check(self, command: Command, observation: Observation) -> None:
+        """Raise Violation if the command misbehaved."""
+        if observation.exit_code == REFUSED:
+            self._check_refusal(command, observation)
+            return
+        flow = self._flow
+        run = self._prepare_run(command, observation)
+        staleness = Staleness(flow, run, command, observation.files_before)
+        finished = model.apply_observation(flow, run, observation)
+        lines = observation.stderr.splitlines()
+        warnings = [Message.parse(line) for line in lines if line.lstrip().startswith("warning:")]
+
+        _check_exit_code(command, observation, staleness)
+        self._check_reruns(command, observation, run, staleness, finished)
+        for warning in warnings:
+            _check_warning(warning, staleness, finished)
+        if observation.exit_code == 0:
+            _check_outputs(flow, command, observation, run)
+            for task, files in _find_culprits(flow, run, observation):
+                self._check_culprit(command, staleness, warnings, task, files)
+
+    def _prepare_run(self, command: Command, observation: Observation) -> Run:
+        flow = self._flow
+        if command.verb != "run":
+            run = self._runs[command.run_id]
+            if command.verb == "upgrade":
+                run.plan = model.read_plan(flow, observation.files_before)
+            return run
+
+        run = model.new_run(flow, command, observation.files_before)
+        tasks = model.tasks_to_reuse(flow, command)
+        if match := re.search(r"(?:reusing .* from|undone in) run (run-\d+)", observation.stderr):
+            source = self._runs[match[1]]
+            if source.mode != run.mode:
+                raise Violation("wrong result", f"{match[1]} has another param")
+            undone = {other for task in source.undone & tasks for other in flow.tasks_of(task.step.node)}
+            redone = flow.with_dependents(undone) if command.option == "--from" else set()
+            run.selected |= redone
+            model.reuse_results(run, tasks - redone, source, list(self._runs.values()))
+        self._runs[command.run_id] = run
+        return run
+
+    def _check_reruns(
+        self, command: Command, observation: Observation, run: Run, staleness: Staleness, finished: set[Task]
+    ) -> None:
+        uses_cache = command.verb == "run" and command.option in ("", "--up-to")
+        for task in self._flow.tasks:
+            count = observation.labels("run").count(task.label)
+            if count > (task in staleness.may_run):
+                raise Violation("needless rerun", f"{task.path} ran {count} times")
+            result = run.results.get(task)
+            if task not in finished or result is None:
+                continue
+            if result.is_cache_hit and task.step.effect != "cached":
+                raise Violation("wrong result", f"{task.path} succeeded without running")
+            if count and task.step.effect == "cached":
+                is_intact = all(observation.files_before.get(file) == text for file, text in result.left.items())
+                if uses_cache and is_intact and result.lineage in self._cache:
+                    raise Violation("needless rerun", f"{task.path} missed the cache")
+                # The key of a step that follows a reused one may lack that step's key.
+                if not run.reused:
+                    self._cache.add(result.lineage)
+
+    def _check_culprit(
+        self, command: Command, staleness: Staleness, warnings: list[Message], task: Task, files: set[str]
+    ) -> None:
+        """Check that Graft dealt with a task that made a successful run differ from a clean one, because of `files`."""
+        cause = f"{task.path} is stale because of {', '.join(sorted(files)) or 'its definition'}"
+        changed = staleness.changed_files(task)
+        # The task's own file may be blamed on it or on the reader, and a warning may name only one of several files.
+        if not any(warning.names(task) and (not files or warning.files & (files | changed)) for warning in warnings):
+            raise Violation("silently stale", cause)
+        if not files & changed:
+            return
+        if command.stale == "fail":
+            raise Violation("missing refusal", cause)
+        if staleness.must_rerun(task):
+            raise Violation("missing rerun", cause)
+        if command.verb == "run" and task in self._direct_tasks(command) and self._edit_style == "in place":
+            is_needed = any(task in self._flow.parents(other) for other in self._runs[command.run_id].selected)
+            is_needed_output = is_needed and task.step.output == "declared" and task.output_file in files
+            if is_needed_output or files & {task.source_file, task.step.code_file}:
+                raise Violation("missing refusal", cause)
+
+    def _direct_tasks(self, command: Command) -> set[Task]:
+        """Return the tasks whose results `--from` or `--only` copies into the new run."""
+        tasks = model.tasks_to_reuse(self._flow, command)
+        if command.option == "--only":
+            tasks &= set().union(*map(self._flow.parents, self._flow.tasks_of(command.node)))
+        return tasks
+
+    def _check_refusal(self, command: Command, observation: Observation) -> None:
+        if observation.calls:
+            raise Violation("late refusal", f"there were calls: {observation.calls}")
+        if command.verb == "run":
+            reasons = self._reasons_to_refuse_run(command, observation)
+        else:
+            reasons = self._reasons_to_refuse_continuing(command, observation)
+        if reasons is None:
+            return
+        if not reasons:
+            raise Violation("needless refusal", "nothing is stale")
+        if not any(map(Message.parse(observation.stderr).names, reasons)):
+            raise Violation("needless refusal", f"it names none of {sorted(task.path for task in reasons)}")
+
+    def _reasons_to_refuse_run(self, command: Command, observation: Observation) -> set[Task] | None:
+        """Return the stale tasks, or None if there is another reason for a refusal."""
+        tasks = model.tasks_to_reuse(self._flow, command)
+        if not tasks:
+            return set()
+        if self._was_undone(tasks, command.mode):
+            return None
+        direct = self._direct_tasks(command)
+        runs = list(self._runs.values())
+        for source in reversed(runs):
+            left_out = {task for task in direct if source.steps.get(task.step.node, {}).get("reason") == NOT_SELECTED}
+            missing = (direct - source.results.keys()) | left_out
+            if source.mode != command.mode or any(not task.step.condition for task in missing):
+                continue
+            if missing:
+                # Whether an older run can decide on the condition is outside this model.
+                return None
+            run = model.new_run(self._flow, command, observation.files_before)
+            model.reuse_results(run, tasks, source, runs)
+            staleness = Staleness(self._flow, run, command, observation.files_before)
+            return staleness.stale_tasks | staleness.redefined
+        return None
+
+    def _reasons_to_refuse_continuing(self, command: Command, observation: Observation) -> set[Task] | None:
+        """Return the stale tasks, or None if there is another reason for a refusal."""
+        run = self._runs[command.run_id]
+        if self._was_undone(run.reused, run.mode):
+            return None
+        if command.verb == "upgrade":
+            plan = model.read_plan(self._flow, observation.files_before)
+            if plan == run.plan and "already uses this plan" in observation.stderr:
+                return None
+        if command.stale != "fail":
+            return set()
+        return Staleness(self._flow, run, command, observation.files_before).stale_tasks
+
+    def _was_undone(self, tasks: set[Task], mode: str) -> bool:
+        return any(run.undone & tasks for run in self._runs.values() if run.mode == mode)
+
+
+def _check_exit_code(command: Command, observation: Observation, staleness: Staleness) -> None:
+    expected = {0}
+    if observation.labels("fault"):
+        expected = {{"fail": 1, "kill": -9, "edit": 0}[command.fault.kind]}
+    # A step fails if it cannot open the file of a stale step, or if Graft finds that another run has written that file.
+    if any(task.output_file in staleness.changed_files(task) for task in staleness.stale_tasks):
+        expected.add(1)
+    if observation.exit_code not in expected:
+        raise Violation("wrong exit code", f"expected {sorted(expected)}, got {observation.exit_code}")
+
+
+def _check_warning(warning: Message, staleness: Staleness, finished: set[Task]) -> None:
+    for path in warning.paths:
+        if warning.files:
+            tasks = {task for task in staleness.stale_tasks if staleness.changed_files(task) & warning.files}
+        else:
+            tasks = staleness.stale_tasks | staleness.redefined
+        if not any(path in _names(task) for task in tasks - finished):
+            raise Violation("needless warning", f"about {path}: {warning.text}")
+
+
+def _check_outputs(flow: Flow, command: Command, observation: Observation, run: Run) -> None:
+    """Check that the printed results are those of the steps that the run has executed or reused."""
+    if missing := run.selected - run.results.keys():
+        raise Violation("wrong result", f"no result stands for {sorted(task.path for task in missing)}")
+    if command.display == "--json":
+        outputs = json.loads(observation.stdout.splitlines()[-1])["outputs"]
+    else:
+        outputs = json.loads(observation.stdout)
+    if run.targets.startswith(("group", "subflow")):
+        outputs = outputs[run.targets]
+    steps = flow.steps_of(run.targets) if run.targets else flow.steps
+    expected = {step.name: _expected_output(step, run.results) for step in steps}
+    if flow.updaters and not run.targets:
+        expected["notes"] = model.state_notes(flow, run.results)
+    for name, value in expected.items():
+        if _comparable(outputs.get(name)) != value:
+            raise Violation("wrong result", f"expected {name} to be {value}, got {outputs.get(name)}")
+
+
+def _expected_output(step: Step, results: dict[Task, Result]) -> str | list[str]:
+    values = [results[task].value or "none" for task in step.tasks]
+    if step.output == "declared":
+        values = [hashlib.sha256(f"{value}\n".encode()).hexdigest() for value in values]
+    return values if step.is_map else values[0]
+
+
+def _comparable(output: object) -> object:
+    if isinstance(output, list):
+        return [_comparable(item) for item in output]
+    return output["sha256"] if isinstance(output, dict) else output or "none"
+
+
+def _find_culprits(flow: Flow, run: Run, observation: Observation) -> list[tuple[Task, set[str]]]:
+    """Return the first causes of all differences from a clean run: tasks, with the files that make them stale."""
+    files = observation.files_before
+    clean = model.clean_results(flow, run, files)
+    culprits = []
+    for task in filter(run.results.__contains__, flow.tasks):
+        result = run.results[task]
+        if _has_wrong_declared_file(flow, task, result, clean[task], observation):
+            culprits.append((task, {task.output_file}))
+        if result.value == clean[task].value:
+            continue
+        if result.version != run.plan[task.step]:
+            culprits.append((task, set()))
+        inputs = {task.source_file, task.step.code_file} & result.seen.keys()
+        if changed := {file for file in inputs if result.seen[file] != files[file]}:
+            culprits.append((task, changed))
+        for parent, earlier in result.parents.items():
+            if parent in run.results and earlier.value != run.results[parent].value:
+                raise Violation("missing rerun", f"{task.path} is kept, but {parent.path} has a new result")
+            content = result.seen.get(parent.output_file)
+            if content is not None and content.strip() != earlier.value:
+                culprits.append((parent, {parent.output_file}))
+    return culprits
+
+
+def _has_wrong_declared_file(flow: Flow, task: Task, result: Result, clean: Result, observation: Observation) -> bool:
+    if task.step.output != "declared":
+        return False
+    # A cache hit need not restore a file of which every reader gets a stored copy.
+    kinds = {link.kind for step in flow.steps for link in step.links if link.source is task.step}
+    if result.is_cache_hit and kinds == {"stored"}:
+        return False
+    return observation.files_after.get(task.output_file) not in (f"{result.value}\n", f"{clean.value}\n")

@@ -1,0 +1,41 @@
+"""One seed: its flow and its history, run against the oracle."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from random import Random
+
+from tests.reuse.flows import generate_flow
+from tests.reuse.harness import Project
+from tests.reuse.histories import generate_history
+from tests.reuse.oracle import Oracle, Violation
+from tests.reuse.sources import render_project
+
+
+def check_seed(seed: int, directory: Path) -> int:
+    """Run a seed in the empty `directory`, and return the number of commands that were checked.
+
+    Raises Violation, with a note that has a shell script to reproduce it.
+    """
+    rng = Random(seed)
+    flow = generate_flow(rng)
+    history = generate_history(rng, flow)
+    project = Project(directory, render_project(flow))
+    oracle = Oracle(flow, history.edit_style)
+    count = 0
+    for action in history.actions:
+        if isinstance(action, str):
+            project.run_script(action)
+        elif oracle.is_applicable(action):
+            observation = project.run_command(action)
+            count += 1
+            try:
+                oracle.check(action, observation)
+            except Violation as violation:
+                violation.add_note(f"    in graft {' '.join(action.arguments)}")
+                violation.add_note("\n".join(["The history, as a shell script:", *project.transcript]))
+                violation.add_note(f"The last command ran {observation.labels('run')}, and printed:")
+                violation.add_note(observation.stderr)
+                violation.add_note(f"To replay it: python -m tests.reuse --seed {seed}")
+                raise
+    return count

@@ -1,0 +1,232 @@
+"""The files of a generated flow.
+
+Every step first calls the program `probe`, which logs the call and injects faults. It is found through PATH and lives
+outside the project, so that none of its files becomes an input of the step.
+"""
+
+from __future__ import annotations
+
+import json
+
+from tests.reuse.flows import ITEMS, Flow, Link, Step
+
+EFFECT_KEYS = {
+    "ordinary": {},
+    "cached": {"cache": "1d"},
+    "pure": {"effect": "pure"},
+    # The check reports that there was no effect, so that an interrupted step needs no operator.
+    "once": {"effect": "once", "check": {"run": "false"}},
+    "undo": {},
+}
+STATE = "join(sorted(state.notes), '+')"
+
+
+def render_project(flow: Flow) -> dict[str, str]:
+    """Return the first version of the project's files, by name."""
+    files = {"flow.toml": _render_flow(flow)}
+    for step in flow.steps:
+        if step.definition_file not in files:
+            files[step.definition_file] = _render_subflow(flow, step.scope)
+        if step.language == "script":
+            files[step.code_file] = f'CODE="A"\nset -euo pipefail\n{_render_command(step)}'
+        if step.language == "python":
+            files[step.code_file] = _render_module(step)
+    return files | {task.source_file: "A\n" for task in flow.tasks if task.source_file}
+
+
+def _render_flow(flow: Flow) -> str:
+    tables = [] if flow.fail_fast else ["fail_fast = false\n"]
+    tables.append(_table("params.mode", {"type": "string"}))
+    outputs = {step.name: _template(_result(step, scope="")) for step in flow.steps}
+    if flow.updaters:
+        tables.append(_table("state.notes", {"type": "list[string]", "reduce": "append"}))
+        outputs["notes"] = _template(STATE)
+    for node in flow.nodes:
+        steps = flow.steps_of(node)
+        links = flow.outer_links(node)
+        keys = _dependency_keys(links, scope="")
+        if node.startswith("subflow"):
+            params = {link.source.name: _template(_text(link, scope="")) for link in links if link.kind == "result"}
+            keys |= {"flow": f"{node}.toml", "with": {"mode": _template("params.mode")} | params}
+            tables.append(_table(f"nodes.{node}", keys))
+        elif node.startswith("group"):
+            tables.append(_table(f"nodes.{node}", keys))
+            tables += [_render_inner_step(f"nodes.{node}.nodes", step) for step in steps]
+        else:
+            tables.append(_table(f"nodes.{node}", keys | _step_keys(steps[0])))
+    return "\n".join([*tables, _table("outputs", outputs)])
+
+
+def _render_subflow(flow: Flow, node: str) -> str:
+    steps = flow.steps_of(node)
+    params = {"mode", *(link.source.name for link in flow.outer_links(node) if link.kind == "result")}
+    tables = [_table(f"params.{name}", {"type": "string"}) for name in sorted(params)]
+    tables += [_render_inner_step("nodes", step) for step in steps]
+    tables.append(_table("outputs", {step.name: _template(f"{step.name}.out") for step in steps}))
+    return "\n".join(tables)
+
+
+def _render_inner_step(prefix: str, step: Step) -> str:
+    links = [link for link in step.links if link.source.scope == step.scope]
+    return _table(f"{prefix}.{step.name}", _dependency_keys(links, step.scope) | _step_keys(step))
+
+
+def _dependency_keys(links: list[Link], scope: str) -> dict:
+    keys = {}
+    sources = [link.source for link in links if link.kind in ("named", "order")]
+    if sources:
+        keys["needs"] = sorted({source.name if scope else source.node for source in sources})
+    if any(link.source.condition for link in links):
+        keys["join"] = "all_done"
+    return keys
+
+
+def _step_keys(step: Step) -> dict:
+    keys = dict(EFFECT_KEYS[step.effect])
+    item = _template("item") if step.is_map else ""
+    arguments = _arguments(step, item)
+    if step.language == "python":
+        keys |= {"python": f"code{step.number}:compute", "with": arguments}
+    else:
+        keys["run"] = f"bash {step.code_file}" if step.code_file else _render_command(step)
+        keys["env"] = {name.upper(): value for name, value in arguments.items()}
+    if step.is_map:
+        keys |= {"for_each": list(ITEMS), "each_key": item}
+    if step.output == "declared":
+        keys |= {"output": "file", "output_path": f"out{step.number}{item}.txt"}
+    if step.effect == "undo":
+        keys["undo"] = {"run": 'probe undo "$LABEL"', "env": {"LABEL": step.name + item}}
+    if step.condition:
+        tests_result = step.condition == "result"
+        keys["when"] = f"'B' not in {_text(step.links[0], scope='')}" if tests_result else "params.mode == 'x'"
+    return keys
+
+
+def _arguments(step: Step, item: str) -> dict:
+    """Return a function's arguments or a command's variables. Only a function gets the names of its files here."""
+    is_python = step.language == "python"
+    arguments = {"version": f"{step.name}.v1", "part": item}
+    if is_python and step.source:
+        arguments["source"] = f"{step.source}{item}.src"
+    if is_python and step.output:
+        arguments["out"] = f"out{step.number}{item}.txt"
+    if step.reads_param:
+        arguments["mode"] = _template("params.mode")
+    if step.reads_state:
+        arguments["notes"] = _template(STATE)
+    for link in step.links:
+        result = _result(link.source, step.scope)
+        expressions = {
+            "result": _text(link, step.scope),
+            "stored": result,
+            "path": f"{result}.path",
+            "listed": f"json({result})",
+        }
+        if link.kind in expressions:
+            arguments[link.source.name] = _template(expressions[link.kind])
+        elif link.kind == "named" and is_python:
+            arguments[link.source.name] = [task.output_file for task in link.source.tasks]
+    return arguments
+
+
+def _result(source: Step, scope: str) -> str:
+    """Return the expression for the result of `source`, as it is written inside `scope`."""
+    if source.scope in ("", scope):
+        return f"default({source.name}.out, 'none')" if source.condition else f"{source.name}.out"
+    return f"{source.scope}.out.{source.name}"
+
+
+def _text(link: Link, scope: str) -> str:
+    if scope.startswith("subflow") and link.source.scope != scope:
+        return f"params.{link.source.name}"
+    result = _result(link.source, scope)
+    return f"join({result}, '+')" if link.source.is_map else result
+
+
+def _render_command(step: Step) -> str:
+    part = "$PART" if step.is_map else ""
+    lines = [f'probe run "{step.name}{part}"']
+    inputs = ["$CODE"] if step.code_file else []
+    if step.source:
+        lines.append(f'source=$(cat "{step.source}{part}.src")')
+        inputs.append("$source")
+    if step.reads_param:
+        inputs.append("$MODE")
+    for link in step.links:
+        if link.kind == "result":
+            inputs.append(f"${link.source.name.upper()}")
+        elif link.kind != "order":
+            lines += _render_reading(link)
+            inputs.append(f"${link.source.name}")
+    if step.reads_state:
+        inputs.append("$NOTES")
+    lines.append(f'value="$VERSION{part}({",".join(inputs)})"')
+    if step.output:
+        lines.append(f'echo "$value" > "out{step.number}{part}.txt"')
+    if step.updates_state:
+        lines.append("""printf '{"notes": "%s"}' "$value" > "$GRAFT_STATE\"""")
+    lines.append('echo "$value"')
+    return "\n".join(lines) + "\n"
+
+
+def _render_reading(link: Link) -> list[str]:
+    variable = f'"${link.source.name.upper()}"'
+    names = " ".join(task.output_file for task in link.source.tasks)
+    stored_list = f"""echo {variable} | tr , '\\n' | cut -d'"' -f2 | xargs cat | paste -sd+"""
+    commands = {
+        "stored": stored_list if link.source.is_map else f"cat {variable}",
+        "path": f"cat {variable}",
+        "named": f"cat {names} | tr -d ' ' | paste -sd+",
+        "listed": f"""echo {variable} | tr , '\\n' | grep path | cut -d'"' -f4 | xargs cat | paste -sd+""",
+    }
+    # The rewrite only pads the line, so that the step may run twice.
+    cleanups = {"": [], "rm": [f"rm {names}"], "sed": [f"sed -i 's/ *$/ /' {names}"]}
+    return [f"{link.source.name}=$({commands[link.kind]})", *cleanups[link.cleanup]]
+
+
+def _render_module(step: Step) -> str:
+    inputs = ["CODE"]
+    if step.source:
+        inputs.append("read([source])")
+    if step.reads_param:
+        inputs.append("mode")
+    for link in step.links:
+        name = link.source.name
+        if link.kind == "result":
+            inputs.append(name)
+        elif link.kind != "order":
+            is_list = link.kind == "named" or link.source.is_map
+            inputs.append(f"read({name})" if is_list else f"read([{name}])")
+    if step.reads_state:
+        inputs.append("notes")
+    lines = [
+        'CODE="A"',
+        "import subprocess",
+        "from pathlib import Path",
+        "from graft import NodeResult",
+        "def read(files):",
+        "    return '+'.join(Path(file).read_text().strip() for file in files)",
+        f"def compute({', '.join(_arguments(step, ''))}):",
+        f"    subprocess.run(['probe', 'run', '{step.name}' + part], check=True)",
+        f"    value = version + part + '(' + ','.join([{', '.join(inputs)}]) + ')'",
+    ]
+    if step.output:
+        lines.append("    Path(out).write_text(value + '\\n')")
+    lines.append("    return NodeResult(value, state={'notes': value})" if step.updates_state else "    return value")
+    return "\n".join(lines) + "\n"
+
+
+def _template(expression: str) -> str:
+    return f"${{ {expression} }}"
+
+
+def _table(name: str, keys: dict) -> str:
+    return f"[{name}]\n" + "".join(f"{key} = {_toml(value)}\n" for key, value in keys.items())
+
+
+def _toml(value: object) -> str:
+    if isinstance(value, dict):
+        return "{ " + ", ".join(f"{key} = {_toml(item)}" for key, item in value.items()) + " }"
+    if isinstance(value, str) and "\n" in value:
+        return f"'''\n{value}'''"
+    return json.dumps(value)

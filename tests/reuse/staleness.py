@@ -1,0 +1,88 @@
+"""What a command may and must do about the results that it finds, from the files as they are when it starts."""
+
+from __future__ import annotations
+
+from tests.reuse.flows import Flow, Task
+from tests.reuse.harness import Files
+from tests.reuse.histories import Command
+from tests.reuse.model import Run
+
+
+class Staleness:
+    """The stale results of `run` before `command`, and the tasks that may therefore run."""
+
+    def __init__(self, flow: Flow, run: Run, command: Command, files: Files) -> None:
+        self._flow = flow
+        self._command = command
+        self._files = files
+        self._results = dict(run.results)
+        self.redefined = {task for task, result in run.results.items() if result.version != run.plan[task.step]}
+
+        # These tasks would run even if no file had changed.
+        self.due = run.selected - run.results.keys()
+        if command.verb == "retry":
+            self.due |= flow.tasks_of(command.node)
+        if command.verb == "upgrade":
+            self.due |= self.redefined
+        scope = run.selected | run.reused
+        self.due = flow.with_dependents(self.due) & scope
+
+        # A rerun can make another result stale, because it opens the file that the other one wrote.
+        self.may_run = set(self.due)
+        while stale := {task for task in run.results.keys() - self.may_run if self._may_rerun(task)}:
+            # A reused node has no steps inside, and an upgrade reruns all the items of a changed script.
+            for task in list(stale):
+                if task in run.reused:
+                    stale |= flow.tasks_of(task.step.node)
+                if self._has_new_script(task):
+                    stale |= set(task.step.tasks)
+            self.may_run |= flow.with_dependents(stale) & scope
+
+    @property
+    def stale_tasks(self) -> set[Task]:
+        return {task for task in self._results.keys() - self.due if self.changed_files(task)}
+
+    def changed_files(self, task: Task) -> set[str]:
+        """Return the files that make the earlier result of `task` stale."""
+        result = self._results.get(task)
+        if result is None:
+            return set()
+        known = result.seen | result.left
+        changed = {file for file, content in known.items() if self._files.get(file) != content}
+        if task.output_file in changed and not self._is_output_wanted(task):
+            changed.remove(task.output_file)
+        return changed
+
+    def must_rerun(self, task: Task) -> bool:
+        """Return whether a warning is not enough if `task` is stale."""
+        return self._is_rerun_chosen(task) and not self._is_protected(task, ignored=set())
+
+    def _may_rerun(self, task: Task) -> bool:
+        is_chosen = self._is_rerun_chosen(task) or self._has_new_script(task)
+        return is_chosen and bool(self.changed_files(task)) and not self._is_protected(task, ignored=self.may_run)
+
+    def _is_rerun_chosen(self, task: Task) -> bool:
+        if self._command.verb not in ("retry", "upgrade"):
+            return False
+        return self._command.stale == "rerun" or (not self._command.stale and task.step.effect in ("cached", "pure"))
+
+    def _has_new_script(self, task: Task) -> bool:
+        is_script = task.step.language == "script"
+        return self._command.verb == "upgrade" and is_script and task.step.code_file in self.changed_files(task)
+
+    def _is_protected(self, task: Task, ignored: set[Task]) -> bool:
+        """Return whether a rerun would repeat an effect that stands, other than those of `ignored`."""
+        finished = {other for other, result in self._results.items() if result.value is not None}
+        affected = self._flow.with_dependents([task]) & finished - ignored
+        return any(other.step.effect in ("once", "undo") for other in affected)
+
+    def _is_output_wanted(self, task: Task) -> bool:
+        """Return whether the output file of `task` is declared, or a task that runs now can open it by name."""
+        if task.step.output == "declared":
+            return True
+        for follower in self.may_run:
+            inner = [link for link in follower.step.links if link.source is task.step]
+            outer = [link for link in self._flow.outer_links(follower.step.node) if link.source.node == task.step.node]
+            if any(link.kind in ("named", "order") for link in inner + outer):
+                return True
+        return False
