@@ -4,8 +4,8 @@
 
     TOML or Python -> document -> declarations -> sub-flows (recursively) -> linking -> checks -> plan
 
-A file used by several nodes is read once and becomes one block of the plan. All diagnostics are collected before an
-error is raised.
+A file used by several nodes is read once and becomes one block of the plan, unless they pass it different secrets. All
+diagnostics are collected before an error is raised.
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ from graft_dsl.checks.ineffective_rules import report_ineffective_rules
 from graft_dsl.checks.reachability import report_unreachable
 from graft_dsl.checks.resources import report_ignored_hosts
 from graft_dsl.checks.signatures import Signatures
+from graft_dsl.checks.targets import check_targets
 from graft_dsl.checks.types import check_flow
 from graft_dsl.declarations import FlowDecl, NodeDecl
 from graft_dsl.diagnostics import At, Diagnostic, DiagnosticReport, NoteAt, render
@@ -251,6 +252,7 @@ def analyze_flow(flow: FlowDecl, python: SignatureResolver | None) -> None:
     report_ineffective_rules(flow)
     check_simulation(flow)
     if acyclic:
+        check_targets(flow)
         for block in flow.blocks():
             report_unreachable(flow, block)
             report_caught_failures(flow, block)

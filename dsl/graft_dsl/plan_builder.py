@@ -15,6 +15,7 @@ from graft.plan import Block, Catch, DeclaredSecret, ForEach, Node, Plan, Repeat
 from graft.plan.actions import PythonAction
 from graft.plan.named_queues import DEFAULT_QUEUE
 from graft.plan.placement import LOCAL_EXECUTORS
+from graft.plan.targets import with_declared_targets
 from graft.plan.validators import add_validators
 from graft_dsl.checks.affinity import build_affinity
 from graft_dsl.checks.cache import build_cache
@@ -23,6 +24,9 @@ from graft_dsl.checks.resources import build_concurrency, build_priority, build_
 from graft_dsl.declarations import MISSING, BlockDecl, Expr, FlowDecl, NodeDecl, ParamDecl
 from graft_dsl.kinds import KINDS
 from graft_dsl.kinds.commands import EMPTY, tree
+from graft_dsl.secret_bindings import Bindings, bind_block, bindings_of_call
+
+_Copy = tuple[FlowDecl, Bindings]
 
 _RETRY_FIELDS = {"initial": "initial_ms", "max": "max_ms"}
 _DEFAULT_RETRY = Retry()
@@ -30,19 +34,44 @@ _DEFAULT_RETRY = Retry()
 
 def build_plan(flows: list[FlowDecl]) -> Plan:
     """Build the plan for `flows[0]`. Flows precede their sub-flows, so block references only point forward."""
-    blocks = [(flow, block) for flow in flows for block in flow.blocks()]
-    numbers = {id(block): index for index, (_, block) in enumerate(blocks)}
     root = flows[0]
-    return Plan(
+    copies = _number_copies(flows)
+    blocks: list[Block] = []
+    for (flow, bindings), first in copies.items():
+        # A group finds its block by the `id` of that block, and a call by its own `id`.
+        numbers = {id(block): first + index for index, block in enumerate(flow.blocks())}
+        numbers |= {id(call): copies[copy] for call, copy in _calls(flow, bindings)}
+        blocks += (bind_block(_block(flow, block, numbers, root.base), bindings) for block in flow.blocks())
+    plan = Plan(
         name=root.name,
-        blocks=tuple(_block(flow, block, numbers, root.base) for flow, block in blocks),
+        blocks=tuple(blocks),
         version=root.version,
         doc=root.doc,
         labels=root.labels,
-        hooks=tuple(_node(root, hook, numbers) for _, hook in sorted(root.hooks.items())),
+        hooks=tuple(_node(root, hook, {}) for _, hook in sorted(root.hooks.items())),
         hosts=root.host_sharing,
         hold_alias=root.hold_alias,
     )
+    return with_declared_targets(plan, {first: flow.targets for (flow, _), first in copies.items() if flow.targets})
+
+
+def _number_copies(flows: list[FlowDecl]) -> dict[_Copy, int]:
+    """Return the index of the first block of each copy. A flow has one for each set of secrets that it is passed."""
+    called: dict[FlowDecl, dict[Bindings, None]] = {flow: {} for flow in flows}
+    copies: dict[_Copy, int] = {}
+    count = 0
+    for flow in flows:
+        for bindings in called[flow] or [()]:
+            copies[flow, bindings] = count
+            count += len(flow.blocks())
+            for _, (sub_flow, passed) in _calls(flow, bindings):
+                called[sub_flow][passed] = None
+    return copies
+
+
+def _calls(flow: FlowDecl, bindings: Bindings) -> list[tuple[NodeDecl, _Copy]]:
+    """Return the `flow` nodes of a copy, each with the copy that it opens."""
+    return [(node, (node.flow, bindings_of_call(flow, bindings, node))) for node in flow.nodes() if node.flow]
 
 
 def _block(flow: FlowDecl, block: BlockDecl, numbers: dict[int, int], root: Path) -> Block:

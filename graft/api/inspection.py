@@ -434,6 +434,50 @@ class StartedQuery(Inspection[StartedSlice]):
     limit: int = MAX_PAGE
 
 
+@frozen
+class StepFootprint:
+    """What a step has recorded besides its result.
+
+    Attributes:
+        footprint: The files that it used, in the form of `graft.worker.cache.footprints`, or nothing.
+        update: Its update to the state of the run's own flow, as JSON, or nothing. A reused step has a list of them.
+        update_number: The position of that update among all.
+        ended_at: When the step finished, in Unix ms, or 0.
+    """
+
+    path: str
+    footprint: bytes
+    update: bytes
+    update_number: int
+    started_at: int
+    ended_at: int
+
+
+@frozen
+class FootprintSlice:
+    """Some steps of a run.
+
+    Attributes:
+        inherited: In the first slice, the `Start.inherited` of the run.
+        next: The `start` of the next slice, if there is one.
+    """
+
+    steps: tuple[StepFootprint, ...]
+    inherited: bytes
+    next: int | None
+
+
+@frozen
+class FootprintQuery(Inspection[FootprintSlice]):
+    """A query for the steps that have a footprint or a state update, from the position `start` on."""
+
+    name = "footprints"
+    result = FootprintSlice
+
+    run_id: str
+    start: int = 0
+
+
 INSPECTIONS: Final[Mapping[str, type]] = {
     query.name: query
     for query in (
@@ -446,6 +490,7 @@ INSPECTIONS: Final[Mapping[str, type]] = {
         RetryQuery,
         RequestQuery,
         StartedQuery,
+        FootprintQuery,
     )
 }
 
@@ -616,6 +661,7 @@ RECORDS: Final[tuple[type, ...]] = (
     *(CallSlice, CallEntry, CallLoop, CallRow),
     *(RunAssessment, Anomaly, RetryEffect),
     *(RequestView, RequestSlice, StartedSlice),
+    *(FootprintSlice, StepFootprint),
     *(LogQuery, LogPosition, LogSlice, LocatedLine),
     *(RunCheck, NeededFunction, ReplayOutline, TrialInput),
 )

@@ -40,6 +40,7 @@ class Retry:
     path: str | None = None
     reason: str = ""
     force: bool = False
+    stale: Sequence[str] = field(default=(), kw_only=True)  # the paths of further steps of a finished run to rerun
 
 
 @frozen
@@ -54,6 +55,7 @@ class Upgrade:
     data: list[str] | str | None = None  # the paths of nodes to run again, or `DRY_RUN`
     path: str | None = None  # a step of a finished run to rerun from, as in `Retry`
     force: bool = False  # likewise
+    stale: Sequence[str] = field(default=(), kw_only=True)  # likewise
 
 
 @frozen

@@ -7,14 +7,23 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+import msgspec
 from attrs import Factory, evolve, field, frozen
 
+from graft.errors import UsageError
 from graft.plan import Plan
 from graft.plan.deployment import RunRetention
 from graft.plan.queueing import Delay, Queueing, Tenant, parse_queueing
+from graft.plan.state import StateFull, apply_reducers, validate_update
 
 TOKENS_SINCE: Final = 14
 """The first cluster version that supports `Start.token`."""
+
+FOOTPRINTS_SINCE: Final = 15
+"""The first cluster version that supports `Start.given_updates`, `Start.inherited` and `Retry.stale`."""
+
+MAX_INHERITED_BYTES: Final = 1 << 20
+"""The limit on `Start.inherited`, and on `Start.given_updates` as JSON."""
 
 TOKEN_PREFIX: Final = "@@"
 """Followed by the token of a start, this addresses the run that it created or found."""
@@ -68,6 +77,10 @@ class Start:
         context: Strings for the run's tasks, as `ctx.start_context`. A run that exists already keeps its own.
         token: A unique string. A later start with it does nothing, even after the run has finished or been removed.
             It is remembered for 30 days, and cannot be combined with `message`.
+        max_parallel: How many steps of the run may run at once. 0 means no limit.
+        keep_going: Finish the independent steps after a failure, as if the flow had `fail_fast = false`.
+        given_updates: The state updates of given and excluded top-level nodes, by node. They apply in order.
+        inherited: The record of the files behind the given results, as `graft run --from` passes it on.
     """
 
     plan: Plan
@@ -88,6 +101,10 @@ class Start:
     delay: Delay | None = None
     context: Mapping[str, str] = field(factory=dict, kw_only=True)
     token: str = field(default="", kw_only=True)
+    max_parallel: int = field(default=0, kw_only=True)
+    keep_going: bool = field(default=False, kw_only=True)
+    given_updates: Mapping[str, Sequence[Mapping[str, Any]]] = field(factory=dict, kw_only=True)
+    inherited: bytes = field(default=b"", kw_only=True)
 
 
 def queueing_of(start: Start) -> Queueing:
@@ -100,6 +117,30 @@ def with_queueing(start: Start, queueing: Queueing) -> Start:
     if queueing == queueing_of(start):
         return start
     return evolve(start, priority=queueing.priority, tenant=queueing.tenant, delay=queueing.delay)
+
+
+def check_carried_records(start: Start) -> None:
+    """Raise UsageError unless `inherited` and `given_updates` are within their limit, and the updates apply."""
+    if not (start.inherited or start.given_updates):
+        return
+    if not isinstance(start.given_updates, Mapping) or not start.given_updates.keys() <= {
+        *start.given,
+        *start.excluded,
+    }:
+        raise UsageError("`given_updates` must be a table of given or excluded nodes")
+    if max(len(start.inherited), len(msgspec.json.encode(dict(start.given_updates)))) > MAX_INHERITED_BYTES:
+        raise UsageError(f"the records of the reused steps exceed {MAX_INHERITED_BYTES} bytes")
+    fields = start.plan.root.state
+    state = b""
+    for name, updates in start.given_updates.items():
+        if "[" in name or not isinstance(updates, (list, tuple)):
+            raise UsageError(f"`given_updates` must have a list for each top-level node, unlike for {name[:80]}")
+        if problem := next((problem for update in updates for problem in validate_update(fields, update)), None):
+            raise UsageError(f"a state update of {name} does not match the flow: {problem}")
+        try:
+            state = apply_reducers(fields, state, msgspec.json.encode(updates))
+        except (StateFull, TypeError) as error:
+            raise UsageError(f"the state updates of {name} cannot be applied: {error}") from None
 
 
 def new_run_id(name: str, wall_ms: int, entropy: int) -> str:

@@ -124,6 +124,14 @@ class _Prompt:
         return values
 
 
+async def confirm(question: str) -> bool:
+    """Ask a question on the terminal until the answer is yes or no. No answer means no."""
+    while True:
+        answer = (await _read_line(f"{question} [y/N] ")).lower()
+        if answer in (*YES, *NO, ""):
+            return answer in YES
+
+
 async def _read_line(prompt: str) -> str:
     """Read a line from the line-buffered terminal. Return "" at EOF."""
     note(prompt, end="")

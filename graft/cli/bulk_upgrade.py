@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from graft.api.protocol import Service
+    from graft.use_cases.analysis.stale_steps import Policy
     from graft_dsl import Compiled
 
 
@@ -44,6 +45,7 @@ class BulkCommand:
     flags: str
     plan_only: bool
     as_json: bool
+    policy: Policy = None
 
     async def upgrade_app(self, service: Service, app: str) -> int:
         """Move an app's unfinished runs to its current release, and return the exit code."""
@@ -78,7 +80,7 @@ class BulkCommand:
             elif result.outcome in (UPGRADED, REFUSED):
                 out(plain_text("\n  ".join((f"{result.run_id}: {labels[result.outcome]}", *result.notes))))
 
-        upgrade = BulkUpgrade(service, target, self.keep, self.reason, self.flags, self.plan_only)
+        upgrade = BulkUpgrade(service, target, self.keep, self.reason, self.flags, self.plan_only, self.policy)
         await upgrade.upgrade_all(run_ids, report)
         totals = ", ".join(f"{counts[outcome]} {label}" for outcome, label in labels.items() if counts[outcome])
         note(f"{counted(len(run_ids), 'unfinished run')}: {totals}" if totals else "no unfinished runs")

@@ -13,12 +13,14 @@ from graft.api.json_records import exit_code, result_record, walk_steps
 from graft.api.protocol import Service
 from graft.cli.approval_prompt import can_prompt, prompt_for_approvals, reserve_terminal
 from graft.cli.follow import DEFAULT, detached_text, follow
+from graft.cli.options.runs import STALE_VARIABLE
 from graft.cli.options.verbosity import Verbosity
 from graft.cli.other_runs import OtherRuns
 from graft.cli.render.board import Board
+from graft.cli.render.cache_misses import fetch_cache_misses
 from graft.cli.render.errors import leaves_of
-from graft.cli.render.summary import fetch_log_tails, print_blockers, print_summary
-from graft.cli.render.terminal import flush, note, out_json, silence_broken_pipes
+from graft.cli.render.summary import fetch_log_tails, print_blockers, print_summary, skipped_target_warnings
+from graft.cli.render.terminal import flush, note, out_json, silence_broken_pipes, warn
 from graft.errors import GraftError, NoQuorum, Unreachable
 from graft.formatting import counted, join_names
 from graft.plan.placement import external_executors
@@ -37,8 +39,10 @@ from graft.use_cases.runs import generation_started_at, last_event, last_resumed
 from graft.worker.debugging.terminal import terminal_variables
 
 if TYPE_CHECKING:
+    from graft.api.protocol import RunReader
     from graft.api.runs import RunSummary, RunView
     from graft.plan import Plan
+    from graft.use_cases.analysis.stale_steps import Policy
 
 
 def run_with_service(
@@ -61,9 +65,18 @@ async def resume_if_interrupted(engine: Service, run_id: str) -> bool:
     """Resume the run if its process has died, and return whether that was necessary."""
     interrupted = (await engine.summary(run_id)).is_interrupted
     if interrupted:
+        await warn_of_stale_steps(engine, run_id, "fail" if os.environ.get(STALE_VARIABLE) == "fail" else None)
         note(f"run {run_id} was interrupted: resuming it")
         await resume_interrupted(engine, run_id)
     return interrupted
+
+
+async def warn_of_stale_steps(source: RunReader, run_id: str, policy: Policy = None, flags: str = "") -> None:
+    """Name the stale steps of a run that is about to be resumed. Raises UsageError if the policy is to fail."""
+    from graft.use_cases.analysis.stale_steps import retry_warnings, stale_in_resume
+
+    for text in retry_warnings(await stale_in_resume(source, run_id, policy), run_id, flags):
+        warn(text)
 
 
 async def resume_other_runs(engine: Service, run_id: str) -> None:
@@ -154,15 +167,19 @@ async def _report(
     if any(exit_code(blocker) == exit_codes.UNCERTAIN for blocker in blockers):
         code = exit_codes.UNCERTAIN
     tails = {} if as_json or code == exit_codes.INTERRUPTED else await fetch_log_tails(engine, final, verbosity)
+    is_silent = as_json or verbosity.quiet or code == exit_codes.INTERRUPTED
+    misses = [] if is_silent else await fetch_cache_misses(engine, final)
     try:
         if as_json:
             out_json(result_record(final, code))
+            for text in skipped_target_warnings(final):
+                warn(text)
             print_blockers(blockers, flags=flags, persistent=persistent)
         elif code == exit_codes.INTERRUPTED:
             note(detached_text(engine, final.run_id, flags, persistent=persistent))
             interrupts.exit_text = ""  # a forced exit must not repeat it
         else:
-            print_summary(final, own_code, tails, flags=flags, persistent=persistent, verbosity=verbosity)
+            print_summary(final, own_code, tails, misses, flags=flags, persistent=persistent, verbosity=verbosity)
             print_blockers(blockers, flags=flags, persistent=persistent)
         if engine.is_remote and code != exit_codes.INTERRUPTED:  # An owner reports them when it exits.
             await _mention_started_runs(engine, final)

@@ -21,7 +21,7 @@ from attrs import define, field, frozen
 
 from graft.api.interaction import WAIT_SECONDS
 from graft.api.spilled_values import is_oversized
-from graft.api.starts import TOKENS_SINCE, Message, Start, new_run_id, queueing_of
+from graft.api.starts import FOOTPRINTS_SINCE, TOKENS_SINCE, Message, Start, new_run_id, queueing_of
 from graft.client.bundles import upload_start
 from graft.client.calls import ClientCalls
 from graft.client.link import is_transient
@@ -35,6 +35,7 @@ from graft.plan.codec import hash_of_encoded
 from graft.plan.deployment import RunRetention
 from graft.plan.peers import PEERS_SINCE
 from graft.plan.queueing import QUEUEING_SINCE
+from graft.plan.run_settings import RUN_SETTINGS_SINCE, check_max_parallel
 from graft.plan.start_context import CONTEXT_SINCE, has_custom_keys, stored_context
 from graft.transport.channel import Channel
 from graft.transport.compatibility import start_error
@@ -242,6 +243,10 @@ class StartRequests:
             message=None if start.message is None else _start_message(start.message),
             alias=start.alias,
             token=start.token,
+            max_parallel=start.max_parallel,
+            keep_going=start.keep_going,
+            inherited=start.inherited,
+            given_updates=msgspec.json.encode(dict(start.given_updates)) if start.given_updates else None,
             context=dict(stored_context(start.context)) if start.context else None,
             **queueing_of(start)._asdict(),
         )
@@ -297,6 +302,11 @@ class StartRequests:
             since = CONTEXT_SINCE
         if start.token:
             since = TOKENS_SINCE
+        if start.max_parallel or start.keep_going:
+            check_max_parallel(start.max_parallel)
+            since = RUN_SETTINGS_SINCE
+        if start.given_updates:
+            since = FOOTPRINTS_SINCE
         if self._version < since:
             self._version = (await calls("Cluster", "Status", pb.StatusRequest())).cluster_version
         if self._version < since:

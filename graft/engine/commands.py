@@ -10,6 +10,7 @@ default and a `Since` annotation.
 
 from contextlib import suppress
 from inspect import get_annotations
+from itertools import chain, repeat
 from typing import Annotated, ClassVar, Final, NamedTuple, dataclass_transform
 
 import msgspec
@@ -25,7 +26,7 @@ from graft.plan.start_context import StoredContext
 
 VERSION: Final = 1  # of the encoding
 
-CLUSTER_VERSION: Final = 14
+CLUSTER_VERSION: Final = 15
 """The latest cluster version that this release supports (`graft.raft.membership.versions`)."""
 
 OUTCOMES_SINCE: Final = {"skipped": 2, "deferred": 4}
@@ -163,6 +164,11 @@ class StartRun(Command):
     context: Annotated[StoredContext, Since(14)] = ()
     token: Annotated[str, Since(14)] = ""  # see `graft.engine.registries.start_tokens`
     joined_run: Annotated[int, Since(14)] = 0  # if set, the token is recorded for this run, and none is created
+    max_parallel: Annotated[int, Since(15)] = 0  # see `graft.plan.run_settings`
+    keep_going: Annotated[bool, Since(15)] = False
+    inherited: Annotated[bytes, Since(15)] = b""  # the footprints behind the reused results, opaque to the engine
+    # The state updates of reused and excluded nodes, in the order in which they apply. Each is a JSON list of tables.
+    reused_updates: Annotated[tuple[tuple[int, bytes], ...], Since(15)] = ()
 
 
 class PeerStart(NamedTuple):
@@ -307,6 +313,7 @@ class AttemptSettled(Command):
     has_committed: Annotated[bool, Since(14)] = False  # it failed after `graft.database` had committed
     thread: Annotated[int, Since(14)] = 0  # the `attempt_marker` of its function, if that is still running
     reclaim_ms: Annotated[int, Since(14)] = 0  # it is lost only if its worker does not reclaim it within this time
+    footprint: Annotated[bytes, Since(15)] = b""  # see `Step.footprint`
 
 
 class AttemptId(NamedTuple):
@@ -336,8 +343,8 @@ class Success(NamedTuple):
         return AttemptId(*self.key, self.token)
 
 
-def as_settled(success: Success, now: int = 0, wall: int = 0) -> AttemptSettled:
-    return AttemptSettled(*success.id, "succeeded", value=success.value, now=now, wall=wall)
+def as_settled(success: Success, footprint: bytes = b"", now: int = 0, wall: int = 0) -> AttemptSettled:
+    return AttemptSettled(*success.id, "succeeded", value=success.value, footprint=footprint, now=now, wall=wall)
 
 
 class SucceedAttempts(Command):
@@ -349,6 +356,12 @@ class SucceedAttempts(Command):
     tag = 27
     since_version = 9
     successes: tuple[Success, ...]
+    footprints: Annotated[tuple[bytes, ...], Since(15)] = ()  # one for each success, unless none has any
+
+    def settlements(self) -> list[AttemptSettled]:
+        """Return the equivalent commands."""
+        footprints = chain(self.footprints, repeat(b""))
+        return list(map(as_settled, self.successes, footprints))
 
 
 class ChunkBatch(NamedTuple):
@@ -483,7 +496,8 @@ class RetryRun(Command):
     """Start the next generation of a finished run, or reset the retry budget of parked steps.
 
     `scope` and `ordinal` name a step to rerun with its dependents; NONE reruns whatever did not succeed. For
-    `generation`, see `CancelRun`. `note` records the user and their note.
+    `generation`, see `CancelRun`. `note` records the user and their note. In a finished run, `stale` has the
+    `(scope, ordinal)` of further steps to rerun, whose files have changed.
     """
 
     tag = 10
@@ -493,6 +507,7 @@ class RetryRun(Command):
     generation: int = 0
     note: Annotated[str, Since(3)] = ""
     undo_inputs: Annotated[bytes, Since(11)] = b""  # replaces the run's `UNDO_INPUTS` unless empty
+    stale: Annotated[tuple[tuple[int, int], ...], Since(15)] = ()
 
 
 class UpgradeRun(Command):
@@ -516,6 +531,7 @@ class UpgradeRun(Command):
     note: str = ""  # user and note
     undo_inputs: Annotated[bytes, Since(11)] = b""  # replaces the run's `UNDO_INPUTS` unless empty
     from_step: Annotated[tuple[int, int] | None, Since(12)] = None
+    stale: Annotated[tuple[tuple[int, int], ...], Since(15)] = ()  # as in `RetryRun`
 
 
 class ResolveStep(Command):

@@ -46,6 +46,7 @@ from graft.engine.commands import (
     AnswerWait,
     AppendAudit,
     AppendChunks,
+    AttemptId,
     AttemptSettled,
     CallPeer,
     CancelRun,
@@ -103,14 +104,12 @@ from graft.engine.commands import (
     ShelveRuns,
     StartRun,
     SucceedAttempts,
-    Success,
     SweepRun,
     TimersDue,
     UnpauseRun,
     UpdateReceipts,
     UpgradeRun,
     WakeRuns,
-    as_settled,
 )
 from graft.engine.effects import Applied, CancelAttempt, Change, Decide, Effect, LazyChange, StartAttempt
 from graft.engine.graph import PlanGraph, plan_graph
@@ -136,7 +135,7 @@ from graft.engine.operations import (
 )
 from graft.engine.operations.review import pause_suspect_saga
 from graft.engine.prefetch import Want, required_loads
-from graft.engine.records import CHANGES, NONE, REUSED_ITEMS, Release, Run, Scope, Step, digest, id_key
+from graft.engine.records import CHANGES, INHERITED, NONE, REUSED_ITEMS, Release, Run, Scope, Step, digest, id_key
 from graft.engine.registries import (
     aliases,
     apps,
@@ -303,6 +302,8 @@ class Engine:
             audit.append(s, CHANGES, *command.audit)
         for ordinal, results in command.reused_items:
             s.write_value(run.no, 0, ordinal, REUSED_ITEMS, results)
+        if command.inherited:
+            s.write_value(run.no, 0, NONE, INHERITED, command.inherited)
         admission.start(s, run, command, overlap)
         if s.meta.rules >= key_choice.KEY_CHOICE_RULES:
             key_choice.require(s, run)
@@ -332,12 +333,13 @@ class Engine:
             task_results.conclude(self.state, step, command.value)
         return rejection
 
-    def _succeed(self, successes: list[Success]) -> None:
+    def _succeed(self, successes: list[AttemptSettled]) -> None:
         s = self.state
         for success in successes:
-            step = s.steps.get(success.key)
-            if step is None or steps.settle(s, step, as_settled(success)) is not None:
-                self._result.append(success.id)
+            key = (success.run, success.scope, success.ordinal)
+            step = s.steps.get(key)
+            if step is None or steps.settle(s, step, success) is not None:
+                self._result.append(AttemptId(*key, success.token))
             else:
                 task_results.conclude(s, step, success.value)
             scopes.run_agenda(s)
@@ -794,8 +796,8 @@ def _wakings(engine: Engine, command: WakeRuns) -> list[Section]:
 
 def _successes(engine: Engine, command: SucceedAttempts) -> list[Section]:
     engine._result = []
-    by_run: dict[int, list[Success]] = {}
-    for success in command.successes:
+    by_run: dict[int, list[AttemptSettled]] = {}
+    for success in command.settlements():
         by_run.setdefault(success.run, []).append(success)
     return [(run_no, partial(engine._succeed, successes)) for run_no, successes in by_run.items()]
 

@@ -56,6 +56,7 @@ PUBLISHED: Final = 17  # a field of the published state, by the digest of its na
 CHUNKS: Final = 18  # a part of the stream, by the offset of its last item: see `series_key`
 CONVERTED: Final = 19  # the value that an async flow has converted a wait's message to, or an exception's classes
 ALIASED: Final = 20  # the `alias_message_key` of an answer, under its number: see `slot_key`
+INHERITED: Final = 21  # of the run (scope 0, ordinal NONE): see `StartRun.inherited`
 RETRY_GRANT: Final = 27  # see `graft.engine.operations.joint_retries`, by the child's number: see `slot_key`
 OLD_HISTORY: Final = 28  # what a restart left behind, by its number in the run: see `series_key`
 ANOMALY: Final = 29  # an anomaly that started a hook, by its id: see `anomaly_key`
@@ -387,6 +388,8 @@ class Run(Record):
     shelved: Shelving | None = None
     has_deferred_failure: bool = False  # a scope has ever deferred one; otherwise readers need not search for any
     context: StoredContext = ()  # of its start, for its tasks and the runs that it starts
+    max_parallel: int = 0  # the limit on its running attempts, or 0 (`graft.engine.scheduler.run_limits`)
+    keep_going: bool = False  # its root scope behaves as with `fail_fast = false`
 
     def has_left_unread(self, id: str) -> bool:
         """Return whether the run has finished without reading or passing on the message with this id."""
@@ -653,7 +656,7 @@ class Step(Record):
     holds_key: bool = False  # it holds the key
     earlier: bool = False  # from an earlier generation; retained for its effect until the step reruns
     answer: int = 0  # the number of the answer that is its result
-    state_update: bytes = b""  # its update to the shared state, as JSON
+    state_update: bytes = b""  # its update to the shared state as JSON, or a list of them if it was reused
     update_number: int = 0  # sequence number of that update; 0 if not applied
     artifacts: int = 0  # digest of its latest attempt's artifacts
     deferred: int = 0  # consecutive deferrals
@@ -694,6 +697,8 @@ class Step(Record):
     limits: LimitValues = ()  # see `graft.engine.limits`
     # The queues of the workers that got its latest attempt, or empty if they serve all (`graft.plan.named_queues`).
     worker_queues: tuple[str, ...] = ()
+    # The files that its latest attempt used (`graft.worker.cache.footprints`). The engine does not read it.
+    footprint: bytes = b""
 
     def key(self) -> bytes:
         return step_key(self.run, self.scope, self.ordinal)

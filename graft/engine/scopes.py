@@ -69,6 +69,7 @@ from graft.engine import (
     items,
     loops,
     notices,
+    shared_state,
     steps,
     suspects,
     uncertainty,
@@ -167,8 +168,14 @@ def create_root(s: State, run: Run, params: bytes) -> Scope:
     return scope
 
 
-def start_root(s: State, scope: Scope, reused: dict[int, bytes], excluded: frozenset[int]) -> None:
-    """Start a run, reusing the given results and skipping the `excluded` nodes."""
+def start_root(
+    s: State,
+    scope: Scope,
+    reused: dict[int, bytes],
+    excluded: frozenset[int],
+    updates: tuple[tuple[int, bytes], ...] = (),
+) -> None:
+    """Start a run, reusing the given results and skipping the `excluded` nodes. `updates` are those of both kinds."""
     s.edit(scope)
     for ordinal in sorted(reused.keys() | excluded):
         step = steps.create(s, scope, ordinal)
@@ -176,6 +183,10 @@ def start_root(s: State, scope: Scope, reused: dict[int, bytes], excluded: froze
             steps.reuse_result(s, step, reused[ordinal])
         else:
             steps.finish(s, step, "skipped", NOT_SELECTED)
+    for ordinal, update in updates:
+        step = s.steps[scope.run, scope.no, ordinal]
+        step.state_update = update
+        shared_state.apply_update(s, step)
     _start_body(s, scope, s.graph_of(scope).block.timeout_ms)
 
 

@@ -569,6 +569,7 @@ def settle(s: State, step: Step | None, command: AttemptSettled) -> str | None:
         threads.record(s, step, command.thread)
     if not _may_still_run(s, command):
         step.custody = None
+    step.footprint = command.footprint
     _store_artifacts(s, step, command.artifacts)
     _store_exception(s, step, command)
     if s.scope_of(step).history is not None and _settle_activation(s, step, command):

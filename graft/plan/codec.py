@@ -76,7 +76,16 @@ ADDED_FIELDS: dict[type[Any], dict[str, int]] = {
     ExecAction: {"skip_on": 1},
     PythonAction: {"event_loop": 11, "pickle": 11, "role": 12},
     PeerAction: {"cancel_with_parent": 14, "has_queueing": 14},
-    Plan: {"hooks": 4, "executor": 11, "namespace": 11, "hosts": 12, "hold_alias": 14, "up_to": 14},
+    Plan: {
+        "hooks": 4,
+        "executor": 11,
+        "namespace": 11,
+        "hosts": 12,
+        "hold_alias": 14,
+        "up_to": 14,
+        "targets": 15,
+        "all_blocks": 15,
+    },
 }
 """Fields added to format 1, with the cluster version that introduced each. Kinds and join rules have `since`."""
 
@@ -93,6 +102,9 @@ _PYTHON_FORM: Final = re.compile(rb'\["python",\["(?:binary|unary|compare|call|f
 SECRET_URL_SINCE: Final = 11
 """The cluster version whose workers keep a secret URL out of logs and errors."""
 
+PASSED_SECRETS_SINCE: Final = 15
+"""The cluster version whose workers treat a secret that fills a sub-flow's param as that param."""
+
 ANOMALY_MARKER: Final = "anomaly_hook"
 """A key that makes older releases reject a plan with that hook. They ignore hooks with unknown names."""
 
@@ -102,7 +114,7 @@ VALIDATORS_MARKER: Final = "validators"
 SHARED_POOLS_MARKER: Final = "shared_pools"
 """A key that makes older releases reject a plan with shared pools, of which they would give each flow its own."""
 
-_OPTIONAL_FOR_CLIENTS: Final = ("hosts", "up_to")
+_OPTIONAL_FOR_CLIENTS: Final = ("hosts", "up_to", "targets", "all_blocks")
 """The fields of a plan that an older client may ignore."""
 
 INNER = ("check", "undo")
@@ -200,6 +212,8 @@ def needed_version(plan: Plan) -> int:
         least = max(least, VALIDATORS_SINCE)
     if _has_shared_pools(plan):
         least = max(least, SHARED_POOLS_SINCE)
+    if any(secret.name != secret.declared_name for block in plan.blocks for secret in block.secrets):
+        least = max(least, PASSED_SECRETS_SINCE)
     return max(*map(node_version, (*nodes, *plan.hooks)), *map(_fields_version, (plan, *plan.blocks)), least)
 
 
@@ -256,7 +270,10 @@ def _plan_document(plan: Plan) -> dict[str, Any]:
     marker = {ANOMALY_MARKER: True} if _has_anomaly_hook(plan) else {}
     marker |= {VALIDATORS_MARKER: True} if has_validators(plan) else {}
     marker |= {SHARED_POOLS_MARKER: True} if _has_shared_pools(plan) else {}
-    return _stored_fields(plan) | hooks | marker | {"blocks": [_block_document(block) for block in plan.blocks]}
+    blocks = {"blocks": [_block_document(block) for block in plan.blocks]}
+    if plan.all_blocks:
+        blocks["all_blocks"] = [_block_document(block) for block in plan.all_blocks]
+    return _stored_fields(plan) | hooks | marker | blocks
 
 
 def _block_document(block: Block) -> dict[str, Any]:
@@ -362,8 +379,9 @@ def _plan(document: dict[str, Any]) -> Plan:
     document.pop(VALIDATORS_MARKER, None)
     document.pop(SHARED_POOLS_MARKER, None)
     blocks, hooks = tuple(map(_block, document["blocks"])), tuple(map(_node, document.get("hooks", ())))
-    plan: Plan = _make(Plan, document, blocks=blocks, hooks=hooks)
-    if not plan.blocks or plan.root.kind != "flow":
+    all_blocks = tuple(map(_block, document.get("all_blocks", ())))
+    plan: Plan = _make(Plan, document, blocks=blocks, hooks=hooks, all_blocks=all_blocks)
+    if not plan.blocks or plan.root.kind != "flow" or plan.declared_blocks[0].kind != "flow":
         raise ValueError("block 0 is not a flow")
     return plan
 

@@ -114,6 +114,10 @@ class ErrorRecord:
             yield from cause.origins()
 
 
+PASSED_MARK: Final = "@"
+"""The mark of a secret that fills a sub-flow's param, as in `staging@key`. It is not valid in a user's name."""
+
+
 @frozen
 class DeclaredSecret:
     """The location of a secret on the member that runs a step."""
@@ -121,6 +125,15 @@ class DeclaredSecret:
     name: str
     source: Literal["env", "file"]
     ref: str  # variable name, or file path relative to the flow's directory
+
+    @property
+    def declared_name(self) -> str:
+        """The name under which the user declared it."""
+        return self.name.partition(PASSED_MARK)[0]
+
+    def passed_as(self, param: str) -> DeclaredSecret:
+        """Return the secret as the sub-flow declares it whose `param` it fills."""
+        return evolve(self, name=f"{self.declared_name}{PASSED_MARK}{param}")
 
 
 UNLIMITED_ATTEMPTS: Final = 2**31 - 1
@@ -304,11 +317,19 @@ class Plan:
     hosts: Literal["private", "shared"] = "private"  # whether bundled runs of one version share host processes
     hold_alias: bool = True  # whether a run that fails after answering a request keeps others from taking its alias
     up_to: tuple[str, ...] = ()  # sorted, from `--up-to`; already applied to the nodes (`graft.plan.targets`)
+    # If the flow's `targets` leave out a node: those targets, sorted, and the blocks from which they have selected.
+    targets: tuple[str, ...] = ()
+    all_blocks: tuple[Block, ...] = ()
 
     @property
     def stored_name(self) -> str:
         """The flow's name, qualified with its namespace."""
         return qualify(self.namespace, self.name)
+
+    @property
+    def declared_blocks(self) -> tuple[Block, ...]:
+        """The blocks with the nodes that run only when they are named. A bundle needs their files too."""
+        return self.all_blocks or self.blocks
 
     @property
     def root(self) -> Block:

@@ -98,10 +98,12 @@ def initial(fields: Sequence[StateField]) -> dict[str, Any]:
 
 
 def apply_reducers(fields: Sequence[StateField], current: bytes, update: bytes) -> bytes:
-    """Apply a JSON update to the JSON state, which is initially empty. Raises StateFull."""
+    """Apply a JSON update, or a list of them, to the JSON state, which is initially empty. Raises StateFull."""
     state: dict[str, Any] = _decode(current) if current else initial(fields)
     reducers = {field.name: REDUCERS[field.reduce] for field in fields}
-    for name, value in _decode(update).items():
+    decoded = _decode(update)
+    updates = decoded if isinstance(decoded, list) else [decoded]
+    for name, value in (item for table in updates for item in table.items()):
         state[name] = result = reducers[name].join(state[name], value)
         if type(result) in (int, float) and not abs(result) < MAX_NUMBER:
             raise StateFull(f"`state.{name}` is larger than a number may be")

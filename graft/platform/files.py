@@ -21,6 +21,8 @@ MAX_BYTES: Final = 16 * 2**20
 MAX_NAME_BYTES: Final = 255
 DISK_FULL_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 """Error numbers that indicate a full disk."""
+SYSTEM_DIRECTORIES: Final = ("/dev/", "/proc/", "/sys/", "/bin/", "/sbin/", "/usr/bin/", "/usr/sbin/")
+SHARED_MEMORY: Final = "/dev/shm/"  # Unlike the rest of /dev, this is a file system for ordinary files.
 SHORTAGE_ERRNOS: Final = frozenset(
     {errno.EMFILE, errno.ENFILE, errno.EAGAIN, errno.ENOMEM, errno.ENOBUFS, errno.ENOSPC, errno.EDQUOT}
 )
@@ -48,6 +50,11 @@ def check_regular(path: Path, status: os.stat_result | None = None) -> None:
         raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR), str(path))
     if not stat.S_ISREG(mode):
         raise OSError(errno.EINVAL, "not a regular file", str(path))
+
+
+def is_system_path(path: str) -> bool:
+    """Return whether a path is that of a device, of the kernel's state or of an installed program."""
+    return path.startswith(SYSTEM_DIRECTORIES) and not path.startswith(SHARED_MEMORY)
 
 
 def temporary_sibling(path: Path, suffix: str = ".new") -> Path:

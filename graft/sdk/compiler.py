@@ -12,6 +12,7 @@ import tempfile
 from typing import Any
 
 from graft.errors import GraftError
+from graft.platform.files import is_system_path
 from graft.sdk.loading import LoadedFlow
 from graft.sdk.messages import encode
 from graft.use_cases.flows.app_flows import AppFlow
@@ -45,7 +46,9 @@ def main() -> None:
         journal.seek(0)
         files = {_source_of(file) for file in os.fsdecode(journal.read()).split("\0")[:-1]}
         own = tuple(sys.modules[name].__path__[0] + os.sep for name in ("graft", "graft_dsl"))
-        inputs = [file for file in files if is_project_code(file) and not file.startswith((*own, "/dev/", "/proc/"))]
+        inputs = [
+            file for file in files if is_project_code(file) and not (file.startswith(own) or is_system_path(file))
+        ]
         reads_clock = any(warning.code == "GR606" for warning in compiled.warnings)
         loaded = LoadedFlow.of(compiled)
         if app_flows:

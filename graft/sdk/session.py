@@ -8,7 +8,7 @@ import math
 import os
 import re
 from collections import Counter
-from collections.abc import Awaitable, Callable, Hashable, Iterable
+from collections.abc import Awaitable, Callable, Hashable, Iterable, Sequence
 from contextlib import aclosing, suppress
 from contextvars import ContextVar
 from functools import cached_property, partial
@@ -63,6 +63,7 @@ from graft.use_cases.working_directory import directory_warnings
 
 if TYPE_CHECKING:
     from graft.sdk.reachability import Reachability
+    from graft.use_cases.analysis.changes import FileChange
     from graft.use_cases.settling import Settler
 
 T = TypeVar("T")
@@ -86,6 +87,13 @@ _current_reply: Final[ContextVar[Reply]] = ContextVar("reply")  # of the call th
 async def _notify(text: str) -> None:
     """Show a message in the host that has made the current call."""
     await _current_reply.get()("notice", text)
+
+
+async def _notify_of_stale_steps(changes: Sequence[FileChange], run_id: str) -> None:
+    from graft.use_cases.analysis.stale_steps import retry_warnings
+
+    for text in retry_warnings(changes, run_id):
+        await _notify(f"warning: {text}")
 
 
 def _find_approval(view: RunView, name: str) -> str:
@@ -615,7 +623,7 @@ class CallerSession:
         if has_async and (program is None or is_async(view.plan.root) or _changed_tasks(view, program) == []):
             await self._retry_async(view, path, program, force)
         elif program is None or not _changed_tasks(view, program):
-            await self.submit(Retry(run_id, path, force=force))
+            await self._retry_dag(run_id, path, force)
         else:
             steps = [(_ITEM.sub("", step.path), step.status) for step in walk_steps(view.steps)]
             rerun = [_ITEM.sub("", path)] if path else []
@@ -628,6 +636,20 @@ class CallerSession:
                 Upgrade(run_id, program.plan, base, keep, data=rerun, force=has_async and (force or bool(path)))
             )
         self._track(run_id)
+
+    async def _retry_dag(self, run_id: str, path: str | None, force: bool) -> None:
+        """Retry a run with its own plan, and treat its stale steps as `graft retry` does without a terminal."""
+        from graft.use_cases.analysis.retry_preview import read_for_retry
+        from graft.use_cases.analysis.stale_steps import stale_in_retry
+        from graft.use_cases.retries import submit_retry
+
+        stale = await stale_in_retry(self._service, await read_for_retry(self._service, run_id, path), path, None)
+        kept = list(stale.kept)
+        if stale.rerun:
+            kept += await submit_retry(self._service, run_id, path, "", None, force=force, stale=stale)
+        else:
+            await self.submit(Retry(run_id, path, force=force))
+        await _notify_of_stale_steps(kept, run_id)
 
     async def _retry_async(self, view: RunView, path: str | None, program: Program | None, force: bool) -> None:
         """Retry with the current code of `program`. A rerun from `path` keeps the run's code if it has to."""

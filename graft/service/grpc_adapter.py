@@ -189,6 +189,10 @@ class _StartHandlers:
             context=dict(request.context),
             alias=request.alias,
             token=request.token,
+            max_parallel=request.max_parallel,
+            keep_going=request.keep_going,
+            inherited=request.inherited,
+            given_updates=read_json(request.given_updates, "`given_updates`") if request.given_updates else {},
             wait_seconds=min(MAX_WAIT_SECONDS, max(0.0, request.wait_seconds)),
         )
         start = with_queueing(start, Queueing(request.priority, request.tenant, request.delay_ms, request.due_wall))

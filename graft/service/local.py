@@ -25,6 +25,7 @@ from graft.api.interaction import MAX_WAIT_SECONDS
 from graft.api.protocol import OnMemberLost, ignore_lost
 from graft.api.runs import MAX_AWAITED_RUNS
 from graft.api.spilled_values import is_oversized, spill_start
+from graft.api.starts import check_carried_records
 from graft.api.validation import (
     check_nodes,
     validate_alias,
@@ -327,6 +328,7 @@ class LocalService(StateReader):
         run_id, plan = self._new_run_id(start.run_id), self._confine(start.plan)
         plan_hash = plan_hash if plan is start.plan else None
         check_nodes(start.plan, [*(split_item(path)[0] for path in start.given), *start.excluded])
+        check_carried_records(start)
         named = frozenset(start.params)
         params = validate_params(plan, start.params)
         start = evolve(start, plan=plan, params=params, run_id=run_id, schedule=self._stored(start.schedule))
@@ -361,14 +363,24 @@ class LocalService(StateReader):
                 await runs.resume(run_id, by=user)
             case operations.Retry(run_id, path, reason, force):
                 self._check_flow_directory(run_id)
-                await runs.retry(run_id, path, reason, force=force, by=user, roles=roles)
+                await runs.retry(run_id, path, reason, force=force, stale=operation.stale, by=user, roles=roles)
             case operations.Upgrade(run_id, plan, base, keep, reason, data, path, force):
                 plan = self._confine(plan)
                 await self._accept_base(base)
                 if split_app_base(base) is None:
                     await self._check_plan(plan, base, run_id)
                 await runs.upgrade(
-                    run_id, plan, base, keep, reason, data=data, path=path, force=force, by=user, roles=roles
+                    run_id,
+                    plan,
+                    base,
+                    keep,
+                    reason,
+                    data=data,
+                    path=path,
+                    force=force,
+                    stale=operation.stale,
+                    by=user,
+                    roles=roles,
                 )
             case operations.Resolve(run_id, path, answer, result, reason):
                 await runs.resolve(run_id, path, answer, result, reason, by=user)

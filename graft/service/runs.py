@@ -18,7 +18,7 @@ from graft.api.interaction import REACTION_SECONDS
 from graft.api.operations import DRY_RUN, DRY_RUN_PASSED
 from graft.api.runs import END_CURSOR, EventView, RunView, StepProgress
 from graft.api.spilled_values import load_run
-from graft.api.starts import Message, Start
+from graft.api.starts import FOOTPRINTS_SINCE, Message, Start
 from graft.api.validation import check_upgrade_base
 from graft.engine.backlog import rows as backlog_rows
 from graft.engine.commands import (
@@ -346,6 +346,7 @@ class Runs(RunReader):
         reason: str = "",
         *,
         force: bool = False,
+        stale: Sequence[str] = (),
         by: str = "",
         roles: frozenset[str] | None = None,
     ) -> None:
@@ -355,19 +356,32 @@ class Runs(RunReader):
         """
         run, host = self._run(run_id), self._host
         key = self._key(run, path)
+        stale_keys = self._stale_keys(run, stale)
         check_move_approvals(host, run, by, roles)
         if run.status in FINAL:
-            await check_reused_results(self, run_id, self._values.plan(run.no).blocks[0], [path] if path else [])
+            await check_reused_results(self, run_id, self._values.plan(run.no).blocks[0], [path or "", *stale])
         if not force:
             check_parked_retry(host.engine.state, self._paths, run, key)
         grants = await self._check_reopening(run, path, by, roles, force=force)
         await self._grant_retries(grants, format_attribution(by, reason))
         description = f"retried {format_attribution(by, reason)}" if self._supports_attribution() else ""
-        command = RetryRun(run.no, key[1], key[2], run.generation, description, **host.stamp())
+        command = RetryRun(run.no, key[1], key[2], run.generation, description, stale=stale_keys, **host.stamp())
         if run.status in FINAL:
             command = replace(command, undo_inputs=self._undo_inputs(run))
         rejection = (await host.submitter.request(command)).refused
         self._raise_if_rejected(rejection, run, self._run(run_id).generation > run.generation)
+
+    def _stale_keys(self, run: Run, paths: Sequence[str]) -> tuple[tuple[int, int], ...]:
+        """Return the scope and the ordinal of each step that a retry or an upgrade is asked to add."""
+        if not paths:
+            return ()
+        if self._host.driver.version < FOOTPRINTS_SINCE:
+            raise too_old(self._host.driver.version, FOOTPRINTS_SINCE)
+        if run.status not in FINAL:
+            raise RunConflict(f"run {run.id} has not finished")
+        if any(map(is_async, self._values.plan(run.no).plan.blocks)):
+            raise UsageError(f"run {run.id} has an async flow, so it can be rerun from only one step")
+        return tuple(self._key(run, path)[1:] for path in paths)
 
     async def _check_reopening(
         self, run: Run, path: str | None, by: str, roles: frozenset[str] | None, *, force: bool
@@ -395,29 +409,32 @@ class Runs(RunReader):
         data: Any = None,
         path: str | None = None,
         force: bool = False,
+        stale: Sequence[str] = (),
         by: str = "",
         roles: frozenset[str] | None = None,
     ) -> None:
         """Migrate a run to `plan`, and wait until the steps that must restart have stopped.
 
         Raises Denied if `plan` weakens an approval that the caller may not answer, and RunConflict if it cannot replay
-        the history of an async flow. For `data`, `path` and `force`, see `Upgrade`.
+        the history of an async flow. For `data`, `path`, `force` and `stale`, see `Upgrade`.
         """
         run, is_dry_run = self._run(run_id), data == DRY_RUN
         data = None if is_dry_run else data
         check_upgrade_base(run.id, run.base, base)
         if split_app_base(base) is not None:
-            if keep or data:
+            if keep or data or stale:
                 raise UsageError(f"run {run.id} belongs to an app, so it keeps its plan and all its results")
             await self._move(run, base, reason, path, force=force, by=by, roles=roles, is_dry_run=is_dry_run)
             return
         if path is not None and self._host.driver.version < (since := UpgradeRun.field_versions["from_step"]):
             raise too_old(self._host.driver.version, since)
         from_step, attribution = None if path is None else self._key(run, path)[1:], format_attribution(by, reason)
-        new_plan, command = plan_upgrade(self._values, run, plan, base, keep, attribution, data, from_step)
+        new_plan, command = plan_upgrade(
+            self._values, run, plan, base, keep, attribution, data, from_step, self._stale_keys(run, stale)
+        )
         check_approvals(self.run_view(run_id, brief=True), plan, by, roles)
         rerun = [names_of(new_plan.root)[number] for block, number in (*command.rerun, *command.inside) if block == 0]
-        await check_reused_results(self, run_id, self._values.plan(run.no).blocks[0], [*rerun, path or ""])
+        await check_reused_results(self, run_id, self._values.plan(run.no).blocks[0], [*rerun, path or "", *stale])
         if any(map(is_async, self._values.plan(run.no).plan.blocks)):
             check_async_approvals(called_plans(self._values, self._view.scopes_of(run.no)), by, roles)
             await check_replay(self._host, run, new_plan, command)

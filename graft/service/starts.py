@@ -18,7 +18,7 @@ from attrs import evolve
 from msgspec.structs import replace
 
 from graft.api.bundles import absolute_base
-from graft.api.starts import TOKENS_SINCE, Message, Start, new_run_id, queueing_of
+from graft.api.starts import FOOTPRINTS_SINCE, TOKENS_SINCE, Message, Start, new_run_id, queueing_of
 from graft.engine.commands import AppendAudit, FirstSignal, StartRun
 from graft.engine.driver.host import Host
 from graft.engine.driver.state.answers import encode_message, request_id, signal_name
@@ -37,11 +37,12 @@ from graft.errors import ErrorCode, RunConflict, UnknownRun, UsageError, too_old
 from graft.namespaces import unqualified
 from graft.plan import Plan, plan_hash
 from graft.plan.apps import APPS_SINCE, split_app_base
-from graft.plan.calls import is_function
+from graft.plan.calls import is_async, is_function
 from graft.plan.corrections import without_corrections
 from graft.plan.peers import ALIAS_PREFIX
 from graft.plan.placement import external_executors
 from graft.plan.queueing import QUEUEING_SINCE
+from graft.plan.run_settings import RUN_SETTINGS_SINCE, check_max_parallel
 from graft.plan.start_context import CONTEXT_SINCE, has_custom_keys, stored_context
 from graft.plan.validators import has_validators, without_validators
 from graft.service.answers import check_size, has_answer
@@ -83,6 +84,9 @@ class StartOperations:
             raise too_old(self._host.driver.version, CONTEXT_SINCE)
         if start.token and self._host.driver.version < TOKENS_SINCE:
             raise too_old(self._host.driver.version, TOKENS_SINCE)
+        self._check_run_settings(start)
+        if start.given_updates and self._host.driver.version < FOOTPRINTS_SINCE:
+            raise too_old(self._host.driver.version, FOOTPRINTS_SINCE)
         if hash is None:
             hash = self._plans.hash_of(start.plan)
         own_plan = start.plan
@@ -135,6 +139,17 @@ class StartOperations:
             raise RunConflict(f"the run was not started: {plain_reason(applied.refused)}", hint=hint)
         return command, applied
 
+    def _check_run_settings(self, start: Start) -> None:
+        """Raise UsageError if a setting of the run is invalid, or Rejected if the cluster is too old for it."""
+        check_max_parallel(start.max_parallel)
+        if start.keep_going and is_async(start.plan.root):
+            raise UsageError(
+                f"{start.plan.name} is an async flow, so `--keep-going` does not apply to it",
+                hint="catch the error of each step, or put the steps in a `def` flow",
+            )
+        if (start.max_parallel or start.keep_going) and self._host.driver.version < RUN_SETTINGS_SINCE:
+            raise too_old(self._host.driver.version, RUN_SETTINGS_SINCE)
+
     def _check_app_start(self, start: Start) -> None:
         """Raise Rejected if the cluster is too old for an app's run, or UsageError if its workers could not run it."""
         if (release := split_app_base(str(start.base))) is None:
@@ -180,6 +195,12 @@ class StartOperations:
             else "",
             context=stored_context(start.context) if host.driver.version >= CONTEXT_SINCE else (),
             token=start.token,
+            max_parallel=start.max_parallel,
+            keep_going=start.keep_going,
+            inherited=start.inherited if host.driver.version >= FOOTPRINTS_SINCE else b"",
+            reused_updates=tuple(
+                (ordinals[name], msgspec.json.encode(updates)) for name, updates in start.given_updates.items()
+            ),
             **queueing_of(start)._asdict(),
             **host.stamp(),
         )

@@ -59,6 +59,7 @@ def plan_upgrade(
     attribution: str,
     stale: Any = None,
     from_step: tuple[int, int] | None = None,
+    stale_steps: tuple[tuple[int, int], ...] = (),
 ) -> tuple[Plan, UpgradeRun]:
     """Return the run's new plan and the command, not yet timestamped, that migrates it.
 
@@ -77,15 +78,24 @@ def plan_upgrade(
         raise UsageError(f"the new flow has no node {min(unknown)[:80]}", hint=hint)
     rerun, inside = nodes_to_rerun(changes)
     hint = f"use `graft retry {run.id}` to run steps again"
-    if plan == old and (not base or is_same_base(base, run.base)) and not rerun:
+    if plan == old and (not base or is_same_base(base, run.base)) and not (rerun or stale_steps):
         raise RunConflict(f"run {run.id} {SAME_PLAN}", hint=hint, code=ErrorCode.SAME_PLAN)
-    if run.status == "succeeded" and not (rerun or inside or from_step):
+    if run.status == "succeeded" and not (rerun or inside or from_step or stale_steps):
         raise RunConflict(f"run {run.id} succeeded, and nothing has changed that would run again", hint=hint)
     change = "to new code" if plan == old else f"from plan {short_hash(old)} to {short_hash(plan)}"
     description = f"upgraded {attribution}, {change}"
-    params = msgspec.json.encode(_migrate_params(values, run, old, flow))
+    params = msgspec.json.encode(_migrate_params(values, run, old, plan))
     return plan, UpgradeRun(
-        run.no, plan_hash(plan), run.generation, params, rerun, inside, base, description, from_step=from_step
+        run.no,
+        plan_hash(plan),
+        run.generation,
+        params,
+        rerun,
+        inside,
+        base,
+        description,
+        from_step=from_step,
+        stale=stale_steps,
     )
 
 

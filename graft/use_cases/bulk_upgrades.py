@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from graft.api.protocol import Service
     from graft.api.runs import RunView
     from graft.plan import Plan
+    from graft.use_cases.analysis.stale_steps import Policy
 
 UPGRADED: Final = "upgraded"
 UNCHANGED: Final = "unchanged"
@@ -58,6 +59,7 @@ class BulkUpgrade:
     reason: str
     flags: str
     is_preview: bool
+    policy: Policy = None
 
     async def upgrade_all(self, run_ids: Sequence[str], report: Callable[[UpgradeResult], None]) -> None:
         """Upgrade the runs in turn, and report each result. Raises only errors that would repeat for every run."""
@@ -65,7 +67,7 @@ class BulkUpgrade:
             report(await _catching_refusals(run_id, self._upgrade))
 
     async def _upgrade(self, run_id: str) -> UpgradeResult:
-        from graft.use_cases.analysis.upgrade_files import StaleSteps, stale_steps, stale_warning
+        from graft.use_cases.analysis.stale_steps import StaleSteps, retry_warnings, stale_in_upgrade
         from graft.use_cases.analysis.upgrade_preview import describe_upgrade
 
         view = await self.service.get(run_id)
@@ -73,13 +75,15 @@ class BulkUpgrade:
             # An upgrade would retry it.
             return UpgradeResult(run_id, FINISHED)
         target = self.target or _own_app(view)
-        stale = StaleSteps((), ())
+        stale = StaleSteps()
         notes: list[str] = []
         if target.directory is not None and split_app_base(view.flow_base) is None:
-            stale = await stale_steps(self.service, view, target.plan, target.directory, self.keep)
+            stale = await stale_in_upgrade(
+                self.service, view, target.plan, target.directory, self.keep, policy=self.policy
+            )
             if self.is_preview:
                 notes += [line.strip() for line in describe_upgrade(view, target.plan, self.keep, stale.reasons)[1:]]
-            notes += [stale_warning(change, run_id, self.flags) for change in stale.kept]
+            notes += [f"warning: {text}" for text in retry_warnings(stale.kept, run_id, self.flags)]
 
         arguments = (self.service, run_id, target.plan, target.base, self.keep)
         if not self.is_preview:

@@ -22,9 +22,9 @@ from graft.plan.migration import align_plan
 from graft.plan.placement import with_executor
 from graft.platform.files import read_file
 from graft.syntax_trees import parse_module
-from graft.use_cases.analysis.changed_files import bundled_files, walk_nodes
-from graft.use_cases.analysis.changes import MAX_FLOWS
+from graft.use_cases.analysis.changes import MAX_FLOWS, bundled_files
 from graft.use_cases.analysis.exclusions import as_selected
+from graft.use_cases.analysis.outline import walk_nodes
 from graft.use_cases.analysis.retry_preview import upgrade_hint
 from graft.use_cases.flows.loading import compile_flow
 from graft.use_cases.flows.pinning import project_modules

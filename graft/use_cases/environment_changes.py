@@ -70,7 +70,7 @@ def remaining_tasks(plan: Plan, steps: Sequence[StepView] = (), *, cancelled: bo
 
 def named_variables(candidates: list[str], plan: Plan, tasks: list[tuple[Node, str]], flow_base: str) -> set[str]:
     """Return the candidates that the tasks read by name, or that supply a secret other than a credential."""
-    from graft.use_cases.analysis.changed_files import literal_inputs
+    from graft.use_cases.analysis.unrecorded_files import literal_inputs
     from graft.worker.cache.command_files import CommandFiles
     from graft.worker.cache.imported_modules import target_modules
     from graft.worker.cache.variable_reads import target_variables

@@ -16,7 +16,7 @@ from graft.plan.calls import is_async
 from graft.service.release_moves import MATCHES_HISTORY
 from graft.statuses import FINAL
 from graft.use_cases.analysis.outline import has_async_flow
-from graft.use_cases.analysis.upgrade_files import stale_warning
+from graft.use_cases.analysis.stale_steps import retry_warnings
 from graft.use_cases.analysis.upgrade_preview import describe_upgrade
 from graft.use_cases.recovery import check_upgrade, upgrade_run
 from graft.use_cases.retries import FindStale, Target, read_target
@@ -84,7 +84,7 @@ async def check_live_upgrade(service: Service, run_id: str, version: int, find_s
     if release or is_async(run.plan.root):
         return UpgradeCheck(target.number, release, "replays")
     effects = describe_upgrade(run, content.plan, (), target.stale.reasons)
-    warnings = (stale_warning(change, run_id, "") for change in target.stale.kept)
+    warnings = (f"warning: {text}" for text in retry_warnings(target.stale.kept, run_id))
     return UpgradeCheck(target.number, release, "replays", changes=(*effects, *warnings))
 
 

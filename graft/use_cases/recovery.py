@@ -25,8 +25,8 @@ from graft.use_cases.runs import find_target, resolve_run_id
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader, Service
     from graft.api.runs import RunView
-    from graft.use_cases.analysis.changed_files import FileChange
-    from graft.use_cases.analysis.upgrade_files import StaleSteps
+    from graft.use_cases.analysis.changes import FileChange
+    from graft.use_cases.analysis.stale_steps import Policy, StaleSteps
     from graft_dsl import Compiled
 
 
@@ -112,27 +112,38 @@ async def resolve_step(
     await engine.submit(Resolve(run_id, path=path, answer=answer, reason=reason, result=result or ""))
 
 
-async def find_stale_steps(source: RunReader, run: RunView, compiled: Compiled, keep: tuple[str, ...]) -> StaleSteps:
+async def find_stale_steps(
+    source: RunReader, run: RunView, compiled: Compiled, keep: tuple[str, ...], policy: Policy, path: str | None = None
+) -> StaleSteps:
     """Compare the files that a run has used with those of a flow, which may be deployed."""
     from tempfile import TemporaryDirectory
 
-    from graft.use_cases.analysis.upgrade_files import stale_steps
+    from graft.use_cases.analysis.stale_steps import stale_in_upgrade
     from graft.use_cases.flows.deployments import flow_directory
 
     with TemporaryDirectory(prefix="graft-") as scratch:
         base = await flow_directory(source, str(compiled.base), Path(scratch))
-        return await stale_steps(source, run, compiled.plan, base, keep)
+        return await stale_in_upgrade(source, run, compiled.plan, base, keep, path=path, policy=policy)
+
+
+def describe_upgrade_of(view: RunView, plan: Plan, keep: tuple[str, ...], stale: StaleSteps) -> list[str]:
+    """Describe what an upgrade will do, including the items that it reruns because they are stale."""
+    lines = describe_upgrade(view, plan, keep, stale.reasons)
+    if stale.items:
+        items = [f"{change.step} ({change.reason})" for change in stale.items]
+        lines.append(f"  also runs again, with what followed: {join_names(items)}")
+    return lines
 
 
 async def preview_upgrade(
-    source: RunReader, run: str, compiled: Compiled, keep: tuple[str, ...], flags: str
+    source: RunReader, run: str, compiled: Compiled, keep: tuple[str, ...], flags: str, policy: Policy = None
 ) -> list[str]:
-    from graft.use_cases.analysis.upgrade_files import stale_warning
+    from graft.use_cases.analysis.stale_steps import retry_warnings
 
     view = await source.get(await resolve_run_id(source, run))
-    stale = await find_stale_steps(source, view, compiled, keep)
-    warnings = [stale_warning(change, view.run_id, flags) for change in stale.kept]
-    return [*describe_upgrade(view, compiled.plan, keep, stale.reasons), *warnings]
+    stale = await find_stale_steps(source, view, compiled, keep, policy)
+    warnings = [f"warning: {text}" for text in retry_warnings(stale.kept, view.run_id, flags)]
+    return [*describe_upgrade_of(view, compiled.plan, keep, stale), *warnings]
 
 
 async def check_upgrade(
@@ -162,7 +173,8 @@ async def upgrade_run(
 ) -> Sequence[FileChange]:
     """Move a run to `plan`. Return the file changes that were ignored: release 0.1 compares only the plans."""
     try:
-        await engine.submit(Upgrade(run_id, plan, base, keep, reason, list(stale.reasons), path, force))
+        items = [change.step for change in stale.items]
+        await engine.submit(Upgrade(run_id, plan, base, keep, reason, list(stale.reasons), path, force, stale=items))
     except UsageError as error:
         if not (stale.rerun and error.code == ErrorCode.UNSUPPORTED_OPERATION):
             raise

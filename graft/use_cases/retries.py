@@ -6,11 +6,11 @@ The latter is one `Upgrade`, which reopens a finished run as a retry does. The c
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from pathlib import Path, PurePath
 from shlex import quote
 from tempfile import TemporaryDirectory, mkdtemp
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from attrs import evolve, frozen
 
@@ -19,8 +19,8 @@ from graft.api.json_records import walk_steps
 from graft.api.operations import Resume, Retry, Upgrade
 from graft.api.runs import is_in_step
 from graft.api.validation import check_upgrade_base
-from graft.errors import RunConflict
-from graft.formatting import join_names
+from graft.errors import TOO_OLD, Denied, ErrorCode, Rejected, RunConflict, UsageError
+from graft.formatting import MAX_LISTED, join_names
 from graft.ids import HOOK_MARK
 from graft.plan.actions import PythonAction
 from graft.plan.apps import split_app_base
@@ -44,7 +44,10 @@ if TYPE_CHECKING:
     from graft.api.deployments import Deploy
     from graft.api.protocol import RunReader, Service
     from graft.api.runs import RunView
-    from graft.use_cases.analysis.upgrade_files import StaleSteps
+    from graft.use_cases.analysis.changes import FileChange
+    from graft.use_cases.analysis.stale_steps import Policy, StaleSteps
+
+KEPT_CALLS: Final = "Finished calls keep their results, even if their code has changed. Rerun from one to recompute it."
 
 FindStale = Callable[["RunView", "Deploy"], Awaitable["StaleSteps"]]
 """A function that finds the finished steps of a run whose files differ in a version."""
@@ -56,19 +59,22 @@ class VersionFiles:
     Without `may_import`, it runs no user code.
     """
 
-    def __init__(self, reader: RunReader, scratch: Path, *, may_import: bool) -> None:
+    def __init__(self, reader: RunReader, scratch: Path, *, may_import: bool, policy: Policy = None) -> None:
+        self._policy = policy
         self._reader, self._scratch, self._may_import = reader, scratch, may_import
         self._directories: dict[str, Path] = {}
 
     async def find_stale(self, run: RunView, version: Deploy) -> StaleSteps:
-        from graft.use_cases.analysis.upgrade_files import stale_steps
+        from graft.use_cases.analysis.stale_steps import stale_in_upgrade
         from graft.use_cases.flows.deployments import flow_directory
 
         if version.base not in self._directories:
             target = Path(mkdtemp(dir=self._scratch))
             self._directories[version.base] = await flow_directory(self._reader, version.base, target)
         directory = self._directories[version.base]
-        return await stale_steps(self._reader, run, version.plan, directory, (), may_import=self._may_import)
+        return await stale_in_upgrade(
+            self._reader, run, version.plan, directory, (), policy=self._policy, may_import=self._may_import
+        )
 
 
 @frozen
@@ -93,7 +99,7 @@ async def find_target(
 
 async def read_target(reader: RunReader, run: RunView, version: int, find_stale: FindStale) -> Target | None:
     """Return a version as `find_target` does, whether or not the run has anything to retry."""
-    from graft.use_cases.analysis.upgrade_files import StaleSteps
+    from graft.use_cases.analysis.stale_steps import StaleSteps
 
     if HOOK_MARK in run.run_id:
         raise RunConflict(f"run {run.run_id} is a hook, which keeps the version of the run that triggered it")
@@ -102,26 +108,33 @@ async def read_target(reader: RunReader, run: RunView, version: int, find_stale:
         return None
     check_upgrade_base(run.run_id, run.flow_base, deployment.content.base)
     if split_app_base(run.flow_base) is not None:  # It keeps its plan, and has no files to compare.
-        return Target(deployment.number, evolve(deployment.content, plan=run.plan), StaleSteps((), ()))
+        return Target(deployment.number, evolve(deployment.content, plan=run.plan), StaleSteps())
     # The finished calls of an async flow never rerun.
     has_results = not is_async(run.plan.root) and any(step.status == "succeeded" for step in walk_steps(run.steps))
-    stale = await find_stale(run, deployment.content) if has_results else StaleSteps((), ())
+    stale = await find_stale(run, deployment.content) if has_results else StaleSteps()
     return Target(deployment.number, deployment.content, stale)
 
 
 async def preview_on_version(reader: RunReader, run: RunView, path: str | None, target: Target | None) -> RetryPreview:
     """Preview a retry from `path`, on `target` or else on the run's own version. Raises RunConflict."""
+    from graft.use_cases.analysis.stale_steps import stale_in_retry
+
     versions = await read_versions(reader, run)
     if target is None:
-        preview = await preview_retry(reader, run, path)
+        stale = await stale_in_retry(reader, run, path, None)
+        preview = await preview_retry(reader, run, path, stale=[change.step for change in stale.rerun])
         notice = versions.describe(run.name)
         warnings = [f"{notice[0].upper()}{notice[1:]}."] if versions.can_upgrade else []
         if versions.new_release:
             warnings.append(f"The run moves to the current release, {versions.new_release}.")
+        warnings += (f"{change.step} runs again, because {change.reason}." for change in stale.rerun[:MAX_LISTED])
+        warnings += _kept_result_warnings(stale, preview)
     else:
         migration = plan_migration(run, target.content.plan, target.stale.reasons)
-        preview = await preview_retry(reader, run, path, migration)
-        warnings = list(_kept_result_warnings(run, target, preview))
+        preview = await preview_retry(reader, run, path, migration, [change.step for change in target.stale.items])
+        warnings = list(_kept_result_warnings(target.stale, preview))
+        if is_async(run.plan.root) and preview.kept:
+            warnings.insert(0, KEPT_CALLS)
         warnings += await _data_file_warnings(reader, run, target, preview)
         warnings += await _param_warnings(reader, run, target, versions.own)
     plain_version = versions.current if versions.new_release else versions.own
@@ -135,20 +148,20 @@ async def preview_on_version(reader: RunReader, run: RunView, path: str | None, 
     )
 
 
-def _kept_result_warnings(run: RunView, target: Target, preview: RetryPreview) -> Iterator[str]:
-    if is_async(run.plan.root) and preview.kept:
-        yield "Finished calls keep their results, even if their code has changed. Rerun from one to recompute it."
+def _kept_result_warnings(stale: StaleSteps, preview: RetryPreview) -> Iterator[str]:
     nodes_by_file: dict[str, list[str]] = {}
-    for change in target.stale.kept:
-        if not any(is_in_step(change.node, path) for path in preview.rerun):
-            nodes_by_file.setdefault(f"{change.file} {change.suspicion or 'has changed'}", []).append(change.node)
+    for change in stale.kept:
+        if not any(is_in_step(change.step, path) for path in preview.rerun):
+            nodes = nodes_by_file.setdefault(change.reason, [])
+            if change.node not in nodes:
+                nodes.append(change.node)
     for event, nodes in nodes_by_file.items():
         yield f"{event}, but the earlier result of {join_names(nodes)} is kept. Rerun from there to recompute it."
 
 
 async def _data_file_warnings(reader: RunReader, run: RunView, target: Target, preview: RetryPreview) -> list[str]:
     """Report changed data files that a kept Python step may have read. Only the reads of cached steps are recorded."""
-    from graft.use_cases.analysis.changed_files import bundled_files
+    from graft.use_cases.analysis.changes import bundled_files
     from graft.use_cases.analysis.deployment_changes import read_manifest
 
     kept = [step for step in walk_steps(run.steps) if any(is_in_step(step.path, path) for path in preview.kept)]
@@ -184,25 +197,69 @@ async def _param_warnings(reader: RunReader, run: RunView, target: Target, own: 
 
 
 async def submit_retry(
-    service: Service, run_id: str, path: str | None, reason: str, target: Target | None, *, force: bool = False
-) -> None:
-    """Retry a run from `path`, on `target` or else on its own version. An interrupted run is resumed."""
+    service: Service,
+    run_id: str,
+    path: str | None,
+    reason: str,
+    target: Target | None,
+    *,
+    force: bool = False,
+    stale: StaleSteps | None = None,
+) -> Sequence[FileChange]:
+    """Retry a run from `path`, on `target` or else on its own version. An interrupted run is resumed.
+
+    `stale` is for the run's own version. Return those of its steps to rerun that had to be kept after all.
+    """
     summary = await service.summary(run_id)
+    rerun = stale.rerun if stale is not None and target is None else ()
+    is_upgraded = target is not None
     if target is not None:
-        upgrade = Upgrade(run_id, target.content.plan, target.content.base, (), reason, list(target.stale.reasons))
+        items = [change.step for change in target.stale.items]
+        upgrade = Upgrade(
+            run_id, target.content.plan, target.content.base, (), reason, list(target.stale.reasons), stale=items
+        )
         await service.submit(evolve(upgrade, path=path, force=force) if summary.status in FINAL else upgrade)
         if summary.status in FINAL:
-            return
+            return ()
+    elif rerun and summary.status in FINAL:
+        if await _try_retry(service, Retry(run_id, path, reason, force, stale=[change.step for change in rerun])):
+            return ()
+    elif stale is not None and rerun:
+        is_upgraded = await _try_restart(service, run_id, reason, list(stale.reasons))
+    if is_upgraded:
         summary = await service.summary(run_id)
+        rerun = ()
     if summary.status not in FINAL and summary.paused not in ("", MANUAL):
-        if target is None:  # resume it only if there is something to retry
+        if not is_upgraded:  # resume it only if there is something to retry
             check_retry(await read_for_retry(service, run_id, path), path)
         await service.submit(Resume(run_id))
-    if target is not None:  # the upgrade has restarted the parked steps of changed nodes
+    if is_upgraded:  # the upgrade has restarted the parked steps of changed nodes
         parked = parked_steps(await service.get(run_id, around=path or "", summarize=True))
         if not any(path in (None, step.path) for step in parked):
-            return
+            return ()
     await service.submit(Retry(run_id, path, reason, force))
+    return rerun
+
+
+async def _try_retry(service: Service, retry: Retry) -> bool:
+    """Submit a retry that names stale steps. Return False if the cluster is too old for that."""
+    try:
+        await service.submit(retry)
+    except (Rejected, UsageError) as error:
+        if getattr(error, "reason", "") != TOO_OLD and error.code != ErrorCode.UNSUPPORTED_OPERATION:
+            raise
+        return False
+    return True
+
+
+async def _try_restart(service: Service, run_id: str, reason: str, nodes: list[str]) -> bool:
+    """Rerun nodes of an unfinished run, which takes an upgrade to its own plan. Return False if that is refused."""
+    plan = (await service.get(run_id, brief=True)).plan
+    try:
+        await service.submit(Upgrade(run_id, plan, "", (), reason, nodes))
+    except (Denied, RunConflict, UsageError):
+        return False
+    return True
 
 
 @frozen
@@ -213,10 +270,14 @@ class PreparedRetry:
     path: str | None
     target: Target | None
     description: list[str]
+    stale: StaleSteps
 
 
-async def prepare_retry(reader: RunReader, *, run: str, step: str | None, upgrade: bool, flags: str) -> PreparedRetry:
+async def prepare_retry(
+    reader: RunReader, *, run: str, step: str | None, upgrade: bool, flags: str, policy: Policy = None
+) -> PreparedRetry:
     """Resolve the names on a command line, and describe the retry. Raises RunConflict if there is nothing to retry."""
+    from graft.use_cases.analysis.stale_steps import describe_changes, stale_in_retry
     from graft.use_cases.changed_flows import describe_python_changes
 
     run_id = await resolve_run_id(reader, run)
@@ -224,12 +285,15 @@ async def prepare_retry(reader: RunReader, *, run: str, step: str | None, upgrad
     view = await read_for_retry(reader, run_id, path)
     if upgrade:
         with TemporaryDirectory(prefix="graft-") as scratch:
-            files = VersionFiles(reader, Path(scratch), may_import=True)
+            files = VersionFiles(reader, Path(scratch), may_import=True, policy=policy)
             target = await find_target(reader, view, path, 0, files.find_stale)
         if target is not None:
             preview = await preview_on_version(reader, view, path, target)
-            return PreparedRetry(run_id, path, target, list(_describe_preview(view, preview)))
-    lines = describe_retry(view, path, await read_retry_effect(reader, view, path))
+            return PreparedRetry(run_id, path, target, list(_describe_preview(view, preview)), target.stale)
+    effect = await read_retry_effect(reader, view, path)
+    stale = await stale_in_retry(reader, view, path, policy)
+    lines = describe_retry(view, path, effect, [change.step for change in stale.rerun])
+    lines += (f"  stale, so it runs again: {text}" for text in describe_changes(stale.rerun))
     versions = await read_versions(reader, view)
     if versions.can_upgrade:
         command = f"graft retry {run_id}{f' --from {quote(path)}' if path else ''} --upgrade{flags}"
@@ -238,7 +302,7 @@ async def prepare_retry(reader: RunReader, *, run: str, step: str | None, upgrad
         lines.append(f"  moves to the current release, {versions.new_release}")
     if not (versions.can_upgrade and versions.own):  # otherwise the edits have probably been deployed
         lines += await describe_python_changes(reader, view)
-    return PreparedRetry(run_id, path, None, lines)
+    return PreparedRetry(run_id, path, None, lines, stale)
 
 
 def _describe_preview(run: RunView, preview: RetryPreview) -> Iterator[str]:

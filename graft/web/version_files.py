@@ -20,7 +20,7 @@ from graft.api.deployments import Deploy
 from graft.api.protocol import RunReader
 from graft.api.runs import RunView
 from graft.use_cases.analysis.deployment_changes import read_file
-from graft.use_cases.analysis.upgrade_files import StaleSteps
+from graft.use_cases.analysis.stale_steps import StaleSteps
 from graft.use_cases.retries import FindStale, VersionFiles
 
 T = TypeVar("T")

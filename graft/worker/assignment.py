@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from graft.expressions import ProgramCache
 
 MAX_DEPENDENCY_BYTES: Final = 512 << 10  # of a cached result, encoded
+MAX_FOOTPRINT_BYTES: Final = 64 << 10
 
 _ANY_FUNCTION: Final = Node(FUNCTION_NAME, PythonAction("", role="flow"))
 
@@ -42,7 +43,7 @@ class CacheHit(msgspec.Struct, frozen=True):
     dependencies: KeyParts = ()  # see `graft.worker.cache.dependencies`
     has_dependents: bool = False  # a later step may rely on the files that this one writes
     key_digest: int = 0  # to report in the outcome
-    is_final: bool = False  # No step follows this one, so its files are what the user asked for.
+    is_final: bool = False  # No step follows this one. Only the workers of release 0.5 read this.
 
 
 CacheLookup = Callable[[KeyParts, Callable[[CacheHit | None], None]], None]
@@ -126,6 +127,7 @@ class Assignment(msgspec.Struct, frozen=True, eq=False):
     on_timer: Callable[[Timer], None] | None = None  # notifies the parent process that a timer starts, on any thread
     offer: ContinuationOffer | None = None  # set if its flow waits for nothing else
     start_context: StoredContext = ()
+    is_preview: bool = False  # it only looks up its result for a dry run, and so must not write any file
 
     def offered_function(self) -> Assignment:
         """Return a stand-in for the activation that `offer` allows, against which its outcome is validated."""
@@ -180,6 +182,7 @@ class Outcome(msgspec.Struct, frozen=True, eq=False, omit_defaults=True):
     thread: int = 0  # see `AttemptSettled`; set only on the member
     reclaim_ms: int = 0  # how long the worker of a lost attempt has to reclaim it; set only on the member
     continuation: Continuation | None = None  # set if the call's flow has already read this result
+    footprint: bytes = b""  # see `graft.worker.cache.footprints`
 
     def stored_hashes(self) -> set[str]:
         """Return the hashes of the stored files that recording it would reference."""
@@ -194,7 +197,7 @@ class Outcome(msgspec.Struct, frozen=True, eq=False, omit_defaults=True):
 
     @property
     def is_only_a_value(self) -> bool:
-        """True if only the status and the value need to be recorded."""
+        """True if only the status, the value and the footprint need to be recorded."""
         return not (self.error or self.state or self.cache_key or self.source or self.artifacts or self.adds)
 
 

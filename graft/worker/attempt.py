@@ -46,6 +46,7 @@ from graft.worker.secrets import MASKED, PREFIX
 from graft.worker.spilled_inputs import InputLoader
 
 if TYPE_CHECKING:
+    from graft.worker.cache.footprint_recorder import FootprintRecorder
     from graft.worker.files.output_claim import OutputClaim
     from graft.worker.logs.redaction import Redactor
     from graft.worker.python.current_step import PythonStep
@@ -113,6 +114,7 @@ class RunningAttempt:
         self.adds: bytes | None = None  # the nodes that it adds to its run, as JSON
         self.warning = ""  # the first
         self.has_masked_value = False  # see `mask_value`
+        self.footprint: FootprintRecorder | None = None  # unless the attempt records none
         self._files: StepFiles | None = None
         self._emitter: Emitter | None = None
         self._has_discarded_chunks = False
@@ -163,6 +165,15 @@ class RunningAttempt:
         """The claim on the attempt's output paths, if any."""
         return None if self._files is None else self._files.claim
 
+    @property
+    def returns_paths(self) -> bool:
+        """True if the strings in its function's result may name files that it wrote."""
+        return self._files is not None and self._files.returns_paths
+
+    def is_staged(self, path: Path) -> bool:
+        """Return whether a path is a private copy of a stored file."""
+        return self._files is not None and path in self._files.staged
+
     async def record_result(self, result: bytes) -> None:
         """See `StepFiles.record_result`."""
         if self._files is not None:
@@ -192,7 +203,7 @@ class RunningAttempt:
         )
 
     def close(self) -> None:
-        self.python_step = self.completion = None  # break the reference cycles
+        self.python_step = self.completion = self.footprint = None  # break the reference cycles
         if self._emitter is not None:
             self._emitter.close()
         if self.heartbeat is not None:

@@ -9,6 +9,7 @@ from graft.expressions import Tree, free_vars
 from graft.plan import Node
 from graft.plan.actions import Action, PythonAction, evaluated_fields
 from graft.plan.calls import JOURNAL, needs_coroutine
+from graft.plan.records import PASSED_MARK
 from graft.worker.failures import StepFailure
 from graft.worker.secrets import PREFIX
 
@@ -45,10 +46,15 @@ def field_values(action: Action, evaluate: Callable[[Tree], Any], *, only_litera
 
 
 def secret_arguments(action: PythonAction) -> tuple[str, ...]:
-    """Return the names of the arguments that use a declared secret."""
+    """Return the names of the arguments that use a declared secret.
+
+    One that fills a param does not count, so that a sub-flow's task gets the same type from every caller.
+    """
     entries = action.with_[1:] if action.with_[0] == "dict" else ()
     return tuple(
-        str(name[1]) for name, tree in entries if any(variable.startswith(PREFIX) for variable in free_vars(tree))
+        str(name[1])
+        for name, tree in entries
+        if any(variable.startswith(PREFIX) and PASSED_MARK not in variable for variable in free_vars(tree))
     )
 
 

@@ -55,11 +55,11 @@ class SecretResolver:
     def redaction_warnings(self, secrets: Mapping[str, DeclaredSecret], base: Path) -> list[str]:
         """Return a warning for each available secret that is too short or too common to redact."""
         warnings = []
-        for name, secret in sorted(secrets.items()):
+        for _, secret in sorted(secrets.items()):
             with contextlib.suppress(StepFailure):
                 text = self.resolve(secret, base)
                 if text and is_too_short(text):
-                    warnings.append(unredacted_warning(f"the secret {name}", text))
+                    warnings.append(unredacted_warning(f"the secret {secret.declared_name}", text))
         return warnings
 
     def redactor(self, secrets: Mapping[str, DeclaredSecret], base: Path, hidden: frozenset[str]) -> Redactor | None:
@@ -97,4 +97,4 @@ class SecretResolver:
 
 
 def _missing(secret: DeclaredSecret, reason: str) -> StepFailure:
-    return StepFailure("expression", f"the secret {secret.name} is not available", reason)
+    return StepFailure("expression", f"the secret {secret.declared_name} is not available", reason)

@@ -25,6 +25,7 @@ from graft.usercode import Skip, TargetProblem
 from graft.usercode.source_tracking import is_edited
 from graft.worker.assignment import Assignment, Outcome, Settle
 from graft.worker.attempt import RunningAttempt
+from graft.worker.cache.footprint_recorder import FootprintRecorder, has_footprint
 from graft.worker.cache.lookup import run_cached
 from graft.worker.failures import AttemptLost, StepDeferred, StepFailure, StepSkipped
 from graft.worker.heartbeat import ProgressNote
@@ -162,9 +163,27 @@ class Worker:
             attempt.settle(attempt.assignment, attempt.with_artifacts(outcome).with_heartbeat(attempt.heartbeat_value))
 
     async def _run(self, attempt: RunningAttempt) -> Outcome:
+        self._resources.attempts.add(attempt)
+        if self._mock_handler is None and not self._resources.settings.is_job and has_footprint(attempt.assignment):
+            attempt.footprint = FootprintRecorder(attempt)
+        try:
+            outcome = await self._run_to_outcome(attempt)
+            # The attempt's scope has ended, so no cancellation discards the outcome. Its files are still locked.
+            if attempt.footprint is not None and not outcome.footprint and outcome.status != "lost":
+                outcome = replace(outcome, footprint=await attempt.footprint.finish(outcome))
+        finally:
+            if attempt.claim is not None:
+                await attempt.claim.release()  # noqa: ASYNC102 - it is shielded
+            if attempt.python_step is not None:
+                self._resources.output_capture.detach(attempt.python_step)
+                attempt.python_step.stop_observing()
+            attempt.close()
+            self._resources.attempts.remove(attempt)
+        return outcome
+
+    async def _run_to_outcome(self, attempt: RunningAttempt) -> Outcome:
         assignment = attempt.assignment
         outcome: Outcome | None = None
-        self._resources.attempts.add(attempt)
         try:
             with attempt.scope:
                 await trio.lowlevel.checkpoint_if_cancelled()  # the step itself may have no checkpoint
@@ -200,14 +219,6 @@ class Worker:
             outcome = self._failure_outcome(attempt, error)  # the step re-raised a stale Cancelled
         except BaseException as error:
             outcome = self._failure_outcome(attempt, error)
-        finally:
-            if attempt.claim is not None:
-                await attempt.claim.release()  # noqa: ASYNC102 - it is shielded
-            if attempt.python_step is not None:
-                self._resources.output_capture.detach(attempt.python_step)
-                attempt.python_step.stop_observing()
-            attempt.close()
-            self._resources.attempts.remove(attempt)
         return outcome
 
     async def _execute(self, attempt: RunningAttempt) -> Outcome:
@@ -226,6 +237,8 @@ class Worker:
                 or assignment.may_read_shared_results()
             ):
                 await attempt.files.claim_outputs()
+            if attempt.footprint is not None and not isinstance(action, PythonAction):
+                await attempt.footprint.watch_command()
             try:
                 value = await (self._mock_handler or self._handlers[type(action)])(attempt, action)
             except (AttemptLost, StepSkipped, Skip):

@@ -38,7 +38,7 @@ from graft_dsl.checks.dependencies import (
 )
 from graft_dsl.checks.effects import is_undone_after_timeout
 from graft_dsl.checks.reachability import PresenceAnalysis
-from graft_dsl.checks.secrets import NO_SECRETS, may_be_secret
+from graft_dsl.checks.secrets import NO_SECRETS, PASSING_HINT, is_passed_secret, may_be_secret
 from graft_dsl.declarations import BlockDecl, Expr, FlowDecl, NodeDecl
 from graft_dsl.diagnostics import MAX_SUGGESTIONS, NoteAt
 from graft_dsl.expressions import ExpressionScope, Problem, check, facts
@@ -83,6 +83,7 @@ _IN_HOOKS = (
     "hooks can read `params` and `run`, but not nodes; `success` has `run.outputs`, and `failure` and `give_up` have "
     "`run.error`"
 )
+_FILES_HINT = "pass the files as the whole value of an `env` variable, which gets the paths of their copies as JSON"
 _NAMED_NODE = re.compile(r"nodes\[\s*['\"]([^'\"]*)")
 
 
@@ -136,21 +137,39 @@ class ExpressionTyper:
         subject: str,
         *,
         or_file: bool = False,
+        or_files: bool = False,
     ) -> None:
-        """Require each expression to be convertible to a string, or to be a file if `or_file`."""
+        """Require each expression to be convertible to a string.
+
+        `or_file` also allows a file, and `or_files` a list or a table that contains files.
+        """
         for expr in exprs:
             if expr.constant:
                 continue
             actual = self.type_of(block, node, expr)
-            if head(actual) not in TEXT_HEADS and not (or_file and actual == FILE):
+            if head(actual) in TEXT_HEADS or (or_file and actual == FILE):
+                continue
+            has_files = self.contains_files(block, node, expr)
+            if not (or_files and has_files):
                 self.flow.report.error(
                     "GR304",
                     f"{subject} must be a string, and {_noun(actual)} is not converted automatically",
                     expr.at,
                     expected="a string, a number or a boolean",
                     got=render_type(actual),
-                    suggestion=_string_conversion_hint(expr, actual),
+                    suggestion=_FILES_HINT if has_files else _string_conversion_hint(expr, actual),
                 )
+
+    def contains_files(self, block: BlockDecl | None, node: NodeDecl | None, expr: Expr) -> bool:
+        """Return whether a checked expression is a list or a table with files in it."""
+        if expr.type == FILE or head(expr.type) not in ("list", "table", "record"):
+            return False
+        types = {"": expr.type}
+        if expr.type in (("list", "any"), ("table", "any")) and expr.parsed is not None:
+            # Files that are mixed with other values lose their type, as in `['--in'] + build.out`.
+            for ref in expr.parsed.refs:
+                self.bind_variable(block, node, expr, ref, types, set())
+        return any(as_received(type_) != type_ for type_ in types.values())
 
     def type_of(
         self, block: BlockDecl | None, node: NodeDecl | None, expr: Expr, expected: Any = None, subject: str = ""
@@ -221,7 +240,7 @@ class ExpressionTyper:
         absent: set[str] = set()
         for ref in parsed.refs if self.only is None else ():
             self.bind_variable(block, node, expr, ref, types, absent)
-        forbidden = {} if may_be_secret(expr.key, node) else NO_SECRETS
+        forbidden = {} if may_be_secret(expr.key, node) or is_passed_secret(node, expr) else NO_SECRETS
         nodes = VisibleNodes(block, quiet=self.flow.report.errors > MAX_SUGGESTIONS)
         self.check_file_interpolation(expr, types)
         scope = ExpressionScope(types, absent, nodes, forbidden, self.non_null_paths(block, node, expr.key))
@@ -327,10 +346,13 @@ class ExpressionTyper:
     ) -> None:
         """Report an expression problem, adding notes from the surrounding flow."""
         code, message = problem.code, problem.message
+        suggestion = problem.suggestion
         notes: list[NoteAt] = []
         is_hook = node is not None and self.flow.hooks.get(node.name) is node
         if code == "GR132" and subject:
             code, message = "GR303", f"wrong type for {subject}"
+        if code == "GR124" and node is not None and node.kind == "flow" and expr.key == "with":
+            suggestion = PASSING_HINT
         if code == "GR123" and block is not None:
             notes = self.explain_absence(block, node, expr.parsed.text[problem.start : problem.end])
         if code == "GR120" and self.only is not None:
@@ -346,7 +368,7 @@ class ExpressionTyper:
             span=(problem.start, problem.end),
             expected=problem.expected,
             got=problem.got,
-            suggestion=problem.suggestion,
+            suggestion=suggestion,
             notes=notes,
         )
 

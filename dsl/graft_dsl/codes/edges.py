@@ -64,7 +64,10 @@ CODES: tuple[Code, ...] = (
     code(
         "GR204",
         "unreachable node",
-        "The node's join can never be satisfied: its dependencies are mutually exclusive, or the scope fails first.",
+        """
+        The node's join can never be satisfied: its dependencies are mutually exclusive, or the scope fails first. To
+        run a node after a failure that still fails the run, put it in `finally`, where `when` can test `run.status`.
+        """,
         """
         [nodes.a]
         run = 'true'
@@ -202,7 +205,8 @@ CODES: tuple[Code, ...] = (
         Another rule always takes precedence. A node whose dependencies were all skipped is skipped too, so its
         `default()` is never used. `retry.never` overrides `retry.on`. The first matching catch wins. An outer timeout
         fires before a longer inner one. By default a node is skipped when a dependency fails, so a `when` that tests
-        for that failure is never evaluated.
+        for that failure is never evaluated. An unhandled failure stops even a node with `join = "all_done"`, so a
+        report or a teardown belongs in `finally`.
         """,
         """
         [params.fast]
@@ -443,5 +447,23 @@ CODES: tuple[Code, ...] = (
         value = '${ late.status == "succeeded" }'
         """,
         fix=("value = true\n        [nodes.expired]\n        ", ""),
+    ),
+    code(
+        "GR225",
+        "invalid `targets`",
+        """
+        `targets` names top-level nodes. A run has only those, their dependencies and their handlers, so `[outputs]`
+        cannot read any other node.
+        """,
+        """
+        targets = ['build']
+        [nodes.build]
+        run = 'true'
+        [nodes.docs]
+        run = 'true'
+        [outputs]
+        pages = '${ docs.out }'
+        """,
+        fix=("targets = ['build']", "targets = ['build', 'docs']"),
     ),
 )

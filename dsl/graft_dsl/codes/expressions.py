@@ -136,8 +136,8 @@ CODES: tuple[Code, ...] = (
         "GR124",
         "variable not allowed here",
         "Secrets are allowed only in `env`, `headers`, `bearer`, `stdin`, an HTTP `url` and the `with` of a Python "
-        "function, to keep"
-        " them out of results, logs and keys.",
+        "function, to keep them out of results, logs and keys. A secret can also be the whole value of a sub-flow's "
+        "secret param, if the sub-flow uses that param only in these places.",
         "[secrets.token]\nenv = 'TOKEN'\n[nodes.a]\nvalue = '${ secrets.token }'",
         "[secrets.token]\nenv = 'TOKEN'\n[nodes.a]\nrun = 'true'\nenv = { TOKEN = '${ secrets.token }' }",
     ),

@@ -46,7 +46,8 @@ CODES: tuple[Code, ...] = (
         "expected a string",
         """
         Environment variables, arguments, headers and standard input must be strings. Lists and tables are not converted
-        implicitly: use `json(x)` or `join(x, ',')`, or select a field.
+        implicitly: use `json(x)` or `join(x, ',')`, or select a field. A list of files is the exception: pass it as
+        it is in `env` or `exec`, so that the command gets stored copies.
         """,
         """
         [nodes.a]

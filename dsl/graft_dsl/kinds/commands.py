@@ -65,7 +65,7 @@ def check_command(checks: CheckContext, block: BlockDecl, node: NodeDecl) -> Any
     env = keys.get("env")
     if env is not None:
         _check_names(checks, env)
-        typing.expect_strings(block, node, env.items.values(), "an environment variable", or_file=True)
+        typing.expect_strings(block, node, env.items.values(), "an environment variable", or_file=True, or_files=True)
     if "stdin" in keys:
         typing.expect_strings(block, node, [keys["stdin"]], "`stdin`", or_file=True)
     check_artifacts(checks, block, node)

@@ -18,7 +18,7 @@ from graft_dsl.suggest import quoted
 def check(checks: CheckContext, block: BlockDecl, node: NodeDecl) -> Any:
     argv = node.keys.get("exec")
     if argv is not None and isinstance(argv.items, list):
-        checks.typing.expect_strings(block, node, argv.items, "an argument", or_file=True)
+        checks.typing.expect_strings(block, node, argv.items, "an argument", or_file=True, or_files=True)
         _check_program(checks, node, argv.items)
     elif argv is not None:
         checks.typing.type_of(block, node, argv, ("list", "any"))

@@ -6,6 +6,8 @@ from typing import Any
 
 from graft.plan.actions import FlowAction
 from graft_dsl.checks.arguments import check_arguments
+from graft_dsl.checks.passed_secrets import check_passed_secrets
+from graft_dsl.checks.secrets import secret_name
 from graft_dsl.declarations import MISSING, BlockDecl, NodeDecl
 from graft_dsl.grammar.modifiers import WITH
 from graft_dsl.grammar.node_kind import CheckContext, NodeKind
@@ -22,12 +24,15 @@ def check(checks: CheckContext, block: BlockDecl, node: NodeDecl) -> Any:
         return "any"
     parameters = {name: (param.type, param.default is MISSING) for name, param in node.flow.params.items()}
     check_arguments(checks, block, node, parameters, False, f"the flow {quoted(node.flow.name)}")
+    check_passed_secrets(checks.flow, node)
     return node.flow.result or "any"
 
 
 def build(node: NodeDecl, numbers: dict[int, int]) -> FlowAction:
-    assert node.flow is not None
-    return FlowAction(numbers[id(node.flow.root)], tree(node.keys.get("with")) or EMPTY)
+    arguments = tree(node.keys.get("with")) or EMPTY
+    # The sub-flow's steps read a secret themselves (`graft_dsl.secret_bindings`).
+    entries = (entry for entry in arguments[1:] if secret_name(entry[1]) is None)
+    return FlowAction(numbers[id(node)], ("dict", *entries))
 
 
 KIND = NodeKind(

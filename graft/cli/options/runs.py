@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
@@ -85,6 +85,16 @@ def run_argument(*, required: bool = True) -> Callable[[F], F]:
 def runs_argument() -> Callable[[F], F]:
     """Add one or more RUN arguments, passed as `runs`."""
     return click.argument("runs", metavar="RUN...", nargs=-1, required=True, type=RunName())
+
+
+STALE_VARIABLE: Final = "GRAFT_STALE"
+
+stale_option = click.option(
+    "--stale",
+    type=click.Choice(["rerun", "keep", "fail"]),
+    envvar=STALE_VARIABLE,
+    help="What to do about finished steps whose files have changed.",
+)
 
 
 def continuing_options(command: F) -> F:

@@ -2,24 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
+import attrs
+
 from graft.cli.render.styles import Span
-from graft.formatting import format_value, truncate
+from graft.formatting import format_value, join_names, truncate
 from graft.plan import Plan
+from graft.safe_text import plain_text
 from graft.use_cases.analysis.outline import caught_by, describe_node, stage_numbers, walk
 from graft.use_cases.analysis.plan_diff import PlanChange
 
 if TYPE_CHECKING:
+    from graft.use_cases.analysis.cache_forecast import Forecast, StepForecast
     from graft.use_cases.analysis.selection import Selection
 
 HIDDEN = "***"
 MAX_SHOWN = 60
+MAX_REASONS = 3  # of one node
 SIGNS = {"added": ("+", "green"), "removed": ("-", "red"), "changed": ("~", "yellow")}
 
 
-def outline(plan: Plan, selection: Selection | None = None) -> Iterator[list[Span]]:
+def outline(plan: Plan, selection: Selection | None = None, forecast: Forecast | None = None) -> Iterator[list[Span]]:
     numbers, caught = stage_numbers(plan), caught_by(plan)
     for depth, path, node, is_final in walk(plan):
         fate = selection_status(path, selection)
@@ -36,16 +42,35 @@ def outline(plan: Plan, selection: Selection | None = None) -> Iterator[list[Spa
             spans.append((f"  after {', '.join(node.needs)}", "dim"))
         if is_final:
             spans.append(("  finally", "dim"))
+        steps = (forecast or {}).get(path, ())
+        if steps:
+            is_reused = all(step.fate == "reused" for step in steps)
+            spans.append((f"  {_summarize_forecast(path, steps)}", "green" if is_reused else "yellow"))
         yield spans
+        for step in [step for step in steps if step.reason][:MAX_REASONS]:
+            yield [("  " * (depth + 4), ""), (plain_text(f"{step.path}: {step.reason}"), "dim")]
     for hook in plan.hooks:
         yield [("  ", ""), (f"on.{hook.name}", "bold"), (f"  {hook.kind}  {describe_node(hook)}  hook", "dim")]
 
 
-def outline_records(plan: Plan, selection: Selection | None = None) -> Iterator[dict[str, Any]]:
+def _summarize_forecast(path: str, steps: Sequence[StepForecast]) -> str:
+    """Say what would become of a cached node, with counts if it has items."""
+    after = sorted({name for step in steps for name in step.after})
+    undecided = f"decided after {join_names(after)} run{'s' * (len(after) == 1)}" if after else "decided later"
+    phrases = {"reused": "cached", "run": "would run", "undecided": undecided}
+    if steps[0].path == path:
+        return phrases[steps[0].fate]
+    counts = Counter[str](step.fate for step in steps)
+    return ", ".join(f"{counts[fate]} {phrase}" for fate, phrase in phrases.items() if counts[fate])
+
+
+def outline_records(
+    plan: Plan, selection: Selection | None = None, forecast: Forecast | None = None
+) -> Iterator[dict[str, Any]]:
     """Yield one JSON record per node, in dependency order, for `graft run --dry-run --json`."""
     numbers = stage_numbers(plan)
     for _, path, node, is_final in walk(plan):
-        yield {
+        record = {
             "type": "node",
             "path": path,
             "lane": numbers[path],
@@ -57,6 +82,9 @@ def outline_records(plan: Plan, selection: Selection | None = None) -> Iterator[
             "repeated": node.repeat is not None,
             "fate": selection_status(path, selection),
         }
+        if forecast and path in forecast:
+            record["cache"] = [attrs.asdict(step) for step in forecast[path]]
+        yield record
     for hook in plan.hooks:
         yield {"type": "hook", "event": hook.name, "kind": hook.kind}
 

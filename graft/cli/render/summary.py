@@ -28,6 +28,7 @@ from graft.formatting import join_names, truncate
 from graft.plan import peers
 from graft.plan.apps import FIX_RELEASE_HINT, start_worker_hint
 from graft.plan.calls import NEEDS_KEYS, REQUEST_PREFIX, sending_command
+from graft.plan.partial_runs import outputs_of
 from graft.plan.tags import displayed
 from graft.plan.undo_blocks import undone_path
 from graft.safe_text import plain_text
@@ -38,7 +39,9 @@ from graft.statuses import (
     CACHED,
     DEADLINE,
     FINAL,
+    NOT_SELECTED,
     NOT_UNDONE,
+    REUSED,
     SIGNAL,
     STORE_FULL,
     WARNING_PREFIX,
@@ -73,6 +76,18 @@ async def fetch_log_tails(source: RunReader, view: RunView, verbosity: Verbosity
     return tails
 
 
+def skipped_target_warnings(view: RunView) -> Iterator[str]:
+    """Describe the nodes that `--up-to` or `--only` has named, but that a successful run has skipped."""
+    if view.status != "succeeded":
+        return
+    is_partial = any(step.reason in (NOT_SELECTED, REUSED) for step in view.steps)
+    for step in view.steps:
+        is_named = step.node in view.plan.up_to or (is_partial and view.plan.root.outputs == outputs_of(step.node))
+        if is_named and step.status == "skipped":
+            reason = f": {display_reason(plain_text(step.reason))}" if step.reason else ""
+            yield f"the target {step.node} was skipped{reason}"
+
+
 def _step_warnings(view: RunView) -> list[str]:
     """Return the distinct warnings of a run's steps, each with the first step that has it."""
     paths: dict[str, str] = {}
@@ -94,6 +109,7 @@ def print_summary(
     view: RunView,
     code: int,
     tails: Tails,
+    cache_misses: Sequence[str] = (),
     *,
     flags: str = "",
     persistent: bool = True,
@@ -108,8 +124,10 @@ def print_summary(
         note(paint("  " + display_reason(plain_text(view.reason)), "yellow"))
     for warning in view.warnings:
         note(paint(f"  warning: {warning}", "yellow"))
-    for warning in _step_warnings(view):
+    for warning in (*_step_warnings(view), *skipped_target_warnings(view)):
         note(paint(f"  warning: {warning}", "yellow"))
+    for text in cache_misses:
+        note(paint(f"  {text}", "dim"))
     if undone := undone_steps(view.steps):
         note(paint(f"  undone: {join_names(undone)}", "dim"))
     if code in (exit_codes.WAITING, exit_codes.UNCERTAIN):

@@ -136,6 +136,8 @@ class Confinement(Stage):
         assignment = attempt.assignment
         if (user := self.users.user_of(assignment.run_id)) is None:
             return outcome
+        # A retry through the member would open the files that a footprint names, with privileges that the run lacks.
+        outcome = replace(outcome, footprint=b"")
         if outcome.lacks or _output_hashes(outcome):
             return Wait(partial(self._transfer, self._accounts[user.uid], assignment, outcome), inf)
         self._accounts[user.uid].started_at.pop((assignment.key, assignment.token), None)

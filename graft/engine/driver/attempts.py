@@ -92,6 +92,7 @@ class JobRunner(Protocol):
 class _PendingOutcome(NamedTuple):
     size: int
     result: AttemptSettled | Success
+    footprint: bytes = b""  # of a `Success`
 
 
 class Attempts:
@@ -311,6 +312,8 @@ class Attempts:
             outcome = replace(outcome, is_permanent=False)
         if outcome.heartbeat is not None and (assignment.job or version < AttemptSettled.field_versions["heartbeat"]):
             outcome = replace(outcome, heartbeat=None)
+        if outcome.footprint and version < AttemptSettled.field_versions["footprint"]:
+            outcome = replace(outcome, footprint=b"")
         if outcome.cache_key or outcome.key_digest:
             outcome = self._with_needed_keys(assignment, outcome, version)
         if outcome.adds is not None:
@@ -330,7 +333,7 @@ class Attempts:
         elif assignment.undoes_replaced and outcome.error is not None:
             outcome = replace(outcome, error=evolve(outcome.error, title=f"{outcome.error.title} ({REPLACED_ITEM})"))
         size = len(outcome.value or b"") + len(outcome.state or b"") + len(outcome.adds or b"")
-        size += sum(len(name) + len(digest) for name, digest in outcome.dependencies)
+        size += sum(len(name) + len(digest) for name, digest in outcome.dependencies) + len(outcome.footprint)
         result: AttemptSettled | Success
         if status != "succeeded" or not outcome.is_only_a_value or cost:
             result = self._settle_command(assignment, outcome, status, cost)
@@ -350,7 +353,7 @@ class Attempts:
                 size += len(prediction.adds) + len(prediction.value or b"")
         self._settling[(assignment.key, assignment.token)] = size
         self.unrecorded_bytes += size
-        self._enqueue((assignment.key, assignment.token), _PendingOutcome(size, result))
+        self._enqueue((assignment.key, assignment.token), _PendingOutcome(size, result, outcome.footprint))
 
     def _enqueue(self, attempt: tuple[StepKey, int], outcome: _PendingOutcome) -> None:
         if self._chunks.is_pending(attempt):
@@ -393,6 +396,7 @@ class Attempts:
             has_committed=outcome.has_committed,
             reclaim_ms=outcome.reclaim_ms if status == "lost" else 0,
             thread=outcome.thread,
+            footprint=outcome.footprint,
             heartbeat=None if outcome.heartbeat is None else LastHeartbeat(assignment.generation, outcome.heartbeat),
             **self._time.stamp(),
         )
@@ -418,14 +422,15 @@ class Attempts:
     def _next_command(self) -> Command:
         """Pop the oldest outcome, batched with any that can share its log entry."""
         waiting = self._waiting
-        size, first = waiting.popleft()
+        size, first, footprint = waiting.popleft()
         self._waiting_bytes -= size
         if isinstance(first, AttemptSettled):
             return first
         successes, limit = [first], MAX_BATCH_SIZE if waiting and self.may_batch() else 1
+        footprints = [footprint]
         runs = {first.run}
         while waiting and len(successes) < limit:
-            next_size, result = waiting[0]
+            next_size, result, next_footprint = waiting[0]
             size += next_size
             runs.add(result.run)
             if size > MAX_BATCH_BYTES or len(runs) > MAX_BATCH_RUNS or isinstance(result, AttemptSettled):
@@ -433,8 +438,11 @@ class Attempts:
             waiting.popleft()
             self._waiting_bytes -= next_size
             successes.append(result)
+            footprints.append(next_footprint)
         stamp = self._time.stamp()
-        return SucceedAttempts(tuple(successes), **stamp) if len(successes) > 1 else as_settled(first, **stamp)
+        if len(successes) == 1:
+            return as_settled(first, footprint, **stamp)
+        return SucceedAttempts(tuple(successes), tuple(footprints) if any(footprints) else (), **stamp)
 
 
 def _downgrade_to_failure(outcome: Outcome, version: int) -> Outcome:

@@ -306,7 +306,7 @@ def _rerun_set(s: State, scope: Scope, ordinals: set[int], named: Step | None) -
     inner_scopes = [s.scopes[scope.run, step.child] for step in inside if step.child != NONE]
     undone = undo.delete_undo_scopes(s, inner_scopes, inside)
     from_step = None if named is None else (named.scope, named.ordinal)
-    return reopen.select_steps(s, s.run_of(scope), undone, from_step)
+    return reopen.select_steps(s, s.run_of(scope), undone, [from_step])
 
 
 def _replace_journal(s: State, scope: Scope, plan: Rewind) -> None:

@@ -7,6 +7,7 @@ contain such reruns are reopened. A `once` step never reruns automatically; it b
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterable
 from typing import Final
 
 from graft.engine import calls, deferred_failures, items, loops, scopes, shared_state, steps, undo
@@ -54,23 +55,22 @@ def retry(s: State, command: RetryRun) -> str | None:
     if run.status == "succeeded" and command.ordinal == NONE:
         return "the run succeeded: name a step to run again from"
     from_step = None if command.ordinal == NONE else (command.scope, command.ordinal)
-    if conflict := check_from_step(s, run, from_step) or admission.check_reopen(s, run, from_step):
+    if conflict := check_from_step(s, run, from_step, *command.stale) or admission.check_reopen(s, run, from_step):
         return conflict
     undo.save_inputs(s, run.no, command.undo_inputs)
-    next_generation(s, run, command.note or REOPENED, from_step)
+    next_generation(s, run, command.note or REOPENED, from_step, stale=command.stale)
     return None
 
 
-def check_from_step(s: State, run: Run, from_step: tuple[int, int] | None) -> str | None:
-    """Return a rejection reason if the run cannot rerun from this `(scope, ordinal)`."""
-    if from_step is None:
-        return None
-    if run.status not in FINAL:
-        return "it has not finished"
-    if (run.no, *from_step) not in s.steps:
-        return "that step never began"
-    if from_step[1] == UNDO or s.graph_of(s.scopes[run.no, from_step[0]]).role != "body":
-        return "that step belongs to another one, which it undoes or checks: name that"
+def check_from_step(s: State, run: Run, *from_steps: tuple[int, int] | None) -> str | None:
+    """Return a rejection reason if the run cannot rerun from each `(scope, ordinal)`."""
+    for scope, ordinal in filter(None, from_steps):
+        if run.status not in FINAL:
+            return "it has not finished"
+        if (run.no, scope, ordinal) not in s.steps:
+            return "that step never began"
+        if ordinal == UNDO or s.graph_of(s.scopes[run.no, scope]).role != "body":
+            return "that step belongs to another one, which it undoes or checks: name that"
     return None
 
 
@@ -89,9 +89,14 @@ def _is_named(step: Step, command: RetryRun) -> bool:
 
 
 def next_generation(
-    s: State, run: Run, note: str, from_step: tuple[int, int] | None = None, change: ChangedNodes = NO_CHANGE
+    s: State,
+    run: Run,
+    note: str,
+    from_step: tuple[int, int] | None = None,
+    change: ChangedNodes = NO_CHANGE,
+    stale: Iterable[tuple[int, int]] = (),
 ) -> list[Step]:
-    """Reopen a finished run. `from_step` is the `(scope, ordinal)` of a step to rerun regardless of its status.
+    """Reopen a finished run. `from_step` and `stale` are the `(scope, ordinal)` of steps that rerun in any case.
 
     Returns the discarded steps that were the cleanup of an async flow.
     """
@@ -113,7 +118,7 @@ def next_generation(
         s.keys.hold(key, run_owner(run.no))
     answers.drop_early(s, run, lambda answer: answers.addressee(answer) is not None)
     undone = undo.delete_undo_scopes(s, s.scopes_of_run(run.no), s.steps_of_run(run.no))
-    rerun = select_steps(s, run, undone, from_step, change)
+    rerun = select_steps(s, run, undone, (from_step, *stale), change)
     _reopen(s, s.scopes[run.no, 0], rerun)
     peer_waits.reopen_signals(s, run, lambda closed: is_removed(s, run, closed))
     shared_state.rebuild(s, run)
@@ -124,7 +129,11 @@ def next_generation(
 
 
 def select_steps(
-    s: State, run: Run, undone: dict[int, set[int]], from_step: tuple[int, int] | None, change: ChangedNodes = NO_CHANGE
+    s: State,
+    run: Run,
+    undone: dict[int, set[int]],
+    from_steps: Iterable[tuple[int, int] | None],
+    change: ChangedNodes = NO_CHANGE,
 ) -> RerunSet:
     """Return the steps that run again even if they have succeeded, because they were undone, named or changed."""
     rerun = RerunSet(undone, s.steps_of_run(run.no), change)
@@ -133,7 +142,7 @@ def select_steps(
         for ordinal in sorted(ordinals):
             if s.steps[run.no, no, ordinal].earlier:
                 reset_step(s, s.steps[run.no, no, ordinal], rerun)
-    if from_step is not None:
+    for from_step in filter(None, from_steps):
         rerun.forced.setdefault(from_step[0], set()).add(from_step[1])
         rerun.open_ancestors(s, s.scopes[run.no, from_step[0]])
         rerun.name_ancestors(s, s.steps[run.no, *from_step])

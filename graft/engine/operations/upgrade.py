@@ -46,14 +46,14 @@ def upgrade(s: State, run: Run, command: UpgradeRun) -> str | None:
     analysis = _UpgradeAnalysis(s, run, s.plans[command.plan], ChangedNodes(command.rerun, command.inside))
     if rejection := _check_plan(s, run, analysis.graph) or analysis.check_compatibility():
         return rejection
-    if rejection := reopen.check_from_step(s, run, command.from_step):
+    if rejection := reopen.check_from_step(s, run, command.from_step, *command.stale):
         return rejection
     if run.status in FINAL:
         if conflict := admission.check_reopen(s, run, command.from_step):
             return conflict
         answers.drop_early(s, run, analysis.invalidates)
         _install_plan(s, run, command)
-        reopen.next_generation(s, run, command.note, command.from_step, analysis.change)
+        reopen.next_generation(s, run, command.note, command.from_step, analysis.change, command.stale)
         return None
     if run.status != "queued":
         return _upgrade_live(s, run, command, analysis)

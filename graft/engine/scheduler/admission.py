@@ -59,6 +59,8 @@ def start(s: State, run: Run, command: StartRun, overlap: Concurrency | None) ->
     run.priority = command.priority
     run.tenant = command.tenant
     run.context = command.context
+    run.max_parallel = command.max_parallel
+    run.keep_going = command.keep_going
     if _due_wall(s, command):
         scopes.create_root(s, run, command.params)
         _delay(s, run, command)
@@ -75,7 +77,7 @@ def start(s: State, run: Run, command: StartRun, overlap: Concurrency | None) ->
         if policy is not None:
             s.keys.hold(run.concurrency_key, run_owner(run.no))
         scope = scopes.create_root(s, run, command.params)
-        scopes.start_root(s, scope, dict(command.reused), frozenset(command.excluded))
+        scopes.start_root(s, scope, dict(command.reused), frozenset(command.excluded), command.reused_updates)
         return
     scopes.create_root(s, run, command.params)
     _enqueue(s, run, policy)

@@ -259,7 +259,7 @@ async def _open_engine(
                             _report_detached_jobs(host, notify)
                 nursery.cancel_scope.cancel()
         except BaseExceptionGroup as group:
-            raise _root_cause(group) from None
+            raise root_cause(group) from None
     finally:
         store.close()
 
@@ -289,7 +289,7 @@ async def _record_liveness(lock: Path) -> None:
         await trio.sleep(ALIVE_SECONDS)
 
 
-def _root_cause(group: BaseExceptionGroup[BaseException]) -> BaseException:
+def root_cause(group: BaseExceptionGroup[BaseException]) -> BaseException:
     """Unwrap an exception group, preferring a storage error because it causes the others."""
     storage, _ = group.split(StorageError)
     if storage is not None:

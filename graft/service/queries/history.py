@@ -32,12 +32,8 @@ from graft.api.runs import (
 )
 from graft.engine import Engine, Happened
 from graft.engine.commands import Command, decode_command
-from graft.engine.driver.state.cached_results import (
-    cached_views,
-    explain_cache_miss,
-    file_dependencies,
-    results_to_compare,
-)
+from graft.engine.driver.state.cache_misses import RAN_BECAUSE, MissContext, explain_cache_miss
+from graft.engine.driver.state.cached_results import cached_views, file_dependencies, results_to_compare
 from graft.engine.driver.state.hooks import lookup_of
 from graft.engine.driver.state.interaction_reader import InteractionReader
 from graft.engine.driver.state.loader import Loader
@@ -126,6 +122,14 @@ class RunReader:
         self.candidates: CandidateSource | None = None  # narrows searches
         self.checkpoint: Callable[[], Awaitable[None]] | None = None  # lets other tasks run during long scans
         self.expired_by = 0  # wall ms: waits that expired by then are shown as timed out before that is recorded
+
+    @property
+    def view(self) -> StateView:
+        return self._view
+
+    @property
+    def paths(self) -> Paths:
+        return self._paths
 
     def runs(
         self,
@@ -487,9 +491,13 @@ class RunReader:
             result = evolve(result, note=note if isinstance(note, str) else "")
         if node.cache is None:
             return result
-        cached, path = results_to_compare(self._view, self._name_of(scope, node)), self._paths.path(*key)
+        path = self._paths.path(*key)
+        cached = results_to_compare(self._view, self._name_of(scope, node), path)
         files = file_dependencies(cached, run, path, step.reason)
-        return evolve(result, why_ran=explain_cache_miss(cached, run, path), dependencies=files)
+        if step.reason.startswith(RAN_BECAUSE.removeprefix("it ")):  # Only the worker sees a missing output file.
+            return evolve(result, why_ran=f"it {step.reason}", dependencies=files)
+        context = MissContext(self._view, self._paths, self._values, key, node)
+        return evolve(result, why_ran=explain_cache_miss(cached, run, path, context), dependencies=files)
 
     def _name_of(self, scope: Scope, node: Node) -> str:
         """Return `FLOW/GROUP/NODE`, matching the engine's name for the node."""

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from graft import raft
 from graft.engine import Applied, Happened
-from graft.engine.commands import AttemptSettled, Command, RegisterPlan, SetStandbys, SucceedAttempts, as_settled
+from graft.engine.commands import AttemptSettled, Command, RegisterPlan, SetStandbys, SucceedAttempts
 from graft.engine.driver.environment import Capacity
 from graft.engine.graph import PlanGraph, plan_graph
 from graft.engine.records import MOCK_EXECUTOR
@@ -438,5 +438,6 @@ def bootstrap_cluster(plan: Plan, setup: ClusterSetup) -> BootstrappedCluster:
 def accepted_results(command: Command, applied: Applied) -> list[AttemptSettled]:
     """Return the attempt results that the engine accepted from a command."""
     if isinstance(command, SucceedAttempts):
-        return [as_settled(success) for success in command.successes if success.id not in applied.result]
+        pairs = zip(command.successes, command.settlements(), strict=True)
+        return [settled for success, settled in pairs if success.id not in applied.result]
     return [command] if isinstance(command, AttemptSettled) and applied.refused is None else []

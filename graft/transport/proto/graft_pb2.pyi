@@ -36,6 +36,7 @@ from graft.transport.proto.records_pb2 import AssessmentQuery as AssessmentQuery
 from graft.transport.proto.records_pb2 import RetryQuery as RetryQuery
 from graft.transport.proto.records_pb2 import RequestQuery as RequestQuery
 from graft.transport.proto.records_pb2 import StartedQuery as StartedQuery
+from graft.transport.proto.records_pb2 import FootprintQuery as FootprintQuery
 from graft.transport.proto.records_pb2 import RunOutline as RunOutline
 from graft.transport.proto.records_pb2 import ItemCounts as ItemCounts
 from graft.transport.proto.records_pb2 import ItemSlice as ItemSlice
@@ -50,6 +51,8 @@ from graft.transport.proto.records_pb2 import RetryEffect as RetryEffect
 from graft.transport.proto.records_pb2 import RequestView as RequestView
 from graft.transport.proto.records_pb2 import RequestSlice as RequestSlice
 from graft.transport.proto.records_pb2 import StartedSlice as StartedSlice
+from graft.transport.proto.records_pb2 import FootprintSlice as FootprintSlice
+from graft.transport.proto.records_pb2 import StepFootprint as StepFootprint
 from graft.transport.proto.records_pb2 import LogQuery as LogQuery
 from graft.transport.proto.records_pb2 import LogPosition as LogPosition
 from graft.transport.proto.records_pb2 import LogSlice as LogSlice
@@ -311,7 +314,7 @@ class BackupChunk(_message.Message):
     def __init__(self, data: _Optional[bytes] = ..., checksum: _Optional[str] = ..., size: _Optional[int] = ...) -> None: ...
 
 class StartRequest(_message.Message):
-    __slots__ = ("plan", "plan_hash", "params", "run_id", "base", "given", "excluded", "schedule", "moment", "no_cache", "retention", "message", "alias", "wait_seconds", "priority", "tenant", "delay_ms", "due_wall", "environment", "context", "token")
+    __slots__ = ("plan", "plan_hash", "params", "run_id", "base", "given", "excluded", "schedule", "moment", "no_cache", "retention", "message", "alias", "wait_seconds", "priority", "tenant", "delay_ms", "due_wall", "environment", "context", "token", "max_parallel", "keep_going", "inherited", "given_updates")
     class GivenEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -347,6 +350,10 @@ class StartRequest(_message.Message):
     ENVIRONMENT_FIELD_NUMBER: _ClassVar[int]
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
+    MAX_PARALLEL_FIELD_NUMBER: _ClassVar[int]
+    KEEP_GOING_FIELD_NUMBER: _ClassVar[int]
+    INHERITED_FIELD_NUMBER: _ClassVar[int]
+    GIVEN_UPDATES_FIELD_NUMBER: _ClassVar[int]
     plan: bytes
     plan_hash: str
     params: bytes
@@ -368,7 +375,11 @@ class StartRequest(_message.Message):
     environment: bytes
     context: _containers.ScalarMap[str, str]
     token: str
-    def __init__(self, plan: _Optional[bytes] = ..., plan_hash: _Optional[str] = ..., params: _Optional[bytes] = ..., run_id: _Optional[str] = ..., base: _Optional[str] = ..., given: _Optional[_Mapping[str, bytes]] = ..., excluded: _Optional[_Iterable[str]] = ..., schedule: _Optional[str] = ..., moment: _Optional[int] = ..., no_cache: bool = ..., retention: _Optional[_Union[Retention, _Mapping]] = ..., message: _Optional[_Union[StartMessage, _Mapping]] = ..., alias: _Optional[str] = ..., wait_seconds: _Optional[float] = ..., priority: _Optional[int] = ..., tenant: _Optional[str] = ..., delay_ms: _Optional[int] = ..., due_wall: _Optional[int] = ..., environment: _Optional[bytes] = ..., context: _Optional[_Mapping[str, str]] = ..., token: _Optional[str] = ...) -> None: ...
+    max_parallel: int
+    keep_going: bool
+    inherited: bytes
+    given_updates: bytes
+    def __init__(self, plan: _Optional[bytes] = ..., plan_hash: _Optional[str] = ..., params: _Optional[bytes] = ..., run_id: _Optional[str] = ..., base: _Optional[str] = ..., given: _Optional[_Mapping[str, bytes]] = ..., excluded: _Optional[_Iterable[str]] = ..., schedule: _Optional[str] = ..., moment: _Optional[int] = ..., no_cache: bool = ..., retention: _Optional[_Union[Retention, _Mapping]] = ..., message: _Optional[_Union[StartMessage, _Mapping]] = ..., alias: _Optional[str] = ..., wait_seconds: _Optional[float] = ..., priority: _Optional[int] = ..., tenant: _Optional[str] = ..., delay_ms: _Optional[int] = ..., due_wall: _Optional[int] = ..., environment: _Optional[bytes] = ..., context: _Optional[_Mapping[str, str]] = ..., token: _Optional[str] = ..., max_parallel: _Optional[int] = ..., keep_going: bool = ..., inherited: _Optional[bytes] = ..., given_updates: _Optional[bytes] = ...) -> None: ...
 
 class StartMessage(_message.Message):
     __slots__ = ("name", "data", "id", "is_request", "changed_fields")
@@ -555,7 +566,7 @@ class LogSliceRequest(_message.Message):
     def __init__(self, query: _Optional[_Union[_records_pb2.LogQuery, _Mapping]] = ..., read: _Optional[_Union[Read, str]] = ...) -> None: ...
 
 class InspectRequest(_message.Message):
-    __slots__ = ("read", "outline", "items", "events", "sample", "calls", "assessment", "retry", "requests", "started")
+    __slots__ = ("read", "outline", "items", "events", "sample", "calls", "assessment", "retry", "requests", "started", "footprints")
     READ_FIELD_NUMBER: _ClassVar[int]
     OUTLINE_FIELD_NUMBER: _ClassVar[int]
     ITEMS_FIELD_NUMBER: _ClassVar[int]
@@ -566,6 +577,7 @@ class InspectRequest(_message.Message):
     RETRY_FIELD_NUMBER: _ClassVar[int]
     REQUESTS_FIELD_NUMBER: _ClassVar[int]
     STARTED_FIELD_NUMBER: _ClassVar[int]
+    FOOTPRINTS_FIELD_NUMBER: _ClassVar[int]
     read: Read
     outline: _records_pb2.OutlineQuery
     items: _records_pb2.ItemQuery
@@ -576,10 +588,11 @@ class InspectRequest(_message.Message):
     retry: _records_pb2.RetryQuery
     requests: _records_pb2.RequestQuery
     started: _records_pb2.StartedQuery
-    def __init__(self, read: _Optional[_Union[Read, str]] = ..., outline: _Optional[_Union[_records_pb2.OutlineQuery, _Mapping]] = ..., items: _Optional[_Union[_records_pb2.ItemQuery, _Mapping]] = ..., events: _Optional[_Union[_records_pb2.EventQuery, _Mapping]] = ..., sample: _Optional[_Union[_records_pb2.SampleQuery, _Mapping]] = ..., calls: _Optional[_Union[_records_pb2.CallQuery, _Mapping]] = ..., assessment: _Optional[_Union[_records_pb2.AssessmentQuery, _Mapping]] = ..., retry: _Optional[_Union[_records_pb2.RetryQuery, _Mapping]] = ..., requests: _Optional[_Union[_records_pb2.RequestQuery, _Mapping]] = ..., started: _Optional[_Union[_records_pb2.StartedQuery, _Mapping]] = ...) -> None: ...
+    footprints: _records_pb2.FootprintQuery
+    def __init__(self, read: _Optional[_Union[Read, str]] = ..., outline: _Optional[_Union[_records_pb2.OutlineQuery, _Mapping]] = ..., items: _Optional[_Union[_records_pb2.ItemQuery, _Mapping]] = ..., events: _Optional[_Union[_records_pb2.EventQuery, _Mapping]] = ..., sample: _Optional[_Union[_records_pb2.SampleQuery, _Mapping]] = ..., calls: _Optional[_Union[_records_pb2.CallQuery, _Mapping]] = ..., assessment: _Optional[_Union[_records_pb2.AssessmentQuery, _Mapping]] = ..., retry: _Optional[_Union[_records_pb2.RetryQuery, _Mapping]] = ..., requests: _Optional[_Union[_records_pb2.RequestQuery, _Mapping]] = ..., started: _Optional[_Union[_records_pb2.StartedQuery, _Mapping]] = ..., footprints: _Optional[_Union[_records_pb2.FootprintQuery, _Mapping]] = ...) -> None: ...
 
 class InspectReply(_message.Message):
-    __slots__ = ("outline", "items", "events", "sample", "calls", "assessment", "retry", "requests", "started")
+    __slots__ = ("outline", "items", "events", "sample", "calls", "assessment", "retry", "requests", "started", "footprints")
     OUTLINE_FIELD_NUMBER: _ClassVar[int]
     ITEMS_FIELD_NUMBER: _ClassVar[int]
     EVENTS_FIELD_NUMBER: _ClassVar[int]
@@ -589,6 +602,7 @@ class InspectReply(_message.Message):
     RETRY_FIELD_NUMBER: _ClassVar[int]
     REQUESTS_FIELD_NUMBER: _ClassVar[int]
     STARTED_FIELD_NUMBER: _ClassVar[int]
+    FOOTPRINTS_FIELD_NUMBER: _ClassVar[int]
     outline: _records_pb2.RunOutline
     items: _records_pb2.ItemSlice
     events: _records_pb2.EventSlice
@@ -598,7 +612,8 @@ class InspectReply(_message.Message):
     retry: _records_pb2.RetryEffect
     requests: _records_pb2.RequestSlice
     started: _records_pb2.StartedSlice
-    def __init__(self, outline: _Optional[_Union[_records_pb2.RunOutline, _Mapping]] = ..., items: _Optional[_Union[_records_pb2.ItemSlice, _Mapping]] = ..., events: _Optional[_Union[_records_pb2.EventSlice, _Mapping]] = ..., sample: _Optional[_Union[_records_pb2.EventSlice, _Mapping]] = ..., calls: _Optional[_Union[_records_pb2.CallSlice, _Mapping]] = ..., assessment: _Optional[_Union[_records_pb2.RunAssessment, _Mapping]] = ..., retry: _Optional[_Union[_records_pb2.RetryEffect, _Mapping]] = ..., requests: _Optional[_Union[_records_pb2.RequestSlice, _Mapping]] = ..., started: _Optional[_Union[_records_pb2.StartedSlice, _Mapping]] = ...) -> None: ...
+    footprints: _records_pb2.FootprintSlice
+    def __init__(self, outline: _Optional[_Union[_records_pb2.RunOutline, _Mapping]] = ..., items: _Optional[_Union[_records_pb2.ItemSlice, _Mapping]] = ..., events: _Optional[_Union[_records_pb2.EventSlice, _Mapping]] = ..., sample: _Optional[_Union[_records_pb2.EventSlice, _Mapping]] = ..., calls: _Optional[_Union[_records_pb2.CallSlice, _Mapping]] = ..., assessment: _Optional[_Union[_records_pb2.RunAssessment, _Mapping]] = ..., retry: _Optional[_Union[_records_pb2.RetryEffect, _Mapping]] = ..., requests: _Optional[_Union[_records_pb2.RequestSlice, _Mapping]] = ..., started: _Optional[_Union[_records_pb2.StartedSlice, _Mapping]] = ..., footprints: _Optional[_Union[_records_pb2.FootprintSlice, _Mapping]] = ...) -> None: ...
 
 class ArtifactsRequest(_message.Message):
     __slots__ = ("run_id", "read")
@@ -719,7 +734,7 @@ class ProgressReply(_message.Message):
     def __init__(self, steps: _Optional[_Iterable[_Union[_records_pb2.StepProgress, _Mapping]]] = ...) -> None: ...
 
 class ActRequest(_message.Message):
-    __slots__ = ("act", "run_id", "path", "reason", "answer", "result", "data", "name", "id", "plan", "base", "keep", "force", "keys", "changed_fields", "environment")
+    __slots__ = ("act", "run_id", "path", "reason", "answer", "result", "data", "name", "id", "plan", "base", "keep", "force", "keys", "changed_fields", "environment", "stale")
     ACT_FIELD_NUMBER: _ClassVar[int]
     RUN_ID_FIELD_NUMBER: _ClassVar[int]
     PATH_FIELD_NUMBER: _ClassVar[int]
@@ -736,6 +751,7 @@ class ActRequest(_message.Message):
     KEYS_FIELD_NUMBER: _ClassVar[int]
     CHANGED_FIELDS_FIELD_NUMBER: _ClassVar[int]
     ENVIRONMENT_FIELD_NUMBER: _ClassVar[int]
+    STALE_FIELD_NUMBER: _ClassVar[int]
     act: str
     run_id: str
     path: str
@@ -752,7 +768,8 @@ class ActRequest(_message.Message):
     keys: str
     changed_fields: _containers.RepeatedScalarFieldContainer[str]
     environment: bytes
-    def __init__(self, act: _Optional[str] = ..., run_id: _Optional[str] = ..., path: _Optional[str] = ..., reason: _Optional[str] = ..., answer: _Optional[str] = ..., result: _Optional[str] = ..., data: _Optional[bytes] = ..., name: _Optional[str] = ..., id: _Optional[str] = ..., plan: _Optional[bytes] = ..., base: _Optional[str] = ..., keep: _Optional[_Iterable[str]] = ..., force: bool = ..., keys: _Optional[str] = ..., changed_fields: _Optional[_Iterable[str]] = ..., environment: _Optional[bytes] = ...) -> None: ...
+    stale: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, act: _Optional[str] = ..., run_id: _Optional[str] = ..., path: _Optional[str] = ..., reason: _Optional[str] = ..., answer: _Optional[str] = ..., result: _Optional[str] = ..., data: _Optional[bytes] = ..., name: _Optional[str] = ..., id: _Optional[str] = ..., plan: _Optional[bytes] = ..., base: _Optional[str] = ..., keep: _Optional[_Iterable[str]] = ..., force: bool = ..., keys: _Optional[str] = ..., changed_fields: _Optional[_Iterable[str]] = ..., environment: _Optional[bytes] = ..., stale: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ActReply(_message.Message):
     __slots__ = ()

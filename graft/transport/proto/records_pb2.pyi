@@ -703,6 +703,14 @@ class StartedQuery(_message.Message):
     limit: int
     def __init__(self, run_id: _Optional[str] = ..., below: _Optional[int] = ..., limit: _Optional[int] = ...) -> None: ...
 
+class FootprintQuery(_message.Message):
+    __slots__ = ("run_id", "start")
+    RUN_ID_FIELD_NUMBER: _ClassVar[int]
+    START_FIELD_NUMBER: _ClassVar[int]
+    run_id: str
+    start: int
+    def __init__(self, run_id: _Optional[str] = ..., start: _Optional[int] = ...) -> None: ...
+
 class RunOutline(_message.Message):
     __slots__ = ("view", "seq", "counts", "collapsed", "is_truncated", "artifacts")
     VIEW_FIELD_NUMBER: _ClassVar[int]
@@ -940,6 +948,32 @@ class StartedSlice(_message.Message):
     next: int
     has_restarted: bool
     def __init__(self, runs: _Optional[_Iterable[_Union[RunSummary, _Mapping]]] = ..., next: _Optional[int] = ..., has_restarted: bool = ...) -> None: ...
+
+class FootprintSlice(_message.Message):
+    __slots__ = ("steps", "inherited", "next")
+    STEPS_FIELD_NUMBER: _ClassVar[int]
+    INHERITED_FIELD_NUMBER: _ClassVar[int]
+    NEXT_FIELD_NUMBER: _ClassVar[int]
+    steps: _containers.RepeatedCompositeFieldContainer[StepFootprint]
+    inherited: bytes
+    next: int
+    def __init__(self, steps: _Optional[_Iterable[_Union[StepFootprint, _Mapping]]] = ..., inherited: _Optional[bytes] = ..., next: _Optional[int] = ...) -> None: ...
+
+class StepFootprint(_message.Message):
+    __slots__ = ("path", "footprint", "update", "update_number", "started_at", "ended_at")
+    PATH_FIELD_NUMBER: _ClassVar[int]
+    FOOTPRINT_FIELD_NUMBER: _ClassVar[int]
+    UPDATE_FIELD_NUMBER: _ClassVar[int]
+    UPDATE_NUMBER_FIELD_NUMBER: _ClassVar[int]
+    STARTED_AT_FIELD_NUMBER: _ClassVar[int]
+    ENDED_AT_FIELD_NUMBER: _ClassVar[int]
+    path: str
+    footprint: bytes
+    update: bytes
+    update_number: int
+    started_at: int
+    ended_at: int
+    def __init__(self, path: _Optional[str] = ..., footprint: _Optional[bytes] = ..., update: _Optional[bytes] = ..., update_number: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ...) -> None: ...
 
 class LogQuery(_message.Message):
     __slots__ = ("run_id", "path", "offsets", "time", "reverse", "search", "resume", "limit", "max_files", "anchor", "archived_except", "nested", "level")

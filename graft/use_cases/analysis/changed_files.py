@@ -1,266 +1,214 @@
-"""Detect files that changed after the steps that depend on them ran, for `--from`, `--only` and `graft upgrade`.
+"""The check behind every reuse of a step's result: are the files that it read and wrote still as it left them?
 
-The files are those that a cache key would cover. A run records no digests of them, so they are compared with its bundle
-if it has one, and otherwise by their timestamps. A deleted file shows only in the timestamp of its directory. For a
-cached function, the cache also has the digests of the files that it was seen to use.
+`graft retry`, `resume` and `upgrade`, and `--from` and `--only`, all compare the run's footprints
+(`graft.worker.cache.footprints`) with the current files. For a step without one, see `unrecorded_files`.
+
+Two kinds of difference make no step stale:
+
+* The run's own work. A later step may rewrite or remove a file, and its footprint then accounts for the change.
+* A step that read an intermediate file computed its result from the right content, even if that has been overwritten
+  since. Only the step that wrote the file is stale. Rerunning the reader alone would turn a right result into a wrong
+  one.
 """
 
 from __future__ import annotations
 
-import math
 import os
-import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cache
-from glob import iglob
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
-from attrs import frozen
+import trio
 
-from graft.api.bundles import BundledFile, decode_manifest, split_base
-from graft.api.json_records import walk_steps
-from graft.errors import GraftError
-from graft.expressions import evaluate, free_vars
-from graft.plan.actions import TASK_KINDS, Action, ExecAction, PythonAction, RunAction, evaluated_fields
-from graft.plan.migration import nodes_of
-from graft.plan.records import FILES
-from graft.plan.validators import is_validator
-from graft.platform.files import read_file
-from graft.statuses import REUSED
-from graft.use_cases.analysis.outline import plan_path
-from graft.use_cases.analysis.previous_run import MAX_RUNS_SEARCHED
-from graft.usercode.importer import source_of
-from graft.worker.cache.command_files import CommandFiles
-from graft.worker.cache.dependencies import changed_paths
+from graft.use_cases.analysis.changes import FileChange
+from graft.use_cases.analysis.outline import plan_path, walk_nodes
+from graft.use_cases.analysis.run_records import Record, RunRecords
+from graft.use_cases.analysis.unrecorded_files import CLOCK_TICK_MS, changed_by_time
 from graft.worker.cache.digests import DIGESTS
-from graft.worker.cache.file_references import FileReference
-from graft.worker.cache.function_inputs import argument_references
-from graft.worker.cache.function_source import function_digest, is_self_contained
-from graft.worker.cache.imported_modules import target_modules
-from graft.worker.cache.source_history import SourceHistory
-from graft.worker.cache.values import has_computed_inputs
+from graft.worker.cache.file_references import FileReference, with_write_ahead_log
+from graft.worker.cache.footprints import (
+    MISSING,
+    FileUse,
+    code_digest,
+    content_digest,
+    decode_footprint,
+    tree_digest,
+)
 from graft.worker.files.access import AbandonFlag
-from graft.worker.inputs import partial_value
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader
-    from graft.api.runs import StepView
 
-CLOCK_SKEW_MS: Final = 100  # between engine time and a worker's clock; widening a step only adds versions
+T = TypeVar("T")
 
+Reruns = Callable[[str], bool]
+"""A function that tells whether the step with a path is about to run again."""
 
-class FunctionChanges:
-    """A comparison of functions with their earlier source. `bundled` has the digests of the run's bundle."""
-
-    def __init__(self, source: RunReader, bundled: Mapping[str, str]) -> None:
-        self._source, self._bundled = source, bundled
-        self._history = cache(SourceHistory)
-        self._downloaded: dict[str, bytes] = {}
-
-    async def unaffected_module(self, target: str, directory: Path, run_id: str, step: StepView) -> Path | None:
-        """Return the target's module if what the step used of it is known to be unchanged."""
-        with suppress(OSError, GraftError):
-            if (module := source_of(target, directory)) and is_self_contained(target_modules(target, directory)):
-                digests = {function_digest(old, target) for old in await self._sources(str(module), run_id, step)}
-                return module if digests == {function_digest(read_file(module), target)} else None
-        return None
-
-    async def _sources(self, file: str, run_id: str, step: StepView) -> list[bytes]:
-        if (digest := self._bundled.get(os.path.normpath(file))) is not None:  # noqa: ASYNC240 - no I/O
-            if digest not in self._downloaded:
-                self._downloaded[digest] = b"".join([chunk async for chunk in self._source.file(digest)])
-            return [self._downloaded[digest]]
-        if step.started_at is None or step.ended_at is None:
-            return []
-        start = step.started_at - CLOCK_SKEW_MS if step.map_total is None and step.rounds is None else 0
-        return self._history(file).sources(run_id, step.path, start, step.ended_at + CLOCK_SKEW_MS)
+_VERBS: Final = {"script": "runs", "function": "runs", "write": "writes"}
 
 
-if TYPE_CHECKING:
-    from graft.api.protocol import RunReader
-    from graft.api.runs import RunView, StepView
-    from graft.plan import Block, Node, Plan, Tree
-
-CLOCK_TICK_MS: Final = 10  # file timestamps lag the wall clock by up to this much
-
-
-@frozen
-class FileChange:
-    """A changed `file`, relative to the flow's directory, of the node at the path `node`.
-
-    `suspicion` describes a change that timestamps suggest but cannot prove.
-    """
-
-    node: str
-    file: str
-    is_code: bool
-    suspicion: str = ""
-
-    @property
-    def text(self) -> str:
-        return f"{self.file}, which {self.node} {'runs' if self.is_code else 'reads'},"
+async def changed_files(source: RunReader, records: RunRecords, base: Path, reruns: Reruns) -> list[FileChange]:
+    """Return a change for each stale step of a run, except those that rerun. `base` is the flow's directory now."""
+    changes = await _off_loop(_Comparison(records, base, reruns).changes)
+    recorded = {path for path, record in records.footprints if decode_footprint(record.footprint) is not None}
+    return changes + await changed_by_time(source, records.run, base, lambda path: path in recorded or reruns(path))
 
 
-def walk_nodes(plan: Plan, block: Block, prefix: str = "", directory: str = "") -> Iterator[tuple[str, Node, str]]:
-    """Yield every node at any depth with its path and the directory of its flow."""
-    directory = block.directory if block.kind == "flow" else directory
-    for node in nodes_of(block):
-        yield prefix + node.name, node, directory
-        if (inner := node.action.opens()) is not None:
-            yield from walk_nodes(plan, plan.blocks[inner], f"{prefix}{node.name}/", directory)
+async def _off_loop(work: Callable[[], T]) -> T:
+    """Run blocking work in a thread, unless the caller reads a data directory without an event loop."""
+    return await trio.to_thread.run_sync(work, abandon_on_cancel=True) if trio.lowlevel.in_trio_run() else work()
 
 
-async def changed_files(source: RunReader, run: RunView, base: Path, roots: Iterable[str]) -> list[FileChange]:
-    """Return one change for each affected task in the root nodes `roots`. `base` is the flow's directory now."""
-    names = set(roots)
-    baseline = _Baseline(run, base, await bundled_files(source, run))
-    nodes = {path: (node, baseline.base / directory) for path, node, directory in walk_nodes(run.plan, run.plan.root)}
-    functions = FunctionChanges(source, baseline.bundled)
-    changes: dict[str, FileChange] = {}
-    for root in (step for step in run.steps if step.node in names):
-        run_id, origin = await _origin(source, run, root)
-        for path, step in _tasks(origin, nodes):
-            if is_validator(nodes[path][0].name) or (path in changes and not changes[path].suspicion):
-                continue
-            node, directory = nodes[path]
-            inputs, observed = literal_inputs(node.action), dict[str, str]()
-            if (has_computed_inputs(node.action) or node.cache is not None) and plan_path(step.path) == path:
-                result = await source.step(run_id, step.path)
-                inputs |= result.inputs.values
-                observed |= result.dependencies
-            references = _references(node, inputs, directory)
-            candidates = list(baseline.changes(path, references, step if origin is root else root))
-            if candidates and isinstance(node.action, PythonAction):
-                module = await functions.unaffected_module(node.action.target, directory, run_id, step)
-                references = [item for item in references if (item.path, item.role) != (module, "code")]
-                candidates = list(baseline.changes(path, references, step if origin is root else root))
-            candidates += baseline.observed_changes(path, observed, directory, step if origin is root else root)
-            if candidates:
-                changes[path] = max(candidates, key=lambda change: (not change.suspicion, change.is_code, change.file))
-    return list(changes.values())
+class _Comparison:
+    """One comparison of a run's footprints with the files. Its methods block."""
 
+    def __init__(self, records: RunRecords, base: Path, reruns: Reruns) -> None:
+        self._records = records
+        self._base = Path(os.path.abspath(base))
+        self._reruns = reruns
+        self._abandoned = AbandonFlag()
+        plan = records.run.plan
+        self._directories = {path: self._base / directory for path, _, directory in walk_nodes(plan, plan.root)}
+        self._decode = cache(lambda data: decode_footprint(data) or ())
+        # The items of a map mostly name the same files.
+        self._digest = cache(self._read_digest)
+        self._files = cache(lambda reference: list(reference.files()))
+        self._changed_module = cache(self._find_changed_module)
+        # The steps that have left a digest in a file, by the file and the digest.
+        self._writers = defaultdict[tuple[str, bytes], list[tuple[str, Record]]](list)
+        self._all = [*records.footprints, *((record.path, record) for record in records.unfinished)]
 
-async def _origin(source: RunReader, run: RunView, root: StepView) -> tuple[str, StepView]:
-    """Return the run and the step that computed a root step's result, if that run still exists.
+    def changes(self) -> list[FileChange]:
+        for step, record in self._all:
+            for use in self._decode(record.footprint):
+                if use.is_written:
+                    self._writers[use.path(self._directory(record)), use.digest].append((step, record))
+        changes: dict[str, FileChange] = {}
+        for step, record in self._records.footprints:
+            if not self._reruns(step):
+                found = [*self._changes_of(step, record), *filter(None, [changes.get(step)])]
+                if found:
+                    changes[step] = min(found, key=lambda change: (not change.is_code, change.verb, change.file))
+        return list(changes.values())
 
-    A map or a group that was taken from an earlier run has no steps inside whose inputs could be looked up.
-    """
-    if root.reason == REUSED:
-        for summary in await source.list(MAX_RUNS_SEARCHED, name=run.name):
-            if (
-                summary.started_at <= run.started_at
-                and (older := await source.get(summary.run_id)).params == run.params
-            ):
-                for step in older.steps:
-                    if step.node == root.node and step.status == "succeeded" and step.reason != REUSED:
-                        return older.run_id, step
-    return run.run_id, root
+    def _directory(self, record: Record) -> Path:
+        """Return the directory of a step's flow. A node that was added at run time has that of its parent."""
+        path = plan_path(record.path)
+        while path and path not in self._directories:
+            path = path.rpartition("/")[0]
+        return self._directories.get(path, self._base)
 
+    def _changes_of(self, step: str, record: Record) -> Iterator[FileChange]:
+        directory = self._directory(record)
+        footprint = self._decode(record.footprint)
 
-def _tasks(root: StepView, nodes: Mapping[str, tuple[Node, Path]]) -> Iterator[tuple[str, StepView]]:
-    """Yield the path of each task that has a result, with the innermost step that records it."""
-    for step in walk_steps((root,)):
-        if step.status == "succeeded" and not step.children and step.map_total != 0:
-            own = plan_path(step.path)
-            inside = (path for path in nodes if f"{path}/".startswith(f"{own}/"))
-            yield from ((path, step) for path in inside if nodes[path][0].action.is_task)
+        def change(use: FileUse, file: str, event: str = "has changed") -> FileChange:
+            verb = _VERBS.get(use.kind, "reads")
+            name = os.path.relpath(file, self._base) if Path(file).is_relative_to(self._base.parent) else file
+            return FileChange(plan_path(record.path), step, name, verb, event, is_recorded=True)
 
+        listed = {use.path(directory) for use in footprint if use.kind not in ("listing", "tree")}
+        written = {use.path(directory) for use in footprint if use.is_written}
+        for use in footprint:
+            path = use.path(directory)
+            if use.kind == "write" or (use.kind in ("read", "script") and path not in written):
+                if self._has_changed(record, use, path, listed):
+                    yield change(use, path, _event(use.digest, self._digest(path)))
+            elif use.kind == "listing":
+                reference = use.reference(directory)
+                if any(file not in listed and not self._is_own_work(record, file) for file in self._files(reference)):
+                    is_single = not reference.pattern and os.path.isfile(path)
+                    yield change(use, _name_of(reference), "has appeared" if is_single else "has gained a file")
+            elif use.kind == "tree":
+                if self._has_tree_changed(record, use.reference(directory), use.digest):
+                    yield change(use, _name_of(use.reference(directory)))
+            elif use.kind == "function" and (module := self._changed_module(use, directory)):
+                yield change(use, module)
+        if any(use.kind == "observed" for use in footprint):
+            from graft.worker.cache.dependencies import changed_observations
 
-def literal_inputs(action: Action) -> dict[str, Any]:
-    def value(tree: Tree) -> Any:
-        with suppress(GraftError):
-            return None if free_vars(tree) else evaluate(tree, lambda _: None)
-        return None
+            with suppress(OSError):
+                for path in changed_observations(footprint, str(directory), self._abandoned):
+                    yield change(FileUse("observed", b""), path)
 
-    return {name.rstrip("_"): partial_value(getattr(action, name), value) for name in evaluated_fields(type(action))}
+    # Single files
 
-
-def _references(node: Node, inputs: Mapping[str, Any], directory: Path) -> list[FileReference]:
-    parts = (part for part in (node.cache.key if node.cache else ()) if isinstance(part, str))
-    references = [
-        FileReference(directory, "input", part.removeprefix(FILES)) for part in parts if part.startswith(FILES)
-    ]
-    with suppress(OSError):
-        if isinstance(node.action, PythonAction):
-            references += argument_references(inputs.get("with") or {}, Path.cwd())
-            references += (FileReference(file, "code") for file in target_modules(node.action.target, directory))
-        elif isinstance(node.action, (RunAction, ExecAction)):
-            references += CommandFiles(node.action, inputs, directory, os.environ).references
-    result = directory / str(inputs.get("output_path") or "\0")
-    return [reference for reference in references if reference.role != "output" and reference.path != result]
-
-
-async def bundled_files(source: RunReader, run: RunView) -> Sequence[BundledFile]:
-    """Return the files of the run's bundle, if it has one that is still stored."""
-    if (bundle := split_base(run.flow_base)) is not None:
-        with suppress(GraftError):
-            return decode_manifest(b"".join([chunk async for chunk in source.file(bundle[0])]))
-    return ()
-
-
-class _Baseline:
-    """The state of the files at the time of a run, as far as it is known."""
-
-    def __init__(self, run: RunView, base: Path, bundled: Sequence[BundledFile]) -> None:
-        self.base = base = base.resolve()
-        below = run.flow_base.partition("/")[2] or "."
-        self.bundled = {os.path.normpath(base / os.path.relpath(file.path, below)): file.sha256 for file in bundled}
-        self._deleted = [file for file in self.bundled if not os.path.exists(file)]
-        self._is_in_place = Path(run.flow_base).resolve() == base
-        tasks = (step for step in walk_steps(run.steps) if step.kind in TASK_KINDS and not step.children)
-        self._busy = [(step.started_at, step.ended_at or math.inf) for step in tasks if step.started_at]
-
-    def changes(self, node: str, references: Iterable[FileReference], step: StepView) -> Iterator[FileChange]:
-        for reference in references:
-            is_code, files = reference.role == "code", set(reference.files())
-            changed = [file for file in files if self._has_changed(file, step, is_code=is_code)]
-            for file in (*changed, *filter(reference.covers, self._deleted)):
-                yield FileChange(node, os.path.relpath(file, self.base), is_code)
-            if self._is_in_place and not changed:
-                name = os.path.relpath(reference.path / reference.pattern, self.base)
-                for suspicion in self._deletions(reference, files, step):
-                    yield FileChange(node, name, is_code=False, suspicion=suspicion)
-
-    def observed_changes(
-        self, node: str, dependencies: Mapping[str, str], directory: Path, step: StepView
-    ) -> Iterator[FileChange]:
-        """Yield the dependencies of a cached result that differ now, unless the run itself changed them."""
-        digests = tuple((name, bytes.fromhex(digest)) for name, digest in dependencies.items())
-        with suppress(OSError):
-            for path in changed_paths(digests, str(directory), AbandonFlag(), outputs=False):
-                is_code, is_missing = path.endswith(".py"), not os.path.exists(path)
-                witness = str(next(filter(os.path.exists, Path(path).parents))) if is_missing else path
-                is_dated = self._is_in_place or not is_missing  # elsewhere, a file that the run created is missing too
-                if path in self._deleted or (is_dated and self._has_changed(witness, step, is_code=is_code)):
-                    yield FileChange(node, os.path.relpath(path, self.base), is_code)
-
-    def _deletions(self, reference: FileReference, files: set[str], step: StepView) -> Iterator[str]:
-        """Yield a `suspicion` for each sign of a deletion. It is empty if the directory holds nothing but `files`."""
-        for directory in reference.directories():
-            if self._has_changed(directory, step):
-                names = (os.path.join(directory, name) for name in iglob("*", root_dir=directory))
-                others = set(filter(os.path.isfile, names)) - files
-                is_shared = others or Path(directory) == self.base or os.path.isdir(f"{directory}/__pycache__")
-                yield "may have lost files" if is_shared else ""
-        path = reference.path / reference.pattern
-        is_file_name = reference.includes_directories and re.fullmatch(r"\.[a-zA-Z]\w*", path.suffix)
-        if is_file_name and not files and not os.path.exists(path):
-            parent = next(filter(os.path.exists, path.parents))
-            if self._has_changed(str(parent), step):
-                yield "is missing"
-
-    def _has_changed(self, file: str, step: StepView, *, is_code: bool = False) -> bool:
+    def _read_digest(self, path: str) -> bytes:
         try:
-            if (digest := self.bundled.get(os.path.normpath(file))) is not None:
-                return DIGESTS.digest(file, AbandonFlag()) != digest
-            status = os.stat(file)
+            return content_digest(path, self._abandoned)
+        except (OSError, ValueError):
+            return b""
+
+    def _has_changed(self, record: Record, use: FileUse, path: str, listed: set[str]) -> bool:
+        if self._digest(path) == use.digest:
+            # A SQLite database can gain commits in its log alone.
+            logs = with_write_ahead_log(path)[1:] if use.kind == "read" else ()
+            return any(log not in listed and not self._is_own_work(record, log) for log in logs)
+        if use.kind == "write":
+            # A later step that runs again must find the file as this one left it.
+            return not self._is_own_work(record, path, may_rerun=False)
+        is_intermediate = any(
+            other.path != record.path and other.started_at <= record.started_at
+            for _, other in self._writers.get((path, use.digest), ())
+        )
+        return not (is_intermediate or self._is_own_work(record, path))
+
+    def _is_own_work(self, record: Record, path: str, *, may_rerun: bool = True) -> bool:
+        """Return whether a later step of the run has left a file as it is now."""
+        digest = self._digest(path)
+        # Removing a directory removes its files.
+        paths = [path, *map(str, Path(path).parents)] if digest == MISSING else [path]
+        writers = (writer for name in paths for writer in self._writers.get((name, digest), ()))
+        return any(
+            other.path != record.path
+            and (not other.ended_at or other.ended_at >= record.started_at)
+            and (may_rerun or not self._reruns(step))
+            for step, other in writers
+        )
+
+    # Directories and patterns with many files
+
+    def _has_tree_changed(self, record: Record, reference: FileReference, digest: bytes) -> bool:
+        files = self._files(reference)
+        if digest:
+            with suppress(OSError):
+                if tree_digest(reference, {file: DIGESTS.digest(file, self._abandoned) for file in files}) == digest:
+                    return False
+            if not any(reference.covers(path) for path, _ in self._writers):
+                return True
+        # No digest tells the run's own work from other changes here, so whatever changed during a step counts as that.
+        periods = [(other.started_at - CLOCK_TICK_MS, other.ended_at) for _, other in self._all]
+        for path in (*files, *reference.directories()):
+            with suppress(OSError):
+                changed_at = max(os.stat(path).st_ctime_ns, os.lstat(path).st_ctime_ns) // 1_000_000
+                if changed_at > record.started_at and not any(start <= changed_at <= end for start, end in periods):
+                    return True
+        return not files
+
+    # Python code
+
+    def _find_changed_module(self, use: FileUse, directory: Path) -> str:
+        """Return "" if a function's code is unchanged, and otherwise the module that was edited last."""
+        from graft.worker.cache.imported_modules import target_modules
+
+        target = os.fsdecode(use.pattern)
+        try:
+            modules = target_modules(target, directory)
+            if modules and code_digest(target, modules) == use.digest:
+                return ""
+            return str(max(modules, key=lambda module: module.stat().st_ctime_ns, default=use.path(directory)))
         except OSError:
-            return False
-        # `mv` and `cp -p` preserve the modification time, but not the change time.
-        written = max(status.st_mtime_ns, status.st_ctime_ns if self._is_in_place else 0) // 1_000_000
-        if step.started_at is None or written <= step.started_at:
-            return False
-        # Data that changed while a step was running is the run's own work.
-        return is_code or not any(start - CLOCK_TICK_MS <= written <= end for start, end in self._busy)
+            return use.path(directory)
+
+
+def _name_of(reference: FileReference) -> str:
+    return os.path.normpath(reference.path / reference.pattern)
+
+
+def _event(before: bytes, now: bytes) -> str:
+    if now == MISSING:
+        return "no longer exists"
+    return "has appeared" if before == MISSING else "has changed"

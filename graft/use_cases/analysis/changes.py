@@ -6,11 +6,14 @@ A result can be reused only if the node that produced it is unchanged.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from graft.api.bundles import is_directory_base
+from attrs import frozen
+
+from graft.api.bundles import BundledFile, decode_manifest, is_directory_base, split_base
 from graft.errors import GraftError
 from graft.plan import Block, Node, Plan, plan_hash
 from graft.plan.artifacts import below_scratch, files_in
@@ -20,9 +23,57 @@ from graft.plan.placement import with_executor
 from graft.use_cases.analysis.exclusions import as_selected
 
 if TYPE_CHECKING:
+    from graft.api.protocol import RunReader
     from graft.api.runs import RunView
 
 MAX_FLOWS = 50  # files to search for a run's flow
+
+
+@frozen
+class FileChange:
+    """A changed `file`, relative to the flow's directory, of the task at the path `node`.
+
+    Attributes:
+        step: The step that holds the task's result. That is a step around the task if the result was reused.
+        verb: What the task does with the file: `reads`, `runs` or `writes`. It is empty for a changed definition.
+        is_suspicion: True if timestamps suggest the change, but cannot prove it.
+        is_recorded: True if a footprint shows the change, and not a timestamp or a bundle.
+    """
+
+    node: str
+    step: str
+    file: str
+    verb: str
+    event: str = "has changed"
+    is_suspicion: bool = False
+    is_recorded: bool = False
+
+    @classmethod
+    def of_definition(cls, node: str) -> FileChange:
+        return cls(node, node, "its definition", "", is_recorded=True)
+
+    @property
+    def is_code(self) -> bool:
+        return self.verb == "runs"
+
+    @property
+    def text(self) -> str:
+        """The subject of `event`."""
+        if not self.verb:
+            return f"the definition of {self.node}"
+        return f"{self.file}, which {self.step if '[' in self.step else self.node} {self.verb},"
+
+    @property
+    def reason(self) -> str:
+        return f"{self.file} {self.event}"
+
+
+async def bundled_files(source: RunReader, run: RunView) -> Sequence[BundledFile]:
+    """Return the files of the run's bundle, if it has one that is still stored."""
+    if (bundle := split_base(run.flow_base)) is not None:
+        with suppress(GraftError):
+            return decode_manifest(b"".join([chunk async for chunk in source.file(bundle[0])]))
+    return ()
 
 
 def changed_nodes(old: Plan, new: Plan, names: Iterable[str]) -> list[str]:

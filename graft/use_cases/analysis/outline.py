@@ -11,6 +11,7 @@ from graft.api.json_records import walk_steps
 from graft.plan import Block, Node, Plan
 from graft.plan.added_nodes import GROUP
 from graft.plan.calls import is_async
+from graft.plan.migration import nodes_of
 from graft.plan.undo_blocks import SUFFIX
 
 if TYPE_CHECKING:
@@ -59,6 +60,15 @@ def walk(plan: Plan, parent: str = "", block: int = GROUP) -> Iterator[tuple[int
         depth, path, node, _ = entry
         if (inner := node.action.opens()) is not None:
             waiting.append(_entries(plan.blocks[inner], depth + 1, path + "/"))
+
+
+def walk_nodes(plan: Plan, block: Block, prefix: str = "", directory: str = "") -> Iterator[tuple[str, Node, str]]:
+    """Yield every node at any depth with its path and the directory of its flow."""
+    directory = block.directory if block.kind == "flow" else directory
+    for node in nodes_of(block):
+        yield prefix + node.name, node, directory
+        if (inner := node.action.opens()) is not None:
+            yield from walk_nodes(plan, plan.blocks[inner], f"{prefix}{node.name}/", directory)
 
 
 def run_nodes(view: RunView) -> dict[str, Node]:
@@ -183,6 +193,11 @@ def downstream_nodes(block: Block, name: str) -> set[str]:
                 downstream.add(dependent)
                 waiting.append(dependent)
     return downstream - {name}
+
+
+def root_name(path: str) -> str:
+    """Return the name of the top-level node that a step belongs to."""
+    return path.partition("/")[0].partition("[")[0]
 
 
 def plan_path(path: str) -> str:

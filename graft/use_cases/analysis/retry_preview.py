@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from shlex import quote
 from typing import TYPE_CHECKING, Final
 
@@ -107,18 +107,23 @@ async def read_retry_effect(reader: RunReader, view: RunView, path: str | None) 
 
 
 def reopened_scopes(
-    view: RunView, path: str | None, effect: RetryEffect | None = None, changed: Mapping[str, bool] | None = None
+    view: RunView,
+    path: str | None,
+    effect: RetryEffect | None = None,
+    changed: Mapping[str, bool] | None = None,
+    stale: Iterable[str] = (),
 ) -> Iterator[ReopenedScope]:
-    """Yield every scope that a retry from `path` reopens, starting with the root.
+    """Yield every scope that a retry from `path` and the `stale` steps reopens, starting with the root.
 
     Without an `effect`, the steps that rerun in an async flow are a lower bound. For `changed`, see `Migration`.
     """
     nodes, templates = run_nodes(view), {step.path: template for step, template in run_calls(view)}
     known = None if effect is None else (frozenset(effect.rerun), frozenset(effect.reopened))
-    starts = _with_scopes({*undone_steps(view.steps), *([] if path is None else [path])})
+    named = [*stale, *filter(None, [path])]
+    starts = _with_scopes({*undone_steps(view.steps), *named})
     starts |= {step: restarts or starts.get(step, False) for step, restarts in (changed or {}).items()}
     unsuccessful = {step.path for step in view.steps if step.status != "succeeded"}
-    excluded = excluded_nodes(view, view.plan, unsuccessful | starts.keys(), [] if path is None else [path])
+    excluded = excluded_nodes(view, view.plan, unsuccessful | starts.keys(), named)
     added = {addition.path: addition.plan for addition in view.added}
     waiting: list[tuple[Plan, Block | Layer, tuple[StepView, ...], bool]] = [
         (view.plan, view.plan.root, view.steps, False)
@@ -280,8 +285,10 @@ def check_retry(view: RunView, path: str | None) -> None:
         raise RunConflict(f"run {view.run_id} succeeded", hint=f"name a step to rerun from: {what}")
 
 
-def describe_retry(view: RunView, path: str | None, effect: RetryEffect | None = None) -> list[str]:
-    """Describe what a retry will do. Raises RunConflict if there is nothing to retry."""
+def describe_retry(
+    view: RunView, path: str | None, effect: RetryEffect | None = None, stale: Iterable[str] = ()
+) -> list[str]:
+    """Describe a retry that also reruns the `stale` steps. Raises RunConflict if there is nothing to retry."""
     check_retry(view, path)
     if view.is_parked_by_exception:
         return [f"retry {view.run_id} ({view.name}): continues from {path or 'the exception'}", *_file_changed(view)]
@@ -293,7 +300,7 @@ def describe_retry(view: RunView, path: str | None, effect: RetryEffect | None =
         if held := [step.path for step in waiting if step.reason == AWAITS_THREAD]:
             actions.append(f"starts {join_names(held)}, although a thread may still be running")
         return [f"retry {view.run_id} ({view.name}): {'; '.join(actions)}", *_file_changed(view)]
-    scopes = list(reopened_scopes(view, path, effect))
+    scopes = list(reopened_scopes(view, path, effect, stale=stale))
     root, undone = scopes[0], undone_steps(view.steps)
     rerun = [step for step in _rerun_steps(root) if not step.is_confirmed]
     lines = [
@@ -393,6 +400,8 @@ def _describe_rerun(step: StepView, path: str | None, root: ReopenedScope, undon
         return f"{step.path} (from {path})"
     if step.path in root.inside:
         was_undone = any(other.startswith(within) for other in undone)
+        if step.status == "succeeded" and not was_undone:
+            return f"{step.path} (its stale steps)"
         return f"{step.path} (its {'failed or undone' if was_undone else 'unsuccessful'} steps)"
     if root.is_async and step.call is None and step.node == FUNCTION_NAME:
         return f"{step.path} (replaying the kept calls)"
@@ -458,7 +467,7 @@ async def read_for_retry(reader: RunReader, run_id: str, path: str | None) -> Ru
 
 
 async def preview_retry(
-    reader: RunReader, view: RunView, path: str | None, migration: Migration | None = None
+    reader: RunReader, view: RunView, path: str | None, migration: Migration | None = None, stale: Sequence[str] = ()
 ) -> RetryPreview:
     """Preview a retry from `path`, possibly with an upgrade. Raises RunConflict if there is nothing to retry."""
     check_retry(view, path)
@@ -472,13 +481,13 @@ async def preview_retry(
         generation, warnings = view.generation + bool(migration), [] if migration else list(_edit_warning(view))
         return RetryPreview(generation, parked[:MAX_PATHS], len(parked), [], 0, warnings, removed)
     effect = await read_retry_effect(reader, view, path)
-    scopes = list(reopened_scopes(view, path, effect, migration.changed if migration else None))
+    scopes = list(reopened_scopes(view, path, effect, migration.changed if migration else None, stale))
     warnings = list(_warnings(view, scopes, effect))  # these are about what has happened, under the old plan
     if migration is None:
         warnings += _edit_warning(view)
     else:
         view = migration.view
-        scopes = list(reopened_scopes(view, path, effect, migration.changed))
+        scopes = list(reopened_scopes(view, path, effect, migration.changed, stale))
     nested = {
         child.path for scope in scopes for step in scope.steps if step.path in scope.rerun for child in step.children
     }

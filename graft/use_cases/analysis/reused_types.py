@@ -17,8 +17,7 @@ from graft.errors import UsageError
 from graft.expressions.dataflow import NO_DATAFLOW, PlanDataflow, StepDataflow
 from graft.plan.actions import PythonAction
 from graft.plan.signature import Signature
-from graft.use_cases.analysis.changed_files import walk_nodes
-from graft.use_cases.analysis.outline import plan_path
+from graft.use_cases.analysis.outline import plan_path, walk_nodes
 from graft.usercode.forked_resolver import ForkedResolver
 from graft.worker.python.result_checks import hidden_decimal_use, uses_in_tasks, with_decimals
 

@@ -25,17 +25,20 @@ from graft.plan import Block, Node, Plan
 from graft.plan.actions import GroupAction
 from graft.plan.apps import split_app_base
 from graft.plan.calls import is_async
-from graft.plan.partial_runs import isolate, names_read
+from graft.plan.partial_runs import isolate, names_read, whole_flow
 from graft.plan.placement import required_anchors
 from graft.plan.targets import omitted_nodes, with_targets
 from graft.plan.validators import validated_params, validator_name
 from graft.statuses import BAD
 from graft.suggestions import closest
 from graft.use_cases.analysis.changed_files import changed_files
-from graft.use_cases.analysis.changes import changed_nodes, changed_results
-from graft.use_cases.analysis.outline import downstream_nodes
+from graft.use_cases.analysis.changes import FileChange, changed_nodes, changed_results
+from graft.use_cases.analysis.outline import downstream_nodes, root_name
 from graft.use_cases.analysis.previous_run import find_previous_run, find_undone, nodes_to_redo, undone_error
 from graft.use_cases.analysis.reused_types import check_reused_types
+from graft.use_cases.analysis.run_records import RunRecords, read_records, state_updates
+from graft.use_cases.analysis.stale_steps import stale_warnings
+from graft.use_cases.analysis.unrecorded_files import changed_by_time
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader
@@ -59,6 +62,8 @@ class Selection:
     source: RunView | None  # the run that provides the results, if any are needed
     undone: tuple[str, ...] = ()  # steps that run again because `source` undid them
     warnings: tuple[str, ...] = ()
+    given_updates: dict[str, Any] = attrs.Factory(dict)  # this and the next are as in `Start`
+    inherited: bytes = b""
 
     @property
     def reused_summary(self) -> str:
@@ -69,8 +74,12 @@ class Selection:
         return ", ".join(names) or "no node"
 
 
-def select_targets(flow: Plan, targets: Sequence[str]) -> Selection:
-    """Select the nodes for `--up-to`. Raises UsageError unless every target is a top-level node of a DAG."""
+def select_targets(flow: Plan, targets: Sequence[str], given: Iterable[str] = ()) -> Selection:
+    """Select the nodes for `--up-to`. Raises UsageError unless every target is a top-level node of a DAG.
+
+    `given` names the params that the user has passed.
+    """
+    flow = whole_flow(flow)
     block = flow.root
     if is_async(block):
         raise UsageError(
@@ -79,7 +88,7 @@ def select_targets(flow: Plan, targets: Sequence[str]) -> Selection:
         )
     for name in targets:
         _check_target(flow, name)
-    plan = with_targets(flow, targets)
+    plan = with_targets(flow, targets, given)
     names = {node.name for node in block.nodes}
     omitted = omitted_nodes(plan, names)
     return Selection(plan, _ordered(block, names - omitted), {}, _ordered(block, omitted), None)
@@ -119,14 +128,15 @@ async def select(
         chosen = {name} | downstream_nodes(block, name)
         required = {node.name for node in block.nodes} - chosen
     chosen, required = _with_validators(block, chosen, required, reuses_items=name != path)
+    required -= omitted_nodes(plan, required)
     rest = {node.name for node in block.nodes} - chosen - required
     if not required and name == path:
         return Selection(plan, _ordered(block, chosen), {}, _ordered(block, rest), None)
     earlier = await find_previous_run(source, plan, params, required)
     steps = {step.path: step for step in earlier.steps}
     items = [] if name == path else _other_items(earlier, name, path)
-    indirect = set() if accept_changed else {node for node in rest if name in downstream_nodes(block, node)}
-    reused = [step for step in earlier.steps if step.path in required | indirect]
+    indirect = {node for node in rest if name in downstream_nodes(block, node)}
+    reused = [step for step in earlier.steps if step.path in (required if accept_changed else required | indirect)]
     undone = await find_undone(source, earlier, [*reused, *items], accept_changed=accept_changed)
     if earlier.status == "succeeded":  # it undid only the losers of races, on which nothing depends
         rest, required, undone = rest | undone, required - undone, set()
@@ -136,23 +146,32 @@ async def select(
     chosen, required = chosen | redo, required - redo
     warnings: tuple[str, ...] = ()
     is_app = split_app_base(str(base)) is not None  # Only its workers have its code and files.
+    records = await read_records(source, earlier)
+    sources = required | (indirect - chosen)
+    item_paths = set() if name in redo else {item.path for item in items} - undone
     if not accept_changed:
-        warnings = await _check_unchanged(
-            source, earlier, plan, base, _ordered(block, required if name == path else {*required, name})
-        )
+        direct = _ordered(block, required if name == path else {*required, name})
+        warnings = await _check_unchanged(source, records, plan, base, direct, sources, item_paths)
         await check_reused_types(source, earlier, plan, None if is_app else base, required, "--accept-changed")
     _check_item_errors(earlier, plan, chosen, [steps[name] for name in _ordered(block, required)])
     succeeded = [root for root in _ordered(block, required) if steps[root].status == "succeeded"]
     results = {root: await source.output(earlier.run_id, root) for root in succeeded}
-    if name not in redo:
-        results |= {
-            item.path: await source.output(earlier.run_id, item.path) for item in items if item.path not in undone
-        }
+    results |= {item.path: await source.output(earlier.run_id, item.path) for item in items if item.path in item_paths}
     if sees_files and not (accept_changed or is_app):
         _check_output_files(earlier, plan, base, results, chosen)
     skipped = {root for root in required if steps[root].status == "skipped"}
     excluded = _ordered(block, rest | skipped)
-    return Selection(plan, _ordered(block, chosen), results, excluded, earlier, tuple(sorted(undone)), warnings)
+    return Selection(
+        plan,
+        _ordered(block, chosen),
+        results,
+        excluded,
+        earlier,
+        tuple(sorted(undone)),
+        warnings,
+        state_updates(records, plan, sources, item_paths),
+        records.bequeath(sources, item_paths),
+    )
 
 
 def _with_validators(
@@ -199,28 +218,54 @@ def _other_items(earlier: RunView, name: str, path: str) -> list[StepView]:
 
 
 async def _check_unchanged(
-    source: RunReader, earlier: RunView, plan: Plan, base: Path, required: tuple[str, ...]
+    source: RunReader,
+    records: RunRecords,
+    plan: Plan,
+    base: Path,
+    direct: tuple[str, ...],
+    sources: set[str],
+    items: set[str],
 ) -> tuple[str, ...]:
-    """Raise UsageError if a reused node or its files changed. Return warnings for suspected changes."""
-    nodes = changed_nodes(earlier.plan, plan, required)
+    """Raise UsageError if a reused node or its inputs were edited. Return warnings for any other stale result.
+
+    `direct` has the nodes whose results or `items` the run gets, and `sources` all from which they were computed.
+    """
+    earlier = records.run
+    nodes = changed_nodes(earlier.plan, plan, direct)
     has_app = any(map(split_app_base, (str(base), earlier.flow_base)))
-    if has_app and not nodes:
-        if str(base) == earlier.flow_base:
-            return ()
+    if has_app and not nodes and str(base) != earlier.flow_base:
         return (f"run {earlier.run_id} used another release, whose code may differ, but its results are reused",)
-    changes = [] if has_app else await changed_files(source, earlier, base, set(required) - set(nodes))
-    files = {change.node.partition("/")[0]: change for change in changes if not change.suspicion}
-    if not nodes and not files:
-        return tuple(
-            f"{change.text} {change.suspicion}, but the result of run {earlier.run_id} is reused" for change in changes
+
+    def is_unused(path: str) -> bool:
+        return root_name(path) in nodes or not (root_name(path) in sources or path.partition("/")[0] in items)
+
+    changes = [] if has_app else await changed_files(source, records, base, is_unused)
+    edits = {root_name(change.node): change for change in await _edits(source, earlier, base, changes, direct)}
+    if nodes or edits:
+        what = [f"the definition of {name}" for name in nodes]
+        what += [attrs.evolve(change, node=name, step=name).text for name, change in edits.items()]
+        raise UsageError(
+            f"{' and '.join(what)} changed after run {earlier.run_id}, whose results would be reused",
+            hint=f"rerun with --from {next(name for name in direct if name in {*nodes, *edits})}, or reuse the "
+            "results anyway with --accept-changed",
         )
-    what = [f"the definition of {name}" for name in nodes]
-    what += [attrs.evolve(change, node=name).text for name, change in files.items()]
-    raise UsageError(
-        f"{' and '.join(what)} changed after run {earlier.run_id}, whose results would be reused",
-        hint=f"rerun with --from {next(name for name in required if name in {*nodes, *files})}, or reuse the "
-        "results anyway with --accept-changed",
-    )
+    changes += map(FileChange.of_definition, records.changed_definitions(plan, sources))
+    return tuple(stale_warnings(changes, lambda step: f"--from {root_name(step)}"))
+
+
+async def _edits(
+    source: RunReader, earlier: RunView, base: Path, changes: list[FileChange], direct: tuple[str, ...]
+) -> list[FileChange]:
+    """Return the changes that are refused, and not only reported.
+
+    Earlier releases refused those that timestamps show. A script that works with them must not fail now.
+    """
+    if any(change.is_recorded for change in changes):
+        steps = {change.step for change in changes}
+        files = {change.file for change in changes}
+        dated = await changed_by_time(source, earlier, base, lambda path: root_name(path) not in direct)
+        changes = [change for change in dated if change.step in steps or change.file in files]
+    return [change for change in changes if root_name(change.node) in direct and not change.is_suspicion]
 
 
 def _check_output_files(earlier: RunView, plan: Plan, base: Path, results: dict[str, Any], chosen: set[str]) -> None:

@@ -104,7 +104,7 @@ def compile_flow(
             raise read_error(path, error) from error
         if imported is not None and _has_python(compiled.plan):
             imported += _imported_files(apart())
-        if check_tasks is not None and any(map(is_async, compiled.plan.blocks)):
+        if check_tasks is not None and any(map(is_async, compiled.plan.declared_blocks)):
             module = "" if python_flow is None else python_flow.module
             problems = apart().call(check_tasks, compiled.base, module, description="checking its tasks")
             compiled = with_diagnostics(compiled, problems)
@@ -126,7 +126,7 @@ def _has_python(plan: Plan) -> bool:
     from graft.plan.actions import PythonAction
     from graft.plan.migration import nodes_of
 
-    return any(isinstance(node.action, PythonAction) for block in plan.blocks for node in nodes_of(block))
+    return any(isinstance(node.action, PythonAction) for block in plan.declared_blocks for node in nodes_of(block))
 
 
 def _imported_files(resolver: ForkedResolver) -> list[Path]:
@@ -149,7 +149,8 @@ def _subflow_files(root: FlowDecl) -> Iterator[Path]:
 
 def short_secret_warnings(plan: Plan, base: Path, params: Mapping[str, Any] | None = None) -> list[str]:
     """Return a warning for each known secret that is too short to be masked in output."""
-    declared = {secret.name: secret for block in plan.blocks for secret in block.secrets}
+    secrets = (secret for block in plan.blocks for secret in block.secrets)
+    declared = {secret.name: secret for secret in secrets if secret.name == secret.declared_name}
     secret_params = {param.name: (params or {}).get(param.name) for param in plan.root.params if param.secret}
     if not declared and not secret_params:
         return []

@@ -31,10 +31,10 @@ from urllib.parse import unquote, urlsplit
 from attrs import define
 
 from graft.async_flows import current as current_flow
+from graft.platform.files import is_system_path
 from graft.usercode.source_tracking import is_project_code
 from graft.worker.cache import native_opens
 from graft.worker.cache.file_references import (
-    SYSTEM_DIRECTORIES,
     TOOL_DIRECTORIES,
     TOOL_MARKERS,
     FileReference,
@@ -267,9 +267,13 @@ def _may_be_outside_data(kind: Kind, path: str) -> bool:
 
 def _is_excluded(path: str, roots: tuple[str, ...]) -> bool:
     """Return whether a path belongs to the system, the user's settings, an installed package or a tool."""
-    foreign = (*SYSTEM_DIRECTORIES, os.path.expanduser("~/."))
-    is_foreign = path.startswith(foreign) and not any(
-        root.startswith(foreign) and path.startswith(root) for root in roots
+    settings = os.path.expanduser("~/.")
+
+    def belongs_elsewhere(name: str) -> bool:
+        return is_system_path(name) or name.startswith(settings)
+
+    is_foreign = belongs_elsewhere(path) and not any(
+        belongs_elsewhere(root) and path.startswith(root) for root in roots
     )
     return is_foreign or (f"{path}/" not in roots and _is_in_tool_directory(os.path.dirname(path), roots))
 

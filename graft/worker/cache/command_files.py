@@ -54,6 +54,7 @@ class CommandFiles:
         self._mentioned: list[FileReference] = []  # these count unless the command only writes them
         self._written: set[Path] = set()
         self._appended: set[Path] = set()
+        self._targets: list[FileReference] = []
         self._uses: list[tuple[FileReference, Literal["append", "other"]]] = []
         self._scripts: set[Path] = set()
         self._depth = 0
@@ -92,6 +93,15 @@ class CommandFiles:
             else reference
             for reference in self._references.values()
         ]
+
+    @property
+    def altered(self) -> set[Path]:
+        """The paths that the command creates as directories, appends to or removes. They are not `references`."""
+        return self._written
+
+    def writes(self, file: str) -> bool:
+        """Return whether the command names a file as a target, even if it also reads it."""
+        return Path(file) in self._written or any(target.covers(file) for target in self._targets)
 
     def inherited_variables(self) -> set[str]:
         """Return the variables of the environment that the command expands, or that its code reads."""
@@ -303,6 +313,7 @@ class CommandFiles:
         if known.role == "output":
             return
         if reference.role == "output":
+            self._targets.append(reference)
             self._references[key] = known if known.role == "code" else evolve(known, role="input")
             return
         for file in evolve(reference, includes_directories=False).files():

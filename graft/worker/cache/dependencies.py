@@ -13,7 +13,7 @@ kind       the result is valid while
 `tree`     the files under the directory have the same names and contents
 `sqlite`   the database and its write-ahead log have the same content, or are still missing
 `cwd`      the working directory is the same, so relative names lead to these files
-`output`   the file that the step wrote is intact, if a later step may rely on it
+`output`   the file that the step wrote is intact, if anyone may rely on it
 `own`      always: it only marks one of the step's own files
 `seen`     always: it only tells an observed result from one that an earlier release stored
 `native`   always: the step was watched for native opens, or with the path `unseen`, not all of them were seen
@@ -40,6 +40,7 @@ from graft.worker.assignment import MAX_DEPENDENCY_BYTES, CacheHit
 from graft.worker.cache.accesses import Accesses, State, has_tree_changed, running, state_of
 from graft.worker.cache.digests import DIGESTS
 from graft.worker.cache.file_references import FileReference, with_write_ahead_log
+from graft.worker.cache.footprints import FileUse, Footprint, content_digest
 from graft.worker.cache.keys import CacheKey, Uncacheable
 from graft.worker.cache.retained_reads import inherited_accesses, may_open_natively
 from graft.worker.cache.values import digest_of
@@ -102,7 +103,9 @@ class Dependencies:
     # These methods run in a thread
 
     def _are_current(self, cached: CacheHit) -> bool:
-        changes = _changes(cached.dependencies, self._base, self._abandoned, outputs=cached.has_dependents)
+        # A fresh copy of the flow's directory never has the outputs, so there they count only if a step needs them.
+        needs_outputs = cached.has_dependents or self._workspace.is_shared
+        changes = _changes(cached.dependencies, self._base, self._abandoned, outputs=needs_outputs)
         has_moved = dict(cached.dependencies).get(_CWD) not in (None, b"", self._directory)
         self._changed = _CWD if has_moved else next(changes, "")
         return not self._changed
@@ -195,6 +198,23 @@ def changed_paths(dependencies: KeyParts, base: str, abandoned: AbandonFlag, *, 
     return (_parse(name, base)[1] for name in _changes(dependencies, base, abandoned, outputs=outputs))
 
 
+def as_file_uses(dependencies: KeyParts) -> Iterator[FileUse]:
+    """Yield the entries of a footprint for the dependencies of a cached result. Both use the same digests."""
+    for name, digest in dependencies:
+        kind, _, quoted = name.partition(":")
+        if digest and kind in ("file", "output"):
+            yield FileUse("read" if kind == "file" else "write", unquote_to_bytes(quoted), digest)
+        elif kind == "own" or (digest and kind in _INPUT_KINDS.values()):
+            yield FileUse("observed", name.encode(), digest)
+
+
+def changed_observations(footprint: Footprint, base: str, abandoned: AbandonFlag) -> Iterator[str]:
+    """Yield the paths of the `observed` entries that no longer have their digest. It blocks; raises OSError."""
+    observed = [(use.name, use.digest) for use in footprint if use.kind == "observed"]
+    own = [(f"own:{quote(use.encoded_name)}", b"") for use in footprint if use.is_written]
+    return changed_paths((*observed, *own), base, abandoned, outputs=False)
+
+
 def _changes(dependencies: KeyParts, base: str, abandoned: AbandonFlag, *, outputs: bool) -> Iterator[str]:
     entries = [(name, *_parse(name, base), digest) for name, digest in dependencies]
     own = {path for _, kind, path, digest in entries if kind == "own" or (kind == "output" and digest)}
@@ -219,9 +239,9 @@ def _digest(kind: str, path: str, state: State, own: Set[str], abandoned: Abando
         return digest_of([(ascii(os.path.relpath(file, path)), DIGESTS.digest(file, abandoned)) for file in files])
     if kind == "sqlite" and os.path.isfile(path):
         return digest_of([DIGESTS.digest(file, abandoned) for file in with_write_ahead_log(path)])
-    if kind == "exists" or not state or not os.path.isfile(path):
+    if kind == "exists" or not state:
         return digest_of(state is not None)
-    return digest_of(DIGESTS.digest(path, abandoned))
+    return content_digest(path, abandoned)
 
 
 def _parse(entry: str, base: str) -> tuple[str, str]:

@@ -13,10 +13,10 @@ from typing import Final, Literal
 
 from attrs import frozen
 
+from graft.platform.files import is_system_path
 from graft.usercode.by_value.files import DIRECTORY as TASKS_DIRECTORY
 
 MAX_PATH_CHARS: Final = 1024
-SYSTEM_DIRECTORIES: Final = ("/dev/", "/proc/", "/sys/", "/bin/", "/sbin/", "/usr/bin/", "/usr/sbin/")
 TOOL_DIRECTORIES: Final = frozenset(
     {".git", ".hg", ".svn", ".jj", ".graft", TASKS_DIRECTORY, "__pycache__", "node_modules"}
 )
@@ -72,7 +72,7 @@ class FileReference:
 
     def _paths(self) -> list[str]:
         paths = sorted(set(_matches(str(self.path), self.pattern))) if self.pattern else [str(self.path)]
-        return [path for path in paths if not path.startswith(SYSTEM_DIRECTORIES)]
+        return [path for path in paths if not is_system_path(path)]
 
 
 def with_write_ahead_log(file: str) -> list[str]:

@@ -9,10 +9,11 @@ import os
 import re
 import sys
 import textwrap
-from collections.abc import Container, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from functools import lru_cache
+from itertools import islice
 from pathlib import Path, PurePath
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import attrs
 import msgspec
@@ -29,7 +30,7 @@ if TYPE_CHECKING:
 
 def typed_arguments(function: PythonFunction, arguments: dict[str, Any], state: Any) -> dict[str, Any]:
     """Return the arguments as the function receives them, with its defaults."""
-    defaults = _defaults(function)
+    defaults = defaults_of(function)
     if has_tags([arguments, state]):  # payloads count by their hashes, so only the paths next to them matter
         return defaults | {name: _with_paths(function, name, value) for name, value in arguments.items()}
     try:
@@ -56,7 +57,7 @@ def _declared_paths(type_: PythonType, value: Any) -> Any:
 
 
 @lru_cache(maxsize=256)
-def _defaults(function: PythonFunction) -> dict[str, Any]:
+def defaults_of(function: PythonFunction) -> dict[str, Any]:
     try:
         parameters = inspect.signature(function.function).parameters
     except (TypeError, ValueError):  # some built-in functions have no signature
@@ -76,18 +77,40 @@ def argument_references(
 
     Outside the `typed` arguments, a `Path` arrives as a string, so every string that names something counts.
     """
+    return references_to(named_paths(arguments, typed), directory)
+
+
+class NamedPath(NamedTuple):
+    """A value in a function's arguments that may be a path, and the name of its parameter, key or field."""
+
+    name: str
+    value: str | PurePath
+    is_typed: bool
+
+
+def named_paths(arguments: Mapping[str, Any], typed: Container[str], limit: int | None = None) -> Iterator[NamedPath]:
+    """Yield the values that may be paths, without any I/O. `limit` bounds the values searched in each argument."""
     for parameter, argument in arguments.items():
-        for name, value in dict.fromkeys(_leaves({parameter: argument})):
-            if isinstance(value, PurePath):
-                yield FileReference(directory / value, role_of(name))
-            elif may_be_path(value) and value.strip("./"):
-                if parameter not in typed and os.path.exists(path := os.path.join(directory, value)):
-                    is_inside = path.startswith(f"{directory}/")
-                    yield FileReference(Path(path), role_of(name), includes_directories=is_inside)
-                elif "." in value or "/" in value:
-                    pattern = value if "*" in value and not value.startswith("/*") and re.search(r"\w", value) else ""
-                    start = directory if pattern else directory / value
-                    yield FileReference(start, role_of(name), pattern, includes_directories=False)
+        is_typed = parameter in typed
+        for name, value in dict.fromkeys(_leaves({parameter: argument}, limit)):
+            if isinstance(value, PurePath) or (
+                may_be_path(value) and value.strip("./") and (not is_typed or "." in value or "/" in value)
+            ):
+                yield NamedPath(name, value, is_typed)
+
+
+def references_to(paths: Iterable[NamedPath], directory: Path) -> Iterator[FileReference]:
+    """Yield the references of `argument_references`, given the `named_paths`."""
+    for name, value, is_typed in paths:
+        if isinstance(value, PurePath):
+            yield FileReference(directory / value, role_of(name))
+        elif not is_typed and os.path.exists(path := os.path.join(directory, value)):
+            is_inside = path.startswith(f"{directory}/")
+            yield FileReference(Path(path), role_of(name), includes_directories=is_inside)
+        elif "." in value or "/" in value:
+            pattern = value if "*" in value and not value.startswith("/*") and re.search(r"\w", value) else ""
+            start = directory if pattern else directory / value
+            yield FileReference(start, role_of(name), pattern, includes_directories=False)
 
 
 def returned_paths(function: PythonFunction, result: Any) -> list[Path]:
@@ -111,22 +134,23 @@ def paths_in(value: Any) -> list[Path]:
     return [leaf for _, leaf in _leaves({"": value}) if isinstance(leaf, Path)]
 
 
-def _leaves(values: Mapping[str, Any]) -> Iterator[tuple[str, str | PurePath]]:
+def _leaves(values: Mapping[str, Any], limit: int | None = None) -> Iterator[tuple[str, str | PurePath]]:
     pending = list(values.items())
     visited: set[int] = set()
-    for name, value in pending:
+    for name, value in islice(pending, limit):
         if isinstance(value, (str, PurePath)):
             yield name, value
         elif not isinstance(value, (int, float)) and id(value) not in visited:
             visited.add(id(value))
-            pending += _members(name, value)
+            pending += _members(name, value, limit)
 
 
-def _members(name: str, value: Any) -> list[tuple[str, Any]]:
+def _members(name: str, value: Any, limit: int | None) -> list[tuple[str, Any]]:
     if isinstance(value, dict):
-        return [] if is_stored(value) else [(str(key), part) for key, item in value.items() for part in (key, item)]
+        items = () if is_stored(value) else islice(value.items(), limit)
+        return [(str(key), part) for key, item in items for part in (key, item)]
     if isinstance(value, (list, tuple)):
-        return [(name, item) for item in value]
+        return [(name, item) for item in islice(value, limit)]
     if isinstance(value, (set, frozenset)):
         return [(name, item) for item in sorted(value, key=repr)]
     if isinstance(value, msgspec.Struct):
@@ -137,7 +161,7 @@ def _members(name: str, value: Any) -> list[tuple[str, Any]]:
         return [(field.name, getattr(value, field.name, None)) for field in attrs.fields(type(value))]
     if (pandas := sys.modules.get("pandas")) and isinstance(value, (pandas.DataFrame, pandas.Series)):
         columns = (column for _, column in pandas.DataFrame(value).items() if column.dtype.name == "object")
-        return [(name, cell) for column in columns for cell in column if isinstance(cell, PurePath)]
+        return [(name, cell) for column in columns for cell in islice(column, limit) if isinstance(cell, PurePath)]
     if hasattr(type(value), "__pydantic_validator__"):
         return [*vars(value).items(), *(getattr(value, "model_extra", None) or {}).items()]
     return []

@@ -88,7 +88,9 @@ class CacheKey:
         if function is not None and INPUTS in self._key:
             self._arguments = typed_arguments(function, self._arguments, self._inputs.get("state", {}))
         self._typed = () if function is None else annotated_parameters(function)
-        self._contents: Contents = {}
+        self.contents: Contents = {}
+        self.command: CommandFiles | None = None  # set if the key covers the code of a command
+        self.rewritten: list[str] = []  # the outputs that `refresh` has found to differ
         self._function_digests: dict[str, str] = {}
         self._scratch = os.fsdecode(attempt.assignment.workspace.scratch)
         self._reads_scratch = bool(self._scratch and function and may_read_context(function, "scratch"))
@@ -106,12 +108,12 @@ class CacheKey:
                     self._inputs[f"scratch {os.path.relpath(file, self._scratch)!a}"] = DIGESTS.digest(file, abandoned)
             return self._hash(abandoned)
 
-        self._contents = await in_thread(read, abandoned)
+        self.contents = await in_thread(read, abandoned)
 
     async def refresh(self) -> str | None:
         """Hash the files again after the step ran. Return an input that changed, if any. Raises OSError."""
-        before, abandoned = self._contents, AbandonFlag()
-        after = self._contents = await in_thread(partial(self._hash, abandoned), abandoned) if before else {}
+        before, abandoned = self.contents, AbandonFlag()
+        after = self.contents = await in_thread(partial(self._hash, abandoned), abandoned) if before else {}
         if after == before:
             return None
         outputs = {
@@ -124,6 +126,7 @@ class CacheKey:
             changed = {file for file, _ in files.items() ^ after[reference].items()}
             if inputs := changed if reference.pattern else changed - outputs:
                 return self._name(min(inputs))
+            self.rewritten += map(self._name, sorted(changed))
         return None
 
     @property
@@ -174,7 +177,7 @@ class CacheKey:
         return part, digest_of(dict(sorted(self._inputs.items())) | ({"files": entries} if entries else {}))
 
     def _files(self, parts: Iterable[str]) -> dict[str, str]:
-        contents = (self._contents[reference] for part in parts for reference in self._references[part])
+        contents = (self.contents[reference] for part in parts for reference in self._references[part])
         return {file: digest for files in contents for file, digest in files.items()}
 
     def _name(self, file: str) -> str:
@@ -199,7 +202,7 @@ class CacheKey:
             return []
         environment = dict(os.environ) | ({SCRATCH_VARIABLE: self._scratch} if self._scratch else {})
         environment |= import_variables(self._attempt.assignment.workspace.bundle)
-        command = CommandFiles(action, self._fields, self._base, environment)
+        command = self.command = CommandFiles(action, self._fields, self._base, environment)
         if command.reads_step_path:
             self._inputs["step"] = self._attempt.assignment.path
         self._add_variables(command.inherited_variables())

@@ -13,11 +13,12 @@ from msgspec.structs import replace
 
 from graft.ids import KeyParts
 from graft.plan.actions import PythonAction
-from graft.plan.artifacts import below_scratch, files_in, is_stored
+from graft.plan.artifacts import files_in, is_stored
 from graft.plan.records import CODE, FILES
 from graft.plan.types import problems
 from graft.statuses import WARNING_PREFIX
 from graft.worker.assignment import CacheHit, Outcome
+from graft.worker.cache.values import MAX_NAME
 from graft.worker.failures import StepFailure
 from graft.worker.files.access import AbandonFlag, in_thread
 from graft.worker.secrets import MASKED
@@ -42,6 +43,7 @@ async def run_cached(
     from graft.usercode.path_prediction import may_return_paths
     from graft.worker.cache.dependencies import NATIVE_UNSEEN
     from graft.worker.cache.keys import CacheKey, Uncacheable  # flows without a cache start faster
+    from graft.worker.cache.output_files import put_outputs_in_place
 
     # The signature of a Python step's function tells which arguments are paths.
     action = attempt.assignment.node.action
@@ -59,15 +61,20 @@ async def run_cached(
     checks, needs_checks = _type_checks(attempt, function)
     if checks and (cached is None or needs_checks(cached.value)):
         cached = await _look_up(attempt, (*key.parts, *checks))
+    changed_output = None
     if (
         cached is not None
         and await _is_still_valid(attempt, cached.value)
         and await _paths_are_intact(function, cached)
-        and await _outputs_are_in_place(attempt, cached)
         and (dependencies is None or await dependencies.are_current(cached))
+        and (changed_output := await put_outputs_in_place(attempt, key, cached)) is None
     ):
-        if attempt.assignment.may_read_shared_results():  # the key may be that of another run's file
+        # The key may be that of another run's file.
+        if attempt.claim is None and attempt.assignment.may_read_shared_results():
             await attempt.files.claim_inputs()
+        if attempt.footprint is not None:
+            attempt.footprint.take_from_cache(key, function)
+            attempt.footprint.observed = cached.dependencies
         attempt.files.returns_paths = function is not None and may_return_paths(function)
         await attempt.record_result(cached.value)
         source = cached.source
@@ -93,6 +100,14 @@ async def run_cached(
             outcome = _with_miss_reason(outcome, dependencies)
     except (OSError, Uncacheable) as error:
         return _not_cached(attempt, outcome, _describe(error) if isinstance(error, OSError) else str(error))
+    if attempt.footprint is not None:
+        attempt.footprint.observed = outcome.dependencies
+    # The key covers the outputs too. If the cache has the key that they now give, nothing else caused the miss.
+    if key.rewritten and attempt.assignment.workspace.is_shared and await _look_up(attempt, key.parts) is not None:
+        changed_output = key.rewritten[0]
+    if changed_output is not None and not attempt.warning:
+        reason = f"ran because {changed_output[:MAX_NAME]} was missing or had changed"
+        outcome = replace(outcome, source=attempt.redact(reason.encode(errors="replace").decode()))
     if attempt.has_masked_value:
         outcome = replace(outcome, dependencies=(*outcome.dependencies, _MASKED_MARKER))
     return replace(outcome, cache_key=(*key.parts, *checks) if needs_checks(outcome.value or b"null") else key.parts)
@@ -166,33 +181,6 @@ async def _paths_are_intact(function: PythonFunction | None, cached: CacheHit) -
             return False
 
     return not paths or await in_thread(check, AbandonFlag())
-
-
-async def _outputs_are_in_place(attempt: RunningAttempt, cached: CacheHit) -> bool:
-    """Return whether the files at `output_path` match a cached result, if anyone may open them by name.
-
-    A hit writes no files. The stored copies suffice for steps that read the result, but not for a step that only
-    `needs` this one, or for a user who expects the flow's final products in its directory.
-    """
-    from graft.worker.cache.digests import DIGESTS
-
-    assignment = attempt.assignment
-    if getattr(assignment.node.action, "output", "") not in ("file", "files"):
-        return True
-    files = list(files_in(msgspec.json.decode(cached.value)))
-    if not cached.has_dependents:
-        if not (cached.is_final and assignment.workspace.is_shared):
-            return True
-        files = [file for file in files if below_scratch(file["path"]) is None]
-    abandoned = AbandonFlag()
-
-    def check() -> bool:
-        return all(DIGESTS.digest(attempt.files.locate(file["path"]), abandoned) == file["sha256"] for file in files)
-
-    try:
-        return await in_thread(check, abandoned)
-    except OSError:
-        return False
 
 
 async def _look_up(attempt: RunningAttempt, key: KeyParts) -> CacheHit | None:

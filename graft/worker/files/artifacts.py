@@ -130,6 +130,12 @@ class StepFiles:
         """Lock and verify only the shared files that the step reads. Raises StepFailure."""
         await self._claim([], [], "", "", None)
 
+    async def release_claim(self) -> None:
+        """Give up the claim before the attempt ends, so that it can make another."""
+        claim, self.claim = self.claim, None
+        if claim is not None:
+            await claim.release()
+
     async def _claim(
         self,
         declared: list[OutputPath],

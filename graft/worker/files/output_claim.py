@@ -65,7 +65,7 @@ class ClaimedPaths(NamedTuple):
     read: Sequence[OutputPath]
 
 
-def _writes_nothing(action: Action) -> bool:
+def writes_nothing(action: Action) -> bool:
     """Return whether a step exists only to store files that are already there, as `run = "true"` does."""
     match action:
         case RunAction(command=command) | ExecAction(argv=("list", ("const", str(command)), *_)):
@@ -149,7 +149,7 @@ class OutputClaim:
         if is_result:
             self.check_not_appended(files)
         node, workspace = self._assignment.node, self._assignment.workspace
-        only_stores = _writes_nothing(node.action)
+        only_stores = writes_nothing(node.action)
         if only_stores and not (node.needs or node.after):  # the files are inputs of the flow
             return set()
         if is_result and self._build_inputs:

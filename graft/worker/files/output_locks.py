@@ -115,7 +115,7 @@ class OutputLocks:
         if self._shared is not None:
             return _private_directory(self._shared) / "locks"
         try:
-            return _private_directory(Path(MACHINE_DIRECTORY)) / "locks"
+            return machine_directory() / "locks"
         except OSError:
             if self._fallback is None:
                 raise
@@ -181,6 +181,11 @@ def _is_held(path: Path) -> bool:
     except FileNotFoundError:
         pass
     return False
+
+
+def machine_directory() -> Path:
+    """Return the directory that this user's runs on this machine share, creating it if necessary. Raises OSError."""
+    return _private_directory(Path(MACHINE_DIRECTORY))
 
 
 def _private_directory(parent: Path) -> Path:

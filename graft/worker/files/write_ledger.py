@@ -24,6 +24,7 @@ from graft.worker.workspace import LEDGER_SUFFIX
 
 EXPIRY_SECONDS: Final = 7 * 24 * 3600
 PRUNE_SECONDS: Final = 24 * 3600
+DIGESTS_DIRECTORY: Final = "digests"  # see `graft.worker.cache.digests`
 _INDEX: Final = re.compile(r"\[[^\]]*\]")
 
 
@@ -106,7 +107,8 @@ class WriteLedger:
         """Remove expired entries and abandoned locks."""
         self._shared.with_name("pruned").touch()
         now = time.time()
-        for path in (*self._shared.glob("*"), *self._locks.glob("*")):
+        digests = self._locks.with_name(DIGESTS_DIRECTORY)
+        for path in (*self._shared.glob("*"), *self._locks.glob("*"), *digests.glob("*")):
             with suppress(OSError):
                 if now - path.lstat().st_mtime > EXPIRY_SECONDS:
                     path.unlink()

@@ -45,7 +45,15 @@ from graft.plan.spilled import INLINE_BYTES, decode_stored
 from graft.plan.start_context import StoredContext
 from graft.plan.state import MAX_STATE_BYTES, validate_update
 from graft.statuses import SUSPENDED
-from graft.worker.assignment import MAX_DEPENDENCY_BYTES, Assignment, CacheHit, CacheLookup, Continuation, Outcome
+from graft.worker.assignment import (
+    MAX_DEPENDENCY_BYTES,
+    MAX_FOOTPRINT_BYTES,
+    Assignment,
+    CacheHit,
+    CacheLookup,
+    Continuation,
+    Outcome,
+)
 from graft.worker.chunks import counted_size
 from graft.worker.failures import DETAIL_CHARS, TITLE_CHARS, shorten
 from graft.worker.heartbeat import MAX_TEXT, MAX_VALUE_BYTES
@@ -129,6 +137,7 @@ class Start(Message, frozen=True):
     is_awaited: bool = False
     last_heartbeat: bytes | None = None
     start_context: StoredContext = ()
+    is_preview: bool = False
 
 
 class Cancel(Message, frozen=True):
@@ -301,6 +310,8 @@ def validate_outcome(outcome: Outcome, assignment: Assignment) -> Outcome:
         raise ProtocolError("a malformed list of artifacts")
     if outcome.lacks and (status == "succeeded" or not HASH.fullmatch(outcome.lacks)):
         raise ProtocolError("a malformed hash")
+    if len(outcome.footprint) > MAX_FOOTPRINT_BYTES:
+        raise ProtocolError("an oversized footprint")
     check_heartbeat(outcome.heartbeat)
     if status == "succeeded":
         _check_success(outcome, assignment)
@@ -341,6 +352,7 @@ def validate_outcome(outcome: Outcome, assignment: Assignment) -> Outcome:
         is_in_doubt=outcome.is_in_doubt and status == "failed",
         has_committed=outcome.has_committed and status == "failed",
         heartbeat=outcome.heartbeat,
+        footprint=outcome.footprint,
     )
 
 

@@ -344,6 +344,8 @@ async def prepare_call(
     if attempt.assignment.node.cache is not None and attempt.python_step is not None:
         attempt.python_step.arguments = bound
     await _claim_outputs(attempt, function, bound, context)
+    if attempt.footprint is not None:
+        await attempt.footprint.watch_function(function, bound)
     if (step := attempt.python_step) is None:
         return
     step.start_context = attempt.assignment.start_context

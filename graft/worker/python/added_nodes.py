@@ -76,7 +76,10 @@ def _to_next_node(request: Next) -> NextNode:
 def _compile(attempt: RunningAttempt, nodes: Any) -> Plan:
     compile_nodes: Callable[..., Plan] = import_module(COMPILER).compile_nodes
     assignment = attempt.assignment
-    secrets = {name: {secret.source: secret.ref} for name, secret in assignment.secrets.items()}
+    # Added nodes cannot read params, so they do not get the secrets that fill them either.
+    secrets = {
+        name: {secret.source: secret.ref} for name, secret in assignment.secrets.items() if name == secret.declared_name
+    }
     code = attempt.resources.code
 
     def signature(target: str, base: str) -> Signature:

@@ -128,14 +128,12 @@ def test_from_stays_within_the_targets_and_only_may_leave_them(graft, write):
     assert "--up-to release" in result.err
 
 
-@pytest.mark.xfail(strict=True, reason="`select` requires an earlier outcome of a placeholder")
 def test_from_needs_no_result_of_a_node_that_only_finally_reads(graft, write):
     write("flow.toml", FLOW + FINALLY)
     succeed(graft, "run", "flow.toml")
     succeed(graft, "run", "flow.toml", "--from", "test", "--accept-changed")
 
 
-@pytest.mark.xfail(strict=True, reason="`all_blocks` is not among the structural fields of a diff")
 def test_a_diff_with_a_run_uses_the_keys_of_the_file(graft, write):
     write("flow.toml", FLOW)
     succeed(graft, "run", "flow.toml", "--id", "first")

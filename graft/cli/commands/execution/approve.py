@@ -61,7 +61,7 @@ def submit_response(
 
     If the response is a `signal`, the resumed flow validates it before it is reported as sent.
     """
-    from graft.cli.session import attach_to_run, run_with_service
+    from graft.cli.session import attach_to_run, run_with_service, warn_of_stale_steps
 
     id, answered = secrets.token_hex(8), list[str]()  # holds the run id once the response is accepted
 
@@ -83,6 +83,7 @@ def submit_response(
             note(f"run {run_id} is still paused: see `graft inbox{location.flags}`")
             return exit_codes.SUCCEEDED
         if run.is_interrupted:
+            await warn_of_stale_steps(engine, run_id, flags=location.flags)
             note(_describe_resume(engine, run_id))
             await engine.submit(Resume(run_id))
         if engine.is_remote:

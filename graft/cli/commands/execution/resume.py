@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+import os
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
@@ -13,10 +14,10 @@ from graft.api import exit_codes
 from graft.api.operations import Resume
 from graft.cli.options.common import SingleUseOption, reason_option
 from graft.cli.options.location import location_options
-from graft.cli.options.runs import StepName, continuing_options, force_option, run_argument
-from graft.cli.options.verbosity import Verbosity, verbosity_options
+from graft.cli.options.runs import StepName, continuing_options, force_option, run_argument, stale_option
+from graft.cli.options.verbosity import Verbosity, is_ci, verbosity_options
 from graft.cli.read_session import read
-from graft.cli.render.terminal import note
+from graft.cli.render.terminal import note, warn
 from graft.errors import UnknownRun, UsageError
 from graft.formatting import join_names
 from graft.statuses import FINAL, MANUAL
@@ -27,26 +28,36 @@ from graft.use_cases.recovery import (
     preview_resolution,
     resolve_step,
 )
-from graft.use_cases.retries import prepare_retry, submit_retry
+from graft.use_cases.retries import PreparedRetry, prepare_retry, submit_retry
 from graft.use_cases.runs import choose_run_to_resume, describe_resume, last_event
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader, Service
     from graft.api.runs import RunSummary
+    from graft.use_cases.analysis.changes import FileChange
+    from graft.use_cases.analysis.stale_steps import Policy
 
 
 @click.command("resume")
 @run_argument(required=False)
+@stale_option
 @continuing_options
 @verbosity_options
 @location_options
 def resume(
-    run: str | None, plan_only: bool, no_wait: bool, as_json: bool, location: Location, verbosity: Verbosity
+    run: str | None,
+    stale: Policy,
+    plan_only: bool,
+    no_wait: bool,
+    as_json: bool,
+    location: Location,
+    verbosity: Verbosity,
 ) -> int:
     """Continue an interrupted run (default: the newest) and wait for it to finish.
 
     Finished steps are not repeated. Attempts that were lost with the process restart, and do not count against the
-    retry limit. Exit codes and Ctrl-C work as in `graft run`.
+    retry limit. A finished step whose files have changed is named in a warning, or refused with `--stale fail`.
+    Exit codes and Ctrl-C work as in `graft run`.
 
     The interrupted runs that it has started or waits for are resumed too. If it has finished, the command waits for
     the runs that it started instead.
@@ -56,10 +67,10 @@ def resume(
     """
     with Interrupts() as interrupts:
         if plan_only:
-            for line in read(location, lambda source: _preview(source, run)):
+            for line in read(location, lambda source: _preview(source, run, stale, location.flags)):
                 note(line)
             return exit_codes.SUCCEEDED
-        from graft.cli.session import attach_to_run, resume_other_runs, run_with_service
+        from graft.cli.session import attach_to_run, resume_other_runs, run_with_service, warn_of_stale_steps
 
         chosen: list[str] = []
 
@@ -79,6 +90,7 @@ def resume(
             if view.paused == MANUAL and not is_first:
                 pass  # it was paused while this command waited
             elif view.status not in FINAL and view.paused:
+                await warn_of_stale_steps(engine, view.run_id, stale, location.flags)
                 verbosity.announce(describe_resume(view))
                 since = await last_event(engine, view.run_id)
                 await engine.submit(Resume(view.run_id))
@@ -110,9 +122,13 @@ async def _follow_started(
     return next(filter(None, codes.values()), exit_codes.SUCCEEDED)
 
 
-async def _preview(source: RunReader, run: str | None) -> list[str]:
+async def _preview(source: RunReader, run: str | None, policy: Policy, flags: str) -> list[str]:
+    from graft.use_cases.analysis.stale_steps import retry_warnings, stale_in_resume
+
     view = await source.get(await choose_run_to_resume(source, run, note))
     lines = [] if view.status in FINAL else describe_resume(view)
+    changes = await stale_in_resume(source, view.run_id, policy)
+    lines += (f"warning: {text}" for text in retry_warnings(changes, view.run_id, flags))
     descendants = await RelatedRuns(source).descendants([view.run_id], view.started_at)
     if started := [other.run_id for other in descendants if other.is_interrupted]:
         lines.append(f"resume the runs that {view.run_id} started: {join_names(started)}")
@@ -132,6 +148,7 @@ async def _preview(source: RunReader, run: str | None) -> list[str]:
 )
 @click.option("--failed", is_flag=True, help="Rerun the steps that did not succeed (the default).")
 @click.option("--upgrade", is_flag=True, help="Use the current deployed version of the run's flow.")
+@stale_option
 @force_option
 @reason_option()
 @continuing_options
@@ -143,6 +160,7 @@ def retry(
     from_node: str | None,
     failed: bool,
     upgrade: bool,
+    stale: Policy,
     force: bool,
     reason: str,
     plan_only: bool,
@@ -157,6 +175,10 @@ def retry(
     unfinished run, only steps that gave up can be retried. The run keeps its version unless you pass --upgrade; `graft
     upgrade` moves it to a flow file. Exit codes and Ctrl-C work as in `graft run`.
 
+    A successful step whose files have changed is stale. It runs again if it is cached or pure. Otherwise a terminal
+    asks, and elsewhere the step is kept with a warning, unless --stale decides. Only --from reruns a step that is
+    `once`, has an undo, or precedes such a finished step.
+
     A failed run that RUN has started is retried too, when RUN awaits its result again.
     """
     if from_node is not None and failed:
@@ -167,11 +189,13 @@ def retry(
         if from_node is not None or failed:
             raise UsageError(f"the step is already given as {step}", hint="omit --from and --failed")
         from_node = step
-    prepare = partial(prepare_retry, run=run, step=from_node, upgrade=upgrade, flags=location.flags)
+    prepare = partial(prepare_retry, run=run, step=from_node, upgrade=upgrade, flags=location.flags, policy=stale)
     with Interrupts() as interrupts:
         if plan_only:
-            for line in read(location, prepare).description:
+            preview = read(location, prepare)
+            for line in preview.description:
                 note(line)
+            _warn_of_kept(preview, preview.stale.kept, location.flags)
             return exit_codes.SUCCEEDED
         from graft.cli.session import attach_to_run, resume_if_interrupted, run_with_service
 
@@ -181,9 +205,14 @@ def retry(
             since: int | None = None
             if not opened:
                 prepared = await prepare(engine)
+                if stale is None and not as_json and await _wants_rerun(prepared.stale.optional):
+                    prepared = await prepare(engine, run=prepared.run_id, policy="rerun")
                 verbosity.announce(prepared.description)
                 since = await last_event(engine, prepared.run_id)
-                await submit_retry(engine, prepared.run_id, prepared.path, reason, prepared.target, force=force)
+                ignored = await submit_retry(
+                    engine, prepared.run_id, prepared.path, reason, prepared.target, force=force, stale=prepared.stale
+                )
+                _warn_of_kept(prepared, [*prepared.stale.kept, *ignored], location.flags)
                 opened.append(prepared.run_id)
             else:
                 await resume_if_interrupted(engine, opened[0])
@@ -199,6 +228,26 @@ def retry(
             )
 
         return run_with_service(location.accepting_environment(), interrupts, body)
+
+
+async def _wants_rerun(changes: Sequence[FileChange]) -> bool:
+    """Ask whether to rerun stale steps, if there are any and a user is at the terminal."""
+    from graft.cli.approval_prompt import can_prompt, confirm
+    from graft.use_cases.analysis.stale_steps import describe_changes
+
+    if not changes or not can_prompt() or is_ci(os.environ):
+        return False
+    for text in describe_changes(changes):
+        note(text)
+    steps = join_names([change.step for change in changes])
+    return await confirm(f"Run {steps} again, with everything that followed?")
+
+
+def _warn_of_kept(retry: PreparedRetry, changes: Sequence[FileChange], flags: str) -> None:
+    from graft.use_cases.analysis.stale_steps import retry_warnings
+
+    for text in retry_warnings(changes, retry.run_id, flags):
+        warn(text)
 
 
 @click.command("resolve")

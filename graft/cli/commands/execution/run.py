@@ -26,7 +26,10 @@ from graft.cli.render.terminal import Paint, note, out, out_json, warn
 from graft.errors import InvalidParams, UnknownRun, UsageError
 from graft.formatting import counted
 from graft.plan.apps import split_app_base
+from graft.plan.partial_runs import whole_flow
 from graft.plan.placement import anchor_names
+from graft.plan.run_settings import MAX_PARALLEL
+from graft.plan.targets import omitted_nodes
 from graft.plan.validators import has_validators
 from graft.platform.wall_clock import now_ms
 from graft.use_cases.data_directory import check_id
@@ -44,11 +47,15 @@ if TYPE_CHECKING:
     from graft.api.runs import RunView
     from graft.api.starts import Start
     from graft.plan import Plan
+    from graft.use_cases.analysis.cache_forecast import Forecast
     from graft.use_cases.analysis.selection import Selection
     from graft_dsl import Compiled
 
 ALIAS_VARIABLE: Final = "GRAFT_ALIAS"
+NO_FORECAST: Final = "this dry run cannot tell what the cache would reuse"
 UP_TO_VARIABLE: Final = "GRAFT_UP_TO"
+MAX_PARALLEL_VARIABLE: Final = "GRAFT_MAX_PARALLEL"
+KEEP_GOING_VARIABLE: Final = "GRAFT_KEEP_GOING"
 
 
 @click.command("run", cls=RunCommand)
@@ -95,6 +102,20 @@ UP_TO_VARIABLE: Final = "GRAFT_UP_TO"
     "--accept-changed", is_flag=True, help="With --from or --only: reuse results even if their nodes changed."
 )
 @click.option("--no-cache", is_flag=True, help="Ignore cached results. New results are still cached.")
+@click.option(
+    "-j",
+    "max_parallel",
+    type=click.IntRange(1, MAX_PARALLEL),
+    metavar="N",
+    envvar=MAX_PARALLEL_VARIABLE,
+    help="Run at most N steps of this run at once.",
+)
+@click.option(
+    "--keep-going",
+    is_flag=True,
+    envvar=KEEP_GOING_VARIABLE,
+    help="After a failure, finish the independent steps, as with `fail_fast = false`.",
+)
 @click.option(
     "--executor",
     metavar="NAME",
@@ -153,9 +174,15 @@ def command(ctx: click.Context, /, **options: Any) -> int:
         check_id(options["run_id"])
     _check_alias(options)
     _check_targets(ctx, options)
+    # These variables are for this run alone, and not for the runs that its steps start.
+    os.environ.pop(MAX_PARALLEL_VARIABLE, None)
+    os.environ.pop(KEEP_GOING_VARIABLE, None)
     if options.get("pdb"):
         _enable_post_mortem(is_attached=not (location.is_remote or options["detach"]))
-    params = _params(ctx, compiled, flags, options["params_file"])
+    values = _read_params(ctx, compiled, flags, options["params_file"])
+    compiled = evolve(compiled, plan=_flow_to_select_from(compiled.plan, options))
+    selection = _select_targets(compiled.plan, options["up_to"], values)
+    params = _coerce_params(ctx, compiled.plan if selection is None else selection.plan, values)
     if params and not options["deployed"] and (compiled.documents or has_validators(compiled.plan)):
         _check_validated(compiled, params, options)
     for unschedulable_warning in compiled.warnings:
@@ -167,11 +194,12 @@ def command(ctx: click.Context, /, **options: Any) -> int:
         warn(text)
     if options["no_bundle"] or not (location.is_remote or options["deployed"]):
         _warn_about_directories(compiled, ctx.params["flow"], is_remote=location.is_remote)
-    selection = _select(compiled, params, options)
+    selection = _select(compiled, params, options) or selection
     for text in selection.warnings if selection else ():
         note(f"warning: {text}")
     if options["dry_run"]:
-        print_dry_run(compiled, params, selection, as_json=options["as_json"])
+        forecast = _forecast_cache(compiled, params, selection, options, ctx.meta[INTERRUPTS])
+        print_dry_run(compiled, params, selection, forecast, as_json=options["as_json"])
         return exit_codes.SUCCEEDED
     return _start(compiled, params, selection, options, ctx.meta[INTERRUPTS])
 
@@ -239,15 +267,20 @@ def _enable_post_mortem(*, is_attached: bool) -> None:
         os.environ[POST_MORTEM] = "1"
 
 
-def _params(ctx: click.Context, compiled: Compiled, flags: Flags, files: tuple[str, ...]) -> dict[str, Any]:
-    """Return the validated parameters. Command-line values override the files."""
-    from graft_dsl import coerce_params
-
+def _read_params(ctx: click.Context, compiled: Compiled, flags: Flags, files: tuple[str, ...]) -> dict[str, Any]:
+    """Return the parameters as they were given. Command-line values override the files."""
     values = read_params_files(files, compiled.plan.root)
     for name in (param.name for param in shadowed_params(ctx, flags) if param.name not in values):
         warn(f"{flag_name(name)} is an option of `graft run`, and does not set the param `{name}`: use --params-file")
+    return values | pop_flow_params(ctx, flags)
+
+
+def _coerce_params(ctx: click.Context, plan: Plan, values: dict[str, Any]) -> dict[str, Any]:
+    """Return the validated parameters, with their defaults. Raises InvalidParams."""
+    from graft_dsl import coerce_params
+
     try:
-        return coerce_params(compiled.plan, values | pop_flow_params(ctx, flags))
+        return coerce_params(plan, values)
     except InvalidParams as error:
         raise InvalidParams(error.message, hint=f"`graft run {quote(ctx.params['flow'])} --help` lists them") from None
 
@@ -266,14 +299,36 @@ def _check_validated(compiled: Compiled, params: dict[str, Any], options: dict[s
     raise error
 
 
+def _flow_to_select_from(plan: Plan, options: dict[str, Any]) -> Plan:
+    """Return the whole flow if the options may name a node outside its `targets`. Raises UsageError."""
+    whole = whole_flow(plan)
+    if options["up_to"]:
+        return whole
+    name = (options["from_node"] or options["only"] or "").partition("[")[0].partition("/")[0]
+    if name not in omitted_nodes(plan, (node.name for node in whole.root.nodes)):
+        return plan
+    if options["only"]:
+        return whole
+    raise UsageError(
+        f"--from cannot start at {name}, because none of the flow's `targets` depends on it",
+        hint=f"--up-to {name} runs it with its dependencies, and --only {name} reuses their results",
+    )
+
+
+def _select_targets(plan: Plan, targets: tuple[str, ...], values: dict[str, Any]) -> Selection | None:
+    """Select the nodes for `--up-to`, if it is given."""
+    if not targets:
+        return None
+    from graft.use_cases.analysis.selection import select_targets
+
+    return select_targets(plan, targets, values.keys())
+
+
 def _select(compiled: Compiled, params: dict[str, Any], options: dict[str, Any]) -> Selection | None:
+    """Select the nodes for `--from` or `--only`, if one is given."""
     if options["from_node"] is None and options["only"] is None:
         if options["accept_changed"]:
             raise UsageError("--accept-changed needs --from or --only")
-        if options["up_to"]:
-            from graft.use_cases.analysis.selection import select_targets
-
-            return select_targets(compiled.plan, options["up_to"])
         return None
     if options["from_node"] is not None and options["only"] is not None:
         raise UsageError("--from and --only are mutually exclusive")
@@ -304,20 +359,70 @@ def _select(compiled: Compiled, params: dict[str, Any], options: dict[str, Any])
     return read(location, select_nodes)
 
 
-def print_dry_run(compiled: Compiled, params: dict[str, Any], selection: Selection | None, *, as_json: bool) -> None:
+def _forecast_cache(
+    compiled: Compiled,
+    params: dict[str, Any],
+    selection: Selection | None,
+    options: dict[str, Any],
+    interrupts: Interrupts,
+) -> Forecast | None:
+    """Predict what the run would reuse. Return None if it would not read a cache, or that cannot be known here."""
+    from graft.api.starts import Start
+
+    plan = compiled.plan if selection is None else selection.plan
+    start = _with_options(Start(plan, params, compiled.base, options["run_id"]), compiled, selection, options)
+    nodes = (node for block in plan.blocks for node in (*block.nodes, *block.finals))
+    if start.no_cache or options["ephemeral"] or not any(node.cache for node in nodes):
+        return None
+    location: Location = options["location"]
+    if location.is_remote or options["deployed"]:
+        note(f"{NO_FORECAST}: its keys are computed where the steps run")
+        return None
+    if not os.path.exists(location.data):
+        return None
+    from graft.api.bundles import absolute_base
+    from graft.use_cases.analysis.cache_forecast import forecast_cache
+    from graft.use_cases.connection import run_in_loop
+    from graft.usercode.environments.flow_base import with_flow_file
+
+    base = absolute_base(compiled.base)
+    if compiled.path is not None:  # The file may declare the Python environment, which is part of the keys.
+        base = with_flow_file(base, compiled.path.absolute())
+    forecast: Forecast | None = None
+
+    async def predict() -> int:
+        nonlocal forecast
+        forecast = await forecast_cache(evolve(start, base=Path(base)), location)
+        return exit_codes.SUCCEEDED
+
+    run_in_loop(predict, interrupts)
+    if forecast is None:
+        note(f"{NO_FORECAST}: run {start.run_id} already exists, so no new one would start")
+    return forecast
+
+
+def print_dry_run(
+    compiled: Compiled, params: dict[str, Any], selection: Selection | None, forecast: Forecast | None, *, as_json: bool
+) -> None:
     """Print the parameters, then the nodes in dependency order with their stage numbers."""
     from graft.cli.render.plans import format_params, outline, outline_records
 
+    if selection is None and compiled.plan.targets:
+        from graft.use_cases.analysis.selection import select_targets
+
+        # The flow's own targets select the same nodes as `--up-to`, but keep all hooks.
+        selection = evolve(select_targets(compiled.plan, compiled.plan.targets), plan=compiled.plan)
+        compiled = evolve(compiled, plan=whole_flow(compiled.plan))
     plan = compiled.plan if selection is None else evolve(compiled.plan, hooks=selection.plan.hooks)
     if as_json:
-        for record in outline_records(plan, selection):
+        for record in outline_records(plan, selection, forecast):
             out_json(record)
         return
     paint = Paint.of(sys.stdout)
     out(f"{paint(compiled.plan.name, 'bold')} would run (nodes with the same number run in parallel):")
     for name, text in format_params(compiled.plan, params):
         out(paint(f"  {name} = {text}", "dim"))
-    for line in outline(plan, selection):
+    for line in outline(plan, selection, forecast):
         out(styles.paint_line(line, paint))
 
 
@@ -397,10 +502,14 @@ def _with_options(start: Start, compiled: Compiled, selection: Selection | None,
     return evolve(
         start,
         given=selection.given if selection else {},
+        given_updates=selection.given_updates if selection else {},
+        inherited=selection.inherited if selection else b"",
         excluded=frozenset(selection.excluded if selection else ()),
         no_cache=options["no_cache"] or selection is not None,  # a selected node must actually run
         retention=None if options["deployed"] else compiled.retention,
         alias=options["alias"] or "",
+        max_parallel=options["max_parallel"] or 0,
+        keep_going=options["keep_going"],
     )
 
 

@@ -13,7 +13,7 @@ from graft.api.operations import Resume
 from graft.api.validation import check_upgrade_base
 from graft.cli.options.common import SingleUseOption, outside_option, reason_option
 from graft.cli.options.location import location_options
-from graft.cli.options.runs import StepName, bundle_option, continuing_options, force_option, run_argument
+from graft.cli.options.runs import StepName, bundle_option, continuing_options, force_option, run_argument, stale_option
 from graft.cli.options.verbosity import Verbosity, verbosity_options
 from graft.cli.read_session import read
 from graft.cli.render.terminal import note, warn
@@ -21,7 +21,6 @@ from graft.errors import UsageError
 from graft.plan.apps import split_app_base
 from graft.plan.calls import is_async
 from graft.statuses import MANUAL
-from graft.use_cases.analysis.upgrade_preview import describe_upgrade
 from graft.use_cases.data_directory import find_step
 from graft.use_cases.flows.bundles import prepare_base
 from graft.use_cases.flows.executors import choose_executor
@@ -30,6 +29,7 @@ from graft.use_cases.interrupts import Interrupts
 from graft.use_cases.location import Location
 from graft.use_cases.recovery import (
     check_upgrade,
+    describe_upgrade_of,
     find_stale_steps,
     preview_upgrade,
     upgrade_run,
@@ -39,6 +39,7 @@ from graft.use_cases.runs import last_event, resolve_run_id
 if TYPE_CHECKING:
     from graft.api.protocol import Service
     from graft.api.runs import RunView
+    from graft.use_cases.analysis.stale_steps import Policy
     from graft_dsl import Compiled
 
 
@@ -62,6 +63,7 @@ if TYPE_CHECKING:
     metavar="NODE",
     help="In a finished run, also rerun NODE (a path), as in `graft retry`.",
 )
+@stale_option
 @force_option
 @reason_option()
 @continuing_options
@@ -77,6 +79,7 @@ def upgrade(
     keep: tuple[str, ...],
     executor: str | None,
     from_node: str | None,
+    stale: Policy,
     force: bool,
     reason: str,
     plan_only: bool,
@@ -105,12 +108,14 @@ def upgrade(
         raise UsageError("--keep, --executor and --no-bundle need --to with a flow that is not an app's")
     with Interrupts() as interrupts:
         if run is None:
-            return _upgrade_all(location, interrupts, flow, app, keep, reason, plan_only=plan_only, as_json=as_json)
+            return _upgrade_all(
+                location, interrupts, flow, app, keep, reason, stale, plan_only=plan_only, as_json=as_json
+            )
         if plan_only and not from_node and flow is not None and not flow.needs_replay:
-            return _print_preview(location, run, flow.compiled, keep)
+            return _print_preview(location, run, flow.compiled, keep, stale)
         from graft.cli.session import attach_to_run, run_with_service
 
-        request = _UpgradeRequest(flow, keep, from_node, reason, location.flags, verbosity, force, plan_only)
+        request = _UpgradeRequest(flow, keep, from_node, reason, location.flags, verbosity, force, plan_only, stale)
         moved: list[str] = []  # holds the run id once the upgrade is accepted
 
         async def body(engine: Service) -> int:
@@ -187,10 +192,11 @@ class _UpgradeRequest:
     verbosity: Verbosity
     force: bool
     plan_only: bool
+    policy: Policy
 
     async def submit(self, engine: Service, view: RunView) -> int:
         """Describe the upgrade, and then check or apply it. Return the run's last event before that."""
-        from graft.use_cases.analysis.upgrade_files import StaleSteps, stale_warning
+        from graft.use_cases.analysis.stale_steps import StaleSteps, retry_warnings
         from graft.use_cases.flows.validated_params import plan_for_cluster
 
         run_id = view.run_id
@@ -206,14 +212,14 @@ class _UpgradeRequest:
         rerun = [f"  also runs again: {path}, and what followed it"] if path else []
 
         plan = view.plan
-        stale = StaleSteps((), ())
+        stale = StaleSteps()
         if flow is None or release is not None:
             self.verbosity.announce([f"upgrade {run_id} ({view.name}) to the app's current release", *rerun])
         else:
-            stale = await find_stale_steps(engine, view, flow.compiled, self.keep)
-            self.verbosity.announce([*describe_upgrade(view, flow.compiled.plan, self.keep, stale.reasons), *rerun])
-            for change in stale.kept:
-                note(stale_warning(change, run_id, self.flags))
+            stale = await find_stale_steps(engine, view, flow.compiled, self.keep, self.policy, path)
+            self.verbosity.announce([*describe_upgrade_of(view, flow.compiled.plan, self.keep, stale), *rerun])
+            for text in retry_warnings(stale.kept, run_id, self.flags):
+                warn(text)
             base = await flow.prepare_base(engine, view.plan.executor)
             plan = await plan_for_cluster(engine, flow.compiled.plan, warn)
 
@@ -225,8 +231,8 @@ class _UpgradeRequest:
         ignored = await upgrade_run(
             engine, run_id, plan, base, self.keep, stale, self.reason, path=path, force=self.force
         )
-        for change in ignored:
-            note(stale_warning(change, run_id, self.flags))
+        for text in retry_warnings(ignored, run_id, self.flags):
+            warn(text)
         return since
 
 
@@ -237,6 +243,7 @@ def _upgrade_all(
     app: str | None,
     keep: tuple[str, ...],
     reason: str,
+    policy: Policy,
     *,
     plan_only: bool,
     as_json: bool,
@@ -244,7 +251,7 @@ def _upgrade_all(
     from graft.cli.bulk_upgrade import BulkCommand
     from graft.cli.session import run_with_service
 
-    command = BulkCommand(keep, reason, location.flags, plan_only, as_json)
+    command = BulkCommand(keep, reason, location.flags, plan_only, as_json, policy)
 
     async def body(engine: Service) -> int:
         if flow is None:
@@ -254,8 +261,8 @@ def _upgrade_all(
     return run_with_service(location, interrupts, body)
 
 
-def _print_preview(location: Location, run: str, compiled: Compiled, keep: tuple[str, ...]) -> int:
-    for line in read(location, lambda source: preview_upgrade(source, run, compiled, keep, location.flags)):
+def _print_preview(location: Location, run: str, compiled: Compiled, keep: tuple[str, ...], policy: Policy) -> int:
+    for line in read(location, lambda source: preview_upgrade(source, run, compiled, keep, location.flags, policy)):
         note(line)
     return exit_codes.SUCCEEDED
 

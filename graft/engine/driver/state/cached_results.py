@@ -1,4 +1,4 @@
-"""Cached results: the keys that steps pass on, lookup and listing, and explanation of cache misses.
+"""Cached results: the keys that steps pass on, lookup and listing.
 
 A cached step that is needed but whose result is not read passes its work on by other means, usually a file, so its key
 substitutes for a result. A step also needs what its groups need, and what the uncached steps among its needs do.
@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import islice
 from typing import Final
-from urllib.parse import unquote
 
 from graft.api.resources import CachedView
 from graft.engine import Engine
@@ -19,7 +18,15 @@ from graft.engine.driver.state.bounded_cache import LruCache
 from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
 from graft.engine.records import NONE, Run, Scope, Step
-from graft.engine.registries.cache import CachedResult, key_digest, node_prefix, result_key, value_key_of
+from graft.engine.registries.cache import (
+    KEY_BYTES,
+    CachedResult,
+    decode_result,
+    key_digest,
+    node_prefix,
+    result_key,
+    value_key_of,
+)
 from graft.engine.state import State
 from graft.engine.undo import is_under_undo
 from graft.expressions import free_vars
@@ -41,6 +48,7 @@ _RULES: Final = rules_for(AttemptSettled.field_versions["dependencies"])
 
 DELETE_BATCH_SIZE: Final = 200  # per command
 MAX_COMPARED: Final = 1000  # cached results examined to explain a miss
+MAX_SEARCHED: Final = 20_000  # cached results searched for those of one map item
 LARGEST_FIRST: Final = ("d", "h", "m", "s")
 
 
@@ -83,13 +91,7 @@ class NeededKeys:
         return not any(self._values.graph(scope).successors[ordinal] for scope, ordinal in self._positions(key))
 
     def _positions(self, key: StepKey) -> Iterator[tuple[Scope, int]]:
-        """Yield the position of a step's node, then those of the nodes around it."""
-        run, number, ordinal = key
-        while number != NONE:
-            scope = self._values.scope(run, number)
-            if scope.node == NONE:  # not a map or a loop
-                yield scope, ordinal
-            number, ordinal = scope.parent_scope, scope.parent_ordinal
+        return node_positions(self._values, key)
 
     def _digest(self, scope: Scope, ordinal: int) -> bytes:
         run = self._values.run(scope.run)
@@ -120,6 +122,16 @@ class NeededKeys:
             yield None
         elif node.cache is not None and step is not None:  # without a key, what it did is unique
             yield step.key_digest or (self._values.run(step.run).id, step.token, step.ended_wall)
+
+
+def node_positions(values: Values, key: StepKey) -> Iterator[tuple[Scope, int]]:
+    """Yield the position of a step's node, then those of the nodes around it."""
+    run, number, ordinal = key
+    while number != NONE:
+        scope = values.scope(run, number)
+        if scope.node == NONE:  # not a map or a loop
+            yield scope, ordinal
+        number, ordinal = scope.parent_scope, scope.parent_ordinal
 
 
 def _results_read(node: Node) -> set[str]:
@@ -205,9 +217,15 @@ def _to_view(result: CachedResult, offset: int) -> CachedView:
     )
 
 
-def results_to_compare(view: StateView, node: str) -> list[CachedResult]:
-    """Return a bounded number of a node's cached results."""
-    return [result for _, result in islice(view.cached_results(node_prefix(node)), MAX_COMPARED)]
+def results_to_compare(view: StateView, node: str, path: str = "") -> list[CachedResult]:
+    """Return a bounded number of a node's cached results. It searches further for those of the item at `path`."""
+    prefix = node_prefix(node)
+    rows = view.pages("meta", prefix, prefix + b"\xff" * (KEY_BYTES + 1))
+    encoded = [data for _, data in islice(rows, MAX_COMPARED)]
+    if "[" in path:  # Searching the rows is much faster than decoding them.
+        encoded_path = path.encode()
+        encoded += (data for _, data in islice(rows, MAX_SEARCHED - MAX_COMPARED) if encoded_path in data)
+    return list(map(decode_result, encoded))
 
 
 def file_dependencies(results: Sequence[CachedResult], run: Run, path: str, reason: str) -> dict[str, str]:
@@ -221,31 +239,3 @@ def file_dependencies(results: Sequence[CachedResult], run: Run, path: str, reas
             if (earlier_run, earlier_path) == (run.id, path) or reason.startswith(_origin(earlier_run, earlier_path)):
                 return {name: "00"}  # its digest is gone, but it has changed since, and this one matches nothing
     return {}
-
-
-def explain_cache_miss(results: Sequence[CachedResult], run: Run, path: str) -> str:
-    """Explain a cache miss by comparing the step's key with the most similar earlier one.
-
-    Returns "" if there is no earlier result, or the step's own has been cleared.
-    """
-    if run.no_cache:
-        return "caching is disabled for this run"
-    current = next((result for result in results if (result.run, result.path) == (run.id, path)), None)
-    if current is not None and current.is_renewal:
-        return "it ran because its cached result had expired"
-    if current is not None and current.replaces:
-        dependency, earlier_run, earlier_path = current.replaces
-        name = unquote(dependency.partition(":")[2])
-        subject = f"`{name}`" if name else "the working directory"
-        return f"it ran because {subject} changed since {unqualified(earlier_run)}/{earlier_path}"
-    earlier = [
-        result
-        for result in results
-        if current is not None and result is not current and result.created_at <= current.created_at
-    ]
-    if current is None or not earlier:
-        return ""
-    nearest = max(earlier, key=lambda result: (len(set(result.parts) & set(current.parts)), result.created_at))
-    changed = [name for name, _ in set(current.parts) - set(nearest.parts)]
-    names = ", ".join(f"`{name}`" for name, _ in current.parts if name in changed) or "`cache.key`"
-    return f"it ran because {names} changed since {unqualified(nearest.run)}/{nearest.path}"

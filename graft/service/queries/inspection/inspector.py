@@ -14,6 +14,7 @@ from graft.api.inspection import (
     MAX_STEPS,
     CallQuery,
     EventQuery,
+    FootprintQuery,
     Inspection,
     ItemCounts,
     ItemQuery,
@@ -38,6 +39,7 @@ from graft.service.queries.inspection.call_index import CallIndexes, is_met_dead
 from graft.service.queries.inspection.calls import CallLister
 from graft.service.queries.inspection.events import find_events, last_seq, sample_events
 from graft.service.queries.inspection.exchanges import find_requests, find_started
+from graft.service.queries.inspection.footprints import find_footprints
 from graft.service.queries.inspection.items import count_items, find_items, item_step, slowest_items
 from graft.service.queries.inspection.joint_retries import joint_retry_effect
 from graft.service.queries.inspection.states import Checkpoint, Pacer, PastState, RunState
@@ -78,6 +80,8 @@ class Inspector:
             return await find_requests(state, query, pacer)
         if isinstance(query, StartedQuery):
             return await find_started(state, query, self._summarize, pacer)
+        if isinstance(query, FootprintQuery):
+            return await find_footprints(state, query, pacer)
         if isinstance(query, CallQuery):
             tree = self._new_tree(state, query.path, expired_by)
             return await CallLister(state, tree, self.indexes, pacer).list_calls(query)

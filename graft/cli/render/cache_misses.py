@@ -1,0 +1,67 @@
+"""The lines of a run's summary that say why cached steps ran."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from itertools import islice
+from typing import TYPE_CHECKING, Final
+
+from graft.api.json_records import walk_steps
+from graft.errors import GraftError
+from graft.safe_text import plain_text
+from graft.statuses import CACHED
+from graft.use_cases.analysis.outline import node_at, plan_path, run_nodes
+
+if TYPE_CHECKING:
+    from graft.api.protocol import RunReader
+    from graft.api.runs import RunView
+
+MAX_ITEMS: Final = 3  # explained steps of one node
+MAX_LINES: Final = 8
+MAX_REQUESTS: Final = 24  # A step without an earlier result costs a request, too.
+
+
+async def fetch_cache_misses(source: RunReader, view: RunView) -> list[str]:
+    """Return the reasons for the first few cache misses. A step without an earlier result has none."""
+    from graft.engine.driver.state.cache_misses import HINT_SEPARATOR, RAN_BECAUSE  # A client starts faster without it.
+
+    lines: list[str] = []
+    with suppress(GraftError):  # The run's outcome is already known.
+        by_node = await _executed_steps(source, view)
+        # Each node gets its turn before a second item of any, so that a wide map cannot hide the others.
+        turns = (paths[item] for item in range(MAX_ITEMS) for paths in by_node if item < len(paths))
+        reasons: dict[str, str] = {}
+        for path in islice(turns, MAX_REQUESTS):
+            reason = (await source.step(view.run_id, path, summarize=True)).why_ran
+            if reason.startswith(RAN_BECAUSE):
+                reasons[path] = reason.removeprefix("it ")
+            elif reason:  # The whole run ignores the cache.
+                break
+            if len(reasons) == MAX_LINES:
+                break
+        executed = [path for paths in by_node for path in paths]
+        hints = set[str]()
+        for path in filter(reasons.__contains__, executed):
+            reason, separator, hint = reasons[path].partition(HINT_SEPARATOR)
+            lines.append(plain_text(f"{path} {reason}{'' if hint in hints else separator + hint}"))
+            hints.add(hint)
+        if lines and len(executed) > len(lines):
+            lines.append(f"{len(executed) - len(lines)} more missed the cache: `graft explain RUN STEP` says why")
+    return lines
+
+
+async def _executed_steps(source: RunReader, view: RunView) -> list[list[str]]:
+    """Return the paths of the cached steps that ran and succeeded, grouped by node."""
+    nodes = run_nodes(view)
+    if not any(node.cache for node in nodes.values()):
+        return []
+    if any(step.left_out and step.map_total for step in walk_steps(view.steps)):  # It omits the items of wide maps.
+        view = await source.get(view.run_id, summarize=True)
+        nodes = run_nodes(view)
+    by_node: dict[str, list[str]] = {}
+    for step in walk_steps(view.steps):
+        if step.status == "succeeded" and step.attempt and not step.children and not step.reason.startswith(CACHED):
+            with suppress(KeyError):
+                if node_at(nodes, step.path).cache is not None:
+                    by_node.setdefault(plan_path(step.path), []).append(step.path)
+    return list(by_node.values())

@@ -1,0 +1,139 @@
+"""The reason for a cache miss, from a comparison with the most similar earlier result.
+
+An entry has only a digest for each key part. The file behind a changed part comes from the footprints of the two steps.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, Final
+from urllib.parse import unquote
+
+from attrs import frozen
+
+from graft.engine.driver.state.cached_results import NEEDS, node_positions
+from graft.engine.registries.cache import CachedResult, key_digest
+from graft.namespaces import unqualified
+from graft.plan.records import CODE, FILES, INPUTS
+
+if TYPE_CHECKING:
+    from graft.engine.driver.state.paths import Paths
+    from graft.engine.driver.state.values import Values
+    from graft.engine.driver.state.view import StateView
+    from graft.engine.records import Run
+    from graft.ids import KeyParts, StepKey
+    from graft.plan import Node
+    from graft.worker.cache.footprints import Footprint
+
+MAX_NAMED: Final = 3  # files and key parts in the reason for a miss
+READ_KINDS: Final = ("read", "script")  # of the inputs in a footprint
+RAN_BECAUSE: Final = "it ran because "
+EXPIRED: Final = "its cached result had expired"
+HINT_SEPARATOR: Final = "; `needs` waits for all items of a map: "
+
+
+@frozen
+class MissContext:
+    """The step that missed the cache, in `values`, and the stored runs that it is compared with."""
+
+    view: StateView
+    paths: Paths
+    values: Values
+    key: StepKey
+    node: Node
+
+    def footprint_of(self, result: CachedResult) -> Footprint:
+        """Return the footprint of the step that stored a result, or nothing if that is gone."""
+        from graft.worker.cache.footprints import decode_footprint
+
+        run = self.view.run_no(result.run)
+        key = None if run is None else self.paths.find(run, result.path)
+        step = None if key is None else self.view.step(*key)
+        # A retry may have run the step again since, and a new run may have the id of a removed one.
+        if step is None or step.key_digest != key_digest(result.parts, result.dependencies):
+            return ()
+        return decode_footprint(step.footprint) or ()
+
+    def follows_map(self, need: str) -> bool:
+        """Return whether the step belongs to an item of a map, and the node `need` is a map too."""
+        graphs = ((self.values.graph(scope), ordinal) for scope, ordinal in node_positions(self.values, self.key))
+        is_item = False
+        for graph, ordinal in graphs:
+            is_item |= graph.nodes[ordinal].for_each is not None
+            if need in graph.nodes[ordinal].needs:
+                return is_item and graph.nodes[graph.ordinals[need]].for_each is not None
+        return False
+
+
+def explain_cache_miss(results: Sequence[CachedResult], run: Run, path: str, context: MissContext | None = None) -> str:
+    """Explain a cache miss by comparing the step's key with the most similar earlier one.
+
+    Returns "" if there is no earlier result, or the step's own has been cleared. Naming a file takes a `context`.
+    """
+    if run.no_cache:
+        return "caching is disabled for this run"
+    current = next((result for result in results if (result.run, result.path) == (run.id, path)), None)
+    if current is None:
+        return ""
+    if current.is_renewal:
+        return RAN_BECAUSE + EXPIRED
+    if current.replaces:
+        dependency, earlier_run, earlier_path = current.replaces
+        return RAN_BECAUSE + describe_dependency(dependency, earlier_run, earlier_path, context)
+    earlier = (result for result in results if result is not current and result.created_at <= current.created_at)
+    if "[" in path:  # The other items of this run are no earlier version of it.
+        earlier = (result for result in earlier if result.run != run.id)
+    nearest = nearest_result(earlier, path, current.parts)
+    if nearest is None:
+        return ""
+    if context is None:
+        return RAN_BECAUSE + describe_key_change(nearest, current.parts)
+    before = {use.name: use.digest for use in context.footprint_of(nearest) if use.kind in READ_KINDS}
+    read = (use for use in context.footprint_of(current) if use.kind in READ_KINDS)
+    files = [use.name for use in read if before.get(use.name, use.digest) != use.digest]
+    return RAN_BECAUSE + describe_key_change(nearest, current.parts, context.node, files)
+
+
+def nearest_result(results: Iterable[CachedResult], path: str, parts: KeyParts) -> CachedResult | None:
+    """Return the newest of the results whose key is most similar. An item is compared only with itself."""
+    if "[" in path:  # Its position in the map may have changed, but then its inputs identify it.
+        inputs = next((part for part in parts if part[0] == INPUTS), None)
+        results = (result for result in results if result.path == path or inputs in result.parts)
+    own = set(parts)
+    return max(
+        results,
+        key=lambda result: (len(own.intersection(result.parts)), result.path == path, result.created_at),
+        default=None,
+    )
+
+
+def describe_key_change(
+    earlier: CachedResult, parts: KeyParts, node: Node | None = None, files: Sequence[str] = ()
+) -> str:
+    """Name the changed key parts. The `files` that have changed replace the parts of `node` that cover files."""
+    names = [part[0] for part in parts if part not in earlier.parts]
+    is_function = node is not None and node.kind == "python"
+    covering = [name for name in names if name.startswith(FILES) or name == (INPUTS if is_function else CODE)]
+    if files and covering:
+        names = [*dict.fromkeys(files), *(name for name in names if name not in covering)]
+    return describe_change(names or ["cache.key"], earlier.run, earlier.path)
+
+
+def describe_dependency(dependency: str, run_id: str, path: str, context: MissContext | None) -> str:
+    """Name the observed file or the needed step that has changed since the step `path` of a run."""
+    name = unquote(dependency.partition(":")[2])
+    if not name:
+        return f"the working directory changed since {unqualified(run_id)}/{path}"
+    text = describe_change([name], run_id, path)
+    if dependency.startswith(NEEDS) and context is not None and context.follows_map(name):
+        text += f"{HINT_SEPARATOR}to depend on one, remove it and read `${{ {name}.out[index] }}`"
+    return text
+
+
+def describe_change(names: Sequence[str], run_id: str, path: str) -> str:
+    """Say that the first few `names` have changed since the step `path` of a run."""
+    subject = ", ".join(f"`{name}`" for name in names[:MAX_NAMED])
+    if len(names) > MAX_NAMED:
+        subject += f" and {len(names) - MAX_NAMED} more"
+    # A file name need not be valid Unicode, which a response must be.
+    return f"{subject} changed since {unqualified(run_id)}/{path}".encode(errors="backslashreplace").decode()

@@ -1,0 +1,394 @@
+"""Recording of an attempt's footprint (`graft.worker.cache.footprints`).
+
+The files are those that a cache key would cover. They are listed before the step starts and again when it has ended,
+and one whose metadata differs counts as written. Only the second pass hashes, so no file is read twice.
+
+Every task of a DAG pays for this, cached or not. The limits below keep a step that merely names a large directory from
+paying much. What exceeds them is recorded without a digest, and is later compared by its timestamps.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
+from functools import lru_cache, partial
+from itertools import islice
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+import msgspec
+import trio
+
+from graft.ids import KeyParts
+from graft.plan.actions import ExecAction, PythonAction, RunAction
+from graft.plan.artifacts import SCRATCH_VARIABLE, below_scratch, files_in
+from graft.plan.records import FILES
+from graft.plan.validators import is_validator
+from graft.platform.files import read_file
+from graft.worker.assignment import MAX_FOOTPRINT_BYTES, Assignment, Outcome
+from graft.worker.cache.command_files import CommandFiles
+from graft.worker.cache.digests import DIGESTS
+from graft.worker.cache.file_references import FileReference
+from graft.worker.cache.footprints import (
+    MISSING,
+    UNSTABLE,
+    FileUse,
+    code_digest,
+    content_digest,
+    encode_footprint,
+    tree_digest,
+)
+from graft.worker.cache.values import digest_of
+from graft.worker.files.access import AbandonFlag, in_thread
+from graft.worker.inputs import field_values
+
+if TYPE_CHECKING:
+    from graft.usercode import PythonFunction
+    from graft.worker.attempt import RunningAttempt
+    from graft.worker.cache.keys import CacheKey
+
+# These limits apply to each name or pattern.
+MAX_LISTED_FILES: Final = 100
+MAX_HASHED_FILES: Final = 10_000
+MAX_HASHED_BYTES: Final = 2 << 30
+
+MAX_APPENDED_BYTES: Final = 1 << 20  # A longer log is not hashed after each step that extends it.
+MAX_ARGUMENT_VALUES: Final = 1000  # The strings and paths that are searched in a function's arguments or result.
+MAX_SECONDS: Final = 60.0  # The longest that the second pass delays an outcome.
+
+_PUBLIC_VARIABLES: Final = frozenset({"HOME", "PWD", "GRAFT_RUN_ID", SCRATCH_VARIABLE})
+
+
+class _Version(NamedTuple):
+    """The metadata that a write changes. The change time is left out, because `chmod` changes that too."""
+
+    inode: int
+    size: int
+    mtime_ns: int
+
+
+_Versions = dict[str, _Version]
+
+
+def has_footprint(assignment: Assignment) -> bool:
+    """Return whether an attempt is a task of a DAG that works in the flow's own directory."""
+    node = assignment.node
+    if not assignment.workspace.is_shared or assignment.app is not None:
+        return False
+    if assignment.is_awaited or assignment.is_check or assignment.undoes_key or is_validator(node.name):
+        return False
+    if isinstance(node.action, PythonAction):
+        # Pinned code does not change with the files.
+        return node.action.role == "task" and not assignment.workspace.code
+    return True
+
+
+class _RunMemory(NamedTuple):
+    """What the attempts of one generation of a run share."""
+
+    functions: dict[tuple[str, Path, int], FileUse | None]
+    # The references that are too large for the items of a map, each of which would otherwise walk them again.
+    oversized: set[FileReference]
+
+
+@lru_cache(maxsize=256)
+def _memory(scratch: bytes, generation: int) -> _RunMemory:
+    return _RunMemory({}, set())
+
+
+class FootprintRecorder:
+    """The footprint of one attempt. Call a `watch` method or `take_from_cache`, and then `finish`."""
+
+    def __init__(self, attempt: RunningAttempt) -> None:
+        assignment = attempt.assignment
+        self._attempt = attempt
+        self._assignment = assignment
+        self._base = Path(os.path.normpath(assignment.base))
+        self._memory = _memory(assignment.workspace.scratch, assignment.token >> 32)
+        self._abandoned = AbandonFlag()
+        self._command: CommandFiles | None = None
+        self._function: PythonFunction | None = None
+        self._before: dict[FileReference, _Versions | None] = {}
+        self._cached: Mapping[FileReference, Mapping[str, str]] | None = None
+        self._hashes: dict[str, str] = {}
+        self._is_watching = False
+        self.observed: KeyParts = ()
+
+    # Before the step
+
+    async def watch_command(self) -> None:
+        """Note the files of any step but a function, just before it starts."""
+        action = self._assignment.node.action
+        self._is_watching = True
+        if not isinstance(action, (RunAction, ExecAction)):
+            return
+        fields = field_values(action, self._attempt.evaluate)
+
+        def scan() -> None:
+            self._command = CommandFiles(action, fields, self._base, self._environment())
+            self._scan_first(self._command.references)
+
+        await self._guarded(in_thread, scan, self._abandoned)
+
+    async def watch_function(self, function: PythonFunction, arguments: Mapping[str, Any]) -> None:
+        """Note the files that a function's arguments name, just before it is called."""
+        from graft.worker.cache.function_inputs import annotated_parameters, defaults_of, named_paths, references_to
+
+        self._is_watching = True
+        self._function = function
+        typed = annotated_parameters(function)
+        names = list(named_paths({**defaults_of(function), **arguments}, typed, MAX_ARGUMENT_VALUES))
+        if not names and self._assignment.node.cache is None:
+            return
+        with suppress(FileNotFoundError):  # The working directory has been deleted.
+            directory = Path.cwd()
+            references: list[FileReference] = []
+            files = [os.path.join(directory, name.value) for name in names]
+            access = self._attempt.resources.file_systems.access
+            await self._guarded(access, files, lambda: references.extend(references_to(names, directory)))
+            if references or self._assignment.node.cache is not None:
+                await self._guarded(in_thread, partial(self._scan_first, references), self._abandoned)
+
+    def take_from_cache(self, key: CacheKey, function: PythonFunction | None) -> None:
+        """Use the digests of the key of a cache hit."""
+        self._is_watching = True
+        self._function = function
+        self._command = key.command
+        self._cached = {
+            reference: files
+            for reference, files in key.contents.items()
+            if self._is_shared(reference) and not (function and reference.role == "code")
+        }
+
+    async def _guarded(self, run: Callable[..., Any], *arguments: Any) -> None:
+        """Run a part of the first pass outside the step's time limits. If it fails, no footprint is recorded."""
+        is_timed = self._assignment.node.timeout_ms is not None or self._attempt.heartbeat is not None
+        if is_timed:
+            self._attempt.set_waiting(True)
+        try:
+            await run(*arguments)
+        except (OSError, ValueError):
+            self._is_watching = False
+        finally:
+            if is_timed:
+                self._attempt.set_waiting(False)
+
+    def _environment(self) -> Mapping[str, str]:
+        scratch = os.fsdecode(self._assignment.workspace.scratch)
+        return {**os.environ, SCRATCH_VARIABLE: scratch, "GRAFT_RUN_ID": self._assignment.run_id}
+
+    def _scan_first(self, references: Iterable[FileReference]) -> None:
+        cache = self._assignment.node.cache
+        parts = (part for part in (cache.key if cache else ()) if isinstance(part, str) and part.startswith(FILES))
+        listed = (FileReference(self._base, "input", part.removeprefix(FILES)) for part in parts)
+        for reference in filter(self._is_shared, (*references, *listed)):
+            self._before[reference] = self._scan(reference)
+
+    def _is_shared(self, reference: FileReference) -> bool:
+        """Return whether anything but this run can change the files of a reference."""
+        is_staged = self._attempt.is_staged(reference.path)
+        return not (is_staged or self._assignment.workspace.in_scratch(f"{reference.path}/"))
+
+    def _scan(self, reference: FileReference) -> _Versions | None:
+        """Return the files of a reference, or None if they exceed a limit."""
+        is_item = "[" in self._assignment.path
+        if is_item and reference in self._memory.oversized:
+            return None
+        limit = MAX_LISTED_FILES if is_item else MAX_HASHED_FILES
+        versions = {}
+        for file in islice(reference.files(), limit + 1):
+            with suppress(OSError):
+                status = os.stat(file)
+                versions[file] = _Version(status.st_ino, status.st_size, status.st_mtime_ns)
+        if len(versions) <= limit and sum(version.size for version in versions.values()) <= MAX_HASHED_BYTES:
+            return versions
+        if is_item:
+            self._memory.oversized.add(reference)
+        return None
+
+    # After the step
+
+    async def finish(self, outcome: Outcome) -> bytes:
+        """Return the encoded footprint, or nothing if the step has not started or its files cannot be read."""
+        if not self._is_watching:
+            return b""
+        uses: list[FileUse] | None = None
+
+        async def collect() -> None:
+            nonlocal uses
+            with trio.move_on_after(MAX_SECONDS):
+                uses = await in_thread(partial(self._uses, outcome), self._abandoned)
+
+        if self._needs_io():
+            await self._guarded(collect)
+        else:
+            uses = self._uses(outcome)
+        data = b"" if uses is None else encode_footprint(dict.fromkeys(uses))
+        return data if len(data) <= MAX_FOOTPRINT_BYTES else b""
+
+    def _needs_io(self) -> bool:
+        if self._function is not None and self._function_key() not in self._memory.functions:
+            return True
+        if self._cached is not None:
+            return self._may_name_secret() and self._command is not None
+        return bool(self._before or (self._command and self._command.altered) or self._attempt.returns_paths)
+
+    def _uses(self, outcome: Outcome) -> list[FileUse]:
+        uses = [*self._declared_outputs(outcome), *self._observed()]
+        if self._function is not None:
+            uses += filter(None, [self._code()])
+        if self._cached is not None:
+            for reference, hashes in self._cached.items():
+                self._hashes |= hashes
+                uses += self._describe(reference, list(hashes), set(hashes if reference.role == "output" else ()))
+        else:
+            uses += self._rescan(outcome)
+        return self._without_secrets(uses)
+
+    def _declared_outputs(self, outcome: Outcome) -> Iterator[FileUse]:
+        if outcome.status == "succeeded" and getattr(self._assignment.node.action, "output", "") in ("file", "files"):
+            for record in files_in(msgspec.json.decode(outcome.value or b"null")):
+                if below_scratch(record["path"]) is None:
+                    file = os.path.normpath(self._base / record["path"])
+                    self._hashes[file] = record["sha256"]
+                    yield self._use("write", file)
+
+    def _observed(self) -> Iterator[FileUse]:
+        if self.observed:
+            from graft.worker.cache.dependencies import as_file_uses
+
+            yield from as_file_uses(self.observed)
+
+    def _rescan(self, outcome: Outcome) -> Iterator[FileUse]:
+        declared = set(self._hashes)
+        for reference, before in self._before.items():
+            after = None if before is None else self._scan(reference)
+            if before is None or after is None:
+                yield self._reference_use("tree", reference)
+                continue
+            changed = {file for file, version in after.items() if before.get(file) != version}
+            if reference.role == "output":
+                # The other files in an output directory are not this step's.
+                files = [file for file in after if file in changed or file == str(reference.path)]
+            else:
+                files = list(after)
+                yield from (self._use("alter", file, MISSING) for file in before.keys() - after.keys())
+            yield from self._describe(reference, [file for file in files if file not in declared], changed)
+        yield from self._alterations()
+        if outcome.status == "succeeded" and self._attempt.returns_paths:
+            yield from self._returned_files(outcome)
+
+    def _describe(self, reference: FileReference, files: list[str], changed: set[str]) -> Iterator[FileUse]:
+        """Yield the entries for the current files of a reference."""
+        if len(files) > MAX_LISTED_FILES:
+            # An output directory also has files that are not in `files`, so no digest describes it.
+            is_whole = reference.role != "output"
+            digest = tree_digest(reference, {file: self._hash(file) for file in files}) if is_whole else b""
+            yield self._reference_use("tree", reference, digest)
+            return
+        for file in files:
+            kind = "script" if reference.role == "code" else "read"
+            if reference.role == "output":
+                yield self._use("write", file)
+            elif file not in changed:
+                yield self._use(kind, file)
+            elif reference.role == "unknown" or (self._command is not None and self._command.writes(file)):
+                yield self._use("write", file)
+            elif file in (self._before[reference] or ()):
+                yield self._use(kind, file, UNSTABLE)
+            else:
+                yield self._use("write", file)
+        # A word in plain text that names no file is most likely not a file name.
+        is_operand = reference.includes_directories or reference.role != "unknown" or self._function is not None
+        if reference.role != "output" and files != [str(reference.path)] and (files or is_operand):
+            yield self._reference_use("listing", reference, b"" if files else MISSING)
+
+    def _alterations(self) -> Iterator[FileUse]:
+        for path in sorted(self._command.altered if self._command else ()):
+            if not self._assignment.workspace.in_scratch(f"{path}/"):
+                if not os.path.exists(path):
+                    yield self._use("alter", str(path), MISSING)
+                elif os.path.isfile(path) and os.path.getsize(path) <= MAX_APPENDED_BYTES:
+                    yield self._use("alter", str(path), content_digest(str(path), self._abandoned))
+
+    def _returned_files(self, outcome: Outcome) -> Iterator[FileUse]:
+        """Yield the files that a function's result names, which it has presumably written."""
+        from graft.worker.cache.function_inputs import returned_paths
+
+        assert self._function is not None
+        paths = returned_paths(self._function, msgspec.json.decode(outcome.value or b"null"))
+        for path in paths[:MAX_ARGUMENT_VALUES]:
+            reference = FileReference(Path(os.path.abspath(path)), "output")
+            if self._is_shared(reference) and reference not in self._before:
+                files = self._scan(reference)
+                if files is None:
+                    yield self._reference_use("tree", reference)
+                else:
+                    yield from self._describe(reference, list(files), set(files))
+
+    # Entries
+
+    def _hash(self, file: str) -> str:
+        if file not in self._hashes:
+            self._hashes[file] = DIGESTS.digest(file, self._abandoned)
+        return self._hashes[file]
+
+    def _use(self, kind: str, file: str, digest: bytes = b"") -> FileUse:
+        return FileUse(kind, self._name(file), digest or digest_of(self._hash(file)))
+
+    def _reference_use(self, kind: str, reference: FileReference, digest: bytes = b"") -> FileUse:
+        name = self._name(str(reference.path))
+        return FileUse(kind, name, digest, os.fsencode(reference.pattern), reference.includes_directories)
+
+    def _name(self, file: str) -> bytes:
+        return os.fsencode(os.curdir if file == str(self._base) else file.removeprefix(f"{self._base}/"))
+
+    # Secrets. Any word of a command may be a file name, so a name that matches no file may be a password.
+
+    def _may_name_secret(self) -> bool:
+        inherits = self._command is not None and not _PUBLIC_VARIABLES.issuperset(self._command.inherited)
+        return inherits or bool(self._assignment.hidden) or bool(self._function and self._assignment.secrets)
+
+    def _without_secrets(self, uses: list[FileUse]) -> list[FileUse]:
+        """Drop the names of missing files that may derive from a secret."""
+        if not self._may_name_secret() or all(use.digest != MISSING for use in uses):
+            return uses
+        action = self._assignment.node.action
+        literal: set[tuple[bytes, bytes]] = set()
+        if isinstance(action, (RunAction, ExecAction)):
+            fields = field_values(action, self._attempt.evaluate, only_literals=True)
+            command = CommandFiles(action, fields, self._base, {})
+            literal |= {(self._name(str(item.path)), os.fsencode(item.pattern)) for item in command.references}
+            literal |= {(self._name(str(path)), b"") for path in command.altered}
+        return [use for use in uses if use.digest != MISSING or (use.encoded_name, use.pattern) in literal]
+
+    # Python code
+
+    def _function_key(self) -> tuple[str, Path, int]:
+        """Identify the loaded function. Importing its module again creates another."""
+        action = self._assignment.node.action
+        assert isinstance(action, PythonAction)
+        assert self._function is not None
+        return action.target, self._base, id(self._function.function)
+
+    def _code(self) -> FileUse | None:
+        """Return the entry for the code that this process has loaded, which may be older than the files."""
+        from graft.usercode.source_tracking import is_project_code, loaded_sources
+        from graft.worker.cache.imported_modules import target_modules
+
+        key = self._function_key()
+        if key not in self._memory.functions:
+            loaded = loaded_sources.get(str(self._base.resolve()), {})
+
+            def read(module: Path) -> bytes:
+                source = loaded.get(str(module)) or loaded.get(os.path.realpath(module))
+                return read_file(module) if source is None else source.content
+
+            use = None
+            modules = target_modules(key[0], self._base)
+            if modules and is_project_code(str(modules[0])):
+                digest = code_digest(key[0], modules, read)
+                use = FileUse("function", self._name(str(modules[0])), digest, os.fsencode(key[0]))
+            self._memory.functions[key] = use
+        return self._memory.functions[key]

@@ -1,0 +1,107 @@
+"""The *footprint* of a step: the digests of the files that it is known to have read and written.
+
+A worker records it with the step's outcome (`footprint_recorder`), the engine stores it as opaque bytes, and a command
+that is about to reuse the result compares it with the current files (`graft.use_cases.analysis.changed_files`).
+
+==========  =====================================================================================================
+kind        meaning
+==========  =====================================================================================================
+`read`      The step found this content in the file.
+`script`    Likewise, and it ran the file.
+`write`     The step left this content in the file.
+`alter`     The step appended to the file or removed it. This only accounts for a change, and is never checked.
+`listing`   The name or pattern matched no files but those that the footprint lists.
+`tree`      One digest for a name or pattern with too many files to list. It is empty if they are too large to hash.
+`function`  The code of a Python task: the module `name`, the target `pattern`, and the project modules it imports.
+`observed`  Any other dependency of a cached function. For its name, see `graft.worker.cache.dependencies`.
+==========  =====================================================================================================
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from hashlib import sha256
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from graft.platform.files import read_file
+from graft.worker.cache.digests import DIGESTS
+from graft.worker.cache.file_references import FileReference, Role
+from graft.worker.cache.values import digest_of
+from graft.worker.files.access import AbandonFlag
+
+MISSING: Final = digest_of(False)
+"""The digest of a file that does not exist."""
+
+UNSTABLE: Final = b"?"
+"""The digest of an input that changed while the step ran. It matches no content."""
+
+
+class FileUse(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
+    """An entry of a footprint. Its path is relative to the directory of the step's flow, if it is inside that."""
+
+    kind: str
+    encoded_name: bytes  # A file name need not be UTF-8.
+    digest: bytes = b""
+    pattern: bytes = b""
+    includes_directories: bool = True
+
+    @property
+    def name(self) -> str:
+        return os.fsdecode(self.encoded_name)
+
+    @property
+    def is_written(self) -> bool:
+        return self.kind in ("write", "alter")
+
+    def path(self, directory: Path) -> str:
+        return os.path.normpath(os.path.join(directory, self.name))
+
+    def reference(self, directory: Path, role: Role = "input") -> FileReference:
+        """Return what a `listing` or a `tree` refers to."""
+        return FileReference(Path(self.path(directory)), role, os.fsdecode(self.pattern), self.includes_directories)
+
+
+Footprint = tuple[FileUse, ...]
+
+_decode: Final = msgspec.msgpack.Decoder(Footprint).decode
+
+
+def encode_footprint(uses: Iterable[FileUse]) -> bytes:
+    """Encode a footprint. Even an empty one has a byte, which tells it from one that was not recorded."""
+    return msgspec.msgpack.encode(tuple(uses))
+
+
+def decode_footprint(data: bytes) -> Footprint | None:
+    """Return a footprint, or None if none was recorded. A step can forge its own, so an invalid one counts as none."""
+    try:
+        return _decode(data)
+    except msgspec.DecodeError:
+        return None
+
+
+def content_digest(path: str, abandoned: AbandonFlag) -> bytes:
+    """Return the digest of a file, or of whether anything else has its name. Blocks. Raises OSError."""
+    if os.path.isfile(path):
+        return digest_of(DIGESTS.digest(path, abandoned))
+    return digest_of(os.path.exists(path))
+
+
+def tree_digest(reference: FileReference, hashes: Mapping[str, str]) -> bytes:
+    """Return one digest for the files of a reference, given their SHA-256 hashes."""
+    prefix = f"{reference.path}/"
+    return digest_of(sorted((ascii(file.removeprefix(prefix)), content) for file, content in hashes.items()))
+
+
+def code_digest(target: str, modules: Sequence[Path], read: Callable[[Path], bytes] = read_file) -> bytes:
+    """Return the digest of a function's code, given its `target_modules`. Blocks. Raises OSError."""
+    from graft.usercode.by_value.files import is_by_value
+    from graft.worker.cache.function_source import function_digest, is_self_contained
+
+    hashes = [sha256(read(module)).hexdigest() for module in modules]
+    if not is_by_value(target) and is_self_contained(modules):
+        hashes[0] = function_digest(read(modules[0]), target)
+    return digest_of(hashes)
