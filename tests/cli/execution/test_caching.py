@@ -69,7 +69,7 @@ def test_only_changed_steps_rerun_and_report_why(prices: Prices) -> None:
 
     prices.write("data/a.csv", "6")
     assert prices.run() == (12, ["fetch", "price"])
-    assert prices.rerun_reason("fetch") == "it ran because `file:data/*.csv` changed since r1/fetch"
+    assert prices.rerun_reason("fetch") == "it ran because `data/a.csv` changed since r1/fetch"
     assert prices.rerun_reason("price") == "it ran because `inputs` changed since r1/price"
 
     prices.write("shop.py", SHOP.replace("number * rate", "number * rate + 1"))

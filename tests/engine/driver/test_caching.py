@@ -9,7 +9,8 @@ from msgspec.structs import replace
 
 from graft.api.starts import Start
 from graft.engine.commands import CLUSTER_VERSION, AttemptSettled, RegisterPlan, RemoveRuns, StartRun
-from graft.engine.driver.state.cached_results import cached_views, explain_cache_miss, results_to_compare
+from graft.engine.driver.state.cache_misses import explain_cache_miss
+from graft.engine.driver.state.cached_results import cached_views, results_to_compare
 from graft.engine.registries.cache import node_prefix
 from graft.ids import KeyParts
 from graft.member.embedded.engine import open_embedded
