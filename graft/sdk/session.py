@@ -409,6 +409,8 @@ class CallerSession:
                     await self._submit(operation(run_id, message.name, message.data, message.id))
                 elif any(map(is_async, existing.plan.blocks)):  # Even a finished run may have left some interrupted.
                     self._resume_descendants_later(run_id)
+                if existing.is_interrupted:
+                    await self._warn_of_stale_steps(run_id)
                 await self._resume(run_id)
         finally:
             self._starting[run_id] -= 1
@@ -635,6 +637,7 @@ class CallerSession:
             await self.submit(
                 Upgrade(run_id, program.plan, base, keep, data=rerun, force=has_async and (force or bool(path)))
             )
+            await self._warn_of_stale_steps(run_id)
         self._track(run_id)
 
     async def _retry_dag(self, run_id: str, path: str | None, force: bool) -> None:
@@ -650,6 +653,11 @@ class CallerSession:
         else:
             await self.submit(Retry(run_id, path, force=force))
         await _notify_of_stale_steps(kept, run_id)
+
+    async def _warn_of_stale_steps(self, run_id: str) -> None:
+        from graft.use_cases.analysis.stale_steps import stale_in_resume
+
+        await _notify_of_stale_steps(await stale_in_resume(self._service, run_id, None), run_id)
 
     async def _retry_async(self, view: RunView, path: str | None, program: Program | None, force: bool) -> None:
         """Retry with the current code of `program`. A rerun from `path` keeps the run's code if it has to."""

@@ -299,8 +299,9 @@ class FootprintRecorder:
                 yield self._use(kind, file, UNSTABLE)
             else:
                 yield self._use("write", file)
-        # A word in plain text that names no file is most likely not a file name.
+        # An option or a word in plain text that names no file is most likely not a file name.
         is_operand = reference.includes_directories or reference.role != "unknown" or self._function is not None
+        is_operand = is_operand and not reference.path.name.startswith("-")
         if reference.role != "output" and files != [str(reference.path)] and (files or is_operand):
             yield self._reference_use("listing", reference, b"" if files else MISSING)
 

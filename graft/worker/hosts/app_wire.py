@@ -33,8 +33,8 @@ from graft.ids import StepKey
 from graft.worker.assignment import ContinuationOffer
 from graft.worker.hosts import wire
 
-VERSION: Final = 2
-"""The version of the protocol that a worker offers. Graft 0.4.0 has version 1."""
+VERSION: Final = 3
+"""The version of the protocol that a worker offers. Graft 0.4.0 has version 1, and 0.5.0 has version 2."""
 
 RECLAIM_VERSION: Final = 2
 """The first version whose workers keep their attempts when a stream ends."""
@@ -275,10 +275,31 @@ FIELD_COUNTS: Final[dict[int, dict[type[wire.Message], int]]] = {
         Stored: 1,
         FinishedRuns: 1,
     },
+    2: {
+        wire.DefineNode: 2,
+        wire.ForgetNode: 1,
+        wire.Start: 33,
+        wire.Cancel: 1,
+        wire.Limit: 1,
+        wire.CacheResponse: 2,
+        Lease: 2,
+        Registered: 0,
+        HandOver: 0,
+        Claimed: 1,
+        Terms: 3,
+        MayContinue: 2,
+        Committed: 1,
+        Heard: 1,
+        Resume: 4,
+        Postponed: 2,
+        Refused: 2,
+        Stored: 1,
+        FinishedRuns: 1,
+    },
 }
 """The member's messages in each earlier version, with their number of fields. Its workers reject anything more."""
 
-CLUSTER_VERSIONS: Final = {1: 13}
+CLUSTER_VERSIONS: Final = {1: 13, 2: 14}
 """The latest cluster version whose nodes the workers of each earlier version can decode."""
 
 

@@ -287,14 +287,15 @@ ITEMS = """
 """
 
 
-def test_items_depend_neither_on_each_other_nor_on_their_outputs(graft, write):
+def test_items_depend_on_their_own_inputs_and_outputs_only(graft, write):
     write("item_flow.py", ITEMS)
     for name in "012":
         write(f"data/{name}", "old")
     run(graft, "item_flow.py")
     write("data/1", "new")
     Path("copy0").unlink()
-    assert run(graft, "item_flow.py") == ({"result": ["old", "new", "old"]}, {"read[0]", "read[2]"})
+    assert run(graft, "item_flow.py") == ({"result": ["old", "new", "old"]}, {"read[2]"})
+    assert Path("copy0").exists()
 
 
 def test_a_task_that_updates_a_file_it_read_is_not_cached(graft, write):
@@ -590,7 +591,9 @@ def test_a_partial_run_checks_the_files_that_a_cached_function_used(graft, write
     assert f"{file}, which load reads, changed after run" in graft("run", "flow.toml", option, "report").err
 
 
-def test_an_upgrade_warns_about_the_files_that_a_cached_function_used(graft, write):
+def test_an_upgrade_reruns_a_cached_function_whose_files_have_changed(graft, write, monkeypatch, tmp_path_factory):
+    # The function lists its directory, so the command's temporary files must go elsewhere.
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path_factory.mktemp("temporary")))
     write("partial_steps.py", PARTIAL_STEPS)
     write("flow.toml", PARTIAL_FLOW + '    nodes.last = { needs = ["report"], run = "false" }')
     write("rate", "1")
@@ -598,7 +601,7 @@ def test_an_upgrade_warns_about_the_files_that_a_cached_function_used(graft, wri
     postdate(write("rate", "2"))
     write("flow.toml", PARTIAL_FLOW + '    nodes.last = { needs = ["report"], run = "true" }')
     assert graft("run", "flow.toml").code == 0  # it replaces the entry
-    assert "rate, which load reads, has changed" in graft("upgrade", "old", "--to", "flow.toml").err
+    assert "runs again: load (rate has changed)" in graft("upgrade", "old", "--to", "flow.toml").err
 
 
 @pytest.mark.release

@@ -48,7 +48,7 @@ def test_retry_warns_about_cancelled_undo(graft: Graft, write: Any) -> None:
     graft("resume", "r")
     plan = graft("retry", "r", "--plan").err
     assert "handlers that ran: book.undo (cancelled)\n" in plan
-    assert plan.endswith("use one of:\n      --from book\n")
+    assert "use one of:\n      --from book\nwarning: booked, which book writes, no longer exists" in plan
 
 
 def test_cancelling_pending_step_reports_not_started(graft: Graft, write: Any) -> None:

@@ -99,8 +99,8 @@ def delete(file):
         ("cat data/*.csv", "data/b.csv", "error: data/*.csv, which a reads, changed"),
         ("grep -r 1 data", "data/deep/b.csv", "error: data, which a reads, changed"),
         ("cat data/*/*.csv", "data/deep/b.csv", "error: data/*/*.csv, which a reads, changed"),
-        ("cat *.csv", "b.csv", "warning: *.csv, which a reads, may have lost files"),
-        ("wc -l b.csv", "b.csv", "warning: b.csv, which a reads, is missing"),
+        ("cat *.csv", "b.csv", "warning: b.csv, which a reads, no longer exists"),
+        ("wc -l b.csv", "b.csv", "warning: b.csv, which a reads, no longer exists"),
     ],
 )
 def test_deleted_files_are_noticed(graft, write, command, file, message):

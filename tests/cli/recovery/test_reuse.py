@@ -93,6 +93,7 @@ def test_changed_script_is_reported(graft: Graft, write: Any, tmp_path: Path, no
     assert graft("run", "flow.toml", "--id", "first").code == 0
     assert graft("run", "flow.toml", "--from", "b").code == 0
     write("amodule.py", "def f():\n    return 2\n")
+    write("a.sh", "echo b")
     later = time.time() + 60
     os.utime(tmp_path / file, (later, later))
     refused = graft("run", "flow.toml", "--from", "b")
