@@ -9,6 +9,7 @@ import os
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import lru_cache
 from glob import has_magic
 from pathlib import Path
 from typing import Any, Final, Literal
@@ -45,8 +46,8 @@ class CommandFiles:
     def __init__(
         self, action: RunAction | ExecAction, inputs: Mapping[str, Any], base: Path, environment: Mapping[str, str]
     ) -> None:
-        self._base = Path(os.path.normpath(base))
-        self._scratch = Path(environment.get(SCRATCH_VARIABLE, self._base))
+        self._base = _normalized(base)
+        self._scratch = _normalized(environment.get(SCRATCH_VARIABLE, self._base))
         inner = below_scratch(cwd := str(inputs.get("cwd") or ""))
         self._directories = [self._base / cwd if inner is None else self._scratch / inner]  # several after `cd "$x"`
         self._previous: list[list[Path]] = []
@@ -62,7 +63,9 @@ class CommandFiles:
         self._expanded: set[str] = set()
         self.reads_step_path = False
         step_env = inputs["env"] if isinstance(inputs.get("env"), dict) else {}
-        self._environment = {name: value for name, value in environment.items() if name not in step_env}
+        self._environment = dict(environment)
+        for name in step_env:
+            self._environment.pop(name, None)
         self.inherited: dict[str, str] = {}  # the variables of the environment that the command expands
         self._variables = {**environment, **{name: _word(value) for name, value in step_env.items()}}
         start = self._directories
@@ -208,8 +211,7 @@ class CommandFiles:
     def _program(self, word: str) -> None:
         if " " in word:  # a variable that holds a command line
             self._script(word)
-        entries = self._variables.get("PATH", "").split(":")
-        local = [entry for entry in entries if entry and (self._base / entry).is_relative_to(self._base)]
+        local = _local_entries(self._variables.get("PATH", ""), self._base)
         for name in [word] if "/" in word else [f"{entry}/{word}" for entry in local]:
             for reference in self._resolve(name, "code", includes_directories=False):
                 self._add(reference)
@@ -236,6 +238,8 @@ class CommandFiles:
                     self._argument(value, role_of(option))
                 elif re.match(r"-\w.", word):
                     self._mention(word[2:], role_of(word[:2]))
+                if re.fullmatch(r"-[A-Za-z]*c", word) and _language(words[: index + 1]):
+                    continue  # The option that introduces inline code is no file.
                 role = role_of(before) if before.startswith("-") else "unknown"
                 if role == "output" and counts[word] > 1:  # in place, as in `sort -o x x`
                     self._argument(word, "input")
@@ -296,10 +300,9 @@ class CommandFiles:
             for spelling in dict.fromkeys([name, name.removeprefix(f"{UNKNOWN}/")]):
                 pattern = re.sub(f"[*]*{UNKNOWN}[*{UNKNOWN}]*", "*", spelling)
                 for directory in directories:
-                    path = Path(os.path.normpath(directory / pattern))
-                    is_local = any(map(path.is_relative_to, (self._base, self._scratch))) or not (
-                        pattern[:1] == "/" or self._base.is_relative_to(path)
-                    )
+                    path = _normalized(directory, pattern)
+                    is_local = _is_within(path, self._base) or _is_within(path, self._scratch)
+                    is_local = is_local or not (pattern[:1] == "/" or _is_within(self._base, path))
                     if not has_magic(pattern) or os.path.lexists(path):
                         yield FileReference(path, role, "", includes_directories and is_local)
                     elif not re.match(r"/+[^/]*[*?\[]", pattern):  # never search the whole file system
@@ -316,7 +319,7 @@ class CommandFiles:
             self._targets.append(reference)
             self._references[key] = known if known.role == "code" else evolve(known, role="input")
             return
-        for file in evolve(reference, includes_directories=False).files():
+        for file in FileReference(reference.path, reference.role, reference.pattern, False).files():
             if language or reference.role == "code" or file.endswith(_SCRIPT_SUFFIXES) or os.access(file, os.X_OK):
                 self._references[Path(file), ""] = FileReference(Path(file), "code")
                 self._follow(Path(file), language)
@@ -357,6 +360,24 @@ class CommandFiles:
         for file in with_imports(files, roots):
             self._references[file, ""] = FileReference(file, "code")
             self.reads_step_path |= file.suffix == ".py" and b"GRAFT_STEP" in read_file(file)
+
+
+# Every command of a DAG is searched, and most of that time would go to `pathlib`.
+
+
+@lru_cache(maxsize=64)
+def _local_entries(search_path: str, base: Path) -> tuple[str, ...]:
+    """Return the entries of `PATH` that are in the flow's directory."""
+    return tuple(entry for entry in search_path.split(":") if entry and (base / entry).is_relative_to(base))
+
+
+@lru_cache(maxsize=1024)
+def _normalized(directory: Path | str, name: str = "") -> Path:
+    return Path(os.path.normpath(os.path.join(directory, name)))
+
+
+def _is_within(path: Path, directory: Path) -> bool:
+    return f"{path}/".startswith(os.path.join(directory, ""))
 
 
 def _without_stored_files(value: Any) -> Any:

@@ -44,7 +44,7 @@ class FileReference:
         for path in self._paths():
             if os.path.isfile(path):
                 yield from with_write_ahead_log(path)
-            elif self.includes_directories:
+            elif self.includes_directories and os.path.isdir(path):
                 for _, files in _walk(path):
                     yield from files
 

@@ -42,6 +42,7 @@ from graft.worker.cache.footprints import (
 from graft.worker.cache.values import digest_of
 from graft.worker.files.access import AbandonFlag, in_thread
 from graft.worker.inputs import field_values
+from graft.worker.python.process_state import copy_environment
 
 if TYPE_CHECKING:
     from graft.usercode import PythonFunction
@@ -97,6 +98,16 @@ def _memory(scratch: bytes, generation: int) -> _RunMemory:
     return _RunMemory({}, set())
 
 
+@lru_cache(maxsize=256)
+def _normalized(base: Path) -> Path:
+    return Path(os.path.normpath(base))
+
+
+@lru_cache(maxsize=1)
+def _decoded(environment: tuple[tuple[bytes, bytes], ...]) -> dict[str, str]:
+    return {os.fsdecode(name): os.fsdecode(value) for name, value in environment}
+
+
 class FootprintRecorder:
     """The footprint of one attempt. Call a `watch` method or `take_from_cache`, and then `finish`."""
 
@@ -104,7 +115,7 @@ class FootprintRecorder:
         assignment = attempt.assignment
         self._attempt = attempt
         self._assignment = assignment
-        self._base = Path(os.path.normpath(assignment.base))
+        self._base = _normalized(assignment.base)
         self._memory = _memory(assignment.workspace.scratch, assignment.token >> 32)
         self._abandoned = AbandonFlag()
         self._command: CommandFiles | None = None
@@ -176,7 +187,11 @@ class FootprintRecorder:
 
     def _environment(self) -> Mapping[str, str]:
         scratch = os.fsdecode(self._assignment.workspace.scratch)
-        return {**os.environ, SCRATCH_VARIABLE: scratch, "GRAFT_RUN_ID": self._assignment.run_id}
+        return {
+            **_decoded(tuple(copy_environment().items())),
+            SCRATCH_VARIABLE: scratch,
+            "GRAFT_RUN_ID": self._assignment.run_id,
+        }
 
     def _scan_first(self, references: Iterable[FileReference]) -> None:
         cache = self._assignment.node.cache
@@ -218,21 +233,30 @@ class FootprintRecorder:
         async def collect() -> None:
             nonlocal uses
             with trio.move_on_after(MAX_SECONDS):
-                uses = await in_thread(partial(self._uses, outcome), self._abandoned)
+                uses = await self._attempt.resources.file_systems.access(files, partial(self._uses, outcome))
+            self._abandoned.is_set = uses is None
 
-        if self._needs_io():
-            await self._guarded(collect)
-        else:
+        files = self._files_to_read()
+        if files == []:
             uses = self._uses(outcome)
+        else:
+            await self._guarded(collect)
         data = b"" if uses is None else encode_footprint(dict.fromkeys(uses))
         return data if len(data) <= MAX_FOOTPRINT_BYTES else b""
 
-    def _needs_io(self) -> bool:
+    def _files_to_read(self) -> list[str] | None:
+        """Return the files that the second pass accesses, or None if they may be many, or are not known yet."""
         if self._function is not None and self._function_key() not in self._memory.functions:
-            return True
+            return None
+        if self._command is not None and self._may_name_secret():
+            return None
         if self._cached is not None:
-            return self._may_name_secret() and self._command is not None
-        return bool(self._before or (self._command and self._command.altered) or self._attempt.returns_paths)
+            return []
+        for reference, before in self._before.items():
+            if reference.pattern or before is None or before.keys() - {str(reference.path)}:
+                return None
+        paths = [*(reference.path for reference in self._before), *(self._command.altered if self._command else ())]
+        return None if self._attempt.returns_paths else list(map(str, paths))
 
     def _uses(self, outcome: Outcome) -> list[FileUse]:
         uses = [*self._declared_outputs(outcome), *self._observed()]

@@ -7,6 +7,7 @@ a cost of half a millisecond. The file system type is queried in a thread, since
 from __future__ import annotations
 
 import os
+import stat
 from collections.abc import Callable, Collection
 from typing import Final, TypeVar
 
@@ -54,7 +55,8 @@ class FileSystems:
 
 def _is_small(file: str) -> bool:
     try:
-        return os.path.getsize(file) <= MAX_INLINE_BYTES
+        status = os.stat(file)
+        return status.st_size <= MAX_INLINE_BYTES and not stat.S_ISDIR(status.st_mode)
     except OSError:
         return True
 
