@@ -245,11 +245,15 @@ async def _try_retry(service: Service, retry: Retry) -> bool:
     """Submit a retry that names stale steps. Return False if the cluster is too old for that."""
     try:
         await service.submit(retry)
-    except (Rejected, UsageError) as error:
-        if getattr(error, "reason", "") != TOO_OLD and error.code != ErrorCode.UNSUPPORTED_OPERATION:
+    except Rejected as error:
+        if error.reason != TOO_OLD:
             raise
-        return False
-    return True
+    except UsageError as error:
+        if error.code != ErrorCode.UNSUPPORTED_OPERATION:
+            raise
+    else:
+        return True
+    return False
 
 
 async def _try_restart(service: Service, run_id: str, reason: str, nodes: list[str]) -> bool:
