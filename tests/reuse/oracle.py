@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from graft.statuses import NOT_SELECTED
 from tests.reuse import model
-from tests.reuse.flows import Flow, Step, Task
+from tests.reuse.flows import ITEMS, Flow, Step, Task
 from tests.reuse.harness import Observation
 from tests.reuse.histories import Command
 from tests.reuse.model import Result, Run
@@ -38,14 +38,25 @@ class Message:
     text: str
     paths: set[str]
     files: set[str]
+    names_all_files: bool
 
     @classmethod
     def parse(cls, text: str) -> Message:
         prose = re.sub(r"`graft [^`]*`", "", text)
-        return cls(text, set(STEP_PATH.findall(prose)), set(FILE_NAME.findall(prose)))
+        paths = set(STEP_PATH.findall(prose))
+        files = set(FILE_NAME.findall(prose))
+        if "other item" in prose:
+            # The message counts the other item of the map, and does not say which of its files has changed.
+            paths |= {re.sub(r"\[.\]", f"[{item}]", path) for path in paths for item in ITEMS}
+            return cls(text, paths, files, names_all_files=False)
+        return cls(text, paths, files, names_all_files=True)
 
     def names(self, task: Task) -> bool:
         return bool(self.paths & _names(task))
+
+    def covers(self, files: set[str]) -> bool:
+        """Return whether the message can be about one of `files`."""
+        return bool(files & self.files if self.names_all_files else files)
 
 
 def _names(task: Task) -> set[str]:
@@ -144,8 +155,8 @@ class Oracle:
         """Check that Graft dealt with a task that made a successful run differ from a clean one, because of `files`."""
         cause = f"{task.path} is stale because of {', '.join(sorted(files)) or 'its definition'}"
         changed = staleness.changed_files(task)
-        # The task's own file may be blamed on it or on the reader, and a warning may name only one of several files.
-        if not any(warning.names(task) and (not files or warning.files & (files | changed)) for warning in warnings):
+        # A warning may name only one of several changed files.
+        if not any(warning.names(task) and (not files or warning.covers(files | changed)) for warning in warnings):
             raise Violation("silently stale", cause)
         if not files & changed:
             return
@@ -234,7 +245,7 @@ def _check_exit_code(command: Command, observation: Observation, staleness: Stal
 def _check_warning(warning: Message, staleness: Staleness, finished: set[Task]) -> None:
     for path in warning.paths:
         if warning.files:
-            tasks = {task for task in staleness.stale_tasks if staleness.changed_files(task) & warning.files}
+            tasks = {task for task in staleness.stale_tasks if warning.covers(staleness.changed_files(task))}
         else:
             tasks = staleness.stale_tasks | staleness.redefined
         if not any(path in _names(task) for task in tasks - finished):

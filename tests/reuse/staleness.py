@@ -77,8 +77,11 @@ class Staleness:
         return any(other.step.effect in ("once", "undo") for other in affected)
 
     def _is_output_wanted(self, task: Task) -> bool:
-        """Return whether the output file of `task` is declared, or a task that runs now can open it by name."""
+        """Return whether the output file of `task` is declared, or another task has opened it or can do so now."""
         if task.step.output == "declared":
+            return True
+        # A finished reader no longer matches the file either, and only the writer can restore it.
+        if any(task.output_file in result.seen for result in self._results.values()):
             return True
         for follower in self.may_run:
             inner = [link for link in follower.step.links if link.source is task.step]
