@@ -750,18 +750,21 @@ class Client:
         """
         await self.submit(operations.Dismiss(run_id, reason))
 
-    async def retry(self, run_id: str, path: str | None = None, reason: str = "", *, force: bool = False) -> None:
+    async def retry(
+        self, run_id: str, path: str | None = None, reason: str = "", *, force: bool = False, stale: Sequence[str] = ()
+    ) -> None:
         """Reopen a finished run, or give the parked steps of an unfinished one a new retry budget.
 
         Args:
             path: The step to retry from. By default, the steps that did not succeed run again.
             force: Retry an async flow without `path` although its cleanup may have reversed a step that is kept.
+            stale: Paths of further steps of a finished DAG to run again. It needs cluster version 15.
 
         Raises:
             RunConflict: If there is nothing to retry, the retry needs `path` or `force`, or the flow directory no
                 longer exists.
         """
-        await self.submit(operations.Retry(run_id, path, reason, force))
+        await self.submit(operations.Retry(run_id, path, reason, force, stale=stale))
 
     async def upgrade(
         self,
@@ -774,6 +777,7 @@ class Client:
         data: Sequence[str] = (),
         path: str | None = None,
         force: bool = False,
+        stale: Sequence[str] = (),
     ) -> None:
         """Migrate a run to a new version of its flow. Unchanged nodes keep their results.
 
@@ -786,13 +790,16 @@ class Client:
             data: Paths of unchanged nodes that run again anyway.
             path: A step of a finished run to rerun from, as in `retry`. It needs cluster version 12.
             force: As in `retry`.
+            stale: As in `retry`.
 
         Raises:
             InvalidParams: If the run's params do not match the new version.
             RunConflict: If nothing has changed, or the run cannot be migrated.
             UsageError: If `keep` names an unknown node.
         """
-        await self.submit(operations.Upgrade(run_id, plan, base, keep, reason, list(data or ()), path, force))
+        await self.submit(
+            operations.Upgrade(run_id, plan, base, keep, reason, list(data or ()), path, force, stale=stale)
+        )
 
     async def resolve(self, run_id: str, path: str, answer: str, result: str = "", reason: str = "") -> None:
         """Record whether an uncertain or parked step took effect.
