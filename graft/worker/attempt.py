@@ -165,11 +165,6 @@ class RunningAttempt:
         """The claim on the attempt's output paths, if any."""
         return None if self._files is None else self._files.claim
 
-    @property
-    def returns_paths(self) -> bool:
-        """True if the strings in its function's result may name files that it wrote."""
-        return self._files is not None and self._files.returns_paths
-
     def is_staged(self, path: Path) -> bool:
         """Return whether a path is a private copy of a stored file."""
         return self._files is not None and path in self._files.staged

@@ -18,6 +18,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cache
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -79,6 +80,7 @@ class _Comparison:
         self._changed_module = cache(self._find_changed_module)
         # The steps that have left a digest in a file, by the file and the digest.
         self._writers = defaultdict[tuple[str, bytes], list[tuple[str, Record]]](list)
+        self._written: set[str] = set()
         self._all = [*records.footprints, *((record.path, record) for record in records.unfinished)]
 
     def changes(self) -> list[FileChange]:
@@ -86,6 +88,7 @@ class _Comparison:
             for use in self._decode(record.footprint):
                 if use.is_written:
                     self._writers[use.path(self._directory(record)), use.digest].append((step, record))
+        self._written = {path for path, digest in self._writers if digest != MISSING}
         changes: dict[str, FileChange] = {}
         for step, record in self._records.footprints:
             if not self._reruns(step):
@@ -116,12 +119,14 @@ class _Comparison:
             path = use.path(directory)
             if use.kind == "write" or (use.kind in ("read", "script") and path not in written):
                 if self._has_changed(record, use, path, listed):
-                    yield change(use, path, _event(use.digest, self._digest(path)))
+                    later = self._later_writer(record, path)
+                    event = _event(use.digest, self._digest(path))
+                    yield change(use, path, event if later is None else f"was then changed by {later.path}")
             elif use.kind == "listing":
                 reference = use.reference(directory)
-                if any(file not in listed and not self._is_own_work(record, file) for file in self._files(reference)):
-                    is_single = not reference.pattern and os.path.isfile(path)
-                    yield change(use, _name_of(reference), "has appeared" if is_single else "has gained a file")
+                # A file that another step has written is that step's concern.
+                new = (file for file in self._files(reference) if file not in listed and file not in self._written)
+                yield from (change(use, file, "has appeared") for file in islice(new, 1))
             elif use.kind == "tree":
                 if self._has_tree_changed(record, use.reference(directory), use.digest):
                     yield change(use, _name_of(use.reference(directory)))
@@ -146,28 +151,26 @@ class _Comparison:
         if self._digest(path) == use.digest:
             # A SQLite database can gain commits in its log alone.
             logs = with_write_ahead_log(path)[1:] if use.kind == "read" else ()
-            return any(log not in listed and not self._is_own_work(record, log) for log in logs)
+            return any(log not in listed and not self._later_writer(record, log) for log in logs)
         if use.kind == "write":
             # A later step that runs again must find the file as this one left it.
-            return not self._is_own_work(record, path, may_rerun=False)
+            return not self._later_writer(record, path, may_rerun=False)
         is_intermediate = any(
             other.path != record.path and other.started_at <= record.started_at
             for _, other in self._writers.get((path, use.digest), ())
         )
-        return not (is_intermediate or self._is_own_work(record, path))
+        return not (is_intermediate or self._later_writer(record, path))
 
-    def _is_own_work(self, record: Record, path: str, *, may_rerun: bool = True) -> bool:
-        """Return whether a later step of the run has left a file as it is now."""
+    def _later_writer(self, record: Record, path: str, *, may_rerun: bool = True) -> Record | None:
+        """Return a later step of the run that has left a file as it is now."""
         digest = self._digest(path)
         # Removing a directory removes its files.
         paths = [path, *map(str, Path(path).parents)] if digest == MISSING else [path]
-        writers = (writer for name in paths for writer in self._writers.get((name, digest), ()))
-        return any(
-            other.path != record.path
-            and (not other.ended_at or other.ended_at >= record.started_at)
-            and (may_rerun or not self._reruns(step))
-            for step, other in writers
-        )
+        for step, other in (writer for name in paths for writer in self._writers.get((name, digest), ())):
+            is_later = other.path != record.path and (not other.ended_at or other.ended_at >= record.started_at)
+            if is_later and (may_rerun or not self._reruns(step)):
+                return other
+        return None
 
     # Directories and patterns with many files
 

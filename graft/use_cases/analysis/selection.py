@@ -12,7 +12,7 @@ An undone result is never reused: `--from` reruns its step and the dependents, a
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING, Any
@@ -149,16 +149,21 @@ async def select(
     records = await read_records(source, earlier)
     sources = required | (indirect - chosen)
     item_paths = set() if name in redo else {item.path for item in items} - undone
+
+    def remedy(node: str) -> str:
+        # With `--only`, the user does not want the later nodes, and `node` may be outside the flow's `targets`.
+        return f"--from {node}" if only is None else f"--up-to {name}"
+
     if not accept_changed:
         direct = _ordered(block, required if name == path else {*required, name})
-        warnings = await _check_unchanged(source, records, plan, base, direct, sources, item_paths)
+        warnings = await _check_unchanged(source, records, plan, base, direct, sources, item_paths, remedy)
         await check_reused_types(source, earlier, plan, None if is_app else base, required, "--accept-changed")
     _check_item_errors(earlier, plan, chosen, [steps[name] for name in _ordered(block, required)])
     succeeded = [root for root in _ordered(block, required) if steps[root].status == "succeeded"]
     results = {root: await source.output(earlier.run_id, root) for root in succeeded}
     results |= {item.path: await source.output(earlier.run_id, item.path) for item in items if item.path in item_paths}
     if sees_files and not (accept_changed or is_app):
-        _check_output_files(earlier, plan, base, results, chosen)
+        _check_output_files(earlier, plan, base, results, chosen, remedy)
     skipped = {root for root in required if steps[root].status == "skipped"}
     excluded = _ordered(block, rest | skipped)
     return Selection(
@@ -225,10 +230,12 @@ async def _check_unchanged(
     direct: tuple[str, ...],
     sources: set[str],
     items: set[str],
+    remedy: Callable[[str], str],
 ) -> tuple[str, ...]:
     """Raise UsageError if a reused node or its inputs were edited. Return warnings for any other stale result.
 
     `direct` has the nodes whose results or `items` the run gets, and `sources` all from which they were computed.
+    `remedy` returns the option that recomputes a node.
     """
     earlier = records.run
     nodes = changed_nodes(earlier.plan, plan, direct)
@@ -246,11 +253,11 @@ async def _check_unchanged(
         what += [attrs.evolve(change, node=name, step=name).text for name, change in edits.items()]
         raise UsageError(
             f"{' and '.join(what)} changed after run {earlier.run_id}, whose results would be reused",
-            hint=f"rerun with --from {next(name for name in direct if name in {*nodes, *edits})}, or reuse the "
+            hint=f"rerun with {remedy(next(name for name in direct if name in {*nodes, *edits}))}, or reuse the "
             "results anyway with --accept-changed",
         )
     changes += map(FileChange.of_definition, records.changed_definitions(plan, sources))
-    return tuple(stale_warnings(changes, lambda step: f"--from {root_name(step)}"))
+    return tuple(stale_warnings(changes, lambda step: remedy(root_name(step))))
 
 
 async def _edits(
@@ -261,21 +268,23 @@ async def _edits(
     Earlier releases refused those that timestamps show. A script that works with them must not fail now.
     """
     if any(change.is_recorded for change in changes):
-        steps = {change.step for change in changes}
+        steps = {change.step for change in changes if change.verb != "writes"}
         files = {change.file for change in changes}
         dated = await changed_by_time(source, earlier, base, lambda path: root_name(path) not in direct)
         changes = [change for change in dated if change.step in steps or change.file in files]
     return [change for change in changes if root_name(change.node) in direct and not change.is_suspicion]
 
 
-def _check_output_files(earlier: RunView, plan: Plan, base: Path, results: dict[str, Any], chosen: set[str]) -> None:
+def _check_output_files(
+    earlier: RunView, plan: Plan, base: Path, results: dict[str, Any], chosen: set[str], remedy: Callable[[str], str]
+) -> None:
     """Raise UsageError if a selected node needs an output file that was modified or deleted."""
     needed = {dependency for name in chosen for dependency in _needs(plan.root, name)} & results.keys()
     for name in _ordered(plan.root, needed):
         for file, what in changed_results(plan, _node(plan.root, name), base, results[name]):
             raise UsageError(
                 f"the file {file}, the result of {name} in run {earlier.run_id}, {what}",
-                hint=f"recreate it with --from {name}, or reuse the result anyway with --accept-changed",
+                hint=f"recreate it with {remedy(name)}, or reuse the result anyway with --accept-changed",
             )
 
 

@@ -161,7 +161,7 @@ def retry_warnings(changes: Iterable[FileChange], run_id: str, flags: str = "") 
 def describe_changes(changes: Iterable[FileChange]) -> Iterator[str]:
     """Yield one sentence for each node."""
     for first, count in _by_node(changes):
-        others = f", and so have files of {counted(count - 1, 'other item')}" if count > 1 else ""
+        others = f" (likewise for {counted(count - 1, 'other item')})" if count > 1 else ""
         yield f"{first.text} {first.event}{others}"
 
 
@@ -316,5 +316,5 @@ class _Decision:
 def _refusal(run: RunView, changes: Sequence[FileChange]) -> UsageError:
     return UsageError(
         f"run {run.run_id} has stale steps: {'; '.join(describe_changes(changes))}",
-        hint="start a new run, or use `--stale keep` to continue with the earlier results",
+        hint="`graft retry --stale rerun` recomputes them in a finished run, and `--stale keep` keeps their results",
     )

@@ -211,6 +211,8 @@ class CommandFiles:
     def _program(self, word: str) -> None:
         if " " in word:  # a variable that holds a command line
             self._script(word)
+        elif "." in word and "/" not in word:  # The first element of an array, as in `FILES=(a.txt b.txt)`.
+            self._mention(word)
         local = _local_entries(self._variables.get("PATH", ""), self._base)
         for name in [word] if "/" in word else [f"{entry}/{word}" for entry in local]:
             for reference in self._resolve(name, "code", includes_directories=False):

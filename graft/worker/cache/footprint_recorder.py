@@ -10,6 +10,7 @@ paying much. What exceeds them is recorded without a digest, and is later compar
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import lru_cache, partial
@@ -41,6 +42,7 @@ from graft.worker.cache.footprints import (
 )
 from graft.worker.cache.values import digest_of
 from graft.worker.files.access import AbandonFlag, in_thread
+from graft.worker.files.file_clock import file_clock_ns
 from graft.worker.inputs import field_values
 from graft.worker.python.process_state import copy_environment
 
@@ -120,6 +122,9 @@ class FootprintRecorder:
         self._abandoned = AbandonFlag()
         self._command: CommandFiles | None = None
         self._function: PythonFunction | None = None
+        self._code: FileUse | None = None
+        self._returned: list[str] = []
+        self._started_ns = file_clock_ns(time.time_ns())
         self._before: dict[FileReference, _Versions | None] = {}
         self._cached: Mapping[FileReference, Mapping[str, str]] | None = None
         self._hashes: dict[str, str] = {}
@@ -147,7 +152,7 @@ class FootprintRecorder:
         from graft.worker.cache.function_inputs import annotated_parameters, defaults_of, named_paths, references_to
 
         self._is_watching = True
-        self._function = function
+        self._enter(function)
         typed = annotated_parameters(function)
         names = list(named_paths({**defaults_of(function), **arguments}, typed, MAX_ARGUMENT_VALUES))
         if not names and self._assignment.node.cache is None:
@@ -164,7 +169,8 @@ class FootprintRecorder:
     def take_from_cache(self, key: CacheKey, function: PythonFunction | None) -> None:
         """Use the digests of the key of a cache hit."""
         self._is_watching = True
-        self._function = function
+        if function is not None:
+            self._enter(function)
         self._command = key.command
         self._cached = {
             reference: files
@@ -224,6 +230,14 @@ class FootprintRecorder:
 
     # After the step
 
+    def note_result(self, result: Any) -> None:
+        """Note the paths in what a function has returned."""
+        from graft.worker.cache.function_inputs import named_paths
+
+        names = named_paths({"result": result}, {"result"}, MAX_ARGUMENT_VALUES)
+        with suppress(FileNotFoundError):  # The working directory has been deleted.
+            self._returned = list(dict.fromkeys(os.path.abspath(name.value) for name in names))
+
     async def finish(self, outcome: Outcome) -> bytes:
         """Return the encoded footprint, or nothing if the step has not started or its files cannot be read."""
         if not self._is_watching:
@@ -246,8 +260,6 @@ class FootprintRecorder:
 
     def _files_to_read(self) -> list[str] | None:
         """Return the files that the second pass accesses, or None if they may be many, or are not known yet."""
-        if self._function is not None and self._function_key() not in self._memory.functions:
-            return None
         if self._command is not None and self._may_name_secret():
             return None
         if self._cached is not None:
@@ -256,18 +268,17 @@ class FootprintRecorder:
             if reference.pattern or before is None or before.keys() - {str(reference.path)}:
                 return None
         paths = [*(reference.path for reference in self._before), *(self._command.altered if self._command else ())]
-        return None if self._attempt.returns_paths else list(map(str, paths))
+        return [*map(str, paths), *self._returned]
 
     def _uses(self, outcome: Outcome) -> list[FileUse]:
         uses = [*self._declared_outputs(outcome), *self._observed()]
-        if self._function is not None:
-            uses += filter(None, [self._code()])
+        uses += filter(None, [self._code])
         if self._cached is not None:
             for reference, hashes in self._cached.items():
                 self._hashes |= hashes
                 uses += self._describe(reference, list(hashes), set(hashes if reference.role == "output" else ()))
         else:
-            uses += self._rescan(outcome)
+            uses += self._rescan()
         return self._without_secrets(uses)
 
     def _declared_outputs(self, outcome: Outcome) -> Iterator[FileUse]:
@@ -284,7 +295,7 @@ class FootprintRecorder:
 
             yield from as_file_uses(self.observed)
 
-    def _rescan(self, outcome: Outcome) -> Iterator[FileUse]:
+    def _rescan(self) -> Iterator[FileUse]:
         declared = set(self._hashes)
         for reference, before in self._before.items():
             after = None if before is None else self._scan(reference)
@@ -300,8 +311,7 @@ class FootprintRecorder:
                 yield from (self._use("alter", file, MISSING) for file in before.keys() - after.keys())
             yield from self._describe(reference, [file for file in files if file not in declared], changed)
         yield from self._alterations()
-        if outcome.status == "succeeded" and self._attempt.returns_paths:
-            yield from self._returned_files(outcome)
+        yield from self._returned_files()
 
     def _describe(self, reference: FileReference, files: list[str], changed: set[str]) -> Iterator[FileUse]:
         """Yield the entries for the current files of a reference."""
@@ -337,20 +347,14 @@ class FootprintRecorder:
                 elif os.path.isfile(path) and os.path.getsize(path) <= MAX_APPENDED_BYTES:
                     yield self._use("alter", str(path), content_digest(str(path), self._abandoned))
 
-    def _returned_files(self, outcome: Outcome) -> Iterator[FileUse]:
-        """Yield the files that a function's result names, which it has presumably written."""
-        from graft.worker.cache.function_inputs import returned_paths
-
-        assert self._function is not None
-        paths = returned_paths(self._function, msgspec.json.decode(outcome.value or b"null"))
-        for path in paths[:MAX_ARGUMENT_VALUES]:
-            reference = FileReference(Path(os.path.abspath(path)), "output")
-            if self._is_shared(reference) and reference not in self._before:
-                files = self._scan(reference)
-                if files is None:
-                    yield self._reference_use("tree", reference)
-                else:
-                    yield from self._describe(reference, list(files), set(files))
+    def _returned_files(self) -> Iterator[FileUse]:
+        """Yield the files that a function's result names, if they were written while it ran."""
+        for name in self._returned:
+            reference = FileReference(Path(name), "output")
+            if self._is_shared(reference):
+                files = self._scan(reference) or {}
+                written = [file for file, version in files.items() if version.mtime_ns >= self._started_ns]
+                yield from self._describe(reference, written, set(written))
 
     # Entries
 
@@ -390,30 +394,32 @@ class FootprintRecorder:
 
     # Python code
 
-    def _function_key(self) -> tuple[str, Path, int]:
-        """Identify the loaded function. Importing its module again creates another."""
+    def _enter(self, function: PythonFunction) -> None:
+        """Describe a function's code. Like importing it, that blocks, but only once in a run."""
         action = self._assignment.node.action
         assert isinstance(action, PythonAction)
-        assert self._function is not None
-        return action.target, self._base, id(self._function.function)
+        self._function = function
+        # Importing the module again creates another function.
+        key = (action.target, self._base, id(function.function))
+        try:
+            if key not in self._memory.functions:
+                self._memory.functions[key] = self._describe_code(action.target)
+            self._code = self._memory.functions[key]
+        except OSError:
+            self._is_watching = False
 
-    def _code(self) -> FileUse | None:
+    def _describe_code(self, target: str) -> FileUse | None:
         """Return the entry for the code that this process has loaded, which may be older than the files."""
         from graft.usercode.source_tracking import is_project_code, loaded_sources
         from graft.worker.cache.imported_modules import target_modules
 
-        key = self._function_key()
-        if key not in self._memory.functions:
-            loaded = loaded_sources.get(str(self._base.resolve()), {})
+        loaded = loaded_sources.get(str(self._base.resolve()), {})
 
-            def read(module: Path) -> bytes:
-                source = loaded.get(str(module)) or loaded.get(os.path.realpath(module))
-                return read_file(module) if source is None else source.content
+        def read(module: Path) -> bytes:
+            source = loaded.get(str(module)) or loaded.get(os.path.realpath(module))
+            return read_file(module) if source is None else source.content
 
-            use = None
-            modules = target_modules(key[0], self._base)
-            if modules and is_project_code(str(modules[0])):
-                digest = code_digest(key[0], modules, read)
-                use = FileUse("function", self._name(str(modules[0])), digest, os.fsencode(key[0]))
-            self._memory.functions[key] = use
-        return self._memory.functions[key]
+        modules = target_modules(target, self._base)
+        if not (modules and is_project_code(str(modules[0]))):
+            return None
+        return FileUse("function", self._name(str(modules[0])), code_digest(target, modules, read), os.fsencode(target))

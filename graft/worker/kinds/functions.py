@@ -243,6 +243,8 @@ async def unpack_result(attempt: RunningAttempt, function: PythonFunction, resul
         )
     check_uses(function, result, attempt.assignment.dataflow)
     value = result.data if isinstance(result, NodeResult) else result
+    if attempt.footprint is not None:
+        attempt.footprint.note_result(value)
     resolver = attempt.resources.code.resolver(attempt.assignment.base)
     losses = handoff_losses(function, value, attempt.assignment.dataflow, resolver)
     data = await encode_typed(attempt, value, losses=losses)

@@ -175,7 +175,7 @@ def test_only_checks_all_ancestors_even_after_their_run_is_gone(graft, write, fi
 
 @pytest.mark.parametrize(
     ("during", "after"),
-    [("sh -c \"$(cat edit)\"", "true"), ("true", "ln -sf ../june data/rates"), ("true", "mv data old; mv next data")],
+    [('sh -c "$(cat edit)"', "true"), ("true", "ln -sf ../june data/rates"), ("true", "mv data old; mv next data")],
 )
 def test_from_notices_edits_that_timestamps_hide(graft, write, during, after):
     write("flow.toml", f"nodes.load.run = 'cat data/rates'\nnodes.b = {{ needs = ['load'], run = '{during}' }}")
@@ -196,7 +196,7 @@ def test_the_runs_own_work_makes_nothing_stale(graft, write, second):
     write("flow.toml", nodes + "\nnodes.c = { needs = ['b'], run = 'false' }")
     assert graft("run", "flow.toml", "--id", "r").code == 1
     assert "warning" not in graft("retry", "r", "--plan").err
-    assert "warning: tmp, which a writes," in graft("retry", "r", "--from", "b", "--plan").err
+    assert "warning: tmp, which a writes, was then changed by b" in graft("retry", "r", "--from", "b", "--plan").err
 
 
 def test_the_reader_of_an_overwritten_file_keeps_its_right_result(graft, write):
@@ -220,7 +220,45 @@ def test_a_new_file_in_a_directory_counts_whatever_its_size(graft, write, monkey
     assert graft("run", "flow.toml", "--id", "r").code == 1
     assert "warning" not in graft("retry", "r", "--plan").err
     write("data/3", "1")
-    assert "warning: data, which a reads, has" in graft("retry", "r", "--plan").err
+    assert f"warning: {'data' if limit else 'data/3'}, which a reads, has" in graft("retry", "r", "--plan").err
+
+
+def test_a_function_writes_the_new_files_that_it_returns(graft, write):
+    source = """
+        from pathlib import Path
+
+        def make():
+            Path("made.txt").write_text("good")
+            return {"made": "made.txt", "found": Path("found.txt")}
+    """
+    write("returning.py", source)
+    os.utime(write("found.txt", "old"), (1, 1))
+    write("flow.toml", "nodes.a.python = 'returning:make'\nnodes.b = { needs = ['a'], run = 'false' }")
+    assert graft("run", "flow.toml", "--id", "r").code == 1
+    write("found.txt", "new")
+    assert "warning" not in graft("retry", "r", "--plan").err
+    write("made.txt", "junk")
+    assert "warning: made.txt, which a writes, has changed" in graft("retry", "r", "--plan").err
+
+
+def test_the_cache_tracks_every_file_of_a_shell_array(graft, write):
+    node = """{ run = 'FILES=(a.txt b.txt); cat "${FILES[@]}"', cache = "1d" }"""
+    write("flow.toml", f"nodes.a = {node}\noutputs.a = '${{ a.out }}'")
+    write("b.txt", "")
+    for text in ("old", "new"):
+        write("a.txt", text)
+        assert json.loads(graft("run", "flow.toml").out) == {"a": text}
+
+
+def test_a_touched_input_is_not_refused_because_of_a_changed_output(graft, write):
+    write("flow.toml", "nodes.a.run = 'cat source > made'\nnodes.b = { needs = ['a'], run = 'true' }")
+    write("source", "1")
+    assert graft("run", "flow.toml").code == 0
+    write("made", "junk")
+    os.utime("source", (2e9, 2e9))
+    result = graft("run", "flow.toml", "--only", "b")
+    assert result.code == 0
+    assert "made, which a writes, has changed, but the earlier result is kept; `--up-to b` recomputes it" in result.err
 
 
 def test_no_secret_is_recorded_as_the_name_of_a_missing_file(graft, write, monkeypatch):
