@@ -42,7 +42,7 @@ class Message:
 
     @classmethod
     def parse(cls, text: str) -> Message:
-        prose = re.sub(r"`graft [^`]*`", "", text)
+        prose = re.sub(r"`(?:graft |--)[^`]*`", "", text)
         paths = set(STEP_PATH.findall(prose))
         files = set(FILE_NAME.findall(prose))
         if "other item" in prose:

@@ -14,7 +14,7 @@ CI_SEEDS = {
     8: "a retry keeps the result of an old source",
     21: "a cache hit leaves another run's file at its output path",
     28: "--only misses a change two steps back",
-    35: "a retry reads a file that was overwritten after its step wrote it",
+    30: "an upgrade keeps a step whose output file a run with another param has overwritten",
 }
 
 
