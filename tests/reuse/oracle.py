@@ -145,8 +145,10 @@ class Oracle:
                 is_intact = all(observation.files_before.get(file) == text for file, text in result.left.items())
                 if uses_cache and is_intact and result.lineage in self._cache:
                     raise Violation("needless rerun", f"{task.path} missed the cache")
-                # The key of a step that follows a reused one may lack that step's key.
-                if not run.reused:
+                # The key of a step that follows a reused one may lack that step's key. Its entry replaces the other.
+                if run.reused:
+                    self._cache.discard(result.lineage)
+                else:
                     self._cache.add(result.lineage)
 
     def _check_culprit(

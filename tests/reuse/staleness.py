@@ -27,14 +27,15 @@ class Staleness:
         scope = run.selected | run.reused
         self.due = flow.with_dependents(self.due) & scope
 
-        # A rerun can make another result stale, because it opens the file that the other one wrote.
+        # A step that reruns no longer protects the steps before it, so further ones may follow.
         self.may_run = set(self.due)
         while stale := {task for task in run.results.keys() - self.may_run if self._may_rerun(task)}:
-            # A reused node has no steps inside, and an upgrade reruns all the items of a changed script.
+            # A reused node has no steps inside, and an upgrade reruns all the items of a changed script, or of an
+            # unfinished run.
             for task in list(stale):
                 if task in run.reused:
                     stale |= flow.tasks_of(task.step.node)
-                if self._has_new_script(task):
+                if self._has_new_script(task) or run.status == "interrupted":
                     stale |= set(task.step.tasks)
             self.may_run |= flow.with_dependents(stale) & scope
 
@@ -48,10 +49,7 @@ class Staleness:
         if result is None:
             return set()
         known = result.seen | result.left
-        changed = {file for file, content in known.items() if self._files.get(file) != content}
-        if task.output_file in changed and not self._is_output_wanted(task):
-            changed.remove(task.output_file)
-        return changed
+        return {file for file, content in known.items() if self._files.get(file) != content}
 
     def must_rerun(self, task: Task) -> bool:
         """Return whether a warning is not enough if `task` is stale."""
@@ -75,17 +73,3 @@ class Staleness:
         finished = {other for other, result in self._results.items() if result.value is not None}
         affected = self._flow.with_dependents([task]) & finished - ignored
         return any(other.step.effect in ("once", "undo") for other in affected)
-
-    def _is_output_wanted(self, task: Task) -> bool:
-        """Return whether the output file of `task` is declared, or another task has opened it or can do so now."""
-        if task.step.output == "declared":
-            return True
-        # A finished reader no longer matches the file either, and only the writer can restore it.
-        if any(task.output_file in result.seen for result in self._results.values()):
-            return True
-        for follower in self.may_run:
-            inner = [link for link in follower.step.links if link.source is task.step]
-            outer = [link for link in self._flow.outer_links(follower.step.node) if link.source.node == task.step.node]
-            if any(link.kind in ("named", "order") for link in inner + outer):
-                return True
-        return False

@@ -103,7 +103,7 @@ class CommandFiles:
         return self._written
 
     def writes(self, file: str) -> bool:
-        """Return whether the command names a file as a target, even if it also reads it."""
+        """Return whether the command names a file in a way that may write it, even if it also reads it."""
         return Path(file) in self._written or any(target.covers(file) for target in self._targets)
 
     def inherited_variables(self) -> set[str]:
@@ -317,6 +317,8 @@ class CommandFiles:
         known = self._references.setdefault(key := (reference.path, reference.pattern), reference)
         if known.role == "output":
             return
+        if (known.role, reference.role) == ("input", "unknown"):
+            self._targets.append(reference)
         if reference.role == "output":
             self._targets.append(reference)
             self._references[key] = known if known.role == "code" else evolve(known, role="input")

@@ -190,7 +190,9 @@ def test_from_notices_edits_that_timestamps_hide(graft, write, during, after):
     assert "data/rates, which load reads," in graft("run", "flow.toml", "--from", "b").err
 
 
-@pytest.mark.parametrize("second", ["sed -i s/a/b/ tmp", "rm tmp", "echo b >> tmp", "mv tmp other"])
+@pytest.mark.parametrize(
+    "second", ["sed -i s/a/b/ tmp", "cat tmp; sed -i s/a/b/ tmp", "rm tmp", "echo b >> tmp", "mv tmp other"]
+)
 def test_the_runs_own_work_makes_nothing_stale(graft, write, second):
     nodes = f"nodes.a.run = 'echo a > tmp'\nnodes.b = {{ needs = ['a'], run = '{second}' }}"
     write("flow.toml", nodes + "\nnodes.c = { needs = ['b'], run = 'false' }")
