@@ -32,7 +32,7 @@ CLUSTER_VERSION: Final = 15
 OUTCOMES_SINCE: Final = {"skipped": 2, "deferred": 4}
 """The cluster version that introduced each outcome. Older releases treat it as a failure."""
 
-RULES: Final = 11
+RULES: Final = 12
 """The latest version of the replay rules. A registration activates it, so older logs replay unchanged.
 
 Each rule is a constant named `*_RULES`, which is documented in the module that applies it.
@@ -41,7 +41,7 @@ Each rule is a constant named `*_RULES`, which is documented in the module that 
 FAIR_RULES: Final = 3
 """The rules from which priorities and fair queueing replace FIFO."""
 
-_RULES_SINCE: Final = {0: 2, 3: FAIR_RULES, 5: 4, 6: 5, 7: 6, 8: 7, 11: 8, 12: 9, 13: 10, 14: RULES}
+_RULES_SINCE: Final = {0: 2, 3: FAIR_RULES, 5: 4, 6: 5, 7: 6, 8: 7, 11: 8, 12: 9, 13: 10, 14: 11, 15: RULES}
 """The rules that each cluster version introduced."""
 
 
