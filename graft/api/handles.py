@@ -19,6 +19,7 @@ class AsyncHandle(Protocol[R_co]):
     """A handle of a run whose methods are awaited. `graft.Run` documents them."""
 
     id: str
+    created: bool | None
 
     def result(self, timeout: Duration | None = None) -> Awaitable[R_co]: ...
 

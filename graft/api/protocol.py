@@ -44,7 +44,7 @@ if TYPE_CHECKING:
         StepProgress,
         StepResult,
     )
-    from graft.api.starts import Start
+    from graft.api.starts import Start, StartOutcome
     from graft.plan import Plan
     from graft.plan.deployment import DeclaredSchedule, RunRetention
 
@@ -143,6 +143,7 @@ class Service(RunReader, Protocol):
         """Return the labels and machine resources of each live member."""
 
     async def start_run(self, start: Start) -> str: ...
+    async def submit_start(self, start: Start) -> StartOutcome: ...
 
     async def send_values(self, directory: Path | dict[str, bytes]) -> None:
         """Store the blobs in a local directory or a dict, which the params of the next start refer to."""

@@ -215,6 +215,7 @@ class RunSummary:
         has_notices: True if the inbox lists notices about it, which keep it from being pruned.
         is_queued: True if it has no running step, and lacks a slot, a pool, a concurrency key or a worker. This needs
             cluster version 14.
+        start_nonce: The `Start.nonce` of the start that created it, or 0.
     """
 
     run_id: str
@@ -243,6 +244,7 @@ class RunSummary:
     dismissed: str = ""
     has_notices: bool = field(default=False, kw_only=True)
     is_queued: bool = field(default=False, kw_only=True)
+    start_nonce: int = field(default=0, kw_only=True)
 
     @property
     def condition(self) -> str:
@@ -431,17 +433,18 @@ class ArtifactView:
 
 @frozen
 class InboxItem:
-    """A step, run, schedule or trigger that is waiting for a user.
+    """A step, run, schedule, trigger or app that is waiting for a user.
 
     Attributes:
-        run_id: The id of the run, or "" for a schedule or a trigger.
-        name: The name of the flow.
-        path: The path of the step, the name of the schedule or trigger, or "" for a whole run.
+        run_id: The id of the run, or "" for a schedule, a trigger or an app.
+        name: The name of the flow or the app.
+        path: The path of the step, the name of the schedule, trigger or app, or "" for a whole run.
         kind: For a step, `approval`, `doubt` (uncertain), `parked` (out of retries), `unplaceable` (no member can run
             it) or, if webhooks are enabled or the signal may have been lost, `signal`. For a run, `paused`,
             `store_full`, or `quarantined` after an internal error. `schedule` and `trigger` were paused by a restore
             or a forced failover. In the run of an app, a step may also have `no_worker`, or be `unreplayable` by its
             release. Both continue by themselves when a suitable worker connects.
+            An app has `blocked_slots` if its tasks all wait for other runs, and `refused_rows` in its outbox.
             `reassigned_key` is a notice that a map ran again with other items under the same idempotency keys.
             An `exception` has parked a flow with `on_error="park"`.
             A `failed_alias` is a failed run that blocks its alias, and `unread` lists messages that no run has read.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
+from hashlib import blake2b
 from pathlib import Path
 from typing import Any, Final
 
@@ -21,6 +22,11 @@ TOKENS_SINCE: Final = 14
 
 FOOTPRINTS_SINCE: Final = 15
 """The first cluster version that supports `Start.given_updates`, `Start.inherited` and `Retry.stale`."""
+
+COALESCE_SINCE: Final = 15
+"""The first cluster version that supports `Start.coalesce` and `Start.nonce`."""
+
+NONCE_BITS: Final = 63
 
 MAX_INHERITED_BYTES: Final = 1 << 20
 """The limit on `Start.inherited`, and on `Start.given_updates` as JSON."""
@@ -81,6 +87,9 @@ class Start:
         keep_going: Finish the independent steps after a failure, as if the flow had `fail_fast = false`.
         given_updates: The state updates of given and excluded top-level nodes, by node. They apply in order.
         inherited: The record of the files behind the given results, as `graft run --from` passes it on.
+        coalesce: A key by which this joins a run of the flow that has not begun, or else queues behind one that has.
+            As with `alias`, `run_id` is then only the id for a run that may be created.
+        nonce: A random number of up to 63 bits, by which a resent start recognizes the run that it has created.
     """
 
     plan: Plan
@@ -105,6 +114,29 @@ class Start:
     keep_going: bool = field(default=False, kw_only=True)
     given_updates: Mapping[str, Sequence[Mapping[str, Any]]] = field(factory=dict, kw_only=True)
     inherited: bytes = field(default=b"", kw_only=True)
+    coalesce: str = field(default="", kw_only=True)
+    nonce: int = field(default=0, kw_only=True)
+
+
+@frozen
+class StartOutcome:
+    """What a start has done.
+
+    Attributes:
+        run_id: The run that it has created or found.
+        created: True if it has created the run, and False if it has found it. None if that is unknown, because a run
+            had the id of a start without a `nonce`, or the cluster's version is below 15.
+        found_begun_task: True if its alias belongs to the run of a task that has had an attempt.
+    """
+
+    run_id: str
+    created: bool | None
+    found_begun_task: bool = False
+
+
+def nonce_of(token: str) -> int:
+    """Return the `Start.nonce` for a row of an outbox, which its writer and its relay both know by its token."""
+    return int.from_bytes(blake2b(token.encode(), digest_size=8).digest(), "big") >> (64 - NONCE_BITS)
 
 
 def queueing_of(start: Start) -> Queueing:

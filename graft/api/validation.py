@@ -44,6 +44,15 @@ def validate_alias(alias: str, run_id: str | None = None) -> str:
     return alias
 
 
+def validate_coalesce(key: str) -> str:
+    """Return the `coalesce` key of a start, or raise UsageError if it is invalid."""
+    if not RUN_ID.fullmatch(key):
+        raise UsageError(
+            f"{key[:80]!r} is not a valid `coalesce` key", hint=_ID_SYNTAX, fields={"coalesce": _ID_SYNTAX}
+        )
+    return key
+
+
 def validate_base(base: str) -> str:
     """Return `base`, or raise UsageError if it is not a valid directory path."""
     if "\0" in base or len(os.fsencode(base)) > MAX_BASE:

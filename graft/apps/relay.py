@@ -2,21 +2,26 @@
 
 Every worker has one, in a thread that owns its connection. Tokens make it safe for several to relay the same row. On
 PostgreSQL they take turns anyway, which saves the repeated work.
+
+A database call has no portable deadline, and hangs if its connection has gone silent, as in a failover without a reset.
+So a thread that makes no progress is left behind, and another takes over with a new connection.
 """
 
 from __future__ import annotations
 
+import math
 import threading
+import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, nullcontext, suppress
-from functools import cache
+from functools import cache, partial
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 import trio
 from attrs import evolve
 
-from graft.api.starts import Start, with_queueing
+from graft.api.starts import Start, nonce_of, with_queueing
 from graft.apps import logger
 from graft.errors import GraftError, RunConflict, UnknownFlow
 from graft.plan.queueing import Queueing
@@ -39,8 +44,12 @@ POLL_SECONDS: Final = 0.2
 RECONNECT_SECONDS: Final = 1.0
 CONNECT_SECONDS: Final = 10.0  # for Graft to respond, and for the database when the app is entered
 STOP_SECONDS: Final = 2.0  # after which a thread that is stuck in a call is left behind
+SILENT_SECONDS: Final = 30.0  # without progress, after which a thread is replaced; it doubles while that does not help
+WATCH_SECONDS: Final = 1.0
+COUNT_SECONDS: Final = 1.0  # between counts of the refused rows
 RETRY_SECONDS: Final = (2, 5, 15, 30, 60)  # after each refusal of a row; the last one repeats
 
+SILENT: Final = "The relay of the app %s has made no progress for %g s, and continues on a new database connection"
 _SYNC_HINT: Final = "the relay runs in a thread, so give it a synchronous connection, even if callers use async ones"
 
 
@@ -52,12 +61,12 @@ class Outbox:
         self._flows = flows
         self._location = evolve(location, connect_timeout_seconds=CONNECT_SECONDS) if location.is_remote else location
 
-    def relay_all(self, connection: object) -> int:
+    def relay_all(self, connection: object, *, may_commit: bool = False) -> int:
         """Relay the due rows that a connection sees, and return how many Graft has accepted."""
         driver = adapt(connection, is_async=False, async_hint=_SYNC_HINT)
         total = 0
         while True:
-            accepted, has_more = self.relay_batch(driver)
+            accepted, has_more = self.relay_batch(driver, may_commit=may_commit)
             total += accepted
             if not has_more:
                 return total
@@ -67,16 +76,22 @@ class Outbox:
         driver = adapt(connect(), is_async=False, async_hint=_SYNC_HINT)
         with closing(driver.connection):
             table.create_table(driver)
-            self.relay_all(driver.connection)
+            self.relay_all(driver.connection, may_commit=True)
             driver.connection.commit()
 
-    def relay_batch(self, driver: Driver) -> tuple[int, bool]:
-        """Relay one batch. Return how many rows Graft has accepted, and whether new ones may remain."""
+    def relay_batch(self, driver: Driver, *, may_commit: bool) -> tuple[int, bool]:
+        """Relay one batch. Return how many rows Graft has accepted, and whether new ones may remain.
+
+        `may_commit` is true if the connection is the relay's own.
+        """
         with driver.atomic():
             rows = table.due_rows(driver, self.recipient)
         if not rows:
             return 0, False
-        # A transaction that spanned this call would lock callers out of a SQLite database.
+        # A transaction that spanned the starts would lock callers out of a SQLite database. With WAL, it could instead
+        # not delete the rows after any other commit. `atomic` leaves it open on a connection without autocommit.
+        if may_commit and not driver.is_postgresql:
+            driver.connection.commit()
         refusals = self._start(rows)
         if (test := active_tests.get(self._location.data)) is not None:
             for row in rows:
@@ -135,54 +150,82 @@ def _start_of(row: table.Row, program: Program) -> RelayedStart:
         alias=payload.alias,
         context=payload.context,
         token=row.token,
+        coalesce=payload.coalesce,
+        nonce=nonce_of(row.token),
     )
     return with_queueing(start, Queueing(payload.priority, payload.tenant, due_wall=payload.due_wall)), payload.blobs
+
+
+class _Poller:
+    """One of a relay's threads. Only the latest is not stopping."""
+
+    def __init__(self, name: str, poll: Callable[[_Poller], None]) -> None:
+        self.stopping = threading.Event()
+        self.passes = 0  # that have ended, with or without an error
+        self.thread = threading.Thread(target=poll, args=(self,), name=name, daemon=True)
+        self.thread.start()
+
+    async def wait_silent(self, seconds: float) -> None:
+        """Wait until no pass has ended for `seconds`. Polls are counted, so that a stall of this process is not."""
+        silent_seconds = 0.0
+        while silent_seconds < seconds:
+            passes = self.passes
+            await trio.sleep(WATCH_SECONDS)
+            silent_seconds = silent_seconds + WATCH_SECONDS if self.passes == passes else 0.0
 
 
 class Relay:
     """A worker's polling of an outbox, which survives outages of the database and of Graft."""
 
     def __init__(self, outbox: Outbox, connect: Callable[[], object]) -> None:
+        self.refused_rows = (0, 0)  # see `table.count_refused`
         self._outbox = outbox
         self._connect = connect
         self._tried = threading.Event()  # set once the table exists, or the first connection has failed
-        self._stopping = threading.Event()
         self._failure: Exception | None = None  # the latest one, until a pass succeeds
 
     async def run(
         self, is_ready: Callable[[], bool], *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
         """Create the table, and relay whenever the worker `is_ready`. Raises TransactionError for a bad connection."""
-        name = f"graft outbox {self._outbox.recipient.app}"
-        thread = threading.Thread(target=self._poll_until_stopped, args=(is_ready,), name=name, daemon=True)
-        thread.start()
+        app = self._outbox.recipient.app
+        start_poller = partial(_Poller, f"graft outbox {app}", partial(self._poll_until_stopped, is_ready))
+        poller = start_poller()
         try:
             await trio.to_thread.run_sync(self._tried.wait, CONNECT_SECONDS, abandon_on_cancel=True)
             if isinstance(failure := self._failure, TransactionError):
                 raise TransactionError(f"`outbox`: {failure.message}", hint=failure.hint)
             task_status.started()
-            await trio.sleep_forever()
+            seconds = SILENT_SECONDS
+            while True:
+                await poller.wait_silent(seconds)
+                logger.warning(SILENT, app, seconds)
+                poller.stopping.set()
+                # Each silent thread may stay for good, so they must not accumulate at a constant rate.
+                seconds = SILENT_SECONDS if poller.passes else 2 * seconds
+                poller = start_poller()
         finally:
-            self._stopping.set()
+            poller.stopping.set()
             with trio.move_on_after(STOP_SECONDS, shield=True):
-                while thread.is_alive():  # noqa: ASYNC110 - an exiting interpreter cannot start a thread to join it
+                while poller.thread.is_alive():  # noqa: ASYNC110 - an exiting interpreter cannot start a joiner
                     await trio.sleep(0.01)
 
-    def _poll_until_stopped(self, is_ready: Callable[[], bool]) -> None:
-        while not self._stopping.is_set():
+    def _poll_until_stopped(self, is_ready: Callable[[], bool], poller: _Poller) -> None:
+        while not poller.stopping.is_set():
             try:
-                self._poll(is_ready)
+                self._poll(is_ready, poller)
             except Exception as error:
-                if str(error) != str(self._failure) and not self._stopping.is_set():
+                if str(error) != str(self._failure) and not poller.stopping.is_set():
                     app = self._outbox.recipient.app
                     logger.warning(
                         "The outbox of the app %s cannot be relayed: %s: %s", app, type(error).__name__, error
                     )
                 self._failure = error
             self._tried.set()
-            self._stopping.wait(RECONNECT_SECONDS)
+            poller.passes += 1
+            poller.stopping.wait(RECONNECT_SECONDS)
 
-    def _poll(self, is_ready: Callable[[], bool]) -> None:
+    def _poll(self, is_ready: Callable[[], bool], poller: _Poller) -> None:
         """Relay on one connection. The commits are for one that arrives in a transaction, or is always in one."""
         driver = adapt(self._connect(), is_async=False, async_hint=_SYNC_HINT)
         try:
@@ -190,9 +233,16 @@ class Relay:
             driver.connection.commit()
             self._tried.set()
             has_more = False
-            while not self._stopping.wait(0 if has_more else POLL_SECONDS):
+            counted_at = -math.inf
+            while not poller.stopping.wait(0 if has_more else POLL_SECONDS):
                 has_more = is_ready() and self._take_turn(driver)
                 driver.connection.commit()
+                if is_ready() and time.monotonic() - counted_at >= COUNT_SECONDS:
+                    counted_at = time.monotonic()
+                    with driver.atomic():
+                        self.refused_rows = table.count_refused(driver, self._outbox.recipient)
+                    driver.connection.commit()
+                poller.passes += 1
                 self._failure = None
         finally:
             with suppress(Exception):  # It may be broken.
@@ -203,4 +253,4 @@ class Relay:
         with driver.atomic() if driver.is_postgresql else nullcontext():
             if driver.is_postgresql and not table.try_lock(driver, self._outbox.recipient):
                 return False
-            return self._outbox.relay_batch(driver)[1]
+            return self._outbox.relay_batch(driver, may_commit=True)[1]

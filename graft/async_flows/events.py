@@ -12,10 +12,11 @@ from functools import partial
 from typing import Any, Final
 
 import msgspec
+from attrs import frozen
 
 from graft.async_flows.exceptions import StepFailed, step_exception, with_origin
 from graft.async_flows.interaction import ReceivedRequest
-from graft.async_flows.peers.outcomes import build_exception, restore_result
+from graft.async_flows.peers.outcomes import StartedPeer, build_exception, restore_result
 from graft.async_flows.pending import AwaitedCall, CallOutcome
 from graft.async_flows.signals import SetAside
 from graft.async_flows.specs import PeerCall, StepSpec, sub_flow_params
@@ -27,8 +28,9 @@ from graft.async_flows.values.seen_classes import SeenClasses
 from graft.plan import ErrorRecord
 from graft.plan.calls import PageEntry, ReceivedSignal
 from graft.plan.defaults import CHANGED
-from graft.plan.tags import tag_body
+from graft.plan.tags import displayed, tag_body
 from graft.statuses import NO_ANSWER
+from graft.usercode.message_keys import find_misspellings
 from graft.usercode.typed_arguments import check_changed_fields, convert_result
 from graft.values import CodecError, Decoder
 from graft.values.encoding import has_part
@@ -36,6 +38,17 @@ from graft.values.subclasses import is_subclass_without_codec
 from graft_dsl.python.steps import FlowFunction
 
 MAX_PROBLEM: Final = 500  # characters that describe an ill-typed message
+
+
+@frozen
+class RefusedMessage:
+    """The recorded conversion of a message that has a misspelled key. Histories store the name of this class.
+
+    Earlier releases have accepted such messages, so a replay cannot tell from the message whether the flow has seen it.
+    A release that lacks this class cannot decode the record, which keeps it from delivering the message.
+    """
+
+    problem: str
 
 
 class EventDecoder:
@@ -152,6 +165,8 @@ class EventDecoder:
 
     def _peer_result(self, call: AwaitedCall, target: PeerCall, entry: PageEntry) -> Any:
         """Return the result of an operation on another run. Raises ValueError if it does not match `returns`."""
+        if target.flow is not None and target.operation in ("start", "signal"):
+            return StartedPeer(self._loop.services.load(entry.value), entry.start_outcome)
         is_converted = target.returns is not Any
         if is_converted and entry.converted is not None:
             return self._decoder.decode(entry.converted)
@@ -174,29 +189,38 @@ class EventDecoder:
 
     def _request(self, call: AwaitedCall, entry: PageEntry) -> ReceivedRequest:
         if entry.converted is not None:
-            return ReceivedRequest(entry.request_id, self._decoder.decode(entry.converted))
-        payload = self._payload(call.spec, entry)
-        try:
-            data = self._restore(call.spec, payload)
-        except Exception as error:
-            problem = str(error) or type(error).__name__
-            return ReceivedRequest(entry.request_id, None, problem[:MAX_PROBLEM].encode(errors="replace").decode())
-        return ReceivedRequest(entry.request_id, self._record_conversion(call, data))
-
-    def _signal(self, call: AwaitedCall, entry: PageEntry, signal: ReceivedSignal) -> object:
-        """Return the payload of a signal, or `SetAside` if it does not match its type."""
-        if entry.converted is not None:
-            return self._decoder.decode(entry.converted)
-        # A class has the last word on its payload, since pydantic accepts more than the plan's type does.
-        problem = "" if call.spec.has_python_type else signal.mismatch
-        if not problem:
+            data = self._decoder.decode(entry.converted)
+        else:
             payload = self._payload(call.spec, entry)
             try:
                 data = self._restore(call.spec, payload)
             except Exception as error:
-                problem = " ".join(str(error).split()) or type(error).__name__
-            else:
-                return self._record_conversion(call, data)
+                problem = str(error) or type(error).__name__
+                return ReceivedRequest(entry.request_id, None, problem[:MAX_PROBLEM].encode(errors="replace").decode())
+            data = self._check_keys(call, payload, data) or self._record_conversion(call, data)
+        if isinstance(data, RefusedMessage):
+            return ReceivedRequest(entry.request_id, None, data.problem)
+        return ReceivedRequest(entry.request_id, data)
+
+    def _signal(self, call: AwaitedCall, entry: PageEntry, signal: ReceivedSignal) -> object:
+        """Return the payload of a signal, or `SetAside` if it does not match its type."""
+        if entry.converted is not None:
+            data = self._decoder.decode(entry.converted)
+        elif signal.mismatch and not call.spec.has_python_type:
+            # A class has the last word on its payload, since pydantic accepts more than the plan's type does.
+            return self._set_aside(call, signal, signal.mismatch)
+        else:
+            payload = self._payload(call.spec, entry)
+            try:
+                data = self._restore(call.spec, payload)
+            except Exception as error:
+                return self._set_aside(call, signal, " ".join(str(error).split()) or type(error).__name__)
+            data = self._check_keys(call, payload, data) or self._record_conversion(call, data)
+        if isinstance(data, RefusedMessage):
+            return self._set_aside(call, signal, data.problem)
+        return data
+
+    def _set_aside(self, call: AwaitedCall, signal: ReceivedSignal, problem: str) -> SetAside:
         if self._position > self._loop.seen:
             subject = f"an invalid signal {call.spec.payload} (the result of {call.path})"
             self._loop.services.set_replaying(False)
@@ -205,6 +229,28 @@ class EventDecoder:
             redacted = msgspec.json.decode(self._loop.services.redact(encoded), type=str)
             self._loop.outbox.set_aside(self._position, call.ordinal, redacted[:MAX_PROBLEM])
         return SetAside(signal.remaining_ms)
+
+    def _check_keys(self, call: AwaitedCall, payload: Any, data: Any) -> RefusedMessage | None:
+        """Refuse a new message that has a misspelled key, and record that. Warn of a key that may be one."""
+        loop = self._loop
+        if self._position <= loop.seen or not call.spec.has_python_type:
+            return None
+        misspellings = find_misspellings(call.spec.options["returns"], displayed(payload), data)
+        misspelling = max(misspellings, key=lambda found: found.is_certain, default=None)
+        if misspelling is None:
+            return None
+        problem = str(misspelling)[-MAX_PROBLEM:].encode(errors="replace").decode()
+        problem = msgspec.json.decode(loop.services.redact(msgspec.json.encode(problem)), type=str)
+        # A history of version 0 records no conversions.
+        if misspelling.is_certain and loop.history_version > 0:
+            refusal = RefusedMessage(problem)
+            stored = loop.services.encode(refusal, False, loop.received.substitute)
+            if self.conversions.add(call.ordinal, self._position, stored):
+                return refusal
+        loop.services.set_replaying(False)
+        text = f"{call.line}: the message {call.spec.payload} has a key that is ignored: {problem}"
+        loop.services.warn_about_site(f"message key at {call.line}", text)
+        return None
 
     def _record_conversion(self, call: AwaitedCall, value: Any) -> Any:
         """Have a converted message recorded if that is possible, and return it as a replay will receive it."""

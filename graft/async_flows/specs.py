@@ -70,6 +70,8 @@ class PeerCall(NamedTuple):
     cancel_with_parent: bool | None = None
     # The fields of `Queueing` that a start sets. Like the options of a task, a replay does not compare them.
     queueing: tuple[tuple[str, int | str], ...] = ()
+    # The `coalesce` key of a start, which a replay does not compare either.
+    coalesce: str = ""
 
     def identity(self) -> str:
         """Return its part of `StepSpec.identity`. Only a start depends on the flow, and only on its name."""

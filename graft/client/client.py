@@ -77,7 +77,7 @@ from graft.api.runs import (
     StepResult,
 )
 from graft.api.spilled_values import load_run, load_step
-from graft.api.starts import Message, Start
+from graft.api.starts import Message, Start, StartOutcome
 from graft.api.validation import validate_alias
 from graft.api.wire import pack, unpack
 from graft.client.addresses import parse_addresses
@@ -336,6 +336,10 @@ class Client:
 
     async def start_run(self, start: Start) -> str:
         """Start the run that a `Start` record describes. Otherwise like `start`."""
+        return (await self.submit_start(start)).run_id
+
+    async def submit_start(self, start: Start) -> StartOutcome:
+        """Start a run like `start_run`, and return its `run_id` and whether this call has `created` it."""
         return await self._starts.start(self._call, start)
 
     async def send_bundle(self, plan: Plan, directory: Path | str) -> SentBundle:

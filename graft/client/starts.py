@@ -21,7 +21,16 @@ from attrs import define, field, frozen
 
 from graft.api.interaction import WAIT_SECONDS
 from graft.api.spilled_values import is_oversized
-from graft.api.starts import FOOTPRINTS_SINCE, TOKENS_SINCE, Message, Start, new_run_id, queueing_of
+from graft.api.starts import (
+    COALESCE_SINCE,
+    FOOTPRINTS_SINCE,
+    TOKENS_SINCE,
+    Message,
+    Start,
+    StartOutcome,
+    new_run_id,
+    queueing_of,
+)
 from graft.client.bundles import upload_start
 from graft.client.calls import ClientCalls
 from graft.client.link import is_transient
@@ -56,13 +65,13 @@ class _PendingStart:
     deadline: float
     done: trio.Event = field(factory=trio.Event)
     error: GraftError | None = None
-    aliased_id: str = ""
+    reply: pb.StartReply | None = None
 
-    def end(self, error: GraftError | None, aliased_id: str = "") -> None:
+    def end(self, error: GraftError | None, reply: pb.StartReply | None = None) -> None:
         """Set the outcome, unless there already is one."""
         if not self.done.is_set():
             self.error = error
-            self.aliased_id = aliased_id
+            self.reply = reply
             self.done.set()
 
 
@@ -94,8 +103,8 @@ class StartStream:
         """Return whether the request can use the stream. Replies are matched by run id, so it must be unique."""
         return request.run_id not in self._pending and request.ByteSize() < LARGE_BYTES
 
-    async def start(self, request: pb.StartRequest) -> str:
-        """Return the id of the run once it is durable. Raises the same errors as the `Start` RPC."""
+    async def start(self, request: pb.StartRequest) -> StartOutcome:
+        """Return the outcome once the run is durable. Raises the same errors as the `Start` RPC."""
         pending = self._pending[request.run_id] = _PendingStart(trio.current_time() + self._seconds)
         self._is_used = True
         self._unsent += frame(request.SerializeToString())
@@ -110,7 +119,8 @@ class StartStream:
             del self._pending[request.run_id]
         if pending.error is not None:
             raise pending.error
-        return pending.aliased_id or request.run_id
+        assert pending.reply is not None, "a start ends with a reply or an error"
+        return _outcome_of(request, pending.reply)
 
     async def _run(self) -> None:
         error: GraftError = self._unreachable("the stream has ended")
@@ -174,7 +184,7 @@ class StartStream:
         self._replied_at = trio.current_time()
         pending = self._pending.get(reply.run_id)
         if pending is not None:  # otherwise the caller was cancelled or timed out
-            pending.end(start_error(reply), reply.aliased_id)
+            pending.end(start_error(reply), reply)
 
 
 @frozen
@@ -183,6 +193,13 @@ class Started:
 
     run_id: str
     error: GraftError | None = None
+
+
+def _outcome_of(request: pb.StartRequest, reply: pb.StartReply) -> StartOutcome:
+    if request.alias or request.coalesce:
+        run_id = reply.aliased_id or reply.run_id
+        return StartOutcome(run_id, run_id == request.run_id, reply.found_begun_task)
+    return StartOutcome(request.run_id, reply.created if reply.HasField("created") else None)
 
 
 def generate_run_id(name: str) -> str:
@@ -243,6 +260,8 @@ class StartRequests:
             message=None if start.message is None else _start_message(start.message),
             alias=start.alias,
             token=start.token,
+            coalesce=start.coalesce,
+            nonce=start.nonce,
             max_parallel=start.max_parallel,
             keep_going=start.keep_going,
             inherited=start.inherited,
@@ -251,8 +270,8 @@ class StartRequests:
             **queueing_of(start)._asdict(),
         )
 
-    async def start(self, calls: ClientCalls, start: Start) -> str:
-        """Start a run, and return its id. A plan's first start is a unary call, and later ones share a stream."""
+    async def start(self, calls: ClientCalls, start: Start) -> StartOutcome:
+        """Start a run. A plan's first start is a unary call, and later ones share a stream."""
         await self._check_version(calls, start)
         request = self.request(await upload_start(calls, start) if is_oversized(start) else start)
         request.environment = calls.environment
@@ -269,11 +288,11 @@ class StartRequests:
             request.wait_seconds = min(remaining, WAIT_SECONDS)
             send = self._send_and_wait
 
-    async def _send_and_wait(self, calls: ClientCalls, request: pb.StartRequest) -> str:
-        return str((await calls.long_poll("Workflows", "Start", request)).run_id)
+    async def _send_and_wait(self, calls: ClientCalls, request: pb.StartRequest) -> StartOutcome:
+        return _outcome_of(request, await calls.long_poll("Workflows", "Start", request))
 
-    async def _send(self, calls: ClientCalls, request: pb.StartRequest) -> str:
-        async def attempt(channel: Channel, _: int) -> str:
+    async def _send(self, calls: ClientCalls, request: pb.StartRequest) -> StartOutcome:
+        async def attempt(channel: Channel, _: int) -> StartOutcome:
             may_stream = request.plan_hash in self._sent and not calls.environment
             stream = self._stream_over(channel, calls) if may_stream else None
             if stream is not None and stream.accepts(request):
@@ -284,10 +303,10 @@ class StartRequests:
                         raise
             return await self._call_start(channel, request, calls.seconds)
 
-        run_id = await calls.link.retry(attempt)
+        outcome = await calls.link.retry(attempt)
         self._acknowledged_at = trio.current_time()
         self._sent.add(request.plan_hash)
-        return run_id
+        return outcome
 
     async def _check_version(self, calls: ClientCalls, start: Start) -> None:
         """Raise Rejected if an older member would ignore a part of the start, or not know an app's base."""
@@ -307,18 +326,20 @@ class StartRequests:
             since = RUN_SETTINGS_SINCE
         if start.given_updates:
             since = FOOTPRINTS_SINCE
+        if start.coalesce:
+            since = COALESCE_SINCE
         if self._version < since:
             self._version = (await calls("Cluster", "Status", pb.StatusRequest())).cluster_version
         if self._version < since:
             raise too_old(self._version, since)
 
-    async def _call_start(self, channel: Channel, request: pb.StartRequest, seconds: float) -> str:
+    async def _call_start(self, channel: Channel, request: pb.StartRequest, seconds: float) -> StartOutcome:
         """Make a unary call. Repeat it if it times out while other starts succeed, since the member is only busy."""
         while True:
             sent_at = trio.current_time()
             try:
                 reply = await channel.call("Workflows", "Start", request, timeout=seconds)
-                return str(reply.run_id) if request.alias else request.run_id
+                return _outcome_of(request, reply)
             except Unreachable:
                 has_timed_out = trio.current_time() >= sent_at + seconds
                 if not (has_timed_out and self._acknowledged_at > sent_at):

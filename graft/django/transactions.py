@@ -21,9 +21,11 @@ from graft.platform.wall_clock import now_ms
 from graft.sdk.arguments import run_name
 from graft.sdk.enqueueing import start_enqueued
 from graft.sdk.handles import AsyncRun
+from graft.sdk.in_steps import warn_if_step_is_repeated
 from graft.sdk.loading import already_loaded, load_flow
 from graft.sdk.params import prepare_params
 from graft.sdk.waiters import BLOCKING, complete
+from graft.sim.active import simulations
 
 if TYPE_CHECKING:
     from graft.sdk.session import CallerSession
@@ -79,16 +81,22 @@ def start_on_commit(
         raise submission.error
     validate_params(plan, {name: value for name, value in submission.params.items() if name in params})
     parse_queueing(options.get("priority"), options.get("tenant"), options.get("delay"))
-    if options.get("id") is None and options.get("alias") is None:
-        options = {**options, "id": new_run_id(plan.name, now_ms(), secrets.randbits(20)) + secrets.token_hex(4)}
-    name = run_name(options.get("id"), options.get("alias"))
+    name = run_name(options.get("id"), options.get("alias"), options.get("coalesce"))
+    # With `coalesce`, this only stands in for the id until the commit.
+    address = new_run_id(plan.name, now_ms(), secrets.randbits(20)) + secrets.token_hex(4)
+    if name.is_generated:
+        options = {**options, "id": address}
+        if not simulations:
+            warn_if_step_is_repeated(plan.name)
+    elif name.coalesce is None:
+        address = name.address()
     if name.id is not None:
         validate_run_id(name.id)
 
     # The caller may change its arguments, or leave its trace's span, before the commit.
     params = deepcopy(params)
     variables = copy_context()
-    handle = _DeferredRun(name.address(), location, loaded, BLOCKING, is_app=True)
+    handle = _DeferredRun(address, location, loaded, BLOCKING, is_app=True)
     uncommitted = {wrapper.alias for wrapper in wrappers}
 
     def record_commit(alias: str) -> None:
@@ -96,6 +104,7 @@ def start_on_commit(
         if not uncommitted:
             started = variables.run(complete, start_enqueued(BLOCKING, flow, params, options))
             handle.id = started.id
+            handle.created = name.is_generated or started.created
             handle._location = started._location
             handle.has_started = True
 

@@ -169,6 +169,9 @@ class StartRun(Command):
     inherited: Annotated[bytes, Since(15)] = b""  # the footprints behind the reused results, opaque to the engine
     # The state updates of reused and excluded nodes, in the order in which they apply. Each is a JSON list of tables.
     reused_updates: Annotated[tuple[tuple[int, bytes], ...], Since(15)] = ()
+    nonce: Annotated[int, Since(15)] = 0  # see `Run.nonce`
+    coalesce: Annotated[str, Since(15)] = ""  # see `graft.engine.scheduler.coalescing`
+    follows: Annotated[int, Since(15)] = 0  # the run with that key whose params the proposer has compared
 
 
 class PeerStart(NamedTuple):
@@ -220,6 +223,8 @@ class CallPeer(Command):
     follows_alias: bool = False
     retry: Annotated[PeerRetry | None, Since(14)] = None
     queueing: Annotated[Queueing | None, Since(14)] = None  # of the run that it starts
+    coalesce: Annotated[str, Since(15)] = ""  # this and the next are as in `StartRun`
+    follows: Annotated[int, Since(15)] = 0
 
 
 class PassMessages(Command):
@@ -314,6 +319,8 @@ class AttemptSettled(Command):
     thread: Annotated[int, Since(14)] = 0  # the `attempt_marker` of its function, if that is still running
     reclaim_ms: Annotated[int, Since(14)] = 0  # it is lost only if its worker does not reclaim it within this time
     footprint: Annotated[bytes, Since(15)] = b""  # see `Step.footprint`
+    had_no_effect: Annotated[bool, Since(15)] = False  # the exception behind `error` rules out an effect
+    scratch_id: Annotated[int, Since(15)] = 0  # of the scratch directory in which it has left files
 
 
 class AttemptId(NamedTuple):

@@ -153,7 +153,7 @@ from graft.engine.registries import (
 )
 from graft.engine.registries.cache import Row
 from graft.engine.registries.deployments import NO_PLAN
-from graft.engine.scheduler import admission, pools, queue_timeout, ranking
+from graft.engine.scheduler import admission, coalescing, pools, queue_timeout, ranking
 from graft.engine.scheduler.placement import explain_queued
 from graft.engine.scheduler.wait_index import PARKED, QUESTIONS, SLEEPS
 from graft.engine.state import HASH_KEY, REFILL_TIMER, Section, State
@@ -283,6 +283,9 @@ class Engine:
         graph = s.plans.get(command.plan)
         if graph is None:
             return NO_PLAN
+        if (shared := coalescing.check_start(s, graph.plan.stored_name, command.coalesce, command.follows)) is not None:
+            self._result = shared[1]
+            return shared[0]
         if self._is_full():
             return TOO_MANY_RUNS
         if command.backfill:
@@ -295,6 +298,7 @@ class Engine:
         run.request, run.may_repeat = request_digest(command), may_repeat
         run.schedule, run.scheduled_time, run.backfill = command.schedule, command.scheduled_time, command.backfill
         run.no_cache, run.home, run.started_by = command.no_cache, command.leader, command.started_by
+        run.nonce = command.nonce
         run.alias = command.alias
         aliases.take(s, run)
         start_tokens.record(s, command, run.no)

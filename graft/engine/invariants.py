@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Final
 
-from graft.engine import run_counts, uncertainty
+from graft.engine import run_counts, threads, uncertainty
 from graft.engine.backlog import rows
 from graft.engine.commands import FAIR_RULES
 from graft.engine.graph import ELSEWHERE, Requirements
@@ -353,6 +353,7 @@ def no_run_is_stuck(s: State) -> None:
     """Check that every live run awaits an attempt, timer, decision, queue or user (promise 9)."""
     for run in s.live_runs():
         can_progress = run.status == "queued" or any(scope.status == "concluding" for scope in s.scopes_of_run(run.no))
+        can_progress |= threads.is_holding_end(s, run) and bool(s.scopes[run.no, 0].deadline)
         for step in s.steps_of_run(run.no):
             if step.is_suspended:
                 continue
@@ -398,6 +399,8 @@ def peers_are_indexed(s: State) -> None:
     live = s.live_runs()
     named = [(run.alias, run.no) for run in live if run.alias]
     assert sorted(s.aliases.items()) == sorted(named), "index of aliases"
+    coalescing = sorted((key, no) for key, numbers in s.coalescing.items() for no in numbers)
+    assert coalescing == sorted((run.coalesce_key, run.no) for run in live if run.coalesce_key), "index of coalescing"
     assert s.aliases.keys().isdisjoint(s.alias_holds), "an unfinished run has an alias that a finished one holds"
     for run in s.runs.values():
         held = s.alias_holds.get(run.alias)

@@ -390,6 +390,14 @@ class Run(Record):
     context: StoredContext = ()  # of its start, for its tasks and the runs that it starts
     max_parallel: int = 0  # the limit on its running attempts, or 0 (`graft.engine.scheduler.run_limits`)
     keep_going: bool = False  # its root scope behaves as with `fail_fast = false`
+    # In an app: the worker's scratch directory in which its steps have left files, -1 if there are several, or 0.
+    scratch_id: int = 0
+    nonce: int = 0  # of the start that created it; see `graft.api.starts.Start`
+    has_begun: bool = False  # a step has had an attempt; recorded only for a run with an alias or a `coalesce_key`
+    coalesce_key: str = ""  # a concurrency key (`graft.engine.scheduler.coalescing`)
+    lacks_coalesce_key: bool = False  # it is `queued`, and has yet to acquire that key
+    threads: tuple[int, ...] = ()  # the abandoned threads that keep it from ending (`graft.engine.threads`)
+    thread_grace_ms: int = 0  # see `Step.thread_grace_ms`
 
     def has_left_unread(self, id: str) -> bool:
         """Return whether the run has finished without reading or passing on the message with this id."""
@@ -410,15 +418,18 @@ class Run(Record):
 
     @property
     def waits_for(self) -> str:
-        """The key that a queued run waits for: first its schedule's, then its flow's. A delayed run has none."""
+        """The one of `keys` that a queued run waits for. A delayed run has none."""
         if self.due_wall:
             return ""
+        if self.lacks_coalesce_key:
+            return self.coalesce_key
         return schedule_key(self.schedule, self.backfill) if self.schedule_lock == "waits" else self.concurrency_key
 
     @property
     def keys(self) -> tuple[str, ...]:
         """The concurrency keys that the run needs, in acquisition order."""
         return (
+            *([self.coalesce_key] if self.coalesce_key else ()),
             *([schedule_key(self.schedule, self.backfill)] if self.schedule_lock else ()),
             *([self.concurrency_key] if self.concurrency_key else ()),
         )
@@ -699,6 +710,9 @@ class Step(Record):
     worker_queues: tuple[str, ...] = ()
     # The files that its latest attempt used (`graft.worker.cache.footprints`). The engine does not read it.
     footprint: bytes = b""
+    is_unchecked: bool = False  # a `once` attempt has failed, and nothing has ruled out its effect since
+    is_superseded: bool = False  # of an unchecked call that a retry has removed: a user was asked about a namesake
+    start_outcome: str = ""  # for a call that starts a run, whether it has created one: see `graft.plan.peers.CREATED`
 
     def key(self) -> bytes:
         return step_key(self.run, self.scope, self.ordinal)
@@ -1277,6 +1291,11 @@ def unassessed_key(run: int) -> bytes:
 def entry_key(chain: str, seq: int) -> bytes:
     """Return the key of an audit entry in the `keys` table."""
     return f"audit:{chain}:".encode() + seq.to_bytes(8, "big")
+
+
+def coalesce_key(flow: str, key: str) -> str:
+    """Return the concurrency key of a flow's runs that were started with a `coalesce` key."""
+    return f"coalesce {flow}:{key}"
 
 
 def schedule_key(schedule: str, backfill: int = 0) -> str:

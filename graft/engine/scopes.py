@@ -72,6 +72,7 @@ from graft.engine import (
     shared_state,
     steps,
     suspects,
+    threads,
     uncertainty,
     undo,
 )
@@ -614,7 +615,11 @@ def time_out(s: State, scope: Scope) -> None:
     """Handle an expired scope deadline. During `finally`, time out the remaining steps."""
     s.edit(scope)
     scope.deadline = 0
-    if scope.status == "finalising" or (scope.status == "cancelling" and scope.history is not None):
+    if scope.no == 0 and threads.is_holding_end(s, run := s.run_of(scope)):
+        s.edit(run)
+        run.threads = ()  # No member has renewed the hold, so their worker is lost.
+        _end(s, scope)
+    elif scope.status == "finalising" or (scope.status == "cancelling" and scope.history is not None):
         for step in s.live_children(scope):
             cancel_step(s, step, FINALLY_TIMEOUT, "timed_out")
     elif scope.status != "cancelling" or s.meta.rules < LATE_TIMEOUT_RULES:
@@ -725,6 +730,9 @@ def _end(s: State, scope: Scope) -> None:
     """End a scope, and pass its outcome to the run, to the uncertain step that it checked, or to its parent step."""
     assert not scope.open, f"{scope} ends before its steps"
     assert scope.outcome, f"{scope} ends without an outcome"
+    if scope.no == 0 and s.run_of(scope).threads:
+        threads.hold_end(s, s.run_of(scope))
+        return
     s.move_scope(scope, "end")
     scope.deadline = 0
     if deferred_failures.overrides_cancellation(s, scope):

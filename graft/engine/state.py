@@ -269,6 +269,7 @@ class State:
         self.live_hooks: set[int] = set()  # those of all runs
         self.waits = WaitIndex()
         self.aliases: dict[str, int] = {}  # those of live runs
+        self.coalescing: dict[str, set[int]] = {}  # `Run.coalesce_key` -> the live runs that have it
         self.descendants: dict[int, set[int]] = {}  # `Run.origin` -> the live runs that have it
         self.peer_calls: dict[int, dict[int, set[StepKey]]] = {}  # live steps, by `PeerRun.no` and `PeerRun.topic`
         self.timers: list[Timer] = []  # engine time
@@ -551,7 +552,7 @@ class State:
         events.append(HistoryEvent(scope, ordinal, kind, reason, number))
 
     def index_run(self, run: Run) -> None:
-        """Update the indexes of live hooks, descendants and aliases after a run's status changed."""
+        """Update the indexes of live hooks, descendants, aliases and `coalesce` keys after a run's status changed."""
         is_live = run.status not in FINAL and run.shelved is None
         if run.caller:
             _set_membership(self.hooks, run.caller, run.no, is_member=is_live)
@@ -561,6 +562,8 @@ class State:
                 self.live_hooks.discard(run.no)
         if run.origin:
             _set_membership(self.descendants, run.origin, run.no, is_member=is_live)
+        if run.coalesce_key:
+            _set_membership(self.coalescing, run.coalesce_key, run.no, is_member=is_live)
         if run.alias and is_live:
             self.aliases[run.alias] = run.no
         elif self.aliases.get(run.alias) == run.no:

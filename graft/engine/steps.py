@@ -95,7 +95,9 @@ from graft.engine.records import (
     attempt_marker,
     value_key,
 )
+from graft.engine.registries import aliases
 from graft.engine.retries import (
+    CHECKED_FAILURE_RULES,
     DEFERRAL_BACKOFF,
     INTERRUPTED,
     SHORTAGE,
@@ -104,6 +106,7 @@ from graft.engine.retries import (
     may_have_happened,
     may_park,
     may_retry,
+    precedes_effect,
 )
 from graft.engine.scheduler import affinity, fairness, pools, queue_timeout, ranking
 from graft.engine.scheduler.slot_ledger import TOTAL
@@ -119,6 +122,7 @@ from graft.statuses import (
     CACHED,
     CONFIRMED_EARLIER,
     EARLIER_GENERATION,
+    FAILED_UNCHECKED,
     FINAL,
     GAVE_UP,
     HOST_LOST,
@@ -211,9 +215,11 @@ def create(s: State, scope: Scope, ordinal: int) -> Step:
         step.orphan = previous.orphan if previous.may_have_effect else 0
         step.is_confirmed = previous.is_confirmed and previous.may_have_effect
         step.check_after = previous.check_after
+        step.is_unchecked = previous.is_unchecked
         step.inner_orphans = previous.inner_orphans
         step.affinity = previous.affinity
         step.peer = previous.peer
+        step.start_outcome = previous.start_outcome
         step.limits = inherited_limits(previous)
         if s.plan_in(scope).anchors:  # it may succeed without another attempt
             step.ran_on = previous.ran_on
@@ -242,13 +248,25 @@ def become_ready(s: State, step: Step) -> None:
     if step.is_confirmed and node.layer(level) is None:
         finish(s, step, "succeeded", CONFIRMED_EARLIER)
         return
-    if step.may_have_effect and node.effect == "once" and node.layer(level) is None:
+    if (step.may_have_effect or needs_check(step, node)) and node.effect == "once" and node.layer(level) is None:
         possible_effects.withdraw(s, step)
         s.move(step, "doubt", EARLIER_GENERATION)
         s.agenda.append((CHECK, step))
         return
     start_total_timeout(s, step, node)
     evaluate(s, step, node, level)
+
+
+def needs_check(step: Step, node: Node) -> bool:
+    """Return whether a step has failed, and has a check that must run before it is repeated."""
+    return step.is_unchecked and node.check is not None
+
+
+def check_failure(s: State, step: Step) -> None:
+    """Run the check of a failed step that has a new retry budget. A negative verdict makes the step ready."""
+    s.move(step, "doubt", FAILED_UNCHECKED)
+    step.deadline = 0
+    s.agenda.append((CHECK, step))
 
 
 def evaluate(s: State, step: Step, node: Node, level: int) -> None:
@@ -276,7 +294,8 @@ def create_items(s: State, scope: Scope, ordinals: range) -> None:
     line, rank, clock = s.line_of(first), s.rank_of(first), s.meta.clock
     for ordinal in ordinals[1:]:
         step = create(s, scope, ordinal)
-        if not is_simple or step.may_have_effect or step.child != NONE:  # state from an earlier generation
+        has_earlier_state = step.may_have_effect or step.is_unchecked or step.child != NONE
+        if not is_simple or has_earlier_state:
             become_ready(s, step)
             continue
         s.move(step, "join")
@@ -488,8 +507,10 @@ def start(s: State, step: Step, member: str, line: QueueLine) -> None:
     s.edit(step)
     step.due = 0
     step.attempt += 1
+    step.is_unchecked = False
     reset_stream(s, step)
     step.token += 1
+    aliases.record_attempt(s, s.run_of(step))
     s.move(step, "start", f"on {member}" if len(s.members) > 1 and s.meta.rules else "")
     step.member = member
     if s.meta.rules:
@@ -564,12 +585,17 @@ def settle(s: State, step: Step | None, command: AttemptSettled) -> str | None:
     step.awaits_claim = False
     step.due = 0
     if step.release and s.node_of(step).effect == "once" and not _may_still_run(s, command):
+        threads.forget_in_run(s, s.run_of(step), step.orphan)
         step.orphan = 0
     if command.thread:
         threads.record(s, step, command.thread)
+    elif step.release and step.orphan < 0:
+        threads.record_in_run(s, step, step.orphan)
     if not _may_still_run(s, command):
         step.custody = None
     step.footprint = command.footprint
+    if command.scratch_id:
+        _record_scratch(s, step, command.scratch_id)
     _store_artifacts(s, step, command.artifacts)
     _store_exception(s, step, command)
     if s.scope_of(step).history is not None and _settle_activation(s, step, command):
@@ -650,7 +676,9 @@ def _settle_unsuccessful(s: State, step: Step, command: AttemptSettled, *, resta
     if command.is_in_doubt:
         step.is_in_doubt = True
         is_uncertain = is_uncertain or _awaits_verdict(step, node, command)
-    if is_uncertain and node.check is not None and s.meta.rules >= DOUBT_RULES:
+    if s.meta.rules >= CHECKED_FAILURE_RULES and node.effect == "once" and not (is_uncertain or is_refused):
+        step.is_unchecked = _may_hide_effect(command)
+    if step.is_unchecked or (is_uncertain and node.check is not None and s.meta.rules >= DOUBT_RULES):
         step.check_after = s.meta.wall + check_delay_ms(node)
     if is_uncertain and (node.undo is not None or node.effect == "once"):
         step.may_have_effect = True
@@ -670,6 +698,8 @@ def _settle_unsuccessful(s: State, step: Step, command: AttemptSettled, *, resta
         _join_queue(s, step)
     elif is_uncertain and node.effect == "once":
         _mark_uncertain(s, step, command.error or LOST)
+    elif restarts and needs_check(step, node):
+        _mark_uncertain(s, step, command.error or INTERRUPTED)
     elif restarts:
         step.custody = None
         step.attempt -= 1
@@ -690,6 +720,13 @@ def _settle_unsuccessful(s: State, step: Step, command: AttemptSettled, *, resta
         repeat(s, step, f"{PREEMPTED}: {command.error.title}"[:200], command.error)
     else:
         _fail_or_back_off(s, step, command)
+
+
+def _may_hide_effect(command: AttemptSettled) -> bool:
+    """Return whether an attempt has failed in a way that does not rule out its effect."""
+    if command.status != "failed" or command.had_no_effect:
+        return False
+    return command.error is None or not precedes_effect(command.error)
 
 
 def _awaits_verdict(step: Step, node: Node, command: AttemptSettled) -> bool:
@@ -715,6 +752,15 @@ def _apply_state_update(s: State, step: Step, update: bytes, graph: PlanGraph | 
         step.state_update = b""
         return error
     return None
+
+
+def _record_scratch(s: State, step: Step, scratch_id: int) -> None:
+    """Remember where a run has scratch files, so that a step which lacks some can warn of that."""
+    run = s.runs[step.run]
+    merged = scratch_id if run.scratch_id in (0, scratch_id) else -1
+    if merged != run.scratch_id:
+        s.edit(run)
+        run.scratch_id = merged
 
 
 def _store_artifacts(s: State, step: Step, artifacts: bytes | None) -> None:
@@ -826,11 +872,14 @@ def park(s: State, step: Step, reason: str) -> None:
 
 
 def renew(s: State, step: Step, reason: str) -> None:
-    """Requeue a parked step with a new retry budget."""
+    """Requeue a parked step with a new retry budget, after any check that it needs."""
     assert not step.member, f"{step} is parked but has an attempt"
     s.edit(step)
     step.attempt = step.lost = 0
     step.error = None
+    if needs_check(step, s.node_of(step)):
+        check_failure(s, step)
+        return
     if s.meta.rules >= PARKED_TIMEOUT_RULES:
         start_total_timeout(s, step, s.node_of(step))
     enqueue(s, step, reason)
@@ -850,6 +899,10 @@ def _fail_or_back_off(s: State, step: Step, command: AttemptSettled) -> None:
         retry = None
     if may_retry(retry, step.attempt, error, s.meta.rules):
         assert retry is not None
+        if "*" in retry.on and needs_check(step, s.node_of(step)):
+            # The policy does not say that this error is safe to retry.
+            _mark_uncertain(s, step, error)
+            return
         delay = delay_ms(retry, step.attempt, command.jitter, command.retry_after_ms)
         step.error = error
         s.move(step, "back_off", f"{error.type}: {error.title}"[:200])

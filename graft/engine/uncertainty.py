@@ -8,6 +8,9 @@ A check can overtake a request that a slow server is still processing. So one th
 finds nothing is repeated at that time. If the attempt had raised an exception (`Step.is_in_doubt`), a negative verdict
 then delivers that, instead of running the step again.
 
+No table of exceptions is complete, so any other failure may hide an effect too (`Step.is_unchecked`). The flow gets it
+at once, and it causes no undo and no notice. But a manual retry, or a policy without `on`, runs the check first.
+
 An attempt that was lost with its member is an *orphan*, and may still be running: a frozen machine enforces no lease,
 and when it thaws, its attempts race with whatever kills them. A negative check therefore counts only if it started
 after the member reported that they have stopped (`ConfirmStopped`), and is repeated otherwise. The step's undo also
@@ -152,6 +155,7 @@ def resolve(s: State, command: ResolveStep) -> str | None:
     step.child = NONE  # discard the check's result
     step.orphan, step.cleared = 0, s.meta.failovers
     step.is_in_doubt = False
+    step.is_unchecked = False
     ending = _abandon_job(s, step, reason) if step.job else _take_ending(s, step)
     if command.had_effect:
         value = command.value or (None if step.out else b"null")  # keep a result from an earlier generation
@@ -184,6 +188,7 @@ def _resolve_finished(s: State, step: Step, command: ResolveStep) -> None:
     """Record a verdict for a retry or an undo to follow. The status stays, since the flow has acted on it."""
     s.edit(step)
     step.is_in_doubt = False
+    step.is_unchecked = False
     step.is_confirmed = command.had_effect
     step.may_have_effect = command.had_effect
     step.orphan = 0
@@ -260,8 +265,9 @@ def _rerun(s: State, step: Step, reason: str) -> None:
     """
     s.edit(step)
     step.may_have_effect, step.orphan = False, 0
-    has_raised = step.is_in_doubt
+    has_raised = step.is_in_doubt or (step.is_unchecked and step.attempt > 0)
     step.is_in_doubt = False
+    step.is_unchecked = False
     if ending := _take_ending(s, step):
         steps.finish(s, step, ending, reason)
         return
@@ -311,7 +317,7 @@ def confirm_ended(s: State, app: str, attempt: AttemptId) -> None:
     """Record that an attempt no longer runs on a worker of `app`, and continue what waited for that."""
     run = s.runs.get(attempt.run)
     own = None if run is None or run.status in FINAL else release_of(run.name, run.base)
-    if own is None or own.app != app:
+    if run is None or own is None or own.app != app:
         return
     marker = attempt_marker(*attempt)
     for step in s.steps_of_run(attempt.run):
@@ -324,6 +330,8 @@ def confirm_ended(s: State, app: str, attempt: AttemptId) -> None:
         if marker in step.threads and _is_in_memory_everywhere(s, step):
             steps.forget_thread(s, step, marker)
     threads.note_early_end(s, attempt)
+    if threads.forget_in_run(s, run, marker):
+        s.agenda.append((steps.CLOSE, s.scopes[run.no, 0]))
     release(s, attempt.run, ENDED_ON_WORKER)
 
 

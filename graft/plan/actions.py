@@ -326,6 +326,7 @@ class PeerAction(Action):
     signal: str = ""  # the signal of its own run that it closes
     cancel_with_parent: bool | None = None  # see `graft.arun`
     has_queueing: bool = False  # its arguments include fields of `Queueing`, which an older leader would ignore
+    has_coalesce: bool = False  # the same for the argument `coalesce`
 
     @property
     def starts(self) -> bool:

@@ -437,6 +437,8 @@ class PageEntry(msgspec.Struct, array_like=True):
     details: CallDetails | None = None
     # For `start` in an app, the history of each stored param. A member of version 0.4 does not send it.
     params: dict[str, ParamHistory] | None = None
+    # For a call that starts a run, its `Step.start_outcome`. It is empty for a call from before cluster version 15.
+    start_outcome: str = ""
 
 
 class JournalPage(msgspec.Struct):

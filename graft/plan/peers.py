@@ -25,7 +25,7 @@ START is an action with `plan` or `flow`, optionally `id` or `alias`, and an arg
 given param. MESSAGE is `name`, `data`, and optionally `message_id`. Params and data are JSON in stored form, and a
 param may also be spilled. With `poll`, the step fails with `PENDING` instead of waiting. With `flow`, it fails
 unless the run belongs to the flow of that name. START may also have fields of `graft.plan.queueing.Queueing`. Without
-`priority` or `tenant`, the new run gets that of its starter.
+`priority` or `tenant`, the new run gets that of its starter. A `start` may have `coalesce` instead of an id or alias.
 
 A step that fails has one of the error types below, with the hint as its detail. Its `PageEntry.value` is a
 `PeerFailure`.
@@ -59,6 +59,12 @@ MAX_DESCENDANTS: Final = 10_000
 
 DESCENDANTS_VARIABLE: Final = "GRAFT_ENGINE__MAX_DESCENDANTS"
 """The variable for the setting `engine.max_descendants`, which a local engine reads too."""
+
+# What a call that starts a run has done. The last two have found a task that had begun, and the caller's own run.
+CREATED: Final = "created"
+FOUND: Final = "found"
+FOUND_BEGUN: Final = "begun"
+FOUND_OWN: Final = "own"
 
 UNKNOWN_RUN: Final = "run.unknown"
 UNKNOWN_FLOW: Final = "run.unknown_flow"

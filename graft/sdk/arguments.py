@@ -15,7 +15,7 @@ import msgspec
 from attrs import frozen
 
 from graft.api.starts import Message
-from graft.api.validation import validate_alias
+from graft.api.validation import validate_alias, validate_coalesce
 from graft.errors import InvalidParams, UsageError
 from graft.namespaces import validate_namespace
 from graft.plan.calls import signal_text
@@ -34,15 +34,16 @@ Server = str | Sequence[str] | None
 
 @frozen
 class RunName:
-    """The id or the alias that a caller has given for a run. At most one is set."""
+    """The id, the alias or the `coalesce` key that a caller has given for a run. At most one is set."""
 
     id: str | None = None
     alias: str | None = None
+    coalesce: str | None = None
 
     @property
     def is_generated(self) -> bool:
-        """True if the caller has given neither, and so could not find the run again."""
-        return self.id is None and self.alias is None
+        """True if the caller has given none, so that the start is certain to create a run."""
+        return self.id is None and self.alias is None and self.coalesce is None
 
     def address(self) -> str:
         """Return the name by which the service finds the run. Raises TypeError if there is none."""
@@ -53,8 +54,15 @@ class RunName:
         return self.id
 
 
-def run_name(id: object, alias: object) -> RunName:
-    """Combine the arguments `id` and `alias`, which may be numbers or UUIDs. Raises UsageError."""
+def run_name(id: object, alias: object, coalesce: object = None) -> RunName:
+    """Combine the arguments that name a run, which may be numbers or UUIDs. Raises UsageError."""
+    if coalesce is not None:
+        if id is not None or alias is not None:
+            hint = "the key names successive runs, each with a generated id"
+            raise UsageError("`coalesce` cannot be combined with `id` or `alias`", hint=hint)
+        if isinstance(coalesce, bool):
+            raise UsageError(f"`coalesce` takes a key, not {coalesce}", hint='name the work: `coalesce="sync-7"`')
+        return RunName(coalesce=validate_coalesce(str(coalesce)))
     if alias is None:
         return RunName(id=None if id is None else str(id))
     if id is not None:

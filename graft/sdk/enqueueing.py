@@ -9,7 +9,7 @@ from typing import Any
 from graft.errors import UsageError
 from graft.plan.queueing import parse_queueing
 from graft.sdk.arguments import run_name
-from graft.sdk.functions import _start, astart
+from graft.sdk.functions import _start
 from graft.sdk.handles import AsyncRun, Run
 from graft.sdk.waiters import BLOCKING, EVENT_LOOP, Waiter, complete
 from graft.use_cases.location import LocationArguments
@@ -37,14 +37,20 @@ def aenqueue(
     options = dict(options)
     if options.pop("connection", None) is not None:
         raise UsageError("a flow cannot pass `connection`", hint="enqueue in the task that has the transaction")
-    return astart(flow, params, **options)
+    from graft.async_flows.peers.api import enqueue_step  # lazy: most programs run no flow in their own process
+
+    coalesce = options.pop("coalesce", None)
+    if coalesce is not None:
+        coalesce = run_name(options.get("id"), options.get("alias"), coalesce).coalesce
+    step: Awaitable[AsyncRun] = enqueue_step(flow, params, coalesce, options)
+    return step
 
 
 async def start_enqueued(
     waiter: Waiter, flow: FlowFunction, params: dict[str, Any], options: Mapping[str, Any]
 ) -> AsyncRun:
     """Start a run for any `enqueue` outside the function of a flow."""
-    name = run_name(options.get("id"), options.get("alias"))
+    name = run_name(options.get("id"), options.get("alias"), options.get("coalesce"))
     queueing = parse_queueing(options.get("priority"), options.get("tenant"), options.get("delay"))
     given = LocationArguments(None, None, None)
     return await _start(waiter, flow, params, name, given, None, queueing, connection=options.get("connection"))

@@ -11,10 +11,11 @@ from uuid import UUID
 
 from attrs import evolve
 
-from graft.api.starts import Message, new_run_id
+from graft.api.starts import NONCE_BITS, Message, StartOutcome, new_run_id
 from graft.api.validation import validate_run_id
 from graft.errors import ErrorCode, RunConflict, UnknownRun, UsageError
 from graft.import_aliases import keep_released_names
+from graft.namespaces import stored_name
 from graft.plan.durations import Duration, check_timeout
 from graft.plan.queueing import Delay, Queueing, Tenant, parse_queueing
 from graft.platform.wall_clock import now_ms
@@ -36,7 +37,7 @@ from graft.sdk.client_threads import client_threads
 from graft.sdk.django_tests import warn_if_test_database_is_active
 from graft.sdk.flow_steps import step_in_flows
 from graft.sdk.handles import AsyncRun, Run
-from graft.sdk.in_steps import confine, confine_search
+from graft.sdk.in_steps import confine, confine_search, warn_if_step_is_repeated
 from graft.sdk.loading import Flow, LoadedFlow, already_loaded, load_flow
 from graft.sdk.messages import AliasStart
 from graft.sdk.params import prepare_params, prepare_plain_params
@@ -49,6 +50,7 @@ from graft.sim.active import simulations
 from graft.use_cases.data_directory import LAST
 from graft.use_cases.flows.executors import EXECUTOR_VARIABLE, choose_executor
 from graft.use_cases.location import Location, LocationArguments
+from graft.usercode.start_warnings import call_site, warn_of_absorbed_start
 from graft.worker.python.current_step import calling_run
 from graft_dsl.python.app_tasks import as_flow
 
@@ -507,7 +509,7 @@ async def _prepare(
     is_awaited: bool = False,
     connection: object = None,
 ) -> tuple[AsyncRun, Callable[[], Awaitable[None]]]:
-    """Return the handle of a run, and the function that starts it. With an alias, that also sets the handle's id."""
+    """Return the handle of a run, and the function that starts it. That also sets the handle's `id` and `created`."""
     check_caller()
     run_id = name.id
     if run_id is not None and validate_run_id(run_id) in LAST:
@@ -527,13 +529,16 @@ async def _prepare(
     run_id = run_id or new_run_id(plan.name, now_ms(), secrets.randbits(20)) + secrets.token_hex(4)
 
     handle = AsyncRun(run_id, location, loaded, waiter, is_app=program.is_app)
+    handle._generated_id = run_id if is_new else ""
+    if name.is_generated:
+        warn_if_step_is_repeated(plan.name)
     context = capture_context(flow) if program.is_app else {}
     if connection is not None:
         from graft.sdk.outbox.writing import write_start
         from graft_dsl.python.steps import FlowFunction
 
         assert isinstance(flow, FlowFunction), "only `enqueue` takes a connection"
-        return handle, partial(write_start, connection, handle, flow, params or {}, name.alias or "", queueing, context)
+        return handle, partial(write_start, connection, handle, flow, params or {}, name, queueing, context)
 
     async def submit() -> None:
         session = handle._session
@@ -549,9 +554,9 @@ async def _prepare(
                 values = {param: value for param, value in values.items() if param in (params or ())}
             if name.alias:
                 start = AliasStart(name.alias, run_id, values, uploads, message, queueing, context)
-                handle.id = await _start_by_alias(session, program, start)
+                outcome = await _start_by_alias(session, program, start)
             else:
-                await session.start(
+                outcome = await session.start(
                     program,
                     values,
                     run_id=run_id,
@@ -561,15 +566,29 @@ async def _prepare(
                     message=message,
                     queueing=queueing,
                     context=context,
+                    coalesce=name.coalesce or "",
+                    nonce=0 if is_new else secrets.randbits(NONCE_BITS) | 1,
                 )
+        handle.id = outcome.run_id
+        handle.created = outcome.run_id == run_id if is_new else outcome.created
+        if name.alias and program.is_app and message is None and not (outcome.created or is_awaited):
+            _warn_if_absorbed(plan.name, name.alias, outcome, location)
 
     if (test := active_tests.get(location.data)) is not None:
         return handle, partial(test.start, waiter, submit)
     return handle, submit
 
 
-async def _start_by_alias(session: CallerSession, program: Program, start: AliasStart) -> str:
-    """Return the id of the run that was joined or created. Wait for as long as a run keeps the signal closed."""
+def _warn_if_absorbed(flow: str, alias: str, outcome: StartOutcome, location: Location) -> None:
+    """Warn if a start has joined a run that may be past the work which the caller asks for."""
+    caller = calling_run()
+    is_own = caller is not None and caller.id == stored_name(location.namespace, outcome.run_id)
+    if is_own or outcome.found_begun_task:
+        warn_of_absorbed_start(call_site(), flow, alias, outcome.run_id, is_own=is_own)
+
+
+async def _start_by_alias(session: CallerSession, program: Program, start: AliasStart) -> StartOutcome:
+    """Join or create a run. Wait for as long as a run keeps the signal closed."""
     while True:
         try:
             return await session.start_by_alias(program, start)
@@ -703,7 +722,9 @@ async def _get_run(waiter: Waiter, name: RunName, flow: Flow | None, given: Loca
         summary = await session_at(location, waiter, is_app=program.is_app).summary(run_id)
         if summary.name != program.plan.name:
             raise RunConflict(f"run {summary.run_id} belongs to the flow {summary.name}, not {program.plan.name}")
-    return AsyncRun(summary.run_id, location, loaded, waiter, is_app=bool(summary.app))
+    handle: AsyncRun = AsyncRun(summary.run_id, location, loaded, waiter, is_app=bool(summary.app))
+    handle.created = False
+    return handle
 
 
 async def _find_run(waiter: Waiter, run_id: str, locations: list[Location]) -> tuple[RunSummary, Location]:
@@ -730,7 +751,10 @@ async def _resume_runs(waiter: Waiter, flow: Flow, given: LocationArguments) -> 
     run_ids = await session_at(location, waiter, is_app=False).recover(program)
     if not location.is_remote:
         engines.add_resumed_flow(location, program.plan.name)
-    return [AsyncRun(run_id, location, loaded, waiter, is_app=program.is_app) for run_id in run_ids]
+    handles: list[AsyncRun] = [AsyncRun(run_id, location, loaded, waiter, is_app=program.is_app) for run_id in run_ids]
+    for handle in handles:
+        handle.created = False
+    return handles
 
 
 keep_released_names(__name__)

@@ -17,6 +17,7 @@ from uuid import UUID
 from graft.api import operations
 from graft.api.handles import AsyncHandle
 from graft.api.interaction import PublishedState, ReplyView, StreamItem, StreamPage, check_after, to_state
+from graft.api.starts import nonce_of
 from graft.errors import UnknownRun, UsageError
 from graft.expressions.dataflow import uses_pickle
 from graft.import_aliases import keep_released_names
@@ -61,14 +62,16 @@ RELAY_SECONDS: Final = 30.0  # how long a handle waits for its start to leave th
 class AsyncRun(AsyncHandle[R]):
     """A `Run` whose methods are coroutines, for asyncio and Trio. `astart` and `aget_run` return one.
 
-    Cancelling a method does not cancel the run.
+    Cancelling a method does not cancel the run. It has the attributes `id` and `created` too.
     """
 
     def __init__(
         self, id: str, location: Location, flow: LoadedFlow | None, waiter: Waiter, *, is_app: bool = False
     ) -> None:
         self.id = id
+        self.created: bool | None = None
         self._is_app = is_app
+        self._generated_id = ""  # the id that its start has drawn for a new run, unless the caller has chosen one
         self._outbox_token = ""  # set until a start in a transaction is known to have been relayed
         # In a test whose worker has no relay, this relays the outbox instead.
         self._relay: Callable[[Waiter], Awaitable[None]] | None = None
@@ -101,17 +104,21 @@ class AsyncRun(AsyncHandle[R]):
         if self._relay is not None:
             await self._relay(self._waiter)
             limit = 0
-        run_id = await self._session.wait_for_token(token, limit)
-        if run_id is None and self._relay is not None:
+        run = await self._session.wait_for_token(token, limit)
+        if run is None and self._relay is not None:
             problem = f"run {self.id} was enqueued in a transaction, and starts only when that commits"
             raise UsageError(problem, hint="use its handle after the `atomic` block; the log reports a refused start")
-        if run_id is None:
+        if run is None:
             problem = f"run {self.id} has not arrived from the outbox in {limit:g} s"
             hint = "its transaction must commit, and a worker must run; a refusal is in the column graft_outbox.error"
             if limit == seconds:
                 raise TimeoutError(f"{problem}: {hint}")
             raise UnknownRun(f"{problem}, or has been removed since", hint=hint)
-        self.id = run_id
+        self.id = run.run_id
+        if self._generated_id:
+            self.created = run.run_id == self._generated_id
+        elif run.start_nonce:
+            self.created = run.start_nonce == nonce_of(token)
         self._outbox_token = ""
         return None if seconds is None else max(0.0, round(started_at + seconds - time.monotonic(), 3))
 
@@ -359,6 +366,14 @@ class Run(Generic[R]):
     @id.deleter
     def id(self) -> None:
         self._assigned_id = None
+
+    @property
+    def created(self) -> bool | None:
+        """True if the call that returned this handle has created the run, and False if it has found it.
+
+        It is None while that is unknown. After a start in a transaction, it is known once a method has found the run.
+        """
+        return self._run.created
 
     def __repr__(self) -> str:
         return f"<graft.Run {self.id}>"

@@ -22,7 +22,8 @@ from graft.sdk.calls import session_at
 from graft.sdk.simulations import check_not_simulated
 from graft.sdk.waiters import Waiter
 from graft.use_cases.location import Location, LocationArguments
-from graft.worker.python.current_step import StepRun, calling_run
+from graft.usercode.start_warnings import warn_of_repeated_start
+from graft.worker.python.current_step import StepRun, calling_run, running_step, thread_owner
 
 _HINT = (
     "do this in the function of an async flow, with `await graft.astart(…)` or `await graft.aget_run(…)`; "
@@ -85,3 +86,10 @@ async def _has_run(waiter: Waiter, location: Location, run: StepRun) -> bool:
         return True
     # Another store may have a run with the same id. A job of an earlier release does not know the time.
     return run.started_ms in (0, summary.started_at)
+
+
+def warn_if_step_is_repeated(flow: str) -> None:
+    """Warn about a start without an id, if an earlier attempt at the calling step may have made it too."""
+    step = running_step() or thread_owner()
+    if step is not None and step.run is not None and step.is_repeat and not step.is_finished:
+        warn_of_repeated_start(flow, unqualified(step.run.id))

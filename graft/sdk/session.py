@@ -27,7 +27,7 @@ from graft.api.run_monitor import MAX_WATCHES, RunMonitor
 from graft.api.run_query import RunQuery
 from graft.api.runs import APP_KINDS, BLOCKING_KINDS, END_CURSOR, EventView, InboxItem, RunOutcome, RunSummary, RunView
 from graft.api.spilled_values import reported_params
-from graft.api.starts import Message, Start, with_queueing
+from graft.api.starts import Message, Start, StartOutcome, with_queueing
 from graft.eager_waits import EagerSemaphore
 from graft.errors import ErrorCode, GraftError, RunConflict, UnknownFlow, UnknownRun, UsageError
 from graft.expressions.dataflow import may_return_pickles
@@ -375,7 +375,9 @@ class CallerSession:
         message: Message | None = None,
         queueing: Queueing = DEFAULT_QUEUEING,
         context: dict[str, str] | None = None,
-    ) -> None:
+        coalesce: str = "",
+        nonce: int = 0,
+    ) -> StartOutcome:
         """Start or resume a run. `uploads` has the payloads of its params, and `forms` is `Submission.json_forms`."""
         self._starting[run_id] += 1
         try:
@@ -387,7 +389,18 @@ class CallerSession:
                     await self._service.send_values(uploads)
                 if program.is_app:
                     await self._warn_about_unknown_app(program)
-                    return await self._start_for_app(program, params, run_id, message, queueing, context or {})
+                    start = Start(
+                        program.plan,
+                        params,
+                        program.base,
+                        run_id,
+                        retention=program.retention,
+                        message=message,
+                        context=context or {},
+                        coalesce=coalesce,
+                        nonce=nonce,
+                    )
+                    return await self._start_for_app(with_queueing(start, queueing))
                 if program.schedules:
                     await self._warn_about_schedules(program)
                 existing = None
@@ -395,7 +408,7 @@ class CallerSession:
                     existing = await self._find_run(run_id)
                 if existing is None:
                     try:
-                        return await self._start_new(program, params, run_id, message, queueing)
+                        return await self._start_new(program, params, run_id, message, queueing, nonce)
                     except RunConflict:
                         # Another version of the flow may have started the run just now.
                         if message is None or (existing := await self._find_run(run_id)) is None:  # noqa: ASYNC120
@@ -412,13 +425,15 @@ class CallerSession:
                 if existing.is_interrupted:
                     await self._warn_of_stale_steps(run_id)
                 await self._resume(run_id)
+                # The host repeats this call if it loses the session.
+                return StartOutcome(run_id, created=is_new or existing.start_nonce == nonce)
         finally:
             self._starting[run_id] -= 1
             if not self._starting[run_id]:
                 del self._starting[run_id]
 
-    async def start_by_alias(self, program: Program, start: AliasStart) -> str:
-        """Return the id of the unfinished run with an alias, which is resumed, or of a new one.
+    async def start_by_alias(self, program: Program, start: AliasStart) -> StartOutcome:
+        """Find the unfinished run with an alias and resume it, or create one.
 
         Raises RunConflict with the code `signal_closed` after a while, so that a host which has left is not served.
         """
@@ -454,37 +469,26 @@ class CallerSession:
         return await self._join_or_create(evolve(request, wait_seconds=WAIT_SECONDS), is_app=program.is_app)
 
     async def start_batch(self, batch: list[outbox.RelayedStart]) -> dict[str, GraftError]:
-        return await outbox.start_batch(self._service, batch)
+        return await outbox.start_batch(self._service, batch, self._notify_once)
 
-    async def wait_for_token(self, token: str, seconds: float) -> str | None:
+    async def wait_for_token(self, token: str, seconds: float) -> RunSummary | None:
         return await outbox.wait_for_token(self._service, token, seconds)
 
-    async def _join_or_create(self, start: Start, *, is_app: bool) -> str:
-        run_id = await self._service.start_run(start)
+    async def _join_or_create(self, start: Start, *, is_app: bool) -> StartOutcome:
+        outcome = await self._service.submit_start(start)
         if not is_app:
-            if run_id == start.run_id:
-                self._track(run_id)
-            await self._resume(run_id)
-        return run_id
+            if outcome.created:
+                self._track(outcome.run_id)
+            await self._resume(outcome.run_id)
+        return outcome
 
-    async def _start_for_app(
-        self,
-        program: Program,
-        params: dict[str, Any],
-        run_id: str,
-        message: Message | None,
-        queueing: Queueing,
-        context: dict[str, str],
-    ) -> None:
+    async def _start_for_app(self, start: Start) -> StartOutcome:
         """Start a run that no process has to stay for or resume. The service compares it with an existing one."""
-        start = Start(
-            program.plan, params, program.base, run_id, retention=program.retention, message=message, context=context
-        )
         try:
-            await self._service.start_run(with_queueing(start, queueing))
+            return await self._service.submit_start(start)
         except RunConflict as error:
             if "run_id" in error.fields:  # Its hint is for the command line.
-                raise _conflict(run_id, "a different flow or different params") from None
+                raise _conflict(str(start.run_id), "a different flow or different params") from None
             raise
 
     async def _find_run(self, run_id: str) -> RunView | None:
@@ -499,11 +503,13 @@ class CallerSession:
         run_id: str,
         message: Message | None,
         queueing: Queueing,
-    ) -> None:
+        nonce: int,
+    ) -> StartOutcome:
         base = await self._prepare_start(program, params)
-        start = Start(program.plan, params, base, run_id, retention=program.retention, message=message)
-        await self._service.start_run(with_queueing(start, queueing))
+        start = Start(program.plan, params, base, run_id, retention=program.retention, message=message, nonce=nonce)
+        outcome = await self._service.submit_start(with_queueing(start, queueing))
         self._track(run_id)
+        return outcome
 
     async def _prepare_start(self, program: Program, params: dict[str, Any]) -> Path:
         """Return the base for a new run, and warn about the paths that it will not find."""

@@ -79,11 +79,23 @@ async def start_simulated(
     values = validate_params(program.plan, converted.forms | values)
     context = stored_context(capture_context(flow) if getattr(flow, "app", None) else {})
     start = TaskStart(
-        program.plan, str(program.base), values, tuple(params), run_id, name.alias or "", queueing, context, message
+        program.plan,
+        str(program.base),
+        values,
+        tuple(params),
+        run_id,
+        name.alias or "",
+        queueing,
+        context,
+        message,
+        name.coalesce or "",
     )
     if connection is None:
         _crash_point(f"starts a run of `{program.plan.name}`")
-        return SimulatedHandle(simulation.start(start), location, None, waiter)
+        outcome = simulation.start(start)
+        handle = SimulatedHandle(outcome.run_id, location, None, waiter)
+        handle.created = outcome.created
+        return handle
     return SimulatedHandle(await _insert(start, flow, connection, waiter), location, None, waiter)
 
 
@@ -93,7 +105,9 @@ def get_simulated(waiter: Waiter, name: RunName, given: LocationArguments, locat
     run = simulations[-1].find(name.id or "", name.alias or "")
     if run is None:
         refuse(f"the simulation has no run {name.address()}: supply it with `others`, or mock the task")
-    return SimulatedHandle(run.id, location, None, waiter)
+    handle = SimulatedHandle(run.id, location, None, waiter)
+    handle.created = False
+    return handle
 
 
 def _check_call(given: LocationArguments) -> None:

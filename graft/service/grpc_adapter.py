@@ -170,7 +170,7 @@ class _StartHandlers:
     def __init__(self) -> None:
         self._plans: OrderedDict[tuple[str, str], Plan] = OrderedDict()  # by namespace and hash
 
-    async def start(self, service: LocalService, request: pb.StartRequest) -> str:
+    async def start(self, service: LocalService, request: pb.StartRequest) -> pb.StartReply:
         start = Start(
             self._plan(service.namespace, request),  # before any checkpoint, for the next request in a stream
             decode_params(request.params),
@@ -189,6 +189,8 @@ class _StartHandlers:
             context=dict(request.context),
             alias=request.alias,
             token=request.token,
+            coalesce=request.coalesce,
+            nonce=request.nonce,
             max_parallel=request.max_parallel,
             keep_going=request.keep_going,
             inherited=request.inherited,
@@ -196,16 +198,20 @@ class _StartHandlers:
             wait_seconds=min(MAX_WAIT_SECONDS, max(0.0, request.wait_seconds)),
         )
         start = with_queueing(start, Queueing(request.priority, request.tenant, request.delay_ms, request.due_wall))
-        return await service.start_run(start, None if has_validators(start.plan) else request.plan_hash or None)
+        outcome = await service.submit_start(start, None if has_validators(start.plan) else request.plan_hash or None)
+        return pb.StartReply(run_id=outcome.run_id, created=outcome.created, found_begun_task=outcome.found_begun_task)
 
     async def start_in_stream(self, service: LocalService, request: pb.StartRequest) -> pb.StartReply:
         """Return an error in the reply, so that it does not end the stream."""
         try:
-            run_id = await self.start(service, request)
-            # The id is returned as it was sent, since the client matches replies by it.
-            return pb.StartReply(run_id=request.run_id or run_id, aliased_id=request.alias and run_id)
+            reply = await self.start(service, request)
         except GraftError as error:
             return pb.StartReply(run_id=request.run_id, error=encode_error(error))
+        if request.alias or request.coalesce:
+            reply.aliased_id = reply.run_id
+        # The id is returned as it was sent, since the client matches replies by it.
+        reply.run_id = request.run_id or reply.run_id
+        return reply
 
     def _plan(self, namespace: str, request: pb.StartRequest) -> Plan:
         if (key := (namespace, request.plan_hash)) in self._plans:

@@ -25,11 +25,12 @@ from graft.api.interaction import MAX_WAIT_SECONDS
 from graft.api.protocol import OnMemberLost, ignore_lost
 from graft.api.runs import MAX_AWAITED_RUNS
 from graft.api.spilled_values import is_oversized, spill_start
-from graft.api.starts import check_carried_records
+from graft.api.starts import NONCE_BITS, StartOutcome, check_carried_records
 from graft.api.validation import (
     check_nodes,
     validate_alias,
     validate_base,
+    validate_coalesce,
     validate_params,
     validate_run_id,
     validate_schedules,
@@ -325,6 +326,10 @@ class LocalService(StateReader):
 
     async def start_run(self, start: Start, plan_hash: str | None = None) -> str:
         """Validate and start a run. Pass `plan_hash`, if it is known, to avoid encoding the plan."""
+        return (await self.submit_start(start, plan_hash)).run_id
+
+    async def submit_start(self, start: Start, plan_hash: str | None = None) -> StartOutcome:
+        """Start a run like `start_run`, and return what that has done."""
         run_id, plan = self._new_run_id(start.run_id), self._confine(start.plan)
         plan_hash = plan_hash if plan is start.plan else None
         check_nodes(start.plan, [*(split_item(path)[0] for path in start.given), *start.excluded])
@@ -334,6 +339,12 @@ class LocalService(StateReader):
         start = evolve(start, plan=plan, params=params, run_id=run_id, schedule=self._stored(start.schedule))
         if start.alias:
             start = evolve(start, alias=self._stored(validate_alias(start.alias)))
+        if start.coalesce:
+            validate_coalesce(start.coalesce)
+            if start.alias or start.message is not None or start.schedule:
+                raise UsageError("the `coalesce` key of a start excludes an `alias`, a `message` and a `schedule`")
+        if not 0 <= start.nonce < 1 << NONCE_BITS:
+            raise UsageError(f"the `nonce` of a start must be a natural number of at most {NONCE_BITS} bits")
         if start.token:
             if start.message is not None or not RUN_ID.fullmatch(start.token):
                 raise UsageError("the `token` of a start must have the form of a run id, and excludes a `message`")
@@ -345,7 +356,8 @@ class LocalService(StateReader):
             await self._check_plan(start.plan, start.base, start.run_id or "")
         if self._runs.may_spill and is_oversized(start):
             start = await trio.to_thread.run_sync(spill_start, start, self.bundles.store_value)
-        return self._local(await self._runs.start_run(start, plan_hash, by=self._user, named=named))
+        outcome = await self._runs.submit_start(start, plan_hash, by=self._user, named=named)
+        return evolve(outcome, run_id=self._local(outcome.run_id))
 
     async def deliver_webhook(self, delivery: Delivery) -> Firing:
         """See `graft.service.triggers.webhooks.deliver`. Await `read_barrier` first."""

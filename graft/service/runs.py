@@ -18,7 +18,7 @@ from graft.api.interaction import REACTION_SECONDS
 from graft.api.operations import DRY_RUN, DRY_RUN_PASSED
 from graft.api.runs import END_CURSOR, EventView, RunView, StepProgress
 from graft.api.spilled_values import load_run
-from graft.api.starts import FOOTPRINTS_SINCE, Message, Start
+from graft.api.starts import FOOTPRINTS_SINCE, Message, Start, StartOutcome
 from graft.api.validation import check_upgrade_base
 from graft.engine.backlog import rows as backlog_rows
 from graft.engine.commands import (
@@ -89,7 +89,7 @@ from graft.service.upgrades import (
     check_reused_results,
     plan_upgrade,
 )
-from graft.statuses import BAD, FINAL, INTERRUPTED, MANUAL, SIGNAL, STORE_FULL
+from graft.statuses import BAD, FINAL, INTERRUPTED, MANUAL, SIGNAL, STORE_FULL, WARNING_PREFIX
 from graft.worker.logs.store import LogStore
 
 if TYPE_CHECKING:
@@ -216,6 +216,18 @@ class Runs(RunReader):
         A nonzero `backfill` queues the run until fewer than that many backfill runs of its schedule are active.
         `named` lists the params that the caller gave, if defaults have been added to those of `start`.
         """
+        return (await self.submit_start(start, hash, backfill, by, named=named)).run_id
+
+    async def submit_start(
+        self,
+        start: Start,
+        hash: str | None = None,
+        backfill: int = 0,
+        by: str = "",
+        *,
+        named: Collection[str] | None = None,
+    ) -> StartOutcome:
+        """Start a run like `start_run`, and return what that has done."""
         return await self._starts.start(start, hash, backfill, by, start.params if named is None else named)
 
     async def watch(
@@ -512,7 +524,14 @@ class Runs(RunReader):
         key = self._key(run, path)
         node = self._paths.node(self._values.scope(run.no, key[1]), key[2])
         value = validate_resolution(node, answer, result)
-        command = ResolveStep(*key, answer == DID, value, format_attribution(by, reason), **host.stamp())
+        note = format_attribution(by, reason)
+        if answer == DID and (step := self._values.step(*key)) is not None:
+            from graft.service.result_conversion import convert_result  # lazy: `graft run` does not need it
+
+            value, warning = await convert_result(host, step, node, value)
+            if warning:
+                note = f"{note}; {WARNING_PREFIX}{warning}"
+        command = ResolveStep(*key, answer == DID, value, note, **host.stamp())
         rejection = (await host.submitter.request(command)).refused
         step = self._values.step(*key)
         self._raise_if_rejected(rejection, run, answer == DID and step is not None and step.status == "succeeded")

@@ -1,4 +1,4 @@
-"""The starting of runs, by id or by alias.
+"""The starting of runs, by id, by alias or by `coalesce` key.
 
 Every step of a start can be repeated, so a client or a member may resend it after a lost response. The id of a new run
 is chosen beforehand, and a message has an id that the engine remembers for all runs with the same alias
@@ -10,7 +10,7 @@ from __future__ import annotations
 import itertools
 import secrets
 from collections.abc import Collection, Iterator, Mapping
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 import msgspec
 import trio
@@ -18,7 +18,16 @@ from attrs import evolve
 from msgspec.structs import replace
 
 from graft.api.bundles import absolute_base
-from graft.api.starts import FOOTPRINTS_SINCE, TOKENS_SINCE, Message, Start, new_run_id, queueing_of
+from graft.api.starts import (
+    COALESCE_SINCE,
+    FOOTPRINTS_SINCE,
+    TOKENS_SINCE,
+    Message,
+    Start,
+    StartOutcome,
+    new_run_id,
+    queueing_of,
+)
 from graft.engine.commands import AppendAudit, FirstSignal, StartRun
 from graft.engine.driver.host import Host
 from graft.engine.driver.state.answers import encode_message, request_id, signal_name
@@ -30,8 +39,9 @@ from graft.engine.effects import Applied
 from graft.engine.engine import request_digest
 from graft.engine.graph import plan_graph
 from graft.engine.operations.answers import CLOSED, is_closed
-from graft.engine.records import REOPEN_TOPIC, Run
+from graft.engine.records import REOPEN_TOPIC, Run, coalesce_key
 from graft.engine.registries import aliases, start_tokens
+from graft.engine.scheduler import coalescing
 from graft.engine.scheduler.admission import EXISTS
 from graft.errors import ErrorCode, RunConflict, UnknownRun, UsageError, too_old
 from graft.namespaces import unqualified
@@ -52,6 +62,19 @@ from graft.service.audit.context import START_RECORDER
 from graft.service.plan_registry import PlanRegistry
 from graft.service.start_pacer import StartPacer, is_draining
 from graft.statuses import FINAL
+
+# The rejections of a start that name an existing run.
+_FINDS_RUN: Final = frozenset(
+    {
+        EXISTS,
+        aliases.TAKEN,
+        aliases.DELIVERED,
+        aliases.PASSING,
+        coalescing.JOINS,
+        coalescing.BEGUN,
+        start_tokens.ACCEPTED,
+    }
+)
 
 
 class Deliver(Protocol):
@@ -75,8 +98,10 @@ class StartOperations:
         self._pacer = StartPacer(lambda: is_draining(host))
         self._id_suffixes = _id_suffixes()
 
-    async def start(self, start: Start, hash: str | None, backfill: int, by: str, named: Collection[str]) -> str:
-        """Start a run, or find the one that makes this unnecessary, and return its id. See `Runs.start_run`."""
+    async def start(
+        self, start: Start, hash: str | None, backfill: int, by: str, named: Collection[str]
+    ) -> StartOutcome:
+        """Start a run, or find the one that makes this unnecessary. See `Runs.start_run`."""
         self._check_app_start(start)
         if any(queueing_of(start)) and self._host.driver.version < QUEUEING_SINCE:
             raise too_old(self._host.driver.version, QUEUEING_SINCE)
@@ -84,6 +109,8 @@ class StartOperations:
             raise too_old(self._host.driver.version, CONTEXT_SINCE)
         if start.token and self._host.driver.version < TOKENS_SINCE:
             raise too_old(self._host.driver.version, TOKENS_SINCE)
+        if start.coalesce and self._host.driver.version < COALESCE_SINCE:
+            raise too_old(self._host.driver.version, COALESCE_SINCE)
         self._check_run_settings(start)
         if start.given_updates and self._host.driver.version < FOOTPRINTS_SINCE:
             raise too_old(self._host.driver.version, FOOTPRINTS_SINCE)
@@ -95,29 +122,41 @@ class StartOperations:
             hash = self._plans.hash_of(start.plan)
         if start.message is not None and not start.message.id:
             start = evolve(start, message=evolve(start.message, id=secrets.token_hex(8)))
-        if start.alias:
-            return await self._start_by_alias(start, hash, by, named)
+        if start.alias or start.coalesce:
+            # The id tells whether the run is this start's, also if an earlier try has created it.
+            start = evolve(start, run_id=start.run_id or self._new_run_id(start.plan))
+            start_shared = self._start_by_alias if start.alias else self._start_by_coalescing
+            run_id = await start_shared(start, hash, by, named)
+            if run_id == start.run_id:
+                return StartOutcome(run_id, created=True)
+            return StartOutcome(run_id, created=False, found_begun_task=self._is_begun_task(start, run_id))
 
         command, applied = await self._submit(start, hash, by, backfill)
+        created = True if applied.refused is None else self._has_created(command, applied.result)
         if applied.refused == EXISTS:
             self._check_is_repeat(command, start, named)
             if start.token:
                 await self._join(start, command, applied.result)
             if start.message is not None:
                 await self._deliver(command.run_id, start.message, by)
-        return command.run_id
+        return StartOutcome(command.run_id, created)
 
-    async def _submit(self, start: Start, hash: str, by: str, backfill: int = 0) -> tuple[StartRun, Applied]:
+    def _new_run_id(self, plan: Plan) -> str:
+        return new_run_id(plan.stored_name, self._host.environment.clock.wall(), next(self._id_suffixes))
+
+    async def _submit(
+        self, start: Start, hash: str, by: str, backfill: int = 0, *, follows: int = 0
+    ) -> tuple[StartRun, Applied]:
         async with self._pacer.admit():
-            return await self._propose(start, hash, by, backfill)
+            return await self._propose(start, hash, by, backfill, follows)
 
-    async def _propose(self, start: Start, hash: str, by: str, backfill: int) -> tuple[StartRun, Applied]:
+    async def _propose(self, start: Start, hash: str, by: str, backfill: int, follows: int) -> tuple[StartRun, Applied]:
         """Propose a start. Raises RunConflict if it is rejected, unless an existing run is the reason."""
         host = self._host
         first_signal = start.message and self._first_signal(start, start.message, by)
         keeps_pools = current_version(host.engine.state, start) is not None
         await self._plans.ensure_registered(start.plan, hash, start.retention, keeps_pools=keeps_pools)
-        command = replace(self._command(start, hash), first_signal=first_signal, alias=start.alias)
+        command = replace(self._command(start, hash), first_signal=first_signal, alias=start.alias, follows=follows)
         if host.driver.version >= AppendAudit.since_version:
             record = START_RECORDER.get()
             command = replace(command, started_by=by, audit=record(command.run_id) if record else None)
@@ -132,7 +171,7 @@ class StartOperations:
             holder = host.view.run(applied.result)
             advice = None if holder is None else aliases.failure_hint(holder.id)
             raise RunConflict(applied.refused, hint=advice, code=ErrorCode.ALIAS_FAILED)
-        elif applied.refused not in (EXISTS, aliases.TAKEN, aliases.DELIVERED, aliases.PASSING, start_tokens.ACCEPTED):
+        elif applied.refused not in _FINDS_RUN:
             hint = None
             if start.plan.root.concurrency is not None:
                 hint = "`graft resources` shows which runs hold the key"
@@ -174,7 +213,7 @@ class StartOperations:
         plan = start.plan
         ordinals = plan_graph(plan, hash).blocks[0].ordinals if start.given or start.excluded else {}
         nodes, items = _split_results(plan, start.given)
-        run_id = start.run_id or new_run_id(plan.stored_name, host.environment.clock.wall(), next(self._id_suffixes))
+        run_id = start.run_id or self._new_run_id(plan)
         params = self._stored_params(run_id, start)
         graph = host.engine.state.plans.get(hash) if host.driver.version >= StartRun.field_versions["decided"] else None
         return StartRun(
@@ -195,6 +234,8 @@ class StartOperations:
             else "",
             context=stored_context(start.context) if host.driver.version >= CONTEXT_SINCE else (),
             token=start.token,
+            coalesce=start.coalesce,
+            nonce=start.nonce if host.driver.version >= COALESCE_SINCE else 0,
             max_parallel=start.max_parallel,
             keep_going=start.keep_going,
             inherited=start.inherited if host.driver.version >= FOOTPRINTS_SINCE else b"",
@@ -229,6 +270,11 @@ class StartOperations:
 
     # Starts by id
 
+    def _has_created(self, command: StartRun, run_no: int) -> bool | None:
+        """Return whether an earlier try of a start has created the run that it finds, or None if that is unknown."""
+        run = self._host.view.run(run_no)
+        return None if run is None or not command.nonce else run.nonce == command.nonce
+
     def _check_is_repeat(self, command: StartRun, start: Start, named: Collection[str]) -> None:
         """Raise RunConflict if the existing run differs. It may predate validators, or encrypted params."""
         run = self._host.view.run_by_id(command.run_id)
@@ -259,7 +305,43 @@ class StartOperations:
         stored = without_corrections(self._host.values.plan(run.no).plan)
         return stored in map(without_corrections, (start.plan, without_validators(start.plan)))
 
+    # Starts with a `coalesce` key
+
+    async def _start_by_coalescing(self, start: Start, hash: str, by: str, named: Collection[str]) -> str:
+        """Join a run that has not begun, or else create one. See `graft.engine.scheduler.coalescing`."""
+        follows = 0
+        while True:
+            command, applied = await self._submit(start, hash, by, follows=follows)
+            if applied.refused is None:
+                return command.run_id
+            if applied.refused == start_tokens.ACCEPTED:
+                return self._accepted_id(command, applied)
+            run = self._host.view.run(applied.result)
+            if run is None:
+                continue  # It has been removed since.
+            self._check_may_coalesce(run, start, named)
+            if applied.refused != coalescing.BEGUN:
+                return await self._join(start, command, run.no) if start.token else run.id
+            follows = run.no
+
+    def _check_may_coalesce(self, run: Run, start: Start, named: Collection[str]) -> None:
+        """Raise RunConflict unless an existing run is one that the start could have created."""
+        if run.coalesce_key != coalesce_key(start.plan.stored_name, start.coalesce):
+            raise RunConflict(f"run {run.id} already exists, and does not have this `coalesce` key", hint="omit the id")
+        if not self._has_flow_and_params(run, start, named):
+            raise RunConflict(
+                f"the `coalesce` key `{start.coalesce}` belongs to the unfinished run {run.id}, "
+                "which has different params",
+                hint="put what differs into the key, or let the task read it when it runs",
+                fields={"coalesce": "an unfinished run has this key, with different params"},
+            )
+
     # Starts by alias
+
+    def _is_begun_task(self, start: Start, run_id: str) -> bool:
+        """Return whether a start by alias has found the run of a task that has had an attempt."""
+        run = self._host.view.run_by_id(run_id) if start.alias and start.plan.root.is_task else None
+        return run is not None and run.has_begun
 
     async def _start_by_alias(self, start: Start, hash: str, by: str, named: Collection[str]) -> str:
         """Create a run unless an unfinished one has the alias, and make sure that exactly one gets the message."""

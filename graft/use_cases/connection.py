@@ -28,7 +28,7 @@ from attrs import evolve
 from graft.api import exit_codes
 from graft.api.operations import Operation, Resume, operation_name
 from graft.api.protocol import Service
-from graft.api.starts import Start, new_run_id
+from graft.api.starts import Start, StartOutcome, new_run_id
 from graft.errors import GraftError, StorageError, StoreHeld, UnknownRun, Unreachable
 from graft.ids import HOOK_MARK
 from graft.member.embedded.engine import open_embedded
@@ -142,15 +142,15 @@ class OwnerService(LocalService):
         """Return whether the worker of an app is running a step for this process."""
         return any(worker.running for worker in self._host.attached_workers())
 
-    async def start_run(self, start: Start, plan_hash: str | None = None) -> str:
+    async def submit_start(self, start: Start, plan_hash: str | None = None) -> StartOutcome:
         if split_app_base(str(start.base)) is not None:  # Its steps have the environment of the app's workers.
-            return await super().start_run(start, plan_hash)
+            return await super().submit_start(start, plan_hash)
         run_id = start.run_id or new_run_id(start.plan.name, self._now(), secrets.randbits(20))
         async with self._environments.request("start", self._stored(run_id), self._caller):
-            run_id = await super().start_run(evolve(start, run_id=run_id), plan_hash)
+            outcome = await super().submit_start(evolve(start, run_id=run_id), plan_hash)
         if any(map(is_async, start.plan.blocks)):
-            self._add_to_departure(run_id)
-        return run_id
+            self._add_to_departure(outcome.run_id)
+        return outcome
 
     async def submit(self, operation: Operation) -> None:
         async with (

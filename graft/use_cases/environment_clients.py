@@ -8,7 +8,7 @@ from pathlib import Path
 
 from graft.api.deployments import Deploy
 from graft.api.operations import Operation
-from graft.api.starts import Start
+from graft.api.starts import Start, StartOutcome
 from graft.client import Client
 from graft.client.operations import submit
 from graft.plan import Plan
@@ -59,13 +59,13 @@ class SocketClient(Client):
         finally:
             self._call.environment = self._environment
 
-    async def start_run(self, start: Start) -> str:
+    async def submit_start(self, start: Start) -> StartOutcome:
         if split_app_base(str(start.base)) is not None:  # Its steps have the environment of the app's workers.
-            return await super().start_run(start)
+            return await super().submit_start(start)
         await self._checks.check_owner(self, start.plan, str(start.base))
-        run_id = await super().start_run(start)
-        self._checks.report_if_ignored(run_id)
-        return run_id
+        outcome = await super().submit_start(start)
+        self._checks.report_if_ignored(outcome.run_id)
+        return outcome
 
     async def submit(self, operation: Operation) -> None:
         async with self._checks.around(operation) as caller:

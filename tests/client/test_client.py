@@ -446,7 +446,7 @@ async def test_the_socket_counts_each_start_of_a_stream(
         for _ in range(2):  # the first has to register its plan
             assert [started.error async for started in client.start_many([Start(TINY)])] == [None]
         assert (driver.total, driver.active) == (2, 0)
-        monkeypatch.setattr(Runs, "start_run", None)
+        monkeypatch.setattr(Runs, "submit_start", None)
         with pytest.raises(GraftError):
             await anext(client.start_many([Start(TINY)]))
         assert (driver.total, driver.active) == (3, 0)

@@ -74,6 +74,7 @@ class RunOptions(StepOptions, total=False):
     """The keywords of `using` for an app's task or flow. The further ones, and `priority`, apply to `enqueue`."""
 
     alias: str | None
+    coalesce: str | None
     connection: Any
     delay: Delay | None
     id: str | None

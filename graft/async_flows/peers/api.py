@@ -14,6 +14,7 @@ from uuid import UUID
 from graft.api.validation import validate_run_id
 from graft.async_flows.interaction import calling_loop
 from graft.async_flows.peers.handles import RunHandle
+from graft.async_flows.peers.outcomes import StartedPeer
 from graft.async_flows.peers.steps import PeerStep, check_returns, message_arguments
 from graft.async_flows.specs import PeerCall, StartableFlow
 from graft.async_flows.steps import check_awaited
@@ -21,8 +22,9 @@ from graft.errors import InvalidParams, UsageError
 from graft.plan.actions import PeerOperation
 from graft.plan.calls import check_signal_name
 from graft.plan.durations import Duration
-from graft.plan.peers import ALIAS_PREFIX, PARAM_PREFIX
+from graft.plan.peers import ALIAS_PREFIX, CREATED, FOUND_BEGUN, FOUND_OWN, PARAM_PREFIX
 from graft.plan.queueing import parse_queueing
+from graft.usercode.start_warnings import call_site, warn_of_absorbed_start
 from graft_dsl.grammar.names import flow_name
 from graft_dsl.python.app_tasks import as_flow
 from graft_dsl.python.references import Reference
@@ -42,16 +44,28 @@ _INSTEAD: Final = {
 
 def astart(flow: object, params: Params = None, *, id: object = None, alias: object = None, **options: Any) -> Any:
     """Return the step that starts a run."""
+    return enqueue_step(flow, params, None, {"id": id, "alias": alias, **options})
+
+
+def enqueue_step(flow: object, params: Params, coalesce: str | None, options: dict[str, Any]) -> Any:
+    """Return the step of `astart`, or that of `aenqueue`, which may also have a valid `coalesce` key."""
     loop = calling_loop("graft.astart")
-    target, arguments = _describe_start("start", flow, params, _address(id, alias), options)
-    return PeerStep(
-        loop,
-        "graft.astart",
-        f"start_{target.name}",
-        target,
-        arguments,
-        wrap=lambda run_id: RunHandle(run_id, target.flow, target.name),
-    )
+    address = _address(options.pop("id", None), options.pop("alias", None))
+    target, arguments = _describe_start("start", flow, params, address, options)
+    target = target._replace(coalesce=coalesce or "")
+    site = call_site() if "alias" in address and getattr(target.flow, "app", None) else None
+
+    def wrap(started: StartedPeer) -> RunHandle:
+        if site is not None and started.outcome in (FOUND_BEGUN, FOUND_OWN) and not loop.is_replaying:
+            warn_of_absorbed_start(site, target.name, address["alias"], started.id, is_own=started.outcome == FOUND_OWN)
+        return _handle_of(started, target)
+
+    return PeerStep(loop, "graft.astart", f"start_{target.name}", target, arguments, wrap=wrap)
+
+
+def _handle_of(started: StartedPeer, target: PeerCall) -> RunHandle:
+    created = started.outcome == CREATED if started.outcome else None
+    return RunHandle(started.id, target.flow, target.name, created)
 
 
 def arun(
@@ -95,7 +109,7 @@ def asignal_with_start(
         target,
         arguments,
         message=message,
-        wrap=lambda run_id: RunHandle(run_id, target.flow, target.name),
+        wrap=lambda started: _handle_of(started, target),
     )
 
 
@@ -143,7 +157,7 @@ def aget_run(id: object = None, flow: object = None, *, alias: object = None, **
         "get_run",
         PeerCall("find", expected, "" if expected is None else _name_of(expected)),
         _required_address(id, alias),
-        wrap=lambda found: RunHandle(found["id"], expected, found["flow"]),
+        wrap=lambda found: RunHandle(found["id"], expected, found["flow"], created=False),
     )
 
 

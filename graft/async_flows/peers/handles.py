@@ -34,10 +34,12 @@ class RunHandle(AsyncHandle[Any]):
 
     Attributes:
         id: The id of the run.
+        created: See `Run.created`.
     """
 
-    def __init__(self, id: str, flow: StartableFlow | None, flow_name: str) -> None:
+    def __init__(self, id: str, flow: StartableFlow | None, flow_name: str, created: bool | None) -> None:
         self.id = id
+        self.created = created
         # The source of the result's types, if the caller has named it.
         self._flow = flow
         self._flow_name = flow_name

@@ -6,7 +6,7 @@ They are built from the step's record on the first execution too, so a replay re
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -34,6 +34,13 @@ USAGE_ERRORS: Final[dict[str, type[UsageError]]] = {
     peers.INVALID: UsageError,
 }
 """The exceptions for the error types that blame the caller. Subclasses come before their base class."""
+
+
+class StartedPeer(NamedTuple):
+    """The result of a call that starts a run without waiting for it. See `PageEntry.start_outcome`."""
+
+    id: str
+    outcome: str
 
 
 def restore_result(spec: StepSpec, target: PeerCall, stored: Any, decoder: Decoder, services: Services) -> Any:

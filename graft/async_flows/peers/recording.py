@@ -56,6 +56,8 @@ def _action_of(call: StepCall, target: PeerCall, services: Services) -> tuple[Ac
     started = None if is_deployed(flow) else services.started_flow(flow)
     arguments = dict(call.arguments)
     derived = _derived_params(call, flow, started, services) | dict(target.queueing)
+    if target.coalesce:
+        derived["coalesce"] = target.coalesce
     for name, value in derived.items():
         arguments[DERIVED_PREFIX + name] = value
         trees[name] = ("attr", ("var", ARGUMENTS), DERIVED_PREFIX + name)
@@ -63,6 +65,7 @@ def _action_of(call: StepCall, target: PeerCall, services: Services) -> tuple[Ac
         target.operation,
         _table(trees),
         has_queueing=bool(target.queueing),
+        has_coalesce=bool(target.coalesce),
         cancel_with_parent=target.cancel_with_parent,
     )
     if started is None:

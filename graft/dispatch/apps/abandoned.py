@@ -10,7 +10,7 @@ import trio
 from graft.engine import threads
 from graft.engine.commands import RenewHolds
 from graft.engine.driver.host import Host
-from graft.engine.records import attempt_marker
+from graft.engine.records import NONE, attempt_marker
 from graft.ids import StepKey
 from graft.plan.apps import release_of
 from graft.worker.hosts import app_wire, wire
@@ -49,7 +49,7 @@ class AbandonedThreads:
         return [attempt for attempt, report in self._reports.items() if not report.is_once]
 
     def renew_holds(self) -> None:
-        """Renew the holds of the steps that wait for these threads, if that is due."""
+        """Renew the holds of the steps and runs that wait for these threads, if that is due."""
         if not self._reports or trio.current_time() < self._renew_at:
             return
         self._renew_at = trio.current_time() + threads.RENEWAL_MS / 1000
@@ -65,8 +65,10 @@ class AbandonedThreads:
         for number in sorted({key[0] for key, _ in self._reports}):
             run = state.runs.get(number)
             release = None if run is None else release_of(run.name, run.base)
-            if release is None or release.app != self._app:
+            if run is None or release is None or release.app != self._app:
                 continue
+            if threads.is_holding_end(state, run) and not markers.isdisjoint(run.threads):
+                held.append((number, 0, NONE))
             for step in state.steps_of_run(number):
                 if step.awaits_thread and not markers.isdisjoint(step.threads):
                     held.append((step.run, step.scope, step.ordinal))

@@ -86,6 +86,8 @@ def _shelve(s: State, run: Run, waits: Waits) -> None:
     prefixes += [rows.callers(step.peer.no) + rows.topic_part(step.peer.topic) for step in waits.steps if step.peer]
     if run.starter:
         prefixes.append(rows.started_by(run.starter))
+    if run.coalesce_key:
+        prefixes.append(rows.coalescing(run.coalesce_key))
     if run.old_histories:
         prefixes.append(rows.OLD_HISTORIES)
     key_prefixes, counters = _move_keys(s, run, waits)

@@ -68,6 +68,11 @@ def started_by(starter: str) -> bytes:
     return _prefix("started", starter)
 
 
+def coalescing(key: str) -> bytes:
+    """Return the index of the runs with this `Run.coalesce_key`."""
+    return _prefix("coalescing", key)
+
+
 def key_holders(key: str) -> bytes:
     return _prefix("holders", key)
 

@@ -201,6 +201,7 @@ class JournalReader:
         entry.value = self._values.out(scope.run, scope.no, entry.ordinal)
         node = journal.template(entry.ordinal).plan.root.nodes[0]
         entry.is_irrevocable = is_irrevocable(node)
+        entry.start_outcome = step.start_outcome
         if step.answer or step.peer is not None:
             entry.converted = self._converted(entry.ordinal)
         if step.answer:

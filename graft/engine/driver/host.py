@@ -51,6 +51,7 @@ from graft.engine.driver.orders import (
 )
 from graft.engine.effects import Announced, PlansReleased, ReleaseReduced
 from graft.engine.records import ANY_EXECUTOR
+from graft.engine.scheduler.concurrency_keys import run_owner
 from graft.errors import Rejected, RunConflict, too_old
 from graft.ids import StepKey
 from graft.raft.driver import RaftDriver
@@ -297,8 +298,11 @@ class Host:
         its timer can fire.
         """
         self.orchestrator.time.skip(ms)
-        if held := tuple(key for key, step in self.engine.state.steps.items() if step.awaits_thread):
-            self.submitter.submit(RenewHolds(held, **self.stamp()))
+        state = self.engine.state
+        held = [key for key, step in state.steps.items() if step.awaits_thread]
+        held += [run_owner(run.no) for run in state.runs.values() if run.threads]
+        if held:
+            self.submitter.submit(RenewHolds(tuple(held), **self.stamp()))
         self._leader_wakeup.set()
 
     # Leadership

@@ -15,7 +15,7 @@ import msgspec
 from attrs import asdict, evolve
 
 from graft.api.interaction import REACTION_SECONDS
-from graft.api.validation import validate_params, validate_run_id
+from graft.api.validation import validate_coalesce, validate_params, validate_run_id
 from graft.engine import Decide, Engine
 from graft.engine.commands import CallPeer, FirstSignal, PeerRetry, PeerStart
 from graft.engine.driver.engine_time import EngineTime
@@ -38,6 +38,7 @@ from graft.engine.operations.interaction import request_number
 from graft.engine.operations.peers import NO_WAIT, embedded_graph
 from graft.engine.records import END_TOPIC, STATE_TOPIC, PeerRun, Run, answer_key, digest
 from graft.engine.registries import aliases
+from graft.engine.scheduler import coalescing
 from graft.errors import GraftError, InvalidParams, RequestRejected, RunConflict, UnknownFlow, UnknownRun, UsageError
 from graft.ids import StepKey
 from graft.interfaces import Clock
@@ -244,6 +245,15 @@ class _Call:
         if aliases.is_passing(self._calls.engine.state, alias):
             return None
         existing = self._existing(run_id, alias, message)
+        coalesce = validate_coalesce(self._text("coalesce")) if self._action.has_coalesce else ""
+        follows = 0
+        if existing is None and (
+            shared := coalescing.check_start(self._calls.engine.state, plan.stored_name, coalesce)
+        ):
+            rejection, follows = shared
+            other = self._values.run(follows)
+            self._check_is_same(other, plan, params, given)
+            existing = other if rejection == coalescing.JOINS else None
         if existing is not None:
             peer = self._peer = PeerRun(existing.id, existing.no)
             self._check_is_same(existing, plan, params, given)
@@ -260,7 +270,14 @@ class _Call:
         peer = PeerRun(run_id, 0, is_owned=is_owned, topic=self._topic_after(message))
         value = self._immediate_result(peer)
         return self._new(
-            peer=peer, start=start, message=message, value=value, seen=self._seen, queueing=self._queueing()
+            peer=peer,
+            start=start,
+            message=message,
+            value=value,
+            seen=self._seen,
+            queueing=self._queueing(),
+            coalesce=coalesce,
+            follows=follows,
         )
 
     def _queueing(self) -> Queueing | None:
@@ -329,6 +346,8 @@ class _Call:
         stored = _encode(self._values.encrypt_params(run.id, plan.root, params))
         if run.name != plan.stored_name or not has_params(self._view.params(run.no, 0), plan, stored, given):
             subject = "has that alias, and" if self._arguments.get("alias") else "already exists with"
+            if self._action.has_coalesce:
+                subject = "has that `coalesce` key, and"
             raise RunConflict(
                 f"run {unqualified(run.id)} {subject} a different flow or different params",
                 hint=f"see `graft show {unqualified(run.id)}`",

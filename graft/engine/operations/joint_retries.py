@@ -52,6 +52,8 @@ def grant(s: State, command: GrantRetries) -> str | None:
 
 
 def needs_key(s: State, child: Run, plan: Plan) -> bool:
-    """Return whether the retry of a child must wait for its flow's concurrency key, which a sibling may hold."""
+    """Return whether the retry of a child must wait for a concurrency key, which a sibling may hold."""
+    if child.coalesce_key and s.keys.held(child.coalesce_key):
+        return True
     policy = plan.root.concurrency
     return policy is not None and s.keys.held(child.concurrency_key) >= policy.limit

@@ -35,14 +35,14 @@ from graft.engine.records import (
 )
 from graft.engine.registries import aliases
 from graft.engine.registries.deployments import NO_PLAN
-from graft.engine.scheduler import admission, pools
+from graft.engine.scheduler import admission, coalescing, pools
 from graft.engine.state import State
 from graft.errors import ErrorCode
 from graft.namespaces import unqualified
 from graft.plan import ErrorRecord, decode
 from graft.plan.actions import PeerAction
 from graft.plan.codec import hash_of_encoded
-from graft.plan.peers import CONFLICT, DESCENDANTS_VARIABLE, PeerFailure
+from graft.plan.peers import CONFLICT, CREATED, DESCENDANTS_VARIABLE, FOUND, FOUND_BEGUN, FOUND_OWN, PeerFailure
 from graft.plan.queueing import DEFAULT_QUEUEING
 from graft.plan.start_context import StoredContext
 from graft.statuses import FINAL, PEER
@@ -55,7 +55,9 @@ NO_WAIT: Final = -1
 """The `CallPeer.seen` of a request that is sent without waiting. No version matches, so the leader is asked again."""
 
 # The rejections of a start which show that the leader's state was out of date.
-_STALE_START: Final = frozenset({admission.EXISTS, aliases.TAKEN, aliases.DELIVERED, aliases.PASSING, NO_PLAN})
+_STALE_START: Final = frozenset(
+    {admission.EXISTS, aliases.TAKEN, aliases.DELIVERED, aliases.PASSING, coalescing.JOINS, coalescing.BEGUN, NO_PLAN}
+)
 _CODES: Final = {answers.CLOSED: ErrorCode.SIGNAL_CLOSED, answers.TOO_MANY: ErrorCode.MAILBOX_FULL}
 
 
@@ -88,6 +90,8 @@ def start_command(peer: PeerRun, command: CallPeer, context: StoredContext = ())
         first_signal=command.message,
         alias=start.alias,
         context=context,
+        coalesce=command.coalesce,
+        follows=command.follows,
         **(command.queueing or DEFAULT_QUEUEING)._asdict(),
     )
 
@@ -143,6 +147,8 @@ def apply(s: State, command: CallPeer, handlers: Handlers) -> str | None:
 
     # An operation on the step's own run may have cancelled it.
     _set_peer(s, step, peer)
+    if not command.was_done and s.meta.rules >= aliases.START_OUTCOME_RULES and _action_of(s, step).starts:
+        step.start_outcome = CREATED if command.start is not None else _describe_found(s, step, peer)
     if step.status != "ready":
         return None
     if command.value is not None:
@@ -150,6 +156,17 @@ def apply(s: State, command: CallPeer, handlers: Handlers) -> str | None:
     else:
         _wait(s, step, peer, seen)
     return None
+
+
+def _describe_found(s: State, step: Step, peer: PeerRun) -> str:
+    """Return the `Step.start_outcome` of a call that has found its run."""
+    if peer.no == step.run:
+        return FOUND_OWN
+    run = s.unfinished_run(peer.no)
+    if run is None or not run.has_begun:
+        return FOUND
+    graph = s.plans.get(run.plan) or s.shelf.plan(run.plan)
+    return FOUND_BEGUN if graph.plan.root.is_task else FOUND
 
 
 def _set_peer(s: State, step: Step, peer: PeerRun | None) -> None:

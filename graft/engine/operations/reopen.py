@@ -114,6 +114,7 @@ def next_generation(
     aliases.take(s, run)
     handover.run_reopened(s, run)
     run.schedule_lock = run.schedule_lock and "has"
+    run.lacks_coalesce_key = False
     for key in run.keys:
         s.keys.hold(key, run_owner(run.no))
     answers.drop_early(s, run, lambda answer: answers.addressee(answer) is not None)
@@ -363,7 +364,7 @@ def reset_step(s: State, step: Step, rerun: RerunSet, *, is_undone: bool = False
 
     A step with a lasting effect is retained as `Step.earlier`, along with its scope. Its replacement is then checked
     before it runs, or undone even if it never runs. So is a call that has acted on another run, which its replacement
-    then does not repeat.
+    then does not repeat, and a failed `once` step that has yet to be checked.
     """
     is_undone = is_undone or step.ordinal in rerun.undone.get(step.scope, ())
     s.edit(step)
@@ -381,9 +382,11 @@ def reset_step(s: State, step: Step, rerun: RerunSet, *, is_undone: bool = False
             s.children.pop((child.run, child.no), None)
             s.drop_scope(child)
     step.may_have_effect = not is_undone and has_lasting_effect(s, step)
+    step.is_unchecked &= not is_undone
     if not step.may_have_effect:
         affinity.unbind(s, step)
-    step.earlier = step.may_have_effect or step.child != NONE or (step.peer is not None and step.peer.is_done)
+    has_acted = step.may_have_effect or step.is_unchecked or (step.peer is not None and step.peer.is_done)
+    step.earlier = has_acted or step.child != NONE
     if step.earlier:
         scope = s.scope_of(step)
         s.edit(scope)

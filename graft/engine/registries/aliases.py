@@ -33,6 +33,9 @@ FAILED_NOTICE: Final = "failed_alias"
 HOLD_RULES: Final = 11
 """The rules from which a finished run can hold its alias, and its unread messages do not count as delivered."""
 
+START_OUTCOME_RULES: Final = 12
+"""The rules from which a run records that it has begun, and a flow's call whether it has created its run."""
+
 
 def keys_of(command: StartRun) -> list[bytes]:
     """Return the rows of the `keys` table that `check_start` reads."""
@@ -77,6 +80,13 @@ def take(s: State, run: Run) -> None:
         end_hold(s, run)
         s.claim_id(alias_key(run.alias), run.no)
         s.index_run(run)
+
+
+def record_attempt(s: State, run: Run) -> None:
+    """Record that a run has begun, if later starts can find it by an alias or a `coalesce` key."""
+    if (run.alias or run.coalesce_key) and not run.has_begun and s.meta.rules >= START_OUTCOME_RULES:
+        s.edit(run)
+        run.has_begun = True
 
 
 def record_message(s: State, run: Run, id: str, number: int) -> None:

@@ -1,6 +1,7 @@
 """Admission of runs under a start's `delay`, a flow's `[concurrency]` and a schedule's `overlap`.
 
-If its key is held, a run waits, is rejected, or cancels the holder. A scheduled run acquires its schedule's key first.
+If its key is held, a run waits, is rejected, or cancels the holder. A scheduled run acquires its schedule's key first,
+and one that was started with `coalesce` that key (`graft.engine.scheduler.coalescing`).
 A `queued` run has a root scope and params but no steps, so it has no deadline and needs no cleanup.
 
 A delayed run is `queued` too. It competes for its key only when it is due, and is cancelled if that rejects it.
@@ -16,9 +17,9 @@ from graft.engine import batches, scopes, steps
 from graft.engine.commands import StartRun
 from graft.engine.graph import PlanGraph
 from graft.engine.operations import pause
-from graft.engine.records import NONE, Run, Step, id_key, run_key, schedule_key
+from graft.engine.records import NONE, Run, Step, coalesce_key, id_key, run_key, schedule_key
 from graft.engine.registries import aliases, quotas
-from graft.engine.scheduler import concurrency, fairness, shared_pools
+from graft.engine.scheduler import coalescing, concurrency, fairness, shared_pools
 from graft.engine.scheduler.concurrency import PROCEED, WAIT
 from graft.engine.scheduler.concurrency_keys import Owner, flow_key, run_owner
 from graft.engine.scheduler.key_limits import limit_of
@@ -61,9 +62,16 @@ def start(s: State, run: Run, command: StartRun, overlap: Concurrency | None) ->
     run.context = command.context
     run.max_parallel = command.max_parallel
     run.keep_going = command.keep_going
+    if command.coalesce:
+        run.coalesce_key = coalesce_key(run.name, command.coalesce)
+        run.lacks_coalesce_key = True
+        s.index_run(run)
     if _due_wall(s, command):
         scopes.create_root(s, run, command.params)
         _delay(s, run, command)
+        return
+    if not _acquire_coalesce_key(s, run):
+        scopes.create_root(s, run, command.params)
         return
     if overlap is not None:
         run.schedule_lock = "has" if _schedule_is_free(s, command, overlap) else "waits"
@@ -106,8 +114,20 @@ def end_delay(s: State, run: Run, when: int) -> None:
     run.due_wall = 0
     run.started_wall = s.meta.clock
     run.served = fairness.next_number(s)
-    if _acquire_flow_key(s, run):
+    if _acquire_coalesce_key(s, run) and _acquire_flow_key(s, run):
         _start_queued(s, run)
+
+
+def _acquire_coalesce_key(s: State, run: Run) -> bool:
+    """Try to acquire a run's `coalesce` key, if it has one. On failure, queue the run, which must be journaled."""
+    if not run.lacks_coalesce_key:
+        return True
+    if concurrency.check_key(s, run.coalesce_key, coalescing.POLICY) != PROCEED:
+        _enqueue(s, run, coalescing.POLICY)
+        return False
+    s.keys.hold(run.coalesce_key, run_owner(run.no))
+    run.lacks_coalesce_key = False
+    return True
 
 
 def _enqueue(s: State, run: Run, policy: Concurrency) -> None:
@@ -132,10 +152,14 @@ def check_admission(s: State, name: str, command: StartRun, overlap: Concurrency
     """Return a rejection reason if a run of flow `name` can neither start nor wait."""
     if rejection := quotas.check_start(s, name):
         return rejection
+    if command.coalesce and (command.reused or command.excluded):
+        return "a run that skips nodes or is given their results cannot have a `coalesce` key"
     if _due_wall(s, command):
         if overlap is not None or command.reused or command.excluded:
             return "a backfill, or a run that skips nodes or is given their results, cannot have a delay"
         return None  # Its key is checked when it is due.
+    if command.coalesce and concurrency.check_key(s, coalesce_key(name, command.coalesce), coalescing.POLICY) == WAIT:
+        return None  # Its flow's key is checked once it holds this one.
     policy = s.plans[command.plan].plan.root.concurrency
     if policy is None or (overlap is not None and not _schedule_is_free(s, command, overlap)):
         return None  # checked once it holds the schedule's key
@@ -210,9 +234,10 @@ def _admit(s: State, owner: Owner) -> None:
     assert run.status not in FINAL, f"the finished {run} is queued"
     s.keys.leave(run.waits_for, owner)
     s.keys.hold(run.waits_for, owner)
-    if run.schedule_lock == "waits":
+    if run.lacks_coalesce_key or run.schedule_lock == "waits":
         s.edit(run)
-        run.schedule_lock = "has"
+        run.lacks_coalesce_key = False
+        run.schedule_lock = run.schedule_lock and "has"
         if not _acquire_flow_key(s, run):
             return
     _start_queued(s, run)
@@ -225,7 +250,7 @@ def _start_queued(s: State, run: Run) -> None:
 
 
 def _acquire_flow_key(s: State, run: Run) -> bool:
-    """Try to acquire the flow's key after a delay or the schedule's key. On failure, queue or cancel the run."""
+    """Try to acquire the flow's key after a delay or another key. On failure, queue or cancel the run."""
     policy = s.plans[run.plan].plan.root.concurrency
     if policy is None:
         return True

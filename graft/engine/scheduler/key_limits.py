@@ -15,6 +15,8 @@ UNLIMITED: Final = 1 << 32
 def limit_of(s: State, key: str, owner: Owner) -> int:
     """Return a key's limit according to the owner's plan. A schedule's key has a limit of 1, except in a backfill."""
     run, scope, ordinal = owner
+    if key == s.runs[run].coalesce_key:
+        return 1
     if key == schedule_key(s.runs[run].schedule, s.runs[run].backfill):
         return s.runs[run].backfill or 1
     policy = s.plans[s.runs[run].plan].plan.root.concurrency

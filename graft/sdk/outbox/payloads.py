@@ -25,6 +25,7 @@ class Payload(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     tenant: str = ""
     due_wall: int = 0
     context: dict[str, str] = {}
+    coalesce: str = ""
 
 
 def encode_payload(payload: Payload) -> str:

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
 import trio
 
 from graft.api.protocol import Service
+from graft.api.runs import RunSummary
 from graft.api.starts import TOKEN_PREFIX, Start
 from graft.errors import GraftError, UnknownRun
+from graft.usercode.start_warnings import describe_absorbed_row
 
 FIRST_POLL_SECONDS: Final = 0.02
 MAX_POLL_SECONDS: Final = 0.5
@@ -20,10 +22,12 @@ RelayedStart = tuple[Start, dict[str, bytes]]
 """A start with a token, and the blobs of its params."""
 
 
-async def start_batch(service: Service, batch: Sequence[RelayedStart]) -> dict[str, GraftError]:
+async def start_batch(
+    service: Service, batch: Sequence[RelayedStart], warn: Callable[[str], Awaitable[None]]
+) -> dict[str, GraftError]:
     """Start runs, and return the refusals by token. Raises the error if Graft is unavailable.
 
-    Starts that may share a concurrency key, an alias or an id keep their order. The others are concurrent.
+    Starts that may share a key, an alias or an id keep their order. The others are concurrent.
     """
     from graft.client.link import is_transient  # lazy: it imports gRPC
 
@@ -35,7 +39,9 @@ async def start_batch(service: Service, batch: Sequence[RelayedStart]) -> dict[s
             try:
                 if blobs:
                     await service.send_values(blobs)
-                await service.start_run(start)
+                outcome = await service.submit_start(start)
+                if outcome.found_begun_task:
+                    await warn(f"warning: {describe_absorbed_row(start.plan.name)}")
             except GraftError as error:
                 if is_transient(error):
                     outages.append(error)
@@ -44,7 +50,7 @@ async def start_batch(service: Service, batch: Sequence[RelayedStart]) -> dict[s
 
     groups: defaultdict[str | None, list[RelayedStart]] = defaultdict(list)
     for start, blobs in batch:
-        key = start.plan.name if start.plan.root.concurrency else start.alias or start.run_id
+        key = start.plan.name if start.plan.root.concurrency else start.alias or start.coalesce or start.run_id
         groups[key].append((start, blobs))
     async with trio.open_nursery() as nursery:
         for group in groups.values():
@@ -54,13 +60,13 @@ async def start_batch(service: Service, batch: Sequence[RelayedStart]) -> dict[s
     return refusals
 
 
-async def wait_for_token(service: Service, token: str, seconds: float) -> str | None:
-    """Return the id of the run that has a token, or None if there is none after `seconds`."""
+async def wait_for_token(service: Service, token: str, seconds: float) -> RunSummary | None:
+    """Return the run that has a token, or None if there is none after `seconds`."""
     deadline = trio.current_time() + seconds
     interval = FIRST_POLL_SECONDS
     while True:
         with suppress(UnknownRun):
-            return (await service.summary(TOKEN_PREFIX + token)).run_id
+            return await service.summary(TOKEN_PREFIX + token)
         if trio.current_time() >= deadline:
             return None
         await trio.sleep_until(min(deadline, trio.current_time() + interval))

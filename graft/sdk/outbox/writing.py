@@ -21,6 +21,7 @@ from graft.sdk.waiters import BLOCKING, Waiter
 
 if TYPE_CHECKING:
     from graft.programs.records import Program
+    from graft.sdk.arguments import RunName
     from graft.sdk.handles import AsyncRun
     from graft_dsl.python.steps import FlowFunction
 
@@ -32,7 +33,7 @@ async def write_start(
     handle: AsyncRun,
     flow: FlowFunction,
     params: Mapping[str, Any],
-    alias: str,
+    run_name: RunName,
     queueing: Queueing,
     context: dict[str, str],
 ) -> None:
@@ -59,7 +60,8 @@ async def write_start(
         params={name: value for name, value in values.items() if not is_spilled(value)},
         references={name: bytes(value).decode() for name, value in values.items() if is_spilled(value)},
         blobs=blobs,
-        alias=alias,
+        alias=run_name.alias or "",
+        coalesce=run_name.coalesce or "",
         priority=queueing.priority,
         tenant=queueing.tenant,
         due_wall=now_ms + queueing.delay_ms if queueing.delay_ms else queueing.due_wall,
@@ -69,7 +71,7 @@ async def write_start(
     row = Row(secrets.token_hex(16), program.plan.name, handle.id, encode_payload(payload))
     await insert(driver, recipient_at(app.name, handle._location), row)
     handle._outbox_token = row.token
-    if alias:  # Only the relay finds out whether another run has the alias.
+    if run_name.alias or run_name.coalesce:  # Only the relay finds out whether the start joins another run.
         handle.id = TOKEN_PREFIX + row.token
 
 

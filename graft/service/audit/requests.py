@@ -66,8 +66,8 @@ class AuditedRequest:
 
     def describe(self, fields: Mapping[str, Any]) -> None:
         """Add the fields of the request or the response that identify what it affects."""
-        if fields.get("alias") or "aliased_id" in fields:
-            # The id in a start with an alias is only for a run that it may create.
+        if fields.get("alias") or fields.get("coalesce") or "aliased_id" in fields:
+            # The id in a start with an alias or a `coalesce` key is only for a run that it may create.
             fields = {**fields, "run_id": fields.get("aliased_id")}
         run_id = fields.get("run_id")
         if self._start is not None and run_id and unqualified(run_id) != self._start.target:

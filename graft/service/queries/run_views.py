@@ -191,6 +191,7 @@ def summary(run: Run, waiting: str | None = None, awaited_run: str = "", *, is_p
         awaited_run=awaited_run,
         is_parked=is_parked,
         is_queued=run.activity == QUEUED,
+        start_nonce=run.nonce,
     )
 
 

@@ -18,6 +18,7 @@ from attrs import evolve
 from graft.plan.actions import PythonAction
 from graft.plan.calls import ARGUMENTS
 from graft.plan.defaults import DEFAULTS_ARGUMENT, with_marks
+from graft.plan.start_context import TASK_ORIGIN
 from graft.plan.task_runs import ALL_PARAMS, APP_MODULE, takes_all_params, target_name
 from graft.usercode import ArgumentProblem, Context, NodeResult, PythonFunction, Skip, TargetProblem, resolve
 from graft.usercode.by_value.files import is_by_value
@@ -43,7 +44,8 @@ from graft.worker.cache.retained_reads import (
 from graft.worker.cache.source_history import record_step
 from graft.worker.code_provider import Resolver
 from graft.worker.debugging.breakpoints import post_mortem
-from graft.worker.failures import AttemptLost, StepFailure, StepSkipped
+from graft.worker.failures import AttemptLost, StepFailure, StepSkipped, UnstorableResult
+from graft.worker.files.scratch_changes import open_scratch
 from graft.worker.hosts.run_directory import NEEDS_NEW_HOST
 from graft.worker.inputs import secret_arguments
 from graft.worker.processes.orphans import kill_strays
@@ -235,7 +237,7 @@ async def unpack_result(attempt: RunningAttempt, function: PythonFunction, resul
         and action.role in ("call", "inline")
     ):
         if isinstance(result, NodeResult) and (result.state or result.next_nodes or result.nodes):
-            raise StepFailure(
+            raise UnstorableResult(
                 "output_schema", "a step of an async flow cannot update state or add nodes", "return them"
             )
         return await encode_exact(
@@ -351,6 +353,8 @@ async def prepare_call(
     if (step := attempt.python_step) is None:
         return
     step.start_context = attempt.assignment.start_context
+    step.is_repeat = attempt.assignment.attempt > 1 or attempt.assignment.is_restart
+    step.note_run_wait = attempt.note_run_wait
     if attempt.assignment.traceparent:
         from graft.worker.python.trace_context import enter_trace
 
@@ -504,9 +508,10 @@ async def make_context(attempt: RunningAttempt) -> Context:
     seconds_left, step = attempt.timeout_clock(), attempt.python_step
 
     def is_stopped() -> bool:
-        is_stopped = attempt.cancel_requested or (step is not None and step.is_abandoned) or not seconds_left()
-        attempt.has_seen_stop |= is_stopped
-        return is_stopped
+        is_abandoned = step is not None and step.is_abandoned
+        if attempt.cancel_requested or attempt.is_fenced or is_abandoned or not seconds_left():
+            attempt.has_seen_stop = True
+        return attempt.has_seen_stop
 
     return Context(
         assignment.run_id,
@@ -521,12 +526,12 @@ async def make_context(attempt: RunningAttempt) -> Context:
         lambda path: attempt.files.keep(path),
         seconds_left,
         is_stopped,
-        assignment.workspace.make_scratch,
+        lambda: open_scratch(attempt),
         assignment.traceparent,
         run_started_ms=assignment.run_started_ms,
         emit=attempt.open_stream(),
         keep_heartbeat=attempt.keep_heartbeat,
         last_heartbeat=attempt.last_heartbeat,
         record_commit=attempt.record_commit,
-        start_context=dict(assignment.start_context),
+        start_context={key: value for key, value in assignment.start_context if key != TASK_ORIGIN},
     )

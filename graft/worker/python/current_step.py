@@ -55,6 +55,8 @@ class PythonStep:
         self.guest: object = None  # the `graft.apps.worker.Guest` that runs it, if an app does
         self.test_directory = ""  # the store of its run, under `app.testing()`
         self.start_context: StoredContext = ()  # for the runs that it starts
+        self.note_run_wait: Callable[[bool], None] = lambda is_waiting: None  # see `RunningAttempt`
+        self.is_repeat = False  # an earlier attempt at its step may have run
         self.is_debugged = False
         self.is_muted = False  # an async flow is replaying, so its output and log records are discarded
         self.is_finished = False  # the function has returned, or its thread was abandoned

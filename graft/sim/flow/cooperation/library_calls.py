@@ -13,14 +13,16 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
-from graft.api.starts import Message
+from graft.api.starts import Message, StartOutcome
 from graft.engine import Applied
 from graft.engine.commands import AnswerWait, FirstSignal, RegisterPlan, StartRun
 from graft.engine.driver.state.answers import check_signal, encode_payload
 from graft.engine.driver.state.repeated_starts import has_params
 from graft.engine.records import NONE, answer_key, digest
 from graft.engine.registries import aliases
+from graft.engine.scheduler import coalescing
 from graft.engine.scheduler.admission import EXISTS
 from graft.errors import RunConflict, UsageError
 from graft.plan import Plan, encode, plan_hash
@@ -53,6 +55,7 @@ class TaskStart(NamedTuple):
     queueing: Queueing
     context: StoredContext
     message: Message | None
+    coalesce: str = ""
 
 
 class KnownRun(NamedTuple):
@@ -73,6 +76,12 @@ class _Delivery(NamedTuple):
     start: StartRun | None
     signal: FirstSignal | None
     retries: int = 0
+
+
+def _check_is_same(run: KnownRun, start: TaskStart, params: bytes) -> None:
+    """Raise RunConflict unless a run is one that a start could have created."""
+    if run.plan.stored_name != start.plan.stored_name or not has_params(run.params, start.plan, params, start.given):
+        raise RunConflict(f"run {run.id} already exists with a different flow or different params")
 
 
 class LibraryCalls:
@@ -141,20 +150,22 @@ class LibraryCalls:
                 return run
         return self._find_stored(run_id, alias)
 
-    def start(self, start: TaskStart) -> str:
-        """Accept a start, and return its run's id. Raises RunConflict or UsageError."""
+    def start(self, start: TaskStart) -> StartOutcome:
+        """Accept a start. Raises RunConflict or UsageError."""
         plan = start.plan
         run_id = start.run_id or self.new_run_id(plan)
         params = msgspec.json.encode(start.params)
-        run = self.find(run_id, start.alias)
+        run = self._find_to_join(start, params) if start.coalesce else self.find(run_id, start.alias)
+        created = False
         if run is None or (start.alias and run.is_finished and not self._has_received(run, start.message)):
+            created = True
             run = KnownRun(run_id, start.alias, plan, params)
             self._depths[run_id] = self._caller_depth + 1
             self.chain_length = max(self.chain_length, self._depths[run_id])
-        elif run.plan.stored_name != plan.stored_name or not has_params(run.params, plan, params, start.given):
-            raise RunConflict(f"run {run.id} already exists with a different flow or different params")
-        elif start.message is None or self._has_received(run, start.message):
-            return run.id
+        else:
+            _check_is_same(run, start, params)
+            if start.message is None or self._has_received(run, start.message):
+                return StartOutcome(run.id, created=False)
         signal = None if start.message is None else self._check_signal(run, start.message)
         command = StartRun(
             run_id,
@@ -165,10 +176,31 @@ class LibraryCalls:
             first_signal=signal,
             alias=start.alias,
             context=start.context,
+            coalesce=start.coalesce,
             **start.queueing._asdict(),
         )
         self._accept(_Delivery(run._replace(plan=plan), command, signal))
-        return run.id
+        return StartOutcome(run.id, created)
+
+    def _find_to_join(self, start: TaskStart, params: bytes) -> KnownRun | None:
+        """Return the run with a start's `coalesce` key that has not begun, if there is one. Raises RunConflict."""
+        flow = start.plan.stored_name
+        member = self._newest_member()
+        shared = (
+            None if member is None else coalescing.check_start(member.orchestrator.engine.state, flow, start.coalesce)
+        )
+        if member is not None and shared is not None:
+            run = self._find_stored(member.orchestrator.values.run(shared[1]).id, "")
+            assert run is not None
+            _check_is_same(run, start, params)
+            if shared[0] == coalescing.JOINS:
+                return run
+        for delivery, *_ in self._queues.values():
+            command = delivery.start
+            is_same_key = command is not None and command.coalesce == start.coalesce
+            if is_same_key and delivery.run.plan.stored_name == flow and self._find_stored(delivery.run.id, "") is None:
+                return delivery.run
+        return None
 
     def relay(self, start: TaskStart) -> None:
         """Accept a start from the outbox, whose caller cannot get an error any more."""
@@ -245,9 +277,12 @@ class LibraryCalls:
     def _started(self, delivery: _Delivery, applied: Applied) -> None:
         if applied.refused == aliases.PASSING:
             self._retry(delivery, applied.refused)
+        elif applied.refused == coalescing.BEGUN:
+            assert delivery.start is not None
+            self._submit(delivery._replace(start=replace(delivery.start, follows=applied.result)))
         elif applied.refused in (EXISTS, aliases.TAKEN) and delivery.signal is not None:
             self._send_signal(delivery, applied.result)
-        elif applied.refused in (None, EXISTS, aliases.TAKEN, aliases.DELIVERED):
+        elif applied.refused in (None, EXISTS, aliases.TAKEN, aliases.DELIVERED, coalescing.JOINS):
             self._finish(delivery)
         else:
             self._reject(delivery, str(applied.refused))

@@ -1,0 +1,49 @@
+"""The warnings about starts that may drop or repeat work. Each is logged once per call site."""
+
+from __future__ import annotations
+
+import logging
+import sys
+from typing import Final
+
+_logger: Final = logging.getLogger("graft.app")
+_OWN_PACKAGES: Final = ("graft", "graft_dsl")
+_USE_COALESCE: Final = "To have it run again afterwards, use `.using(coalesce=KEY).enqueue(…)` instead of `alias`"
+
+_warned: Final[set[tuple[str, str, str]]] = set()
+
+
+def call_site() -> str:
+    """Return the file and line of the innermost caller outside Graft."""
+    frame = sys._getframe(1)
+    while frame.f_back is not None and frame.f_globals.get("__name__", "").partition(".")[0] in _OWN_PACKAGES:
+        frame = frame.f_back
+    return f"{frame.f_code.co_filename}:{frame.f_lineno}"
+
+
+def warn_of_absorbed_start(site: str, flow: str, alias: str, run_id: str, *, is_own: bool) -> None:
+    """Warn that an alias has joined a start to a task that has begun, or to the caller's own run."""
+    state = "is the caller's own" if is_own else "has already begun"
+    text = f"this start of `{flow}` does nothing: its alias `{alias}` belongs to run {run_id}, which {state}"
+    _warn_once("absorbed", site, flow, f"{text}. {_USE_COALESCE}")
+
+
+def describe_absorbed_row(flow: str) -> str:
+    """Return the same warning for a start from an outbox, whose call site is unknown."""
+    text = f"a start of `{flow}` from the outbox does nothing: its alias belongs to a run that has already begun"
+    return f"{text}. {_USE_COALESCE}"
+
+
+def warn_of_repeated_start(flow: str, run_id: str) -> None:
+    """Warn about a start without an id in a step of a run, which an earlier attempt may have made too."""
+    text = (
+        f"a step of run {run_id} may have run before, and starts `{flow}` without an `id`, so it repeats the starts "
+        "of any earlier attempt. Give each start an `id`, or make it in an async flow, which records its starts"
+    )
+    _warn_once("repeated", call_site(), flow, text)
+
+
+def _warn_once(kind: str, site: str, flow: str, text: str) -> None:
+    if (kind, site, flow) not in _warned:
+        _warned.add((kind, site, flow))
+        _logger.warning("%s: %s", site, text)
