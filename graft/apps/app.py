@@ -168,6 +168,12 @@ class App:
     def _add_flow(self, flow: FlowFunction) -> None:
         from graft.use_cases.flows.flow_objects import base_of
 
+        if self.presence.is_entered:
+            from graft.apps.namesakes import is_inspecting
+
+            if is_inspecting.get():
+                flow.app = self
+                return
         options = flow.options()
         name = str(options.get("name") or options.get("name_") or flow_name(flow.function.__name__))
         self._check_not_entered(f"the {_kind_of(flow)} `{name}`")

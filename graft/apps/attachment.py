@@ -18,6 +18,7 @@ from graft.api.deployments import Deploy
 from graft.apps import logger
 from graft.apps.attempts import WorkerState
 from graft.apps.files import KEEP_SECONDS, WorkerFiles
+from graft.apps.problems import ProblemWatch
 from graft.apps.session import WorkerSession
 from graft.client.client import RETRY_SECONDS, Client
 from graft.client.link import is_transient
@@ -75,6 +76,7 @@ class Attachment:
     def __init__(
         self, offer: ReleaseOffer, connect: Callable[[], AbstractAsyncContextManager[Client]], directory: Path
     ) -> None:
+        self.refused_rows: Callable[[], tuple[int, int]] = lambda: (0, 0)  # see `ProblemWatch`
         self._offer = offer
         self._connect = connect
         self._files = WorkerFiles(directory)
@@ -104,6 +106,7 @@ class Attachment:
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._clean_up, state)
+                nursery.start_soon(ProblemWatch(state, self._offer.max_steps, self.refused_rows).run)
                 nursery.start_soon(state.fence)
                 await nursery.start(state.continuations.run)
                 session = None
@@ -195,9 +198,9 @@ class Attachment:
             session.send(app_wire.Leave())
         await _wait_until(state, lambda: not (state.unsettled or (state.running and state.sessions)), seconds)
         for attempt in list(state.running.values()):
-            if seconds and not attempt.is_stopping and attempt.outcome is None:
+            if seconds and not attempt.lifecycle.is_stopping and attempt.lifecycle.report == "nothing":
                 logger.warning(OUTLASTED_DRAIN, attempt.assignment.path, attempt.assignment.run_id, seconds)
-            state.cancel(attempt)
+            state.handle(attempt, "drain_expired")
         await _wait_until(state, lambda: not state.running, CANCEL_SECONDS)
         await self._leave(state)
 
@@ -216,8 +219,8 @@ class Attachment:
 
 def _uncommitted(state: WorkerState) -> list[Assignment]:
     """Return the attempts whose outcomes are worth waiting for. The cluster notices a loss by itself."""
-    attempts = state.unsettled.values()
-    return [attempt.assignment for attempt in attempts if attempt.result and attempt.result.status != "lost"]
+    results = ((attempt.assignment, attempt.lifecycle.result) for attempt in state.unsettled.values())
+    return [assignment for assignment, result in results if result is not None and result.status != "lost"]
 
 
 async def _wait_until(state: WorkerState, condition: Callable[[], bool], seconds: float) -> None:

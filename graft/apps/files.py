@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import secrets
 import shutil
 import time
 from collections.abc import Collection, Iterable
@@ -20,7 +21,7 @@ from graft.transport.proto import graft_pb2 as pb
 from graft.transport.rate_limits import RATE_LIMITED
 from graft.worker.assignment import Assignment
 from graft.worker.files.file_clock import file_clock_ns
-from graft.worker.workspace import SCRATCH, Workspace
+from graft.worker.workspace import MAX_SCRATCH_ID, SCRATCH, Workspace
 
 KEEP_SECONDS: Final = 10.0  # how long an unused copy is kept for the next step
 MAX_DOWNLOADS: Final = 3  # their HTTP/2 windows must leave some of the connection's for the `Attach` stream
@@ -33,6 +34,7 @@ class WorkerFiles:
         self.blobs = BlobDirectory(directory.resolve() / "files")
         self.copies: set[str] = set()  # the hashes of the files that the cluster has too
         self._scratch = directory.resolve() / SCRATCH
+        self._scratch_id = 1 + secrets.randbelow(MAX_SCRATCH_ID)
         self._downloads = trio.CapacityLimiter(MAX_DOWNLOADS)
         self._downloading = WeakValueDictionary[str, trio.CapacityLimiter]()  # by hash
 
@@ -40,7 +42,12 @@ class WorkerFiles:
         # A restored cluster may reuse the number of a run.
         name = f"{assignment.key[0]}-{assignment.run_started_ms}"
         since_ns = file_clock_ns(assignment.run_started_ms * 1_000_000)
-        return Workspace(scratch=os.fsencode(f"{self._scratch}/{name}"), since_ns=since_ns)
+        return Workspace(
+            scratch=os.fsencode(f"{self._scratch}/{name}"),
+            since_ns=since_ns,
+            scratch_id=self._scratch_id,
+            earlier_scratch_id=assignment.workspace.earlier_scratch_id,
+        )
 
     async def download(self, channel: Channel, sha256: str) -> None:
         """Copy a stored file from the member and verify it, unless it is here. Raises GraftError."""

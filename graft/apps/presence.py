@@ -26,7 +26,7 @@ from graft.sdk.processes import engines
 from graft.sdk.waiters import BLOCKING, Waiter
 from graft.sim.active_lifespans import lifespans
 from graft.use_cases.current_namespace import current_namespace
-from graft.use_cases.location import Location
+from graft.use_cases.location import DEFAULT_DATA_DIRECTORY, Location
 
 if TYPE_CHECKING:
     from graft.apps.children.parent import ParentLink
@@ -72,6 +72,14 @@ class Presence:
         if location.is_remote:
             return evolve(location, connect_timeout_seconds=self._app.location_arguments.connect_timeout_seconds)
         return evolve(location, data=os.path.abspath(location.data))
+
+    def _is_default(self, location: Location) -> bool:
+        """Return whether a location is the default data directory, for want of any other."""
+        if location.is_remote or location.is_temporary:
+            return False
+        if self.location_override is not None:
+            return self.location_override.data == DEFAULT_DATA_DIRECTORY
+        return self._app.location_arguments.data is None and not os.environ.get("GRAFT_DATA")
 
     async def enter(self, waiter: Waiter) -> None:
         """Start a worker, and wait until its release is registered."""
@@ -162,7 +170,9 @@ class Presence:
 
     async def _start_worker(self, waiter: Waiter, loop: Loop) -> None:
         assert self._entry is not None, "the app is registered first, since a task may start before this returns"
-        self._worker = WorkerThread(self._app, self._entry.location, loop, self.children, self.parent)
+        location = self._entry.location
+        is_default = self._is_default(location)
+        self._worker = WorkerThread(self._app, location, loop, self.children, self.parent, has_default_store=is_default)
         try:
             await self._worker.wait_started(waiter)
         except BaseException:

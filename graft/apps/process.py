@@ -18,7 +18,8 @@ import trio
 from attrs import evolve, frozen
 from msgspec.structs import replace
 
-from graft.apps.logs import FailedScopes, log_failure, log_warning
+from graft.apps.logs import FailedScopes, log_failure, log_warnings
+from graft.apps.namesakes import check_origin
 from graft.apps.refusals import check_node
 from graft.apps.targets import Targets
 from graft.async_flows.execution import Execution
@@ -71,7 +72,7 @@ class Guest:
     loop: asyncio.AbstractEventLoop | trio.lowlevel.TrioToken | None = None  # None starts a background asyncio loop
     around_step: Sequence[AroundStep] = ()  # the outermost first
     max_steps: int = 64  # concurrent steps, apart from the functions of flows
-    is_guarded: bool = False  # refuse I/O in the functions of flows, with hooks that cannot be removed
+    is_guarded: bool = False  # refuse I/O in the functions of flows, and observe open connections with lasting patches
     test_directory: str = ""  # the store of its runs, under `app.testing()`
 
 
@@ -83,6 +84,7 @@ class GuestProcess:
         self.app_code = Targets(guest.flows)
         self._is_closing = False
         self._failed_scopes = FailedScopes()
+        self._warned_sites: set[str] = set()
 
         # The app's loop under the name of its library. For the other library, Graft provides one.
         self._loops: dict[str, EventLoop] = {"trio": TrioLoop(trio.lowlevel.current_trio_token())}
@@ -113,6 +115,7 @@ class GuestProcess:
             check_node(given.node)
         except UsageError as error:
             raise StepFailure(REPLAY, error.message, error.hint or "") from None
+        await check_origin(given, self._guest.flows.get(given.flow))
         action = given.node.action
         if isinstance(action, PythonAction):
             module = action.target.partition(":")[0]
@@ -151,7 +154,7 @@ class GuestProcess:
         return (("release", hashlib.sha256(f"{self._guest.app}/{self._guest.release}".encode()).digest()),)
 
     async def report(self, attempt: RunningAttempt, outcome: Outcome) -> None:
-        await log_warning(attempt)
+        await log_warnings(attempt, self._warned_sites)
         self._failed_scopes.pass_on(attempt, outcome)
         await log_failure(attempt, outcome, self._guest.release)
 
@@ -209,11 +212,17 @@ class GuestProcess:
     async def _wait(
         self, attempt: RunningAttempt, step: PythonStep, invocation: Invocation, complete: Callable[[], Awaitable[Any]]
     ) -> None:
-        """Wait for a function to end. If it is `once` and ends undisturbed, no cancellation discards its outcome."""
+        """Wait for a function to end. If it ends undisturbed, set the attempt's `completion`."""
         call = invocation.call
         is_once = attempt.assignment.node.effect == "once"
+        attempt.is_in_thread = invocation.is_in_thread
         try:
             await call.wait()
+            if attempt.has_seen_stop:
+                # It may have done only part of its work. Unless it has timed out, it has seen a fence.
+                if not attempt.scope.cancel_called:
+                    attempt.cancel()
+                await trio.lowlevel.checkpoint()
         except trio.Cancelled:
             step.is_abandoned = True
             invocation.cancel(waits_for_threads=is_once)
@@ -224,13 +233,12 @@ class GuestProcess:
                     await self._abandon(attempt, step, call)
             if not call.is_finished:
                 attempt.log.note(STILL_RUNNING)
-            elif is_once and not (invocation.was_interrupted or attempt.has_seen_stop):
+            elif attempt.keeps_result and not (invocation.was_interrupted or attempt.has_seen_stop):
                 attempt.completion = complete
             elif call.has_started:
                 _note_stopped(attempt, call.result())
             raise
-        if is_once and not attempt.has_seen_stop:
-            attempt.completion = complete
+        attempt.completion = complete
 
     async def _abandon(self, attempt: RunningAttempt, step: PythonStep, call: Call) -> None:
         """Report a function that outlasts the grace period. It keeps its slot until it returns."""

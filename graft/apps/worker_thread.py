@@ -83,6 +83,8 @@ class _KernelClock(trio.abc.Clock):
 class WorkerThread:
     """A worker of an app, which starts at once. It is restarted if it fails after it has first attached.
 
+    `has_default_store` means that nothing has chosen its location.
+
     With `children`, it runs tasks in child processes. With `parent`, it is such a child, and does not attach.
     """
 
@@ -93,6 +95,8 @@ class WorkerThread:
         loop: Loop,
         children: PoolOptions | None = None,
         parent: ParentLink | None = None,
+        *,
+        has_default_store: bool = False,
     ) -> None:
         if not can_run_trio_thread():
             raise UsageError(
@@ -106,6 +110,7 @@ class WorkerThread:
         self._attachment: Attachment | None = None
         self._app = app
         self._location = location
+        self._has_default_store = has_default_store
         self._started: Future[None] = Future()
         self._stopped: Future[None] = Future()
         self._lock = threading.RLock()  # A signal handler may request a stop.
@@ -204,7 +209,11 @@ class WorkerThread:
             nursery.cancel_scope.cancel()
 
     async def _serve_until_stopped(self, offer: ReleaseOffer) -> None:
+        from graft.apps import default_store
+
         self.own_loop = trio.lowlevel.current_trio_token()
+        if self._has_default_store:
+            default_store.note_new_store(self._app.name, self._location)
         while self._drain_seconds is None:
             try:
                 await self._serve(offer)
@@ -214,6 +223,8 @@ class WorkerThread:
                 logger.exception("The worker of the app %s failed, and will be restarted", self._app.name)
             with trio.move_on_after(RESTART_SECONDS):
                 await self._wait_for(lambda: self._drain_seconds is not None)
+        if self._has_default_store and self._started.done():
+            await default_store.warn_of_left_runs(self._app.name, self._location)
 
     async def _serve(self, offer: ReleaseOffer) -> None:
         from graft.apps.attachment import Attachment
@@ -235,6 +246,7 @@ class WorkerThread:
                     await nursery.start(pool.run)
                     worker.relay = pool
                 if (relay := self._app.relay(self._location)) is not None:
+                    attachment.refused_rows = lambda: relay.refused_rows
                     await nursery.start(relay.run, lambda: not self.unready_reason())
                 await nursery.start(attachment.run, worker)
                 if not self._started.done():

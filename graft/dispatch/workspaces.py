@@ -9,10 +9,12 @@ The pinned code of a local run is a bundle too. It is unpacked like shared code,
 
 from __future__ import annotations
 
+import math
 import os
 import shutil
 import tempfile
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import lru_cache, partial
 from pathlib import Path
 from typing import Final
@@ -23,19 +25,22 @@ from msgspec.structs import replace
 
 from graft.api.blob_fetch import Fetch, fetch_all, no_fetch, read_bundle
 from graft.api.bundles import BundledFile, create_layout, split_base
+from graft.dispatch.bundle_changes import changed_files, stored_outputs, with_warning
 from graft.dispatch.run_directories import RunDirectories, RunPaths
 from graft.dispatch.stages import Attempt, Stage, Wait
 from graft.engine.driver.host import Host
 from graft.engine.records import NONE
 from graft.errors import GraftError, StoreCorrupt
-from graft.ids import short_hash
+from graft.ids import StepKey, short_hash
 from graft.interfaces import BlobStore
 from graft.namespaces import namespace_of
 from graft.plan import ErrorRecord
 from graft.plan.artifacts import WORKSPACES_SINCE
+from graft.plan.calls import is_function
 from graft.platform.files import rename_directory
 from graft.platform.processes import boot_id
 from graft.service.queries.history import FILES
+from graft.statuses import WARNING_PREFIX
 from graft.storage.failures import translate
 from graft.worker import Assignment, Outcome
 from graft.worker.files.file_clock import wait_for_file_clock
@@ -44,6 +49,9 @@ from graft.worker.workspace import Workspace
 STAGING_PREFIX: Final = ".new-"
 MAX_UNPACKING: Final = 8  # copies of one bundle at a time, so that a burst of runs leaves threads for requests
 MAX_CACHED_PATHS: Final = 1024
+MAX_CACHED_MANIFESTS: Final = 32
+SMALL_BUNDLE_FILES: Final = 64  # up to which a copy is checked for changes at once, after every step
+CHECK_SECONDS: Final = 1.0  # between the checks of a larger one, while the run has other attempts
 
 
 class Workspaces(Stage):
@@ -66,6 +74,8 @@ class Workspaces(Stage):
         self._root, self._boot = directory.resolve(), boot_id()[:8]
         self._owner_of = owner_of or (lambda run_id: _joined(self._root, FILES))
         self._directories = RunDirectories(host, self._root, nursery)
+        self._manifests: dict[str, Sequence[BundledFile]] = {}  # by bundle, the oldest first
+        self._writers: dict[tuple[StepKey, int], RunPaths] = {}  # see `RunPaths.writers`
         self._unpacking = WeakValueDictionary[str, trio.CapacityLimiter]()  # by bundle
 
     def prepare(self, attempt: Attempt) -> Outcome | Wait | None:
@@ -85,6 +95,9 @@ class Workspaces(Stage):
             copy = self._bundle_path(code, bundle)
             workspace = Workspace(scratch, bytes(copy), code.unpacked[bundle], modes, is_read_only=code is not paths)
             attempt.assignment = replace(assignment, base=_joined(copy, subpath), workspace=workspace)
+            if code is paths and not is_function(assignment.node):
+                self._writers[assignment.key, assignment.token] = paths
+                paths.writers.add((assignment.key, assignment.token))
         else:
             workspace = replace(
                 assignment.workspace,
@@ -96,6 +109,43 @@ class Workspaces(Stage):
             )
             attempt.assignment = replace(assignment, workspace=workspace)
         return None
+
+    def finish(self, attempt: Attempt, outcome: Outcome) -> Outcome | Wait:
+        """Warn of the changes to a run's copy of its bundle (`graft.dispatch.bundle_changes`)."""
+        identity = (attempt.assignment.key, attempt.assignment.token)
+        paths = self._writers.pop(identity, None)
+        if paths is None:
+            return outcome
+        paths.writers.discard(identity)
+        bundle, subpath = split_base(str(attempt.assignment.base)) or ("", "")
+        # A change to an output that is stored is not lost.
+        paths.changed |= stored_outputs(outcome, subpath)
+        is_reused = outcome.source and not outcome.source.startswith(WARNING_PREFIX)
+        if outcome.status != "succeeded" or is_reused or bundle not in paths.unpacked:
+            return outcome
+        files = self._manifests.get(bundle)
+        if files is not None and len(files) <= SMALL_BUNDLE_FILES:
+            changed = changed_files(self._bundle_path(paths, bundle), files, paths.unpacked[bundle])
+            return _report_changes(paths, changed, outcome)
+        if paths.writers and trio.current_time() - paths.checked_at < CHECK_SECONDS:
+            return outcome
+        paths.checked_at = trio.current_time()
+        return Wait(partial(self._check_copy, paths, bundle, paths.unpacked[bundle], outcome), math.inf)
+
+    async def _check_copy(self, paths: RunPaths, bundle: str, unpacked_ns: int, outcome: Outcome) -> Outcome:
+        with suppress(GraftError):
+            files = await self._read_manifest(bundle)
+            changed = await trio.to_thread.run_sync(changed_files, self._bundle_path(paths, bundle), files, unpacked_ns)
+            return _report_changes(paths, changed, outcome)
+        return outcome
+
+    async def _read_manifest(self, bundle: str) -> Sequence[BundledFile]:
+        if (files := self._manifests.get(bundle)) is None:
+            files = await read_bundle(self._blobs, self._fetch, bundle)
+            self._manifests[bundle] = files
+            if len(self._manifests) > MAX_CACHED_MANIFESTS:
+                del self._manifests[next(iter(self._manifests))]
+        return files
 
     def _shared_paths(self, assignment: Assignment, bundle: str) -> RunPaths | None:
         """Return the directories of the run's code if other runs share it. A hook follows the run that called it."""
@@ -144,7 +194,7 @@ class Workspaces(Stage):
                 return
             target = self._bundle_path(paths, bundle)
             if not target.is_dir():  # otherwise it was unpacked before a restart
-                files = await read_bundle(self._blobs, self._fetch, bundle)
+                files = await self._read_manifest(bundle)
                 hashes = {file.sha256 for file in files}
                 missing = await trio.to_thread.run_sync(lambda: [name for name in hashes if not self._blobs.has(name)])
                 if missing and await fetch_all(self._blobs, self._fetch, missing):
@@ -157,6 +207,12 @@ class Workspaces(Stage):
 def _joined(directory: Path | str, name: str) -> Path:
     """Share one `Path` among the attempts that need it, so that it is parsed, formatted and hashed only once."""
     return Path(directory, name)
+
+
+def _report_changes(paths: RunPaths, changed: set[str], outcome: Outcome) -> Outcome:
+    unreported = changed - paths.changed
+    paths.changed |= unreported
+    return with_warning(outcome, unreported) if unreported else outcome
 
 
 def _bundled_secret(assignment: Assignment) -> ErrorRecord | None:

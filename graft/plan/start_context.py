@@ -18,6 +18,11 @@ SENTRY_TRACE: Final = "sentry-trace"
 SENTRY_BAGGAGE: Final = "sentry-baggage"
 TRACE_KEYS: Final = frozenset({TRACEPARENT, TRACESTATE, SENTRY_TRACE, SENTRY_BAGGAGE})
 
+TASK_ORIGIN: Final = "graft.task"
+"""The key for `MODULE:NAME` of an enqueued task (`graft.apps.namesakes`). Tasks do not see it."""
+
+_OWN_KEYS: Final = TRACE_KEYS | {TASK_ORIGIN}
+
 # Traces have a separate limit, so that the headers of an incoming request cannot make a start fail.
 MAX_TRACE_BYTES: Final = 512  # of each value
 MAX_CUSTOM_BYTES: Final = 2048  # of all other keys and values together
@@ -26,8 +31,8 @@ StoredContext = tuple[tuple[str, str], ...]
 
 
 def has_custom_keys(context: Mapping[str, str]) -> bool:
-    """Return whether a context has more than traces. An older cluster may drop those, but must refuse the rest."""
-    return not context.keys() <= TRACE_KEYS
+    """Return whether a context has a user's entries. An older cluster must refuse those, but may drop the rest."""
+    return not context.keys() <= _OWN_KEYS
 
 
 def traceparent_of(context: StoredContext) -> str:
@@ -35,8 +40,8 @@ def traceparent_of(context: StoredContext) -> str:
     return dict(context).get(TRACEPARENT, "")
 
 
-def _is_storable_trace(value: str) -> bool:
-    return value.isascii() and value.isprintable() and len(value) <= MAX_TRACE_BYTES
+def _is_storable(key: str, value: str) -> bool:
+    return (key == TASK_ORIGIN or value.isascii()) and value.isprintable() and len(value) <= MAX_TRACE_BYTES
 
 
 def stored_context(context: Mapping[str, str]) -> StoredContext:
@@ -45,9 +50,9 @@ def stored_context(context: Mapping[str, str]) -> StoredContext:
     size = 0
     for key, value in context.items():
         entry_size = _size(key, key) + _size(key, value)
-        if key not in TRACE_KEYS:
+        if key not in _OWN_KEYS:
             size += entry_size
-        elif not _is_storable_trace(value):
+        elif not _is_storable(key, value):
             continue
         # A member of a string enum stands for its value.
         entries.append((str.__str__(key), str.__str__(value)))

@@ -33,6 +33,11 @@ if TYPE_CHECKING:
 
 MAX_ENGINES: Final = 3  # that may exit during one call
 
+WAITS: Final = frozenset(
+    {"result", "reply", "state", "events", "stream", "wait_for_step", "pending_approval", "start_by_alias"}
+)
+"""The methods that may return only when the steps of a run have made progress."""
+
 _deadline: ContextVar[float | None] = ContextVar("graft_call_deadline", default=None)
 
 
@@ -85,7 +90,18 @@ class _SessionProxy:
     _on_item: Callable[[Any], object]
 
     def __getattr__(self, method: str) -> Callable[..., Any]:
-        return partial(self._call, method)
+        return partial(self._wait if method in WAITS else self._call, method)
+
+    async def _wait(self, method: str, /, *arguments: Any, **keywords: Any) -> Any:
+        """Call a method that waits for a run. If a task does that, its worker needs to know (`graft.apps.problems`)."""
+        step = running_step()
+        if step is None:
+            return await self._call(method, *arguments, **keywords)
+        step.note_run_wait(True)
+        try:
+            return await self._call(method, *arguments, **keywords)
+        finally:
+            step.note_run_wait(False)
 
     async def _call(self, method: str, /, *arguments: Any, **keywords: Any) -> Any:
         """Call a method. If its session is lost, repeat the call with the current state of its arguments."""

@@ -7,9 +7,10 @@ import sys
 from collections.abc import Callable, Mapping
 
 from graft.errors import UsageError
-from graft.plan.start_context import TRACEPARENT, TRACESTATE, stored_context
+from graft.plan.start_context import TASK_ORIGIN, TRACEPARENT, TRACESTATE, stored_context
 from graft.worker.python.current_step import running_step
 from graft.worker.python.sentry_scopes import sentry_trace
+from graft_dsl.python.app_tasks import TaskFlow
 
 StartHook = Callable[[], Mapping[str, str] | None]
 
@@ -32,6 +33,9 @@ def capture_context(flow: object) -> dict[str, str]:
     app = getattr(flow, "app", None)
     for hook in () if app is None else app.start_hooks:
         context.update(_call_hook(hook))
+    context.pop(TASK_ORIGIN, None)
+    if isinstance(flow, TaskFlow):
+        context[TASK_ORIGIN] = f"{flow.task.function.__module__}:{flow.options()['name']}"
     return dict(stored_context(context))
 
 

@@ -128,6 +128,7 @@ class Assignment(msgspec.Struct, frozen=True, eq=False):
     offer: ContinuationOffer | None = None  # set if its flow waits for nothing else
     start_context: StoredContext = ()
     is_preview: bool = False  # it only looks up its result for a dry run, and so must not write any file
+    on_run_wait: Callable[[bool], None] | None = None  # passes `RunningAttempt.note_run_wait` on to the parent process
 
     def offered_function(self) -> Assignment:
         """Return a stand-in for the activation that `offer` allows, against which its outcome is validated."""
@@ -183,6 +184,8 @@ class Outcome(msgspec.Struct, frozen=True, eq=False, omit_defaults=True):
     reclaim_ms: int = 0  # how long the worker of a lost attempt has to reclaim it; set only on the member
     continuation: Continuation | None = None  # set if the call's flow has already read this result
     footprint: bytes = b""  # see `graft.worker.cache.footprints`
+    scratch_id: int = 0  # of the scratch directory in which it has left files (`graft.worker.files.scratch_changes`)
+    had_no_effect: bool = False  # the exception behind `error` rules out the effect of a `once` step
 
     def stored_hashes(self) -> set[str]:
         """Return the hashes of the stored files that recording it would reference."""
@@ -198,6 +201,8 @@ class Outcome(msgspec.Struct, frozen=True, eq=False, omit_defaults=True):
     @property
     def is_only_a_value(self) -> bool:
         """True if only the status, the value and the footprint need to be recorded."""
+        if self.scratch_id:
+            return False
         return not (self.error or self.state or self.cache_key or self.source or self.artifacts or self.adds)
 
 
@@ -213,10 +218,15 @@ Settle = Callable[[Assignment, Outcome], None]
 """A non-blocking callback, invoked once per attempt on the Trio thread."""
 
 
+def retries_by_name(node: Node, error_type: str) -> bool:
+    """Return whether a node's policy names an error type in `on`, which retries even a permanent failure."""
+    return node.retry is not None and error_type in node.retry.on
+
+
 def without_files(assignment: Assignment, outcome: Outcome, error: StorageError) -> Outcome:
     """Return the outcome of an attempt whose files cannot be stored. An earlier failure keeps its own error."""
     if outcome.status != "succeeded":
         return replace(outcome, artifacts=None)
     title = f"the files of the step cannot be stored: {error.message}"
     record = ErrorRecord("output_schema", title, error.hint or "", assignment.path, assignment.attempt)
-    return Outcome("failed", error=record)
+    return Outcome("failed", error=record, is_permanent=not retries_by_name(assignment.node, record.type))

@@ -22,7 +22,7 @@ from graft.plan.state import MAX_STATE_BYTES, StateField, validate_update
 from graft.plan.tags import TAG, escape, exported, may_hold_tags, view
 from graft.statuses import WARNING_PREFIX, OutcomeStatus
 from graft.values.json_data import encode_json
-from graft.worker.assignment import Assignment, Outcome, Settle, Timer
+from graft.worker.assignment import Assignment, Outcome, Settle, Timer, retries_by_name
 from graft.worker.chunks import Emitter
 from graft.worker.failures import (
     DETAIL_CHARS,
@@ -32,11 +32,13 @@ from graft.worker.failures import (
     StepDeferred,
     StepFailure,
     StepSkipped,
+    UnstorableResult,
     render_seconds,
     shorten,
 )
 from graft.worker.files.artifacts import StepFiles
 from graft.worker.files.large_values import AttemptPayloads
+from graft.worker.files.scratch_changes import scratch_to_report
 from graft.worker.heartbeat import MAX_TEXT, MAX_VALUE_BYTES, HeartbeatMonitor, ProgressNote
 from graft.worker.logs.store import StepLog
 from graft.worker.logs.tracebacks import user_traceback
@@ -101,9 +103,13 @@ class RunningAttempt:
         self.is_processed = False  # the server confirmed the request with 303, so it must not be resent
         self.is_failure_permanent = False  # the step's code has declared that a retry cannot fix its error
         self.has_seen_stop = False  # the step's code has found `ctx.is_stopped` to be true
-        # Set once a `once` function has ended undisturbed. It returns the result or raises the failure, and is called
-        # if a cancellation or the timeout would otherwise discard those.
+        self.is_fenced = False  # its thread is asked to stop, though the attempt is not cancelled
+        # Returns whether its function is running in a thread of this process, which nothing can interrupt.
+        self.is_in_thread: Callable[[], bool] | None = None
+        # Set once its function has ended undisturbed. It returns the result or raises the failure.
         self.completion: Callable[[], Awaitable[Any]] | None = None
+        # If set, `completion` is called when a cancellation or the timeout would otherwise discard those.
+        self.keeps_result = assignment.node.effect == "once"
         self.shortage: str | None = None  # the resource shortage that is delaying the start
         self.python_step: PythonStep | None = None  # Python steps only
         self.exception: BaseException | None = None  # what the step's code, or the flow's function, has raised
@@ -113,6 +119,9 @@ class RunningAttempt:
         self.state: bytes | None = None  # the JSON state update
         self.adds: bytes | None = None  # the nodes that it adds to its run, as JSON
         self.warning = ""  # the first
+        self.site_warnings: dict[str, str] = {}  # in an app: see `warn_about_site`
+        self.has_warned_of_scratch = False
+        self.run_waits: list[None] = []  # one for each of its code's waits for another run; threads share it
         self.has_masked_value = False  # see `mask_value`
         self.footprint: FootprintRecorder | None = None  # unless the attempt records none
         self._files: StepFiles | None = None
@@ -197,8 +206,12 @@ class RunningAttempt:
             assignment.secrets, assignment.base, assignment.hidden | values
         )
 
+    def cancel(self) -> None:
+        self.cancel_requested = True
+        self.scope.cancel()
+
     def close(self) -> None:
-        self.python_step = self.completion = self.footprint = None  # break the reference cycles
+        self.python_step = self.completion = self.footprint = self.is_in_thread = None  # break the reference cycles
         if self._emitter is not None:
             self._emitter.close()
         if self.heartbeat is not None:
@@ -229,7 +242,19 @@ class RunningAttempt:
     def warn(self, text: str) -> None:
         """Write a warning to the log. If the step succeeds, its first one also appears in the run's summary."""
         self.log.note(WARNING_PREFIX + text)
+        self.add_to_summary(text)
+
+    def add_to_summary(self, text: str) -> None:
+        """Make a warning that has been logged the step's own, unless it has one."""
         self.warning = self.warning or self.redact(text)[:MAX_WARNING_CHARS]
+
+    def warn_about_site(self, site: str, text: str) -> None:
+        """Warn about a line of code. Every run may do so, but an app's own log gets one warning for each `site`."""
+        if self.assignment.app is None:
+            self.warn(text)
+        else:
+            self.log.note(WARNING_PREFIX + text)
+            self.site_warnings[site] = self.redact(text)[:MAX_WARNING_CHARS]
 
     # Timeout
 
@@ -374,11 +399,20 @@ class RunningAttempt:
             data = self.mask_value(encode_result(update, None, MAX_STATE_BYTES), "the state update")
         except StepFailure as failure:
             title = failure.title.replace("the result", "the state update")
-            raise StepFailure(failure.type, title, failure.detail) from None
+            raise UnstorableResult(failure.type, title, failure.detail) from None
         data = reducible(self.assignment.state, data)
         if problems := validate_update(self.assignment.state, msgspec.json.decode(data)):
             raise StepFailure("output_schema", problems[0], "\n".join(problems[1:]))
         self.state = None if data == b"{}" else data
+
+    def note_run_wait(self, is_waiting: bool) -> None:
+        """Note that the step's code starts or stops waiting for another run. Any thread may call this."""
+        if is_waiting:
+            self.run_waits.append(None)
+        elif self.run_waits:
+            self.run_waits.pop()
+        if self.assignment.on_run_wait is not None:
+            self.assignment.on_run_wait(is_waiting)
 
     def record_commit(self) -> None:
         """Record that a transaction of the step has committed, so that even a failure needs its undo. Thread-safe."""
@@ -403,8 +437,9 @@ class RunningAttempt:
             failure.detail = f"{failure.detail}\n{NESTED_STORE_HINT}".lstrip("\n")
         elif _DENIED.search(text) and workspace.read_only_hint not in text:
             failure.detail = f"{failure.detail}\n{workspace.read_only_hint}".lstrip("\n")
-        retry = self.assignment.node.retry
-        is_permanent = self.is_failure_permanent and retry is not None and failure.type not in retry.on
+        node = self.assignment.node
+        is_futile = isinstance(failure, UnstorableResult) or (self.is_failure_permanent and node.retry is not None)
+        is_permanent = is_futile and not retries_by_name(node, failure.type)
         exception = self._stored_exception(failure)
         return Outcome(
             "failed",
@@ -413,16 +448,25 @@ class RunningAttempt:
             failure.retry_after_ms,
             is_permanent=is_permanent,
             is_in_doubt=self._is_in_doubt(failure),
+            had_no_effect=self._had_no_effect(failure),
             has_committed=self._has_committed,
         )
 
     def _is_in_doubt(self, failure: StepFailure) -> bool:
         """Return whether a task has lost a response, if its effect matters."""
-        if failure.exception is None:
-            return False
-        from graft.worker.python.lost_responses import leaves_in_doubt
+        from graft.worker.python.lost_responses import CLOUDFLARE_ERRORS, has_tracked_effect, leaves_in_doubt
 
+        if failure.exception is None:
+            return failure.type in CLOUDFLARE_ERRORS and has_tracked_effect(self.assignment.node)
         return leaves_in_doubt(self.assignment.node, failure.exception)
+
+    def _had_no_effect(self, failure: StepFailure) -> bool:
+        """Return whether the exception of a `once` task rules out its effect."""
+        if failure.exception is None or self.assignment.node.effect != "once":
+            return False
+        from graft.worker.python.lost_responses import rules_out_effect
+
+        return rules_out_effect(failure.group or failure.exception)
 
     def _stored_exception(self, failure: StepFailure) -> bytes | None:
         """Return the exception of a task in the form in which its async flow raises it again."""
@@ -442,6 +486,8 @@ class RunningAttempt:
             outcome = replace(outcome, source=WARNING_PREFIX + self.warning)
         if self._files is not None and self._files.ignored and outcome.status == "succeeded" and not outcome.source:
             outcome = replace(outcome, source=f"leftover files ignored: {self._files.ignored} (see the log)")
+        if not is_function(self.assignment.node) and (scratch_id := scratch_to_report(self.assignment.workspace)):
+            outcome = replace(outcome, scratch_id=scratch_id)
         artifacts = None if self._files is None else self._files.artifacts
         return outcome if artifacts is None else replace(outcome, artifacts=artifacts)
 
@@ -503,4 +549,4 @@ class RunningAttempt:
         try:
             return self.redactor.json(data)
         except RecursionError:
-            raise StepFailure("output_schema", "the result is nested too deeply", is_trusted=True) from None
+            raise UnstorableResult("output_schema", "the result is nested too deeply", is_trusted=True) from None

@@ -27,7 +27,7 @@ from graft.worker.assignment import Assignment, Outcome, Settle
 from graft.worker.attempt import RunningAttempt
 from graft.worker.cache.footprint_recorder import FootprintRecorder, has_footprint
 from graft.worker.cache.lookup import run_cached
-from graft.worker.failures import AttemptLost, StepDeferred, StepFailure, StepSkipped
+from graft.worker.failures import AttemptLost, StepDeferred, StepFailure, StepSkipped, UnstorableResult
 from graft.worker.heartbeat import ProgressNote
 from graft.worker.kinds.handlers import PREPARATIONS, Handler
 from graft.worker.logs.store import LogStore
@@ -107,8 +107,24 @@ class Worker:
         """Cancel an attempt. It settles as cancelled once all of its code has stopped."""
         attempt = self._attempts.get((key, token))
         if attempt is not None:
-            attempt.cancel_requested = True
-            attempt.scope.cancel()
+            attempt.cancel()
+
+    def keep_result(self, key: StepKey, token: int) -> None:
+        """Let the outcome of an attempt count despite a later cancellation, if its function ends without seeing it."""
+        attempt = self._attempts.get((key, token))
+        if attempt is not None and not attempt.scope.cancel_called:
+            attempt.keeps_result = True
+
+    def set_fence(self, key: StepKey, token: int, *, is_fenced: bool) -> bool:
+        """Set `ctx.is_stopped` without cancelling an attempt, or reset it unless the function has seen it.
+
+        Returns whether the function is in a thread, for which nothing more can be done.
+        """
+        attempt = self._attempts.get((key, token))
+        if attempt is None:
+            return False
+        attempt.is_fenced = is_fenced
+        return attempt.is_in_thread is not None and attempt.is_in_thread()
 
     def limit_slots(self, count: int | None) -> None:
         """Limit the number of concurrent attempts. With None, only the configured limits apply."""
@@ -121,6 +137,10 @@ class Worker:
     def running(self) -> int:
         """Return the number of unsettled attempts."""
         return len(self._attempts)
+
+    def waiting_for_runs(self) -> list[Assignment]:
+        """Return the attempts whose code is waiting for another run."""
+        return [attempt.assignment for attempt in self._attempts.values() if attempt.run_waits]
 
     def progress(self, run_no: int) -> list[tuple[StepKey, ProgressNote]]:
         """Return the latest progress of each attempt of a run."""
@@ -207,7 +227,7 @@ class Worker:
                     outcome = replace(outcome, cache_key=())
                 elif outcome.cache_key and is_pinned and is_edited():
                     outcome = replace(outcome, cache_key=())
-            if outcome is None and attempt.completion is not None:
+            if outcome is None and attempt.keeps_result and attempt.completion is not None:
                 outcome = await self._succeed(attempt, await attempt.completion())
             if outcome is None:
                 outcome = attempt.stopped()
@@ -269,7 +289,9 @@ class Worker:
             "call",
             "inline",
         ):  # the flow would compute with the mask
-            raise StepFailure("output_schema", "the result contains a secret, which cannot be stored", is_trusted=True)
+            raise UnstorableResult(
+                "output_schema", "the result contains a secret, which cannot be stored", is_trusted=True
+            )
         if redacted != data:
             attempt.warn_of_mask()
         return Outcome("succeeded", redacted, state=attempt.state, adds=attempt.adds)
@@ -283,7 +305,7 @@ class Worker:
         if failure.exception is not None and attempt.python_step is not None:
             self._resources.output_capture.drain()
             log_traceback(attempt.log, failure.exception, attempt.redactor, attempt.assignment.workspace.bundle)
-        if attempt.scope.cancel_called and attempt.completion is None:
+        if attempt.scope.cancel_called and not (attempt.keeps_result and attempt.completion is not None):
             return attempt.stopped(failure)
         return attempt.failed(failure)
 

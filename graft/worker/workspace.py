@@ -13,6 +13,7 @@ from graft.plan.artifacts import SCRATCH_VARIABLE, below_scratch
 from graft.worker.failures import AttemptLost
 
 SCRATCH: Final = "scratch"  # in the data directory: the parent of all scratch directories
+MAX_SCRATCH_ID: Final = 1 << 52
 LEDGER_SUFFIX: Final = ".writers"  # next to a scratch directory: see `graft.worker.files.write_ledger`
 
 
@@ -31,6 +32,9 @@ class Workspace(msgspec.Struct, frozen=True, array_like=True):
     code: bytes = b""  # identifies the run's pinned modules, if it has any; without `code_copy`, their manifest
     code_bundle: str = ""  # the hash of the bundle with its pinned code
     code_copy: bytes = b""  # the directory into which that bundle was unpacked
+    # In an app, where each worker has its own scratch directories (`graft.worker.files.scratch_changes`).
+    scratch_id: int = 0
+    earlier_scratch_id: int = 0  # see `Run.scratch_id`
 
     @property
     def ledger(self) -> str:

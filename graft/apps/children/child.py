@@ -10,7 +10,7 @@ from typing import Final
 
 import trio
 
-from graft.apps.children.messages import FROM_CHILD, READ_BYTES, ChildMessage, StartFailed, TimerStarted
+from graft.apps.children.messages import FROM_CHILD, READ_BYTES, ChildMessage, RunWait, StartFailed, TimerStarted
 from graft.platform.processes import signal_name
 from graft.worker.assignment import Assignment, Outcome, Timer
 from graft.worker.hosts import app_wire, wire
@@ -29,6 +29,7 @@ class ChildAttempt(SentAttempt):
     def __init__(self, assignment: Assignment) -> None:
         super().__init__(assignment, lambda *_: None)
         self.outcome: Outcome | None = None
+        self.note_run_wait: Callable[[bool], None] = lambda is_waiting: None
         self.cancelled_at = math.inf
         self.timeout_at = math.inf
         self.heartbeat_due_at = math.inf
@@ -182,6 +183,8 @@ class Child(AttemptSender[ChildAttempt, ChildMessage]):
                 pass  # It comes from a thread that an earlier task has left behind.
             case TimerStarted(number, timer):
                 self.attempts[number].start_timer(timer)
+            case RunWait(number, is_waiting):
+                self.attempts[number].note_run_wait(is_waiting)
             case app_wire.Log(number, lines) if forward := self.attempts[number].assignment.forward_log:
                 forward(lines)
             case _:

@@ -30,6 +30,12 @@ class Setup(wire.Message, frozen=True):
     file_dir: Path | None = None  # the blob store, which the children share with the parent
 
 
+class KeepResult(wire.Message, frozen=True):
+    """A notice that the `Cancel` that follows must not discard the result of a function that never sees it."""
+
+    number: int
+
+
 class StartFailed(wire.Message, frozen=True):
     reason: str
 
@@ -41,7 +47,14 @@ class TimerStarted(wire.Message, frozen=True):
     timer: Timer
 
 
-ParentMessage = Setup | wire.DefineNode | wire.ForgetNode | wire.Start | wire.Cancel | wire.CacheResponse
+class RunWait(wire.Message, frozen=True):
+    """A notice that an attempt's code starts or stops waiting for another run."""
+
+    number: int
+    is_waiting: bool
+
+
+ParentMessage = Setup | wire.DefineNode | wire.ForgetNode | wire.Start | KeepResult | wire.Cancel | wire.CacheResponse
 ChildMessage = (
     wire.Ready
     | wire.Settled
@@ -52,6 +65,7 @@ ChildMessage = (
     | app_wire.Log
     | StartFailed
     | TimerStarted
+    | RunWait
 )
 
 FROM_PARENT: msgspec.msgpack.Decoder[ParentMessage] = msgspec.msgpack.Decoder(

@@ -15,7 +15,7 @@ from typing import Final
 import trio
 from msgspec.structs import replace
 
-from graft.apps.children.messages import FROM_PARENT, READ_BYTES, Setup, TimerStarted
+from graft.apps.children.messages import FROM_PARENT, READ_BYTES, KeepResult, RunWait, Setup, TimerStarted
 from graft.apps.process import Guest
 from graft.apps.worker import open_guest_worker
 from graft.ids import StepKey
@@ -90,6 +90,9 @@ class ParentLink:
         match message:
             case wire.Start():
                 self._start(message, worker, guest)
+            case KeepResult(number):
+                if number in self._attempts:
+                    worker.keep_result(*self._attempts[number])
             case wire.Cancel(number) if number in self._attempts:
                 worker.cancel(*self._attempts[number])
             case _:
@@ -102,6 +105,7 @@ class ParentLink:
             app=AppRelease(guest.app, guest.release),
             forward_log=lambda lines: self.send(app_wire.Log(number, lines)),
             on_timer=partial(self._report_timer, number),
+            on_run_wait=lambda is_waiting: self.send(RunWait(number, is_waiting)),
         )
         self._attempts[number] = (assignment.key, assignment.token)
         self._reported_at.clear()

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from graft.apps import logger
 from graft.apps.children.child import EXIT_SECONDS, Child, ChildAttempt
-from graft.apps.children.messages import Setup
+from graft.apps.children.messages import KeepResult, Setup
 from graft.apps.logs import log_failure
 from graft.errors import GraftError
 from graft.plan import Node
@@ -166,6 +166,7 @@ class ChildPool:
     async def run_attempt(self, attempt: RunningAttempt, on_progress: Callable[[ProgressNote], None]) -> Outcome:
         grace_seconds = attempt.resources.grace_seconds
         sent = ChildAttempt(attempt.assignment)
+        sent.note_run_wait = attempt.note_run_wait
         child = None
         with attempt.scope:
             child = await self._acquire()
@@ -176,6 +177,8 @@ class ChildPool:
             return attempt.failed(AttemptLost(NO_WORKER, "its worker did not start the step", is_trusted=True))
         if attempt.scope.cancelled_caught:
             sent.cancelled_at = trio.current_time()
+            if attempt.keeps_result:
+                child.send(KeepResult(sent.number))
             child.cancel(sent)
             await child.wait_settled(sent, grace_seconds)
 

@@ -42,6 +42,8 @@ INBOX_KINDS = {
     "unplaceable": "no member can run it",
     "no_worker": "no worker",
     "unreplayable": "parked by its release",
+    "blocked_slots": "all slots blocked",
+    "refused_rows": "refused outbox rows",
     "store_full": "store full",
     "signal": "waiting for a webhook",
     "paused": "paused",

@@ -6,7 +6,7 @@ import logging
 import math
 import time
 from collections import Counter
-from collections.abc import AsyncIterable, Sequence
+from collections.abc import AsyncIterable, Iterator, Sequence
 from contextlib import closing
 from typing import Final, Protocol
 
@@ -24,6 +24,7 @@ from graft.errors import StorageError
 from graft.ids import StepKey
 from graft.namespaces import qualify
 from graft.plan import Node
+from graft.plan.app_problems import BLOCKED_SLOTS, REFUSED_ROWS, AppProblem
 from graft.plan.apps import NO_WORKER, describe_worker, grace_slot, release_key, slot_kind
 from graft.plan.calls import is_function
 from graft.plan.codec import node_version
@@ -108,6 +109,7 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
         self.outbox = app_wire.Outbox()
         self.used_at = -math.inf  # when it was last sent a step other than a flow's function
         self.close_reason = ""
+        self._problems = app_wire.Problems()
         self._used = Counter[str]()  # slots, by kind
         self._is_alive = trio.Event()  # set by its first heartbeat
         self._is_leaving = False
@@ -161,6 +163,14 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
     def abandoned_slots(self, kind: str) -> int:
         """Return how many of its slots are occupied by threads that have outlived their attempts."""
         return min(len(self._abandoned), self.slots[kind]) if kind == self._task_kind else 0
+
+    def problems(self) -> Iterator[AppProblem]:
+        """Yield the problems that the worker has reported."""
+        report = self._problems
+        if report.blocked_since:
+            yield AppProblem(BLOCKED_SLOTS, self._app, self._worker.capacity, report.blocked_since, self._task_kind)
+        if report.refused_rows:
+            yield AppProblem(REFUSED_ROWS, self._app, report.refused_rows, report.refused_since)
 
     def describe(self) -> AttachedWorker:
         running = len(self.attempts) + sum(map(len, self._uncommitted.values()))
@@ -364,6 +374,9 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
                 self._pool.update_slots()
             case app_wire.ScratchRuns(runs):
                 self.send(app_wire.FinishedRuns([run for run in runs if self._is_finished(run)]))
+            case app_wire.Problems():
+                self._problems = message
+                self._pool.update_slots()
             case app_wire.Leave():
                 self._withdraw()
             case app_wire.Goodbye():

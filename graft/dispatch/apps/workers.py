@@ -38,13 +38,14 @@ from graft.engine.records import Step
 from graft.errors import Rejected, StorageError
 from graft.ids import StepKey
 from graft.plan import ErrorRecord
+from graft.plan.app_problems import APP_PROBLEMS_SINCE, problem_slot
 from graft.plan.apps import GRACE_SECONDS, NO_WORKER, REPLAY, abandoned_kind, missing_flow_slot
 from graft.plan.calls import needs_coroutine
 from graft.plan.named_queues import group_kind
 from graft.worker import Assignment, Outcome, Settle
 from graft.worker.heartbeat import ProgressNote
 from graft.worker.hosts import app_wire
-from graft.worker.workspace import NO_WORKSPACE
+from graft.worker.workspace import Workspace
 
 if TYPE_CHECKING:
     from graft.dispatch.apps.connection import WorkerConnection
@@ -170,6 +171,9 @@ class AppWorkers(Stage, MemberObserver):
         for kind in counts:
             missing = set.intersection(*(worker.missing_flows() for worker in self._serving(kind)))
             slots += [missing_flow_slot(kind, flow) for flow in missing]
+        if self.host.driver.version >= APP_PROBLEMS_SINCE:
+            available = (worker for worker in self._workers if worker.is_available)
+            slots += [problem_slot(problem) for worker in available for problem in worker.problems()]
         return tuple(sorted(slots))
 
     async def wait_registered(self) -> None:
@@ -269,7 +273,8 @@ class AppWorkers(Stage, MemberObserver):
             title = f"no worker of the release {release} of {app} is attached to the member {self.host.member}"
             hint = "start one, or connect to a member that has one: `graft status` lists them"
             return Outcome("failed", error=ErrorRecord(NO_WORKER, title, hint, assignment.path))
-        attempt.assignment = replace(assignment, workspace=NO_WORKSPACE)
+        workspace = Workspace(earlier_scratch_id=assignment.workspace.earlier_scratch_id)
+        attempt.assignment = replace(assignment, workspace=workspace)
         attempt.start = self._start
         return None
 

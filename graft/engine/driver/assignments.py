@@ -21,8 +21,9 @@ from graft.engine.driver.state.paths import Paths
 from graft.engine.driver.state.undo_inputs import UndoInputs
 from graft.engine.driver.state.values import Lookup, Values
 from graft.engine.driver.state.view import StateView
+from graft.engine.driver.undeclared_pools import UndeclaredPools
 from graft.engine.graph import BlockGraph, PlanGraph, plan_graph
-from graft.engine.records import NONE, Run, Scope
+from graft.engine.records import NONE, Run, Scope, Step
 from graft.engine.registries.defaults import with_defaults
 from graft.errors import PlanError
 from graft.expressions import ProgramCache
@@ -146,6 +147,7 @@ class Assigner:
         self._limits = limits
         self._keys = IdempotencyKeys(view, values, paths)
         self.needed_keys = NeededKeys(engine, values)
+        self.undeclared_pools = UndeclaredPools()
         self._caching_plans = LruCache[str, bool](CACHED_PLANS)
         self._undo_inputs = UndoInputs(view, values)
         self._activations = Activations(values, view)
@@ -210,6 +212,7 @@ class Assigner:
         else:
             limits = self._recorded_limits(effect.key)
         node = with_recorded_timeout(node, limits)
+        self.undeclared_pools.note_step(state, run.name, node)
         called = self._template_secrets(scope, plan, graph)
         return Assignment(
             run_id=run.id,
@@ -238,7 +241,7 @@ class Assigner:
             state=flow.state if is_regular else (),
             recall=cache_lookup(self._view, state, self.needed_keys, node, effect.key, path),
             flow_caches_functions=node.kind == "python" and (graph.is_async or self._caches_functions(plan)),
-            workspace=_workspace(run.base),
+            workspace=Workspace(earlier_scratch_id=run.scratch_id) if run.scratch_id else _workspace(run.base),
             is_awaited=is_regular and scope.is_call(effect.key[2]),
             is_call=graph.is_async or (is_check and bool(scope.template)),
             app=self._release_of(run, effect),
@@ -295,6 +298,35 @@ class Assigner:
             workspace=_workspace(base),
             trial_base=base,
             app=split_app_base(base),
+            flow=unqualified(run.name),
+        )
+
+    def substitute(self, step: Step, node: Node, token: int) -> Assignment:
+        """Build an attempt of `node` with the code and the environment of `step`. Its outcome is not recorded."""
+        run = self._values.run(step.run)
+        scope = self._values.scope(step.run, step.scope)
+        flow = self._flow_block(scope, self._values.graph(scope).block)
+        return Assignment(
+            run_id=run.id,
+            key=(run.no, scope.no, NONE),
+            token=token,
+            attempt=1,
+            path=self._paths.path(run.no, scope.no, step.ordinal),
+            node=node,
+            lookup=Lookup(self._values, run.no, scope.no, step.ordinal),
+            secrets={},
+            base=_directory(run.base, flow.directory),
+            idempotency_key="",
+            is_check=True,
+            programs=ProgramCache(),
+            max_result_bytes=self._limits.max_bytes,
+            may_spill=False,
+            may_tag=self._limits.may_tag,
+            rules=self._engine.state.meta.rules,
+            flow_caches_functions=True,
+            workspace=_workspace(run.base),
+            trial_base=run.base,
+            app=split_app_base(run.base),
             flow=unqualified(run.name),
         )
 

@@ -302,6 +302,8 @@ class Attempts:
         if outcome.is_in_doubt and version < AttemptSettled.field_versions["is_in_doubt"]:
             is_permanent = outcome.is_permanent or assignment.node.effect == "once"
             outcome = replace(outcome, is_in_doubt=False, is_permanent=is_permanent)
+        if outcome.had_no_effect and version < AttemptSettled.field_versions["had_no_effect"]:
+            outcome = replace(outcome, had_no_effect=False)
         if outcome.thread and version < AttemptSettled.field_versions["thread"]:
             outcome = replace(outcome, thread=0)
         if outcome.has_committed and version < AttemptSettled.field_versions["has_committed"]:
@@ -314,6 +316,8 @@ class Attempts:
             outcome = replace(outcome, heartbeat=None)
         if outcome.footprint and version < AttemptSettled.field_versions["footprint"]:
             outcome = replace(outcome, footprint=b"")
+        if outcome.scratch_id and version < AttemptSettled.field_versions["scratch_id"]:
+            outcome = replace(outcome, scratch_id=0)
         if outcome.cache_key or outcome.key_digest:
             outcome = self._with_needed_keys(assignment, outcome, version)
         if outcome.adds is not None:
@@ -393,10 +397,12 @@ class Attempts:
             key_digest=outcome.key_digest,
             is_permanent=outcome.is_permanent,
             is_in_doubt=outcome.is_in_doubt,
+            had_no_effect=outcome.had_no_effect,
             has_committed=outcome.has_committed,
             reclaim_ms=outcome.reclaim_ms if status == "lost" else 0,
             thread=outcome.thread,
             footprint=outcome.footprint,
+            scratch_id=outcome.scratch_id,
             heartbeat=None if outcome.heartbeat is None else LastHeartbeat(assignment.generation, outcome.heartbeat),
             **self._time.stamp(),
         )

@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from graft.ids import OUTBOX_TABLE
+from graft.plan.app_problems import MAX_REFUSED_ROWS
 from graft.sdk.database_drivers import LOCK_CREATION, Driver, TransactionError, is_error, resolve, run_sync
 
 if TYPE_CHECKING:
@@ -43,6 +44,12 @@ _INSERT: Final = (
 _SELECT_DUE: Final = (
     f"SELECT token, flow, run_id, payload, id, refusals, error FROM {TABLE} "
     f"WHERE app = :app AND namespace = :namespace AND retry_at <= :now ORDER BY retry_at, id LIMIT {BATCH_SIZE}"
+)
+# With `OR`, the database would scan a backlog of new rows instead of using the index.
+_SELECT_TIMES: Final = f"SELECT created_at FROM {TABLE} WHERE app = :app AND namespace = :namespace"
+_COUNT_REFUSED: Final = (
+    f"SELECT count(*), min(created_at) FROM ({_SELECT_TIMES} AND retry_at IS NULL "
+    f"UNION ALL {_SELECT_TIMES} AND retry_at > 0 LIMIT {MAX_REFUSED_ROWS}) AS refused"
 )
 _REFUSE: Final = f"UPDATE {TABLE} SET refusals = refusals + 1, retry_at = :retry_at, error = :error WHERE id = :id"
 # The timeout takes the lock from a relay that is frozen, or whose machine has vanished.
@@ -141,6 +148,12 @@ def due_rows(driver: Driver, recipient: Recipient) -> list[Row]:
         columns: list[Any] = [column.decode() if isinstance(column, bytes) else column for column in found]
         rows.append(Row(*columns))
     return rows
+
+
+def count_refused(driver: Driver, recipient: Recipient) -> tuple[int, int]:
+    """Return the number of refused rows, up to a limit, and the Unix time in ms at which the oldest was inserted."""
+    count, created_at = _execute(driver, _COUNT_REFUSED, **recipient._asdict()).fetchall()[0]
+    return count, 1000 * (created_at or 0)
 
 
 def find_payload(driver: Driver, recipient: Recipient, run_id: str) -> tuple[str, str] | None:

@@ -50,6 +50,7 @@ from graft.interfaces import BlobStore, Reader
 from graft.namespaces import belongs_to, unqualified
 from graft.plan import Node
 from graft.security.encryption import KEY_FILE, SecretCipher
+from graft.service.queries.app_problems import app_problem_items
 from graft.service.queries.artifacts import list_artifacts
 from graft.service.queries.brief_events import brief_events
 from graft.service.queries.candidates import FULL_SCAN, CandidateSource, StoredIndex, merge_pages
@@ -333,6 +334,7 @@ class RunReader:
             waiting_steps(view, self._values, self._paths, steps, self.address_of),
             paused_runs(runs),
             () if run_id else paused_firings(view),
+            () if run_id else app_problem_items(view),
         )
         items = [
             item

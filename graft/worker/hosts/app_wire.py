@@ -1,7 +1,7 @@
 """The protocol between a member and the worker of an app: that of `wire`, without a shared disk or clock.
 
 The frames form a byte stream in each direction, which the `Attach` RPC carries in pieces. `Start.deadline` and
-`Start.workspace` are unused. `docs/internals/apps.md` explains the design.
+the paths in `Start.workspace` are unused. `docs/internals/apps.md` explains the design.
 
 Changing the protocol
 ---------------------
@@ -51,6 +51,7 @@ MAX_LISTED: Final = 1000  # attempts or runs in one message
 MAX_RETURNED_BYTES: Final = 64 << 10  # of a late result; a worker keeps up to `MAX_LISTED` of them
 
 _Number = Annotated[int, Meta(ge=-(1 << 62), le=1 << 62)]
+_Count = Annotated[int, Meta(ge=0, lt=1 << 45)]  # also a time that can be displayed
 _Runs = Annotated[list[_Number], Meta(max_length=MAX_LISTED)]
 
 
@@ -78,7 +79,7 @@ class Claimed(wire.Message, frozen=True):
 class Terms(wire.Message, frozen=True):
     """A notice that the attempt in the next `Start` can be reclaimed. The worker keeps its outcome until `Committed`.
 
-    With `fence_seconds`, the worker must cancel the attempt once its latest `Heard` is that old.
+    With `fence_seconds`, the worker must stop the attempt, as far as it can, once its latest `Heard` is that old.
     """
 
     number: int
@@ -208,6 +209,14 @@ class ScratchRuns(wire.Message, frozen=True):
     runs: _Runs
 
 
+class Problems(wire.Message, frozen=True):
+    """A report for the inbox, which replaces the previous one (`graft.plan.app_problems`). Times are in Unix ms."""
+
+    blocked_since: _Count = 0  # since when tasks that wait for other runs have left no slot free, or 0
+    refused_rows: _Count = 0  # in the app's outbox
+    refused_since: _Count = 0  # when the oldest of them was inserted
+
+
 class Leave(wire.Message, frozen=True):
     """A request for no more attempts."""
 
@@ -251,6 +260,7 @@ WorkerMessage = (
     | Returned
     | Abandoned
     | ScratchRuns
+    | Problems
     | Leave
     | Goodbye
 )

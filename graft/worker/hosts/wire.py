@@ -59,7 +59,7 @@ from graft.worker.failures import DETAIL_CHARS, TITLE_CHARS, shorten
 from graft.worker.heartbeat import MAX_TEXT, MAX_VALUE_BYTES
 from graft.worker.processes.supervisor import take_frames, to_frame
 from graft.worker.settings import WorkerSettings
-from graft.worker.workspace import Workspace
+from graft.worker.workspace import MAX_SCRATCH_ID, Workspace
 
 MAX_ERROR_BYTES = 256 * 1024  # a larger error loses its causes
 FRAME_MARGIN = MAX_ADDED_BYTES + 4 * 1024 * 1024  # allowed in a host's frame on top of the result
@@ -312,6 +312,8 @@ def validate_outcome(outcome: Outcome, assignment: Assignment) -> Outcome:
         raise ProtocolError("a malformed hash")
     if len(outcome.footprint) > MAX_FOOTPRINT_BYTES:
         raise ProtocolError("an oversized footprint")
+    if not 0 <= outcome.scratch_id <= MAX_SCRATCH_ID:
+        raise ProtocolError("a malformed id of a scratch directory")
     check_heartbeat(outcome.heartbeat)
     if status == "succeeded":
         _check_success(outcome, assignment)
@@ -350,9 +352,11 @@ def validate_outcome(outcome: Outcome, assignment: Assignment) -> Outcome:
         lacks=outcome.lacks,
         is_permanent=outcome.is_permanent,
         is_in_doubt=outcome.is_in_doubt and status == "failed",
+        had_no_effect=outcome.had_no_effect and status == "failed",
         has_committed=outcome.has_committed and status == "failed",
         heartbeat=outcome.heartbeat,
         footprint=outcome.footprint,
+        scratch_id=outcome.scratch_id,
     )
 
 

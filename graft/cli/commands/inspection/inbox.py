@@ -20,6 +20,7 @@ from graft.cli.render.styles import Span, print_lines
 from graft.cli.render.summary import parked_commands
 from graft.cli.render.terminal import note, out_json
 from graft.engine.driver.state.reasons import display_reason
+from graft.plan.app_problems import BLOCKED_SLOTS, REFUSED_ROWS
 from graft.plan.calls import KEY_CHOICES, NEEDS_KEYS
 from graft.plan.types import parse_type
 from graft.platform.wall_clock import now_ms
@@ -90,7 +91,9 @@ def lines(item: InboxItem, now: int, location: Location) -> Iterator[list[Span]]
             yield [(f"  curl -d '{{}}' {item.address}", "")]
     elif item.kind == "unplaceable":
         yield [(f"  graft cancel {quote(item.run_id)}{flags}", ""), ("    if no suitable member will join", "dim")]
-    elif item.kind in APP_KINDS:
+    elif item.kind == REFUSED_ROWS:
+        pass  # The remedy is in the app's database.
+    elif item.kind in (*APP_KINDS, BLOCKED_SLOTS):
         yield [(f"  graft status{flags}", ""), ("    shows the app's releases and workers", "dim")]
     elif item.kind == "exception":
         yield [(f"  graft retry {quote(item.run_id)}{flags}", "")]

@@ -149,7 +149,7 @@ async def find_runs(
     """
     inbox = await source.inbox() if waiting else ()
     reasons = waiting_reasons(inbox)
-    if flags is not None and (firings := [item for item in inbox if not item.run_id]):
+    if flags is not None and (firings := [item for item in inbox if item.kind in ("schedule", "trigger")]):
         names = join_names([f"{item.kind} {item.path}" for item in firings])
         note(f"{names}: {firings[0].ask}, or `graft inbox{flags}`")
     if waiting:
