@@ -810,10 +810,10 @@ class Client:
 
         Args:
             answer: `did` or `did_not`.
-            result: With `did`, the step's result as JSON.
+            result: With `did`, the step's result as JSON, which is converted to the return type of its task.
 
         Raises:
-            RunConflict: If the step is neither uncertain nor parked.
+            RunConflict: If the step is neither uncertain nor parked, or no worker can convert the result.
             UsageError: If `answer` or `result` is invalid.
         """
         await self.submit(operations.Resolve(run_id, path, answer, result, reason))

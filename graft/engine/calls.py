@@ -505,13 +505,15 @@ def _record_repeated_call(s: State, scope: Scope, ordinal: int, call: Call, argu
     append(s, scope, Entry("call", ordinal))
 
 
-def _start_step(s: State, scope: Scope, step: Step, superseded: Iterable[int]) -> None:
+def _start_step(s: State, scope: Scope, step: Step, superseded: list[int]) -> None:
     """Start the step of a call. `superseded` has the removed calls of its node, if it took the place of none."""
     call = s.journal_of(scope).calls[step.ordinal].call
     if not call.template:
         reason = DEADLINE if call.is_timeout else SLEEPING
         steps.start_timer(s, step, call.sleep_ms, reason)
-    elif s.node_of(step).effect == "once" and any(_had_effect(s, scope, other) for other in superseded):
+    elif s.node_of(step).effect == "once" and (
+        any(_had_effect(s, scope, other) for other in superseded) or _supersede_unchecked(s, step, superseded)
+    ):
         # The step's check would look for another idempotency key, so only a user can decide.
         s.move(step, "join")
         s.move(step, "doubt", EARLIER_GENERATION)
@@ -587,6 +589,25 @@ def _had_effect(s: State, scope: Scope, ordinal: int) -> bool:
     if step is None:
         return False
     return step.may_have_effect or s.journal_of(scope).is_kept(ordinal)
+
+
+def _supersede_unchecked(s: State, step: Step, removed: list[int]) -> bool:
+    """Return whether a new call may repeat a removed one that has failed unchecked, and record that if so.
+
+    Each such failure holds up only one call. Otherwise a user would have to resolve every later call of a loop.
+    """
+    for ordinal in removed:
+        failed = s.steps.get((step.run, step.scope, ordinal))
+        if failed is None or not failed.earlier or failed.is_superseded:
+            continue
+        if steps.needs_check(failed, s.node_of(step)):
+            s.edit(failed)
+            failed.is_superseded = True
+            # If the run ends before a user has answered, the next retry must not simply run the new call.
+            step.is_unchecked = True
+            step.failed_wall = failed.failed_wall
+            return True
+    return False
 
 
 def _cancel_calls(s: State, scope: Scope, cancels: Iterable[tuple[int, int]]) -> None:

@@ -29,6 +29,7 @@ def step_ended(s: State, step: Step) -> None:
     run = s.run_of(step)
     if step.status == "succeeded":
         step.is_confirmed = False
+        step.is_unchecked = False
         if run.notices:
             withdraw(s, step)
             _withdraw_undone(s, step)

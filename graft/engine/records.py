@@ -713,6 +713,7 @@ class Step(Record):
     is_unchecked: bool = False  # a `once` attempt has failed, and nothing has ruled out its effect since
     is_superseded: bool = False  # of an unchecked call that a retry has removed: a user was asked about a namesake
     start_outcome: str = ""  # for a call that starts a run, whether it has created one: see `graft.plan.peers.CREATED`
+    failed_wall: int = 0  # while `is_unchecked`: the wall time of the failure, from which `check_delay` counts
 
     def key(self) -> bytes:
         return step_key(self.run, self.scope, self.ordinal)

@@ -10,7 +10,7 @@ from typing import Final
 
 from graft.plan import Catch, ErrorRecord, Node, Retry
 from graft.plan.apps import NO_WORKER
-from graft.plan.error_types import EXECUTOR_ERRORS, UNUSABLE_RESULT, is_definite
+from graft.plan.error_types import EXECUTOR_ERRORS, NOTIFY_INVALID, SERVICE_UNREADY, UNUSABLE_RESULT, is_definite
 from graft.statuses import JOB_NEVER_STARTED
 
 DEFERRAL_BACKOFF = Retry(initial_ms=1000, factor=2.0, max_ms=60_000, jitter=False)
@@ -35,6 +35,12 @@ UNSTARTED_JOB_RULES: Final = 9
 GATEWAY_ERROR_RULES: Final = 6
 """The rules from which a gateway error leaves the effect of a request uncertain."""
 
+CHECKED_FAILURE_RULES: Final = 12
+"""The rules from which the check of a failed `once` step runs before the step is repeated."""
+
+_UNSENT_ERRORS: Final = ("http.connect", NOTIFY_INVALID, SERVICE_UNREADY, SHORTAGE, NO_WORKER)
+"""The errors of attempts that have not sent a request or started a command."""
+
 
 def find_catch(catches: tuple[Catch, ...], error: ErrorRecord) -> Catch | None:
     """Return the first catch that matches every leaf of `error`."""
@@ -50,12 +56,7 @@ def may_have_happened(status: str, error: ErrorRecord | None, rules: int) -> boo
         error.type in (SHORTAGE, NO_WORKER) or (error.type == UNUSABLE_RESULT and rules < UNUSABLE_RESULT_RULES)
     ):
         return False
-    if (
-        rules >= UNSTARTED_JOB_RULES
-        and error is not None
-        and error.type in EXECUTOR_ERRORS
-        and error.title.startswith(JOB_NEVER_STARTED)
-    ):
+    if rules >= UNSTARTED_JOB_RULES and error is not None and _is_unstarted_job(error):
         return False
     if status == "failed":
         return (
@@ -64,6 +65,15 @@ def may_have_happened(status: str, error: ErrorRecord | None, rules: int) -> boo
             and (rules >= GATEWAY_ERROR_RULES or error.type not in GATEWAY_ERRORS)
         )
     return status in ("lost", "timed_out", "cancelled")
+
+
+def _is_unstarted_job(error: ErrorRecord) -> bool:
+    return error.type in EXECUTOR_ERRORS and error.title.startswith(JOB_NEVER_STARTED)
+
+
+def precedes_effect(error: ErrorRecord) -> bool:
+    """Return whether an error shows that its attempt did not get as far as its effect."""
+    return error.type in _UNSENT_ERRORS or _is_unstarted_job(error)
 
 
 def check_delay_ms(node: Node) -> int:

@@ -216,6 +216,7 @@ def create(s: State, scope: Scope, ordinal: int) -> Step:
         step.is_confirmed = previous.is_confirmed and previous.may_have_effect
         step.check_after = previous.check_after
         step.is_unchecked = previous.is_unchecked
+        step.failed_wall = previous.failed_wall
         step.inner_orphans = previous.inner_orphans
         step.affinity = previous.affinity
         step.peer = previous.peer
@@ -678,7 +679,8 @@ def _settle_unsuccessful(s: State, step: Step, command: AttemptSettled, *, resta
         is_uncertain = is_uncertain or _awaits_verdict(step, node, command)
     if s.meta.rules >= CHECKED_FAILURE_RULES and node.effect == "once" and not (is_uncertain or is_refused):
         step.is_unchecked = _may_hide_effect(command)
-    if step.is_unchecked or (is_uncertain and node.check is not None and s.meta.rules >= DOUBT_RULES):
+        step.failed_wall = s.meta.wall
+    if is_uncertain and node.check is not None and s.meta.rules >= DOUBT_RULES:
         step.check_after = s.meta.wall + check_delay_ms(node)
     if is_uncertain and (node.undo is not None or node.effect == "once"):
         step.may_have_effect = True

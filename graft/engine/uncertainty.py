@@ -36,6 +36,7 @@ from graft.engine import jobs, possible_effects, steps, suspects, threads
 from graft.engine.commands import AttemptId, AttemptSettled, RecordLateResult, ResolveStep
 from graft.engine.effects import CancelAttempt
 from graft.engine.records import NONE, OUT, Member, Scope, Step, attempt_marker, digest
+from graft.engine.retries import check_delay_ms
 from graft.engine.state import State
 from graft.plan.apps import release_of
 from graft.plan.calls import is_function
@@ -71,6 +72,10 @@ def start_check(s: State, step: Step) -> None:
     if step.orphan and not unconfirmed_member(s, step.orphan):
         s.edit(step)
         step.orphan = 0
+    if step.is_unchecked:
+        # The delay is read only now, since new code may have added the check.
+        s.edit(step)
+        step.check_after = step.failed_wall + check_delay_ms(s.node_of(step))
     block = s.graph_of(s.scope_of(step)).checks.get(s.node_number(step))
     if block is not None:
         s.agenda.append((steps.FILL, steps.open_scope(s, step, block)))

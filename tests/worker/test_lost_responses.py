@@ -14,7 +14,7 @@ from functools import partial
 import pytest
 
 import graft
-from graft.worker.python.lost_responses import shows_lost_response
+from graft.worker.python.lost_responses import rules_out_effect, shows_lost_response
 
 SHORT = 0.05  # seconds, for a timeout that must expire
 LONG = 600
@@ -29,7 +29,7 @@ REPLIES = {
     "closed": b"",
     "truncated": b"HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\n{",
     "truncated_chunk": b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n10\r\n{",
-    **{str(status): response(status) for status in (402, 429, 502, 503, 504)},
+    **{str(status): response(status) for status in (402, 429, 502, 503, 504, 520, 524)},
 }
 
 
@@ -61,7 +61,7 @@ class Smtp(Http):
             pass
 
 
-class Server(socketserver.TCPServer):
+class Server(socketserver.ThreadingTCPServer):
     def shutdown_request(self, request):
         request.close()  # The default would send FIN before the reset.
 
@@ -178,11 +178,15 @@ def post(client, fault):
 
 
 def is_in_doubt(function, *arguments):
+    return shows_lost_response(raised_by(function, *arguments))
+
+
+def raised_by(function, *arguments):
     try:
         function(*arguments)
     except Exception as error:
         assert not isinstance(error, (TypeError, AttributeError, ImportError))  # noqa: PT017 - a mistake in the test
-        return shows_lost_response(error)
+        return error
     raise AssertionError("the request succeeded")
 
 
@@ -191,6 +195,34 @@ def is_in_doubt(function, *arguments):
 def test_http_clients(client, fault):
     may_have_retried = fault in UNSENT and client in ("botocore", "stripe")
     assert is_in_doubt(post, client, fault) == (fault in LOST or may_have_retried)
+
+
+@pytest.mark.parametrize("fault", ["520", "524"])
+@pytest.mark.parametrize("client", ["httpx", "urllib", "stripe"])
+def test_the_gateway_statuses_of_cloudflare(client, fault):
+    assert is_in_doubt(post, client, fault)
+
+
+@pytest.mark.parametrize("fault", ["refused", "closed", "503"])
+@pytest.mark.parametrize("client", CLIENTS)
+def test_only_a_failure_to_connect_rules_out_an_effect(client, fault):
+    is_ruled_out = fault == "refused" and client not in ("botocore", "stripe")
+    assert rules_out_effect(raised_by(post, client, fault)) == is_ruled_out
+
+
+def test_wrappers_rule_out_an_effect_only_if_all_their_causes_do():
+    def fall_back():
+        try:
+            post("urllib", "refused")
+        except OSError:
+            post("urllib", "402")
+
+    refused = raised_by(post, "urllib", "refused")
+    wrapper = ValueError()
+    wrapper.__cause__ = refused
+    assert rules_out_effect(ExceptionGroup("both", [graft.NoEffect(), wrapper]))
+    assert not rules_out_effect(ExceptionGroup("both", [ValueError(), refused]))
+    assert not rules_out_effect(raised_by(fall_back))
 
 
 @pytest.mark.parametrize("fault", ["silent", "reset", "closed", "rejected", *UNSENT])

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from graft.engine import steps
 from graft.engine.graph import PlanGraph
-from graft.engine.records import Run, Step
+from graft.engine.records import NONE, Run, Step
 from graft.engine.scheduler import queue_timeout, shared_pools
 from graft.engine.state import State
 from graft.namespaces import unqualified
@@ -57,7 +57,10 @@ def follow_release(s: State, run: Run) -> None:
 
 
 def _is_unstarted(step: Step) -> bool:
-    return step.status in ("ready", "queued") and not (step.attempt or step.lost or step.may_have_effect)
+    # A retry that starts with the check has only put that on the agenda.
+    awaits_check = step.status == "uncertain" and step.is_unchecked and step.child == NONE
+    is_waiting = awaits_check or step.status in ("ready", "queued")
+    return is_waiting and not (step.attempt or step.lost or step.may_have_effect)
 
 
 def _plan_in_release(s: State, run: Run) -> PlanGraph | None:
@@ -82,26 +85,40 @@ def _decided(node: Node) -> object:
     return _key(node), node.priority, node.computed_limits
 
 
+def _leave_changed_key(s: State, step: Step, old: Node, new: Node) -> None:
+    if _key(old) != _key(new) and step.holds_key:
+        s.keys.leave(step.concurrency_key, steps.key_of(step))
+        step.holds_key = False
+    if not step.holds_key:
+        step.concurrency_key = ""
+
+
 def _apply_options(s: State, step: Step, old: Node, new: Node) -> None:
     """Renew what a step has derived from the options that have changed, and return it to the queue."""
     s.edit(step)
     if step.concurrency_key:
         # The limit may have been raised.
         s.keys.freed[step.concurrency_key] = None
+    if step.status == "uncertain":
+        # It is evaluated after its check.
+        _leave_changed_key(s, step, old, new)
+        return
     if old.total_timeout_ms != new.total_timeout_ms:
         step.deadline = 0
         steps.start_total_timeout(s, step, new)
-    if _decided(old) != _decided(new):
-        if _key(old) != _key(new) and step.holds_key:
-            s.keys.leave(step.concurrency_key, steps.key_of(step))
-            step.holds_key = False
-        if not step.holds_key:
-            step.concurrency_key = ""
-        s.move(step, "admit")
+    needs_check = steps.needs_check(step, new)
+    if needs_check or _decided(old) != _decided(new):
+        _leave_changed_key(s, step, old, new)
+        if step.status != "ready":
+            s.move(step, "admit")
         step.due = 0
         step.limits = ()
         step.priority = s.run_of(step).priority
-        steps.evaluate(s, step, new, level=0)
+        if needs_check:
+            # The step has failed before a retry, and only the new release has a check.
+            steps.check_failure(s, step)
+        else:
+            steps.evaluate(s, step, new, level=0)
     elif step.status == "queued":
         if old.queue_timeout_ms != new.queue_timeout_ms:
             step.due = 0

@@ -70,6 +70,20 @@ BUGS: Final[tuple[Bug, ...]] = (
         'elif is_uncertain and node.effect == "once" and command.status != "lost":',
     ),
     _bug(
+        "27a",
+        "a retry forgets that a `once` step has failed unchecked",
+        "steps:create",
+        "step.is_unchecked = previous.is_unchecked",
+        "pass",
+    ),
+    _bug(
+        "27b",
+        "a policy without `on` skips the check",
+        "steps:_fail_or_back_off",
+        '"*" in retry.on and ',
+        "False and ",
+    ),
+    _bug(
         "28",
         "undo run out of order",
         "graph:_plan_graph",

@@ -1,20 +1,22 @@
 """An independent model of step side effects, derived from attempt outcomes.
 
 It checks that a `once` step never reruns while its effect may persist, and that an unsuccessful run compensates every
-effect that has an undo.
+effect that has an undo. A failure may hide an effect too, so a failed `once` step that has a check may run again only
+after a verdict, or as a policy that lists the error allows.
 """
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, NamedTuple
 
 from attrs import evolve
 
 from graft.engine.records import NONE, Scope
+from graft.engine.retries import CHECKED_FAILURE_RULES
 from graft.engine.state import State
 from graft.ids import StepKey
 from graft.plan import ErrorRecord, Node
-from graft.plan.apps import NO_WORKER
+from graft.plan.apps import NO_WORKER, REPLAY
 from graft.statuses import FINALLY_FAILED
 
 Position = tuple[int, ...]  # the run and the ordinals from the root, stable across generations
@@ -22,14 +24,27 @@ ABSENT = ("http.404", "http.410")
 LATE = ("lost", "timed_out", "cancelled")
 
 
+class Failure(NamedTuple):
+    """A failed attempt of a `once` step."""
+
+    name: str
+    is_listed: bool  # the step's policy names the error in `on`
+    next_attempt: int  # the number of a retry by that policy; a manual retry starts again from 1
+
+
 class EffectModel:
     def __init__(self) -> None:
         self.uncompensated: dict[Position, Node] = {}
         self.final: set[Position] = set()  # effects of `finally` steps, which are never undone
         self.given_up: set[int] = set()  # runs in which an undo was cancelled
+        self.failures: dict[Position, Failure] = {}  # of `once` steps, until their effect is ruled out
 
     def begin(self, state: State, key: StepKey) -> None:
         node, position = state.node_of(state.steps[key]), self._position(state, key)
+        failure = self.failures.pop(position, None)
+        if failure is not None and failure.name == node.name and node.check is not None:
+            is_listed_retry = failure.is_listed and state.steps[key].attempt >= failure.next_attempt
+            assert is_listed_retry, f"the failed `once` step {node.name} runs again without its check"
         if role_of(state, key) == "body" and node.effect == "once":
             previous = self.uncompensated.get(position)  # a different node may have been added at this position
             assert previous is None or previous.effect != "once", f"the `once` step {node.name} runs again"
@@ -78,6 +93,16 @@ class EffectModel:
         """Record the effect of a `once` step that has raised. It must not repeat, but need not be undone."""
         self.uncompensated[self._position(state, key)] = evolve(state.node_of(state.steps[key]), undo=None)
 
+    def fail(self, state: State, key: StepKey, error: ErrorRecord) -> None:
+        """Record a failure that does not rule out an effect."""
+        step = state.steps[key]
+        node = state.node_of(step)
+        has_started = error.type not in ("shortage", "http.connect", NO_WORKER, REPLAY)
+        is_once = node.effect == "once" and role_of(state, key) == "body"
+        if has_started and is_once and state.meta.rules >= CHECKED_FAILURE_RULES:
+            is_listed = node.retry is not None and node.retry.on != ("*",) and error.matches(node.retry.on)
+            self.failures[self._position(state, key)] = Failure(node.name, is_listed, step.attempt + 1)
+
     def resolve(self, state: State, key: StepKey, had_effect: bool) -> None:
         scope = state.scopes[key[:2]]
         if scope.of != NONE:
@@ -88,6 +113,7 @@ class EffectModel:
 
     def forget(self, position: Position) -> None:
         """Remove the effects at and below a position, which were undone or never happened."""
+        self.failures = {other: item for other, item in self.failures.items() if other[: len(position)] != position}
         self.uncompensated = {
             other: node for other, node in self.uncompensated.items() if other[: len(position)] != position
         }

@@ -519,6 +519,8 @@ class EngineHarness:
         self.effects.settle(self.engine.state, key, status, error, result)
         if more.get("is_in_doubt"):
             self.effects.lose_response(self.engine.state, key)
+        elif status == "failed" and error is not None and not more.get("had_no_effect"):
+            self.effects.fail(self.engine.state, key, error)
         fields: Any = {"token": effect.token, "status": status, "value": result, "error": error} | more | self.stamp()
         command = AttemptSettled(*key, **fields)
         applied, step = self.apply(command), self.engine.state.steps.get(key)

@@ -109,6 +109,11 @@ def draw_calls(rng: SplitMix) -> list[Node]:
     return [generator.call(f"c{number}") for number in range(rng.between(1, 7))]
 
 
+def _for_once(retry: Retry) -> Retry:
+    """Return a policy for a `once` step. One without `on` stays as it is, and so needs the step's check."""
+    return retry if "*" in retry.on else evolve(retry, on=("exit.1",))
+
+
 def without_check_delays(nodes: tuple[Node, ...]) -> tuple[Node, ...]:
     """Let negative checks count at once. The default delay outlasts most orphans, which hides races with them."""
     return tuple(node if node.check is None else evolve(node, check_delay_ms=0) for node in nodes)
@@ -311,7 +316,7 @@ class _PlanGenerator:
         }
         if self.has("once"):
             retry = options["retry"]
-            options |= {"effect": "once", "retry": None if retry is None else evolve(retry, on=("exit.1",))}
+            options |= {"effect": "once", "retry": None if retry is None else _for_once(retry)}
             options["check"] = self._inner("check") if self.has("check") else None
         if self.has("undo") and not is_final:
             options["undo"] = self._inner("undo")

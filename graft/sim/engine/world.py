@@ -219,6 +219,7 @@ class EngineWorld(EngineHarness):
                 artifacts=files,
                 adds=adds,
                 is_in_doubt=is_in_doubt,
+                had_no_effect=status == "failed" and node.effect == "once" and jitter % 8 == 2,
             )
             assert settled.refused is None, f"{effect} was rejected"
             return

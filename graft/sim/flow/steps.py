@@ -47,7 +47,7 @@ from graft.sim.rng import SplitMix, stream
 from graft.statuses import OutcomeStatus
 from graft.worker.assignment import Assignment, CacheHit, Outcome
 from graft.worker.cache.values import digest_of, expression_part, input_values
-from graft.worker.python.lost_responses import leaves_in_doubt
+from graft.worker.python.lost_responses import leaves_in_doubt, rules_out_effect
 
 if TYPE_CHECKING:
     from graft.sim.in_process.functions import FlowFunctions
@@ -609,11 +609,13 @@ class MockWorker:
         if self.functions is not None and is_call(node):
             exception, stored = self.functions.exception(node, attempt.error)
             error = evolve(outcome.error, classes=classes_of(type(exception)))
-            return replace(outcome, value=stored, error=error, is_in_doubt=leaves_in_doubt(node, exception))
+            outcome = replace(outcome, value=stored, error=error, had_no_effect=rules_out_effect(exception))
+            return replace(outcome, is_in_doubt=leaves_in_doubt(node, exception))
         # A DAG can be simulated without its modules. An unknown or ambiguous class then matches only by its name.
         classes = classes_named(attempt.error.removeprefix("python."))
         candidates = set(map(classes_of, classes))
         error = evolve(outcome.error, classes=candidates.pop()) if len(candidates) == 1 else outcome.error
+        outcome = replace(outcome, had_no_effect=bool(classes) and all(map(_rules_out_effect, classes)))
         return replace(outcome, error=error, is_in_doubt=any(_leaves_in_doubt(node, cls) for cls in classes))
 
     def _completed(self, attempt: MockAttempt, value: Any) -> Outcome:
@@ -783,6 +785,13 @@ def failed(error: str, title: str = "", *, path: str = "") -> Outcome:
 def error_message(error: ErrorRecord | None) -> str:
     """Return the message to show in a trace. An injected error has only a placeholder, which is omitted."""
     return "" if error is None or error == failed(error.type, path=error.node).error else error.title
+
+
+def _rules_out_effect(cls: type[Exception]) -> bool:
+    try:
+        return rules_out_effect(cls.__new__(cls))
+    except TypeError:
+        return False
 
 
 def _leaves_in_doubt(node: Node, cls: type[Exception]) -> bool:

@@ -29,6 +29,7 @@ from graft.statuses import (
     CHECK_INCONCLUSIVE,
     CHECK_VERDICT_PREFIX,
     EARLIER_GENERATION,
+    FAILED_UNCHECKED,
     FINAL,
     GAVE_UP,
     LOST_MEMBER,
@@ -169,6 +170,9 @@ class _StepReader:
         waits = 0 if following is None else active_ms(end.at, following.at, self._idle)
         if end.what == "uncertain" and outcome.status == "failed" and outcome.error and is_definite(outcome.error.type):
             outcome = self._as_lost_response(outcome, following)
+        if outcome.status == "failed" and all(event.reason != FAILED_UNCHECKED for event in rest):
+            # No check followed this failure, so the replay must not run one either.
+            outcome = replace(outcome, had_no_effect=True)
         if end.what == "backing_off":
             continues = following is not None and following.what not in FINAL
             outcome = replace(outcome, retry_after_ms=waits if continues else UNBOUNDED_BACKOFF_MS)

@@ -184,6 +184,14 @@ def at_most_once_reruns(view: RunView, scopes: Sequence[ReopenedScope]) -> Itera
             yield step.path
 
 
+def _failed_with_checks(view: RunView, scopes: Sequence[ReopenedScope]) -> list[str]:
+    """Return the failed `once` steps that a retry checks first, unless their errors have ruled out an effect."""
+    nodes = run_nodes(view)
+    reruns = (step for scope in scopes for step in scope.steps if step.path in scope.rerun)
+    failed = (step.path for step in reruns if step.status == "failed" and step.attempt and not step.is_unresolved)
+    return sorted(path for path in failed if node_at(nodes, path).check is not None)
+
+
 def _with_scopes(paths: set[str]) -> dict[str, bool]:
     """Map each of `paths` to True and each of their enclosing scopes to False."""
     around = {path[: match.start()] for path in paths for match in _STEPS.finditer(path)}
@@ -323,6 +331,8 @@ def describe_retry(
     nodes, once = run_nodes(view), sorted(at_most_once_reruns(view, scopes))
     if checked := [name for name in once if node_at(nodes, name).check is not None]:
         lines.append(f"  may run only once, so its `check` runs first: {join_names(checked)}")
+    if failed := _failed_with_checks(view, scopes):
+        lines.append(f"  may run only once, so its `check` runs first unless it had no effect: {join_names(failed)}")
     if unchecked := [name for name in once if node_at(nodes, name).check is None]:
         lines.append(f"  may run only once, so it needs `graft resolve` first: {join_names(unchecked)}")
     if effect is not None and effect.refusal:
@@ -529,6 +539,8 @@ def _warnings(view: RunView, scopes: Sequence[ReopenedScope], effect: RetryEffec
     nodes, once = run_nodes(view), sorted(at_most_once_reruns(view, scopes))
     if checked := [path for path in once if node_at(nodes, path).check is not None]:
         yield f"{join_names(checked)} may run only once, so a check runs first."
+    if failed := _failed_with_checks(view, scopes):
+        yield f"{join_names(failed)} may run only once, so a check runs first unless the error rules out an effect."
     if unchecked := [path for path in once if node_at(nodes, path).check is None]:
         yield f"{join_names(unchecked)} may run only once, and will wait to be resolved."
     handlers, undone = possibly_undone(view, scopes)

@@ -97,8 +97,10 @@ def nodes_with_effects(values: Values, step: Step | None) -> Iterator[Node]:
     """Yield the nodes of a step and of its descendants whose effects a retry has retained."""
     if step is None:
         return
-    if step.may_have_effect:
-        yield values.paths.node(values.scope(step.run, step.scope), step.ordinal)
+    if step.may_have_effect or step.is_unchecked:
+        node = values.paths.node(values.scope(step.run, step.scope), step.ordinal)
+        if step.may_have_effect or node.check is not None:
+            yield node
     for ordinal in () if step.child == NONE else range(values.scope(step.run, step.child).retained_bound):
         yield from nodes_with_effects(values, values.step(step.run, step.child, ordinal))
 

@@ -1,0 +1,100 @@
+"""Conversion of the result in a user's resolution to the return type of the step's function.
+
+An async flow, an undo and the caller of a background task get a stored result exactly, so plain JSON would reach them
+as a dict where they expect a class. The result is converted before it is recorded, instead of by each of its readers.
+So a wrong one can still be refused, and existing histories replay unchanged.
+
+A DAG stores the JSON form of a result, which its readers convert. There, the result is only validated.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+import msgspec
+
+from graft.engine.driver.host import Host
+from graft.engine.driver.trials import trial_token
+from graft.engine.records import Step
+from graft.errors import RunConflict, UsageError
+from graft.plan import Node
+from graft.plan.actions import PythonAction
+from graft.plan.apps import NO_WORKER
+from graft.plan.calls import is_function
+
+CONVERTER: Final = "graft.worker.python.resolutions:convert_resolution"
+TIMEOUT_MS: Final = 120_000  # The worker may have to import the task first.
+
+
+class Conversion(msgspec.Struct):
+    """The verdict of `CONVERTER`. It is empty if the function declares no return type."""
+
+    value: msgspec.Raw = msgspec.Raw()  # the stored form of the converted result
+    problem: str = ""  # why the result does not match `returns`
+    returns: str = ""
+    warning: str = ""  # why the result cannot be converted, although it may be right
+
+
+class ConvertedResult(NamedTuple):
+    """The value to record for a step, and a warning if it may not have the right type."""
+
+    value: bytes | None
+    warning: str = ""
+
+
+async def convert_result(host: Host, step: Step, node: Node, value: bytes | None) -> ConvertedResult:
+    """Convert the JSON that a user gives a step as its result.
+
+    Raises:
+        UsageError: If it does not match the return type.
+        RunConflict: If the step's readers need a conversion, and no worker is available for that.
+    """
+    action = node.action
+    is_body = host.values.graph(host.values.scope(step.run, step.scope)).role == "body"
+    if not isinstance(action, PythonAction) or is_function(node) or not is_body or step.status == "succeeded":
+        return ConvertedResult(value)
+    if value is None and step.out:
+        # The step keeps the result of an earlier generation.
+        return ConvertedResult(value)
+
+    is_exact = action.role == "call"
+    if action.role == "inline":
+        conversion = Conversion(warning="the return type of an inline step is known only while its flow runs")
+    else:
+        try:
+            conversion = await _run_converter(host, step, node, action, value or b"null")
+        except RunConflict as error:
+            if is_exact:
+                raise
+            conversion = Conversion(warning=error.message)
+
+    if conversion.problem and value is None:
+        raise UsageError(f"the step returns `{conversion.returns}`, so a result is required", hint="add --result JSON")
+    if conversion.problem:
+        hint = f"the step returns `{conversion.returns}`"
+        raise UsageError(f"the result does not match the return type: {conversion.problem}", hint=hint)
+    if conversion.warning:
+        return ConvertedResult(value, f"the result is recorded as plain JSON, because {conversion.warning}")
+    if is_exact and conversion.value:
+        return ConvertedResult(bytes(conversion.value))
+    return ConvertedResult(value)
+
+
+async def _run_converter(host: Host, step: Step, node: Node, action: PythonAction, value: bytes) -> Conversion:
+    """Run `CONVERTER` where the step's function would run. Raises RunConflict if there is no worker."""
+    arguments = {"target": action.target, "role": action.role, "result": value.decode()}
+    entries = ((("const", name), ("const", argument)) for name, argument in arguments.items())
+    call = PythonAction(CONVERTER, ("dict", *entries), event_loop="trio", pickle=action.pickle, role="call")
+    converter = Node(node.name, call, timeout_ms=TIMEOUT_MS, labels=node.labels, queue=node.queue)
+    token = trial_token(host.values.run(step.run).generation)
+    outcome = await host.try_attempt(host.orchestrator.assigner.substitute(step, converter, token))
+    if outcome.status == "succeeded" and outcome.value is not None:
+        return msgspec.json.decode(outcome.value, type=Conversion)
+
+    error = outcome.error
+    if outcome.status == "failed" and error is not None and error.type != NO_WORKER:
+        # The task is gone, or its worker is too old. Trying again would not help.
+        return Conversion(warning=f"its worker could not convert it: {error.title}")
+    if error is None:
+        raise RunConflict("the conversion of the result was interrupted", hint="try again")
+    raise RunConflict(f"no worker could convert the result: {error.title}", hint=error.detail or "try again")
