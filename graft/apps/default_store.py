@@ -21,7 +21,7 @@ from graft.use_cases.location import Location
 
 QUERY_SECONDS: Final = 2.0  # by which the warning may delay the worker's exit
 
-_HINT: Final = "That is the default data directory, which depends on the working directory"
+_HINT: Final = "That is the default data directory, which depends on the current directory"
 CREATED: Final = (
     f"The app %s starts with an empty store in %s. {_HINT}. If its runs are in another, set GRAFT_DATA or "
     "`App(data=…)` to the absolute path of that."

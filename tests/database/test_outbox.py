@@ -16,6 +16,7 @@ from graft.apps import relay
 from graft.database import TransactionError, create_outbox
 from graft.errors import InvalidParams, UnknownRun, UsageError
 from graft.sdk import handles
+from graft.sdk.database_drivers import adapt
 from graft.sdk.outbox import table
 from tests.support.waiting import until_sync
 
@@ -171,6 +172,9 @@ def test_a_conflicting_id_is_not_retried_and_gets_no_other_result(bank, db, monk
     [(retry_at, error)] = bank.query("SELECT retry_at, error FROM graft_outbox")
     assert retry_at is None
     assert "different params" in error
+    driver = adapt(db, is_async=False, async_hint="")
+    with driver.atomic():
+        assert table.count_refused(driver, table.recipient_at(app.name, app.location))[0] == 1
     with pytest.raises(TimeoutError, match="has not arrived from the outbox"):
         conflict.result(timeout=0)
     monkeypatch.setattr(handles, "RELAY_SECONDS", 0.01)

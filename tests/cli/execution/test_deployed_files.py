@@ -99,7 +99,7 @@ def test_a_change_to_a_bundled_file_is_reported_once(graft, write, monkeypatch, 
     warnings = {
         line.partition("the run has changed ")[2].partition(", and that")[0] for line in result.err.splitlines()
     }
-    assert warnings == {"", "gone.txt and last.txt"}
+    assert warnings == {"", "gone.txt, last.txt"}
 
 
 def test_a_bundled_file_that_a_step_stores_again_is_not_reported(graft, write):

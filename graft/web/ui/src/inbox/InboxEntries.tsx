@@ -24,6 +24,8 @@ const KINDS: Record<string, [string, Tone, LucideIcon]> = {
   no_worker: ["No worker is connected", "warning", CircleHelp],
   exception: ["Parked by an exception", "danger", OctagonAlert],
   unreplayable: ["Parked by its release", "danger", OctagonAlert],
+  blocked_slots: ["All slots blocked", "danger", OctagonAlert],
+  refused_rows: ["Refused outbox rows", "danger", OctagonAlert],
   store_full: ["Store full", "danger", OctagonAlert],
   reassigned_key: ["Map items changed", "warning", CircleHelp],
   possible_effect: ["May have taken effect", "warning", CircleHelp],
