@@ -57,7 +57,7 @@ class CallStream(ABC):
         self._stream.window_updated = Signal(self._wake_sender)
 
     def _note_headers(self, headers: Mapping[str, str]) -> None:
-        # A proxy may declare the length of the data, and h2 closes the connection if it has seen less.
+        # A proxy may declare the length of the data, and h2 rejects the stream if it has seen less.
         self._may_bypass_h2 = "content-length" not in headers
 
     # grpclib callbacks

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing
 from contextvars import Context
 from functools import partial
 from typing import Any
 
 import trio
-from attrs import Factory, define, evolve, frozen
+from attrs import Factory, define, frozen
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 from grpclib.metadata import encode_metadata
@@ -23,7 +23,6 @@ from graft.observability.audit import Audit, AuditRecord, RepeatFilter
 from graft.observability.correlation import REQUEST_ID_HEADER, start_request
 from graft.security.roles import ROLES
 from graft.transport.call_stream import Send, unwrap
-from graft.transport.grpclib_adapter import reflection_handlers
 from graft.transport.health import CHECK, WATCH, Health
 from graft.transport.http2 import Headers
 from graft.transport.limits import Limits
@@ -31,6 +30,7 @@ from graft.transport.lineage import HEADER as SUPERSEDED_HEADER
 from graft.transport.lineage import Lineage
 from graft.transport.methods import METHODS, Method, allowed_roles, describe_requirement, may_call
 from graft.transport.rate_limits import RATE_LIMITED, RateLimiter
+from graft.transport.reflection import REFLECTION_METHODS, reflect
 from graft.transport.server_call import ServerCall
 from graft.transport.statuses import TRAILER, encode_error, error_to_status, status_message
 
@@ -98,42 +98,8 @@ def build_routes(services: Services, health: Health, service_names: Sequence[str
     routes = [Route(CHECK, health.check), Route(WATCH, health.watch)]
     for service, handlers in services.items():
         routes += [Route(METHODS[f"{service}/{name}"], handler) for name, handler in handlers.items()]
-    by_path = {f"/{route.method.package}.{route.method.full_name}": route for route in routes}
-    for path, reflection in reflection_handlers(service_names).items():
-        method = evolve(
-            WATCH,
-            service="ServerReflection",
-            name="ServerReflectionInfo",
-            request=reflection.request_type,
-            reply=reflection.reply_type,
-            client_streaming=True,
-            package=path[1:].rpartition(".")[0],
-        )
-        by_path[path] = Route(method, partial(_reflect, reflection.func))
-    return by_path
-
-
-@define
-class _ReflectionExchange:
-    """A stand-in for the stream that grpclib's reflection service expects, with one request."""
-
-    request: Any
-    reply: Any = None
-
-    async def __aiter__(self) -> AsyncIterator[Any]:
-        yield self.request
-
-    async def send_message(self, reply: Any) -> None:
-        self.reply = reply
-
-
-async def _reflect(
-    respond: Callable[[Any], Awaitable[None]], requests: AsyncIterable[Any], caller: Caller
-) -> AsyncGenerator[Any, None]:
-    async for request in requests:
-        exchange = _ReflectionExchange(request)
-        await respond(exchange)
-        yield exchange.reply
+    routes += [Route(method, partial(reflect, method, service_names)) for method in REFLECTION_METHODS]
+    return {f"/{route.method.package}.{route.method.full_name}": route for route in routes}
 
 
 @define

@@ -360,12 +360,14 @@ class Channel:
             await call.send(request)
             try:
                 reply = await anext(call, None)
-                await anext(call, None)  # raises the status in the trailers
+                surplus = await anext(call, None)  # raises the status in the trailers
             except Unreachable:  # cancellation may be what closed the channel
                 await trio.lowlevel.checkpoint_if_cancelled()  # noqa: ASYNC120 - cancellation takes precedence
                 raise
         if reply is None:
             raise Unreachable(f"{self.address}: empty response", address=self.address)
+        if surplus is not None:
+            raise Unreachable(f"{self.address}: the response has more than one reply", address=self.address)
         return reply
 
     @asynccontextmanager

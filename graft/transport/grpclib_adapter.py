@@ -6,17 +6,12 @@ still exist and that no other module uses any.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any
-
-from google.protobuf import descriptor_pool
 from grpclib.config import Configuration
-from grpclib.const import Handler
-from grpclib.reflection.service import ServerReflection
 from h2.connection import H2Connection
 from h2.errors import ErrorCodes
-from h2.events import Event
-from hyperframe.frame import Frame, GoAwayFrame
+from h2.events import Event, RequestReceived, StreamReset
+from h2.exceptions import InvalidBodyLengthError, ProtocolError
+from hyperframe.frame import DataFrame, Frame, GoAwayFrame, HeadersFrame
 
 from graft.transport.limits import Limits
 
@@ -38,13 +33,55 @@ class GoingAway(Event):
         self.last_stream_id = last_stream_id
 
 
-class ClientConnection(UntracedConnection):
-    """A client's h2 connection. It hides a graceful GOAWAY from h2, which would reject every later frame."""
+class StreamRejected(Event):
+    """The reason for a local reset. It precedes the `StreamReset` event."""
+
+    def __init__(self, text: str) -> None:
+        self.text = text
+
+
+class TolerantConnection(UntracedConnection):
+    """An h2 connection that survives a graceful GOAWAY, and the faults of a single stream (RFC 9113, section 5.4.2).
+
+    After any of these, h2 itself would reject every later frame.
+    """
+
+    @property
+    def open_inbound_streams(self) -> int:
+        """Hide from h2 that the limit is reached. It would skip the next header block, which later ones refer to."""
+        return min(super().open_inbound_streams, self.local_settings.max_concurrent_streams - 1)
 
     def _receive_frame(self, frame: Frame) -> list[Event]:
         if isinstance(frame, GoAwayFrame) and frame.error_code == ErrorCodes.NO_ERROR:
             return [GoingAway(frame.last_stream_id)]
-        return super()._receive_frame(frame)
+        try:
+            events = super()._receive_frame(frame)
+        except (ProtocolError, UnicodeDecodeError) as error:
+            if frame.stream_id not in self.streams or not _is_malformed_message(frame, error):
+                raise
+            return self.reject_stream(frame, ErrorCodes.PROTOCOL_ERROR, f"malformed message: {str(error)[:200]}")
+        if events and isinstance(events[0], RequestReceived):
+            limit = self.local_settings.max_concurrent_streams
+            if len(self.streams) > limit and super().open_inbound_streams > limit:
+                return self.reject_stream(frame, ErrorCodes.REFUSED_STREAM, f"more than {limit} concurrent streams")
+        return events
+
+    def reject_stream(self, frame: Frame, code: ErrorCodes, text: str) -> list[Event]:
+        """Reset the stream of `frame`, and return the events that replace the frame's own."""
+        id = frame.stream_id
+        if not self.streams[id].closed:
+            self.reset_stream(id, code)
+        if isinstance(frame, DataFrame):
+            self.acknowledge_received_data(frame.flow_controlled_length, id)
+        return [StreamRejected(text), StreamReset(stream_id=id, error_code=code, remote_reset=False)]
+
+
+def _is_malformed_message(frame: Frame, error: Exception) -> bool:
+    """Return whether h2 objects to a message's fields or length, which leaves the connection's state intact."""
+    if isinstance(error, InvalidBodyLengthError | UnicodeDecodeError):
+        return True
+    # The errors of h2's header compression and of its state machines have a cause, or a class of their own.
+    return isinstance(frame, HeadersFrame) and type(error) is ProtocolError and error.__cause__ is None
 
 
 def make_configuration(limits: Limits, *, client_side: bool) -> Configuration:
@@ -61,28 +98,10 @@ def partial_frame(h2: H2Connection) -> bytes | bytearray:
     return h2.incoming_buffer._data
 
 
+def is_in_header_block(h2: H2Connection) -> bool:
+    """Return whether h2 waits for a CONTINUATION frame, so that any other is a connection error."""
+    return bool(h2.incoming_buffer._headers_buffer)
+
+
 def max_inbound_window(h2: H2Connection) -> int:
     return h2._inbound_flow_control_window_manager.max_window_size
-
-
-class _DescriptorPool:
-    """The default descriptor pool, with symbol lookup extended to methods."""
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(descriptor_pool.Default(), name)
-
-    def FindFileContainingSymbol(self, symbol: str) -> Any:
-        try:
-            return descriptor_pool.Default().FindFileContainingSymbol(symbol)
-        except KeyError:
-            return self.FindMethodByName(symbol).containing_service.file
-
-
-def reflection_handlers(service_names: Sequence[str]) -> dict[str, Handler]:
-    """Return the handlers for both versions of gRPC server reflection, by path."""
-    handlers: dict[str, Handler] = {}
-    services: list[Any] = ServerReflection.extend([], pool=_DescriptorPool())
-    for service in services:
-        service._service_names = service_names
-        handlers.update(service.__mapping__())
-    return handlers

@@ -9,11 +9,14 @@ import trio
 from attrs import evolve
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
-from grpclib.health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
 
 from graft.security.roles import CALLERS
 from graft.transport.lineage import Lineage
 from graft.transport.methods import Method
+from graft.transport.standard_protos import HEALTH_PACKAGE, message_class
+
+HealthCheckRequest = message_class(HEALTH_PACKAGE, "HealthCheckRequest")
+HealthCheckResponse = message_class(HEALTH_PACKAGE, "HealthCheckResponse")
 
 SERVING, NOT_SERVING, UNKNOWN = 1, 2, 3  # values of HealthCheckResponse.ServingStatus
 ROUTING_SERVICE = "graft.routing"
@@ -29,7 +32,7 @@ CHECK = Method(
     mutates=False,
     is_incompressible=False,
     is_concurrent=False,
-    package="grpc.health.v1",
+    package=HEALTH_PACKAGE,
 )
 WATCH = evolve(CHECK, name="Watch", server_streaming=True)
 

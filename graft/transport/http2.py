@@ -1,8 +1,8 @@
 """A hardened version of grpclib's HTTP/2 protocol.
 
 It advertises its limits, rate-limits control frames (ping, settings and reset floods are common attacks), and ignores
-events that grpclib does not know. After a graceful GOAWAY, which a proxy sends when it reloads, a
-client lets its open streams finish.
+events that grpclib does not know. After a graceful GOAWAY, which a proxy sends when it reloads, open streams
+finish. A malformed or surplus stream is reset, and counts as a control frame.
 """
 
 from __future__ import annotations
@@ -35,9 +35,10 @@ from h2.stream import StreamState
 
 from graft.transport.alerts import CERTIFICATE_REJECTED, alert_name
 from graft.transport.grpclib_adapter import (
-    ClientConnection,
     GoingAway,
-    UntracedConnection,
+    StreamRejected,
+    TolerantConnection,
+    is_in_header_block,
     make_configuration,
     max_inbound_window,
     partial_frame,
@@ -93,6 +94,13 @@ def response_headers(http_status: int = 200) -> Headers:
     return [(":status", str(http_status)), ("content-type", "application/grpc"), ACCEPT_ENCODING]
 
 
+def _is_control(event: Event) -> bool:
+    """Return whether an event counts towards the flood limit. An empty frame may end a request, once per stream."""
+    if isinstance(event, DataReceived):
+        return not event.data and event.stream_ended is None
+    return isinstance(event, CONTROL_EVENTS)
+
+
 class StreamRefused(ConnectionError):
     """The server has not processed a stream, so its request can be repeated on another connection."""
 
@@ -143,7 +151,7 @@ class GraftProtocol(H2Protocol):
     """An HTTP/2 connection.
 
     Attributes:
-        on_violation: Called with a reason and a message when the peer causes the connection to be closed.
+        on_violation: Called with a reason and a message when the peer causes the connection or a stream to end.
         alert: The peer's last TLS alert, such as `UNKNOWN_CA`.
         certificate_rejection: The peer's reason for rejecting our certificate.
         direct: Data callbacks by stream id. They bypass h2 and grpclib, which are five times slower for small messages.
@@ -175,8 +183,7 @@ class GraftProtocol(H2Protocol):
     def connection_made(self, transport: Any) -> None:
         self.transport = transport
         limits = self.limits
-        h2_class = ClientConnection if self.h2_config.client_side else UntracedConnection
-        h2 = h2_class(config=self.h2_config)
+        h2 = TolerantConnection(config=self.h2_config)
         h2.encoder = CachingEncoder()
         h2.decoder = CachingDecoder()
         h2.local_settings = Settings(
@@ -220,11 +227,14 @@ class GraftProtocol(H2Protocol):
             return self.reject("protocol", f"frame exceeds {MAX_FRAME_BYTES} bytes")
         self.connection.flush()
         for event in events:
-            if isinstance(event, CONTROL_EVENTS) or (isinstance(event, DataReceived) and not event.data):
+            if _is_control(event):
                 self._control_frames += 1
             if isinstance(event, PingAckReceived) and event.ping_data in self._pending_pings:
                 self._pending_pings[event.ping_data].set()
-            if isinstance(event, GoingAway):
+            if isinstance(event, StreamRejected):
+                self.on_violation("protocol", f"reset a stream: {event.text}")
+            # A client's GOAWAY concerns only pushed streams. It closes the connection itself once it has its replies.
+            if isinstance(event, GoingAway) and self.h2_config.client_side:
                 self._drain(event.last_stream_id)
             try:
                 self.processor.process(event)
@@ -264,8 +274,8 @@ class GraftProtocol(H2Protocol):
 
     def _deliver_direct(self, data: bytes) -> bytes:
         """Deliver leading complete DATA frames to `direct` streams, and return the rest for h2 to process in order."""
-        if partial_frame(self.connection.h2):
-            return data  # h2 holds a partial frame
+        if partial_frame(self.connection.h2) or is_in_header_block(self.connection.h2):
+            return data
         offset = 0
         while data[offset + 3 : offset + 5] == PLAIN_DATA:
             id, end = (

@@ -117,9 +117,14 @@ class ServerCall(CallStream):
             return self
         self.reading_since = trio.current_time()
         request = await anext(self, None)
-        self.reading_since = None
         if request is None:
             raise GRPCError(Status.INVALID_ARGUMENT, "the call ended without a request")
+        # The handler must not act before the stream has ended, since the call may still be rejected.
+        if await anext(self, None) is not None:
+            text = "the method takes one request, but the call has more"
+            self.on_malformed(text)
+            raise GRPCError(Status.INVALID_ARGUMENT, text)
+        self.reading_since = None
         return request
 
     # The response

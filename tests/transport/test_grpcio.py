@@ -8,8 +8,8 @@ from typing import Any
 import grpc
 import pytest
 import trio
-from grpclib.health.v1 import health_pb2
-from grpclib.reflection.v1 import reflection_pb2
+from grpc_health.v1 import health_pb2
+from grpc_reflection.v1alpha import reflection_pb2
 
 from graft.security.certs import DevCertificates
 from graft.security.tls import ServerSecurity

@@ -7,7 +7,6 @@ from importlib.metadata import version
 from pathlib import Path
 
 import grpclib.config
-import grpclib.reflection.service
 import h2.connection
 import h2.frame_buffer
 import hyperframe.frame
@@ -19,9 +18,8 @@ ROOT = Path(__file__).parents[2]
 ADAPTER = Path(grpclib_adapter.__file__)
 USED = {
     grpclib.config.Configuration: {"_keepalive_time"},
-    grpclib.reflection.service.ServerReflection: {"_service_names"},
     h2.connection.H2Connection: {"_inbound_flow_control_window_manager", "_receive_frame"},
-    h2.frame_buffer.FrameBuffer: {"_data"},
+    h2.frame_buffer.FrameBuffer: {"_data", "_headers_buffer"},
 }
 UNRELATED = {"super()._wait_readable", "super()._write"}
 
