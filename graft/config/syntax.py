@@ -17,8 +17,9 @@ from collections.abc import Callable, Iterator
 from json.decoder import scanstring  # type: ignore[attr-defined]
 from typing import Any
 
-import tomli
 from attrs import frozen
+
+from graft.toml_parser import TomlError, parse_toml
 
 Path = tuple[str, ...]
 
@@ -75,9 +76,10 @@ def _nests_too_deep(tree: Any) -> bool:
 
 def _parse_toml(text: str) -> ParsedFile:
     try:
-        tree = tomli.loads(text)
-    except tomli.TOMLDecodeError as error:
-        raise ConfigSyntaxError(f"not valid TOML: {error.msg}", error.lineno) from None
+        tree = parse_toml(text)
+    except TomlError as error:
+        hint = f"; {error.hint}" if error.hint else ""
+        raise ConfigSyntaxError(f"not valid TOML: {error.reason}{hint}", error.line) from None
     return ParsedFile(tree, dict(_toml_lines(text.replace("\r\n", "\n").split("\n"))))
 
 
@@ -91,8 +93,8 @@ def _toml_lines(lines: list[str]) -> Iterator[tuple[Path, int]]:
         if number - start > MAX_TOML_LINES:
             continue
         try:
-            tree = tomli.loads("\n".join(lines[start:number]))
-        except tomli.TOMLDecodeError:
+            tree = parse_toml("\n".join(lines[start:number]))
+        except TomlError:
             continue
         for path in _paths(tree):
             if path not in seen:

@@ -149,7 +149,9 @@ def test_duplicate_key_detection_ignores_tomli_wording(text: str, monkeypatch: p
         try:
             return real(text)
         except tomli.TOMLDecodeError as error:
-            raise tomli.TOMLDecodeError("in other words", error.doc, error.pos) from None
+            error.msg = "in other words"
+            error.args = ("in other words (at " + str(error).rpartition(" (at ")[2],)
+            raise
 
     monkeypatch.setattr(tomli, "loads", loads)
     assert message(text).startswith("error[GR002]")

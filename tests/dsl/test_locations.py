@@ -8,6 +8,7 @@ import pytest
 import tomli
 from hypothesis import example
 
+from graft.toml_parser import READS_TOML_1_1
 from graft_dsl.toml.locations import Offset, TomlSource
 from graft_dsl.toml.path_index import PathIndex
 from graft_dsl.toml.syntax import string_offsets
@@ -58,7 +59,8 @@ def test_scalar_span_contains_its_source(text: str) -> None:
     [
         ('"plain"', "plain"),
         ("'lit\\n'", "lit\\n"),
-        ('"a\\tb\\u00e9c\\U0001F600d\\x41"', "a\tbéc\U0001f600dA"),
+        ('"a\\tb\\u00e9c\\U0001F600d"', "a\tbéc\U0001f600d"),
+        pytest.param('"d\\x41e"', "dAe", marks=pytest.mark.skipif(not READS_TOML_1_1, reason="needs TOML 1.1")),
         ('"""\n  two\nlines"""', "  two\nlines"),
         ('"""join \\\n   ed"""', "join ed"),
         ("'''\nx''y'''", "x''y"),

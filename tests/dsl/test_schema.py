@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 import tomli
 
+from graft.toml_parser import READS_TOML_1_1
 from graft_dsl import TEMPLATES, json_schema, reference_page
 from graft_dsl.editor.key_tables import complete
 from graft_dsl.grammar.keys import MODIFIERS, keys_of
@@ -147,6 +148,7 @@ def test_every_object_declares_additional_properties() -> None:
         assert valid(SCHEMA["definitions"]["node"]["properties"][key], value), key
 
 
+@pytest.mark.skipif(not READS_TOML_1_1, reason="a golden file uses TOML 1.1")
 def test_a_real_validator_agrees() -> None:
     jsonschema = pytest.importorskip("jsonschema")
     jsonschema.Draft7Validator.check_schema(SCHEMA)

@@ -10,7 +10,8 @@ CODES: tuple[Code, ...] = (
         "invalid TOML",
         """
         The file has a TOML syntax error at or just before the marked position. Check that strings are quoted, keys are
-        followed by `=`, and each `[table]` header is on its own line.
+        followed by `=`, and each `[table]` header is on its own line. The additions of TOML 1.1, such as a line break
+        in an inline table, need tomli 2.4 or later.
         """,
         """
         [nodes.hello]

@@ -5,8 +5,7 @@ from __future__ import annotations
 import re
 from typing import Any
 
-import tomli
-
+from graft.toml_parser import parse_toml
 from graft_dsl.diagnostics import DiagnosticReport
 from graft_dsl.toml.large_integers import report_large_integers
 from graft_dsl.toml.locations import Offset, TomlSource
@@ -18,7 +17,7 @@ _MAY_BE_LARGE = re.compile(r"[0-9A-Fa-f_]{16}")  # the shortest literal that can
 def parse_document(source: TomlSource, report: DiagnosticReport) -> dict[str, Any] | None:
     """Parse the source, or report an error and return None."""
     try:
-        document = tomli.loads(source.text)
+        document = parse_toml(source.text)
         if source.text.count("=") + source.text.count(",") > MAX_ENTRIES and _has_too_many(document):
             text = f"the file has more than {MAX_ENTRIES:,} keys and items"
             report.error("GR005", text, Offset(0, 1), suggestion="move the data into a file that a step reads")

@@ -5,8 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
-import tomli
-
+from graft.toml_parser import TomlError
 from graft_dsl.diagnostics import At, DiagnosticReport, NoteAt
 from graft_dsl.grammar.foreign_syntax import find_confusable
 from graft_dsl.suggest import quoted
@@ -30,9 +29,9 @@ def report_parse_error(source: TomlSource, report: DiagnosticReport, error: Recu
     """Convert an exception from tomli to diagnostics."""
     if isinstance(error, RecursionError):
         report.error("GR007", "the file is nested too deeply", Offset(*_too_deep(source.text)))
-    elif not isinstance(error, tomli.TOMLDecodeError):
+    elif not isinstance(error, TomlError):
         _report_unreadable_integer(source, report)
-    elif (repeated := source.index.duplicates) and repeated[0][1][0] <= error.pos:  # tomli stops at the first error
+    elif (repeated := source.index.duplicates) and repeated[0][1][0] <= error.offset:  # tomli stops at the first error
         _report_repeated(source, report, repeated)
     else:
         _report_syntax(source, report, error)
@@ -67,21 +66,17 @@ def _report_repeated(
         report.error("GR002", f"duplicate key {quoted('.'.join(map(str, path)))}", Offset(*span), notes=notes)
 
 
-def _report_syntax(source: TomlSource, report: DiagnosticReport, error: tomli.TOMLDecodeError) -> None:
-    message = error.msg[:1].lower() + error.msg[1:]
-    start = min(error.pos, len(source.text))
+def _report_syntax(source: TomlSource, report: DiagnosticReport, error: TomlError) -> None:
+    message = error.reason[:1].lower() + error.reason[1:]
+    start = min(error.offset, len(source.text))
     confusable = find_confusable(source.text, start)
     if confusable is not None and not source.text[start : confusable[2]].strip(" \t"):
         description, hint, at = confusable
         report.error("GR001", f"invalid TOML: found {description}", Offset(at, at + 1), suggestion=hint)
         return
     line = source.text[source.text.rfind("\n", 0, start) + 1 :].partition("\n")[0].strip()
-    report.error(
-        "GR001",
-        f"invalid TOML: {message}",
-        Offset(start, start + 1),
-        suggestion=_value_help(source.text, start) if error.msg == "Invalid value" else _syntax_help(error.msg, line),
-    )
+    advice = _value_help(source.text, start) if error.reason == "Invalid value" else _syntax_help(error.reason, line)
+    report.error("GR001", f"invalid TOML: {message}", Offset(start, start + 1), suggestion=error.hint or advice)
 
 
 def _value_help(text: str, start: int) -> str | None:

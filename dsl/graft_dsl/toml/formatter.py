@@ -10,9 +10,8 @@ The output is parsed and compared with the input, so formatting cannot change a 
 
 from __future__ import annotations
 
-import tomli
-
 from graft.errors import InvalidFlow
+from graft.toml_parser import parse_toml
 from graft_dsl.diagnostics import DiagnosticReport, render
 from graft_dsl.reader.files import normalize_source
 from graft_dsl.toml.document import parse_document
@@ -36,7 +35,7 @@ def format_text(text: str, *, filename: str = "flow.toml") -> str:
         diagnostics = report.diagnostics()
         raise InvalidFlow(render(diagnostics), tuple(diagnostics))
     formatted = _Layout(source.text).document(list(scan(source.text)))
-    assert repr(tomli.loads(formatted)) == repr(document), "formatting changed the document"
+    assert repr(parse_toml(formatted)) == repr(document), "formatting changed the document"
     return formatted
 
 

@@ -13,8 +13,9 @@ import re
 from collections.abc import Iterator
 from typing import Literal
 
-import tomli
 from attrs import define, field
+
+from graft.toml_parser import TomlError, parse_toml
 
 _SPACE = re.compile(r"[ \t]*")
 _TRIVIA = re.compile(r"(?:[ \t\n]++|#[^\n]*+)*+")
@@ -158,8 +159,8 @@ def _name(text: str) -> str:
     if text[0] not in "\"'":
         return text
     try:
-        return next(iter(tomli.loads(f"{text} = 0")))
-    except (tomli.TOMLDecodeError, StopIteration):
+        return next(iter(parse_toml(f"{text} = 0")))
+    except (TomlError, StopIteration):
         return text
 
 

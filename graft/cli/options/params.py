@@ -155,9 +155,9 @@ def read_params_file(
 
 
 def _toml(text: str) -> dict[str, Any]:
-    import tomli
+    from graft.toml_parser import parse_toml
 
-    return tomli.loads(text)
+    return parse_toml(text)
 
 
 def _joined(flag: str, values: Sequence[str]) -> list[Any]:

@@ -141,8 +141,7 @@ def _reject_import(name: str, base: Path) -> NoReturn:
 
 def _flow_file(view: RunView) -> Path | None:
     """Return the file in the run's directory that defines its flow, or None unless there is exactly one."""
-    import tomli
-
+    from graft.toml_parser import parse_toml
     from graft_dsl.grammar.names import flow_name
 
     if not is_directory_base(view.flow_base):
@@ -150,7 +149,7 @@ def _flow_file(view: RunView) -> Path | None:
     matches = []
     for file in sorted(Path(view.flow_base).glob("*.toml"))[:MAX_FLOWS]:
         try:
-            document = tomli.loads(file.read_text("utf-8"))
+            document = parse_toml(file.read_text("utf-8"))
         except (OSError, ValueError):
             continue
         default_name = flow_name(file.stem) if "nodes" in document else None

@@ -11,12 +11,12 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-import tomli
 from attrs import frozen
 
 from graft.errors import UsageError
 from graft.plan.sim_settings import Services
 from graft.programs.tracing import python_target
+from graft.toml_parser import TomlError, parse_toml
 from graft.use_cases.files import read_text
 from graft.use_cases.flows.flow_objects import base_of
 from graft.use_cases.flows.loading import compile_flow
@@ -85,8 +85,8 @@ class AppSettings:
     def _parse(cls, file: str, text: str) -> AppSettings:
         """Split a file into its tables. The compiler checks their keys."""
         try:
-            document = tomli.loads(text)
-        except tomli.TOMLDecodeError as error:
+            document = parse_toml(text)
+        except TomlError as error:
             raise UsageError(f"{file}: {error}") from None
         shared = _without(_table_at(document, *_ROOT), _FLOWS)
         flows = {name: _table_at(document, *_ROOT, _FLOWS, name) for name in _table_at(document, *_ROOT, _FLOWS)}

@@ -7,7 +7,6 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-import tomli
 from attrs import frozen
 
 from graft.errors import UsageError
@@ -16,6 +15,7 @@ from graft.platform.files import read_file
 from graft.programs.flow_files import find_flow
 from graft.programs.tracing import python_target
 from graft.syntax_trees import parse_module
+from graft.toml_parser import parse_toml
 from graft.usercode.importer import source_of
 
 MAX_HOPS: Final = 20  # from one name to the next, since definitions may be circular
@@ -72,7 +72,7 @@ def names_variable(flow: str) -> bool:
 def _read(flow: str, *, is_whole_module: bool) -> Services:
     try:
         if (target := python_target(flow)) is None:
-            declared = tomli.loads(read_file(find_flow(flow)).decode("utf-8-sig")).get("sim", {}).get("services", {})
+            declared = parse_toml(read_file(find_flow(flow)).decode("utf-8-sig")).get("sim", {}).get("services", {})
         else:
             module = _Module.load(target.module, target.base.resolve())
             declared = module.find_services("" if is_whole_module else target.name)

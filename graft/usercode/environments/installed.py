@@ -144,10 +144,10 @@ class Installation:
 
 def read_lock(project: Path) -> dict[str, Any]:
     """Parse a project's lock file. Raises UsageError."""
-    import tomli
+    from graft.toml_parser import parse_toml
 
     try:
-        lock: dict[str, Any] = {"package": []} | tomli.loads((project / LOCK_FILE).read_text("utf-8"))
+        lock: dict[str, Any] = {"package": []} | parse_toml((project / LOCK_FILE).read_text("utf-8"))
         if not all(isinstance(row["name"], str) and isinstance(row["source"], dict) for row in lock["package"]):
             raise ValueError("a package is malformed")
     except (OSError, ValueError, KeyError, TypeError) as error:
