@@ -28,6 +28,7 @@ import click
 import graft
 from graft import errors
 from graft.api import exit_codes as exits
+from graft.apps import lifecycle as attempt_lifecycle
 from graft.cli import app, overview
 from graft.config import LEAVES
 from graft.config.aliases import ALIASES
@@ -669,6 +670,9 @@ PARTS: dict[str, Callable[[], str]] = {
     "roles": roles,
     "room": space_thresholds,
     "settings": settings,
+    "attempt-code-states": lambda: transitions(attempt_lifecycle.CODE),
+    "attempt-delivery-states": lambda: transitions(attempt_lifecycle.DELIVERY),
+    "attempt-report-states": lambda: transitions(attempt_lifecycle.REPORT),
     "run-states": lambda: transitions(lifecycle.RUN),
     "scope-states": lambda: transitions(lifecycle.SCOPE),
     "sim-faults": sim_faults,

@@ -1,10 +1,6 @@
 """The attempts that a worker has received, apart from the stream (`graft.apps.session`) that carries their reports.
 
-An attempt is *running* until its code has ended, and *unsettled* until the cluster has committed or refused its
-outcome. Either may end first: a function can outlast the report of its timeout, and an outcome can wait for a member.
-
-When a stream ends, its unsettled attempts are reclaimed on the next. Those that came without `Terms`, such as the
-functions of flows, are cancelled instead. They count as settled as soon as their outcome is sent.
+This is the driver of `graft.apps.lifecycle`, which makes the decisions.
 """
 
 from __future__ import annotations
@@ -13,7 +9,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final, Protocol
+from typing import Final, Protocol, assert_never
 
 import trio
 from attrs import Factory, define, field
@@ -21,14 +17,14 @@ from msgspec.structs import replace
 
 from graft.apps import logger
 from graft.apps.files import WorkerFiles
+from graft.apps.lifecycle import AttemptLifecycle, Effect, Event
 from graft.ids import KeyParts, StepKey
 from graft.plan import ErrorRecord
-from graft.plan.apps import NO_WORKER, WORKER_LEFT, AppRelease
+from graft.plan.apps import AppRelease
 from graft.plan.artifacts import stored_hashes
 from graft.platform.clocks import boottime
-from graft.statuses import LOST_MEMBER, SUSPENDED
 from graft.transport.channel import PROXY_HINT
-from graft.worker.assignment import Assignment, CacheHit, Outcome
+from graft.worker.assignment import Assignment, CacheHit, Outcome, retries_by_name
 from graft.worker.continuations import Continuations
 from graft.worker.heartbeat import ProgressNote
 from graft.worker.hosts import app_wire, wire
@@ -41,7 +37,8 @@ LARGE_OUTCOME_BYTES: Final = 64 << 10  # a smaller outcome is never blamed for a
 MAX_RESETS: Final = 5  # of streams that carry one outcome; a proxy also resets a stream when its member dies
 
 FENCED: Final = (
-    "The step %s in run %s is cancelled, because it has a pool, a key or an undo, and no member has responded for %g s."
+    "The step %s in run %s is asked to stop, because no member has responded for %g s, and it has a limited pool, an "
+    "undo, or a key such as that of a schedule. If it finishes without noticing, its result still counts."
 )
 RESET: Final = "The stream was reset while it carried the result of the step %s in run %s. Note that %s."
 
@@ -76,8 +73,9 @@ class MemberStream(Protocol):
 
 @define(eq=False)
 class ReceivedAttempt:
-    """An attempt that is running or unsettled."""
+    """An attempt that is running or unsettled, with its files and the reports other than its outcome."""
 
+    lifecycle: AttemptLifecycle
     session: MemberStream | None  # the stream on which a member waits for its outcome
     number: int  # on that stream
     assignment: Assignment
@@ -86,20 +84,12 @@ class ReceivedAttempt:
     large_values: Iterable[str]  # those of them that are values
     started_at: float  # Unix time
     confirmed_at: float = 0.0  # the `MemberStream.confirmed_at` of its previous stream
-    epoch: int = 0  # the number of requests to reclaim it
     resets: int = 0  # the number of streams that were reset while they carried its outcome
-    result: Outcome | None = None  # how its code has ended
-    outcome: Outcome | None = None  # what is reported, which differs if it was given up before that
     outputs: set[str] = Factory(set)  # the hashes of the files that it has stored
     chunks: list[Sequence[bytes]] = Factory(list)  # all that it has emitted, in batches that fit in a message
     progress: ProgressNote | None = None
     on_cache_response: Callable[[CacheHit | None], None] | None = None
     downloading: trio.CancelScope = Factory(trio.CancelScope)
-    is_claiming: bool = False  # it is `once`, and waits for permission to start
-    is_stopping: bool = False  # it was cancelled, for whatever reason
-    is_cancelled: bool = False  # by the member
-    is_refused: bool = False  # no member is going to record `outcome`
-    stop_reason: str = "its worker left"  # if the worker itself has cancelled it
     _lines: deque[bytes] = Factory(deque)  # new lines of its log, which any thread may append to
     _held_log: bytearray = Factory(bytearray)
     _is_discarding_lines: bool = False
@@ -110,55 +100,28 @@ class ReceivedAttempt:
         return self.assignment.key, self.assignment.token
 
     @property
-    def is_once(self) -> bool:
-        return self.assignment.node.effect == "once"
-
-    @property
     def has_large_outcome(self) -> bool:
         """True if it reports a result with files or a large value."""
-        result = self.result
-        if result is None or result is not self.outcome:
+        result = self.lifecycle.result
+        if result is None or self.lifecycle.report != "result":
             return False
         size = sum(len(data) for data in (result.value, result.state, result.adds) if data)
         return bool(self.outputs) or size > LARGE_OUTCOME_BYTES
 
-    def count_reset(self, address: str) -> None:
-        """Count a reset. Replace an outcome that never gets through, since another attempt would fare no better."""
-        assert self.result is not None, "the attempt has no result"
-        step = self.assignment
-        self.resets += 1
-        if self.resets == 1:
-            logger.warning(RESET, step.path, step.run_id, PROXY_HINT)
-        if self.resets < MAX_RESETS:
-            return
-        if self.result.status == "succeeded":
-            title = f"the step finished, but the proxy at {address} refused its result {self.resets} times"
-            error = ErrorRecord("too_large", title, PROXY_HINT, step.path, step.attempt)
-            self.result = Outcome("failed", error=error, is_permanent=True)
-        else:
-            self.result = replace(self.result, value=None, artifacts=None)
-        self.outcome = self.result
-        self.outputs = set()
-
     def late_result(self) -> app_wire.Returned | None:
         """Return the report of a success for a `once` step that has no attempt, if it consists of a small value."""
-        result = self.result
-        if not self.is_once or result is None or result.status != "succeeded" or result.value is None:
+        if (value := self.lifecycle.late_value) is None:
             return None
-        if result.state or result.stored_hashes() or len(result.value) > app_wire.MAX_RETURNED_BYTES:
-            return None
-        return app_wire.Returned(*self.identity, self.assignment.run_id, self.assignment.run_started_ms, result.value)
+        return app_wire.Returned(*self.identity, self.assignment.run_id, self.assignment.run_started_ms, value)
 
-    def lost(self, type: str, title: str) -> Outcome:
-        return Outcome("lost", error=ErrorRecord(type, title, "", self.assignment.path))
-
-    def unstarted(self) -> Outcome:
-        return self.lost(NO_WORKER, "its worker did not start the step")
-
-    def left_behind(self) -> Outcome:
-        if self.is_once:
-            return self.lost(LOST_MEMBER, "its worker left while the step was still running")
-        return self.lost(WORKER_LEFT, "its worker left")
+    def release_code(self) -> None:
+        """Note the files of an attempt whose code has ended, and drop its callbacks."""
+        result = self.lifecycle.result
+        assert result is not None, "the attempt is still running"
+        # The callbacks refer to the attempt. That cycle would leave its values to the app's garbage collector.
+        self.assignment = self.assignment.without_callbacks()
+        payloads = (result.value, result.artifacts, result.state, result.adds)
+        self.outputs = {sha256 for data in payloads if data for sha256 in stored_hashes(data)} - self.inputs
 
     def detach(self) -> None:
         """Stop reporting on the current stream."""
@@ -256,71 +219,105 @@ class WorkerState:
             self.worker.cancel, lambda: int(1000 * boottime()), self._may_continue, is_remote=True
         )
 
+    def handle(self, attempt: ReceivedAttempt, event: Event, outcome: Outcome | None = None) -> None:
+        """Pass an event to an attempt's lifecycle, and carry out its effects."""
+        effects = attempt.lifecycle.handle(event, outcome)
+        self._index(attempt)
+        for effect in effects:
+            self._perform(attempt, effect, outcome)
+
+    def _index(self, attempt: ReceivedAttempt) -> None:
+        """Bring `running`, `unsettled` and `unclaimed` in line with an attempt's lifecycle."""
+        lifecycle = attempt.lifecycle
+        identity = attempt.identity
+        if not lifecycle.is_running and self.running.get(identity) is attempt:
+            del self.running[identity]
+            attempt.release_code()
+            self.changes.unpark_all()
+        if lifecycle.is_unsettled:
+            self.unsettled[identity] = attempt
+        elif self.unsettled.get(identity) is attempt:
+            del self.unsettled[identity]
+            self.changes.unpark_all()
+        if lifecycle.delivery == "detached":
+            self.unclaimed[attempt] = None
+        else:
+            self.unclaimed.pop(attempt, None)
+        if lifecycle.delivery != "attached":
+            attempt.detach()
+
+    def _perform(self, attempt: ReceivedAttempt, effect: Effect, outcome: Outcome | None) -> None:
+        """Carry out an effect. `outcome` is that of the event that has caused it."""
+        session = attempt.session
+        match effect:
+            case "claim":
+                assert session is not None, "the attempt is not attached"
+                session.send(app_wire.Claim(attempt.number))
+            case "start":
+                start = partial(self.worker.start, on_progress=attempt.report_progress)
+                self.continuations.start(start, attempt.assignment, partial(self._on_result, attempt))
+            case "download":
+                assert session is not None, "the attempt is not attached"
+                assert outcome is not None, "the attempt lacks no file"
+                session.download_inputs(attempt, outcome.lacks)
+            case "warn_of_fence":
+                assert attempt.terms is not None, "the attempt has no fence"
+                logger.warning(FENCED, attempt.assignment.path, attempt.assignment.run_id, attempt.terms.fence_seconds)
+            case "fence":
+                is_in_thread = self.worker.set_fence(*attempt.identity, is_fenced=True)
+                if not is_in_thread:
+                    self._perform(attempt, "interrupt", outcome)
+            case "lift_fence":
+                self.worker.set_fence(*attempt.identity, is_fenced=False)
+            case "interrupt":
+                self.worker.keep_result(*attempt.identity)
+                self._perform(attempt, "cancel", outcome)
+            case "cancel":
+                attempt.downloading.cancel()
+                self.continuations.cancel(*attempt.identity)
+            case "send_outcome":
+                assert session is not None, "the attempt is not attached"
+                session.send_outcome(attempt)
+            case "reclaim":
+                self.reclaim()
+            case "remember_end":
+                self.remember_ended(attempt.identity, None)
+            case "remember_result":
+                self.remember_ended(attempt.identity, attempt.late_result())
+            case "report_end":
+                self.report_ended([attempt.identity])
+            case _:
+                assert_never(effect)
+
     # Running
 
-    def start(self, attempt: ReceivedAttempt) -> None:
-        start = partial(self.worker.start, on_progress=attempt.report_progress)
-        self.continuations.start(start, attempt.assignment, partial(self._on_result, attempt))
+    def _on_result(self, attempt: ReceivedAttempt, _: Assignment, result: Outcome) -> None:
+        self.handle(attempt, "finished", result)
 
     def _may_continue(self, call: Assignment) -> bool:
         """Return whether the member that has made a call's offer still waits for its result."""
-        attempt = self.running[call.key, call.token]
-        return attempt.session is not None and not (attempt.epoch or attempt.is_stopping or self.is_leaving)
-
-    def cancel(self, attempt: ReceivedAttempt) -> None:
-        if attempt.result is not None:
-            return
-        if attempt.is_claiming:
-            self.finish(attempt, attempt.unstarted())
-            return
-        attempt.is_stopping = True
-        attempt.downloading.cancel()
-        self.continuations.cancel(*attempt.identity)
+        lifecycle = self.running[call.key, call.token].lifecycle
+        return (
+            lifecycle.code == "running"
+            and lifecycle.delivery == "attached"
+            and not (lifecycle.epoch or self.is_leaving)
+        )
 
     async def fence(self) -> None:
-        """Cancel exclusive attempts before their grace period can have ended.
+        """Stop exclusive attempts before their grace period can have ended.
 
         The worker cannot tell an outage of the cluster from a partition, in which their pools would go to other steps.
         """
         while True:
             await trio.sleep(app_wire.HEARTBEAT_SECONDS)
             for attempt in list(self.running.values()):
-                limit = None if attempt.terms is None else attempt.terms.fence_seconds
-                silence = trio.current_time() - (attempt.session or attempt).confirmed_at
-                if limit is not None and silence >= limit and not attempt.is_stopping:
-                    logger.warning(FENCED, attempt.assignment.path, attempt.assignment.run_id, limit)
-                    attempt.stop_reason = "its worker lost contact with the cluster"
-                    self.cancel(attempt)
-
-    def _on_result(self, attempt: ReceivedAttempt, _: Assignment, result: Outcome) -> None:
-        if not result.lacks:
-            self.finish(attempt, result)
-        elif attempt.session is None:
-            self.finish(attempt, attempt.unstarted())
-        else:
-            attempt.session.download_inputs(attempt, result.lacks)
-
-    def finish(self, attempt: ReceivedAttempt, result: Outcome) -> None:
-        """Handle the end of an attempt's code."""
-        del self.running[attempt.identity]
-        self.changes.unpark_all()
-        is_interrupted = attempt.is_stopping and not attempt.is_cancelled
-        if is_interrupted and result.status == "cancelled" and result.adds is None:
-            result = attempt.lost(WORKER_LEFT, attempt.stop_reason)
-        attempt.is_claiming = False
-        attempt.result = result
-        # The callbacks refer to the attempt. That cycle would leave its values to the app's garbage collector.
-        attempt.assignment = attempt.assignment.without_callbacks()
-        payloads = (result.value, result.artifacts, result.state, result.adds)
-        attempt.outputs = {sha256 for data in payloads if data for sha256 in stored_hashes(data)} - attempt.inputs
-        if attempt.identity in self.unsettled:
-            self.report(attempt, result)
-        else:
-            self._conclude(attempt)
+                if attempt.terms is not None and (limit := attempt.terms.fence_seconds) is not None:
+                    silence = trio.current_time() - (attempt.session or attempt).confirmed_at
+                    self.handle(attempt, "contact_lost" if silence >= limit else "contact_confirmed")
 
     def report_abandoned(self, attempt: ReceivedAttempt, is_running: bool) -> None:
         """Report that a function has outlived its attempt, or has since returned."""
-        report = app_wire.Abandoned(*attempt.identity, attempt.is_once, is_running)
+        report = app_wire.Abandoned(*attempt.identity, attempt.lifecycle.is_once, is_running)
         for session in self.sessions:
             session.send(report)
         if is_running:
@@ -329,72 +326,37 @@ class WorkerState:
             return
         self.abandoned.pop(attempt.identity, None)
         # The end of a `once` function is reported together with its result.
-        if not attempt.is_once:
+        if not attempt.lifecycle.is_once:
             self.remember_ended(attempt.identity, None)
             self.report_ended([attempt.identity])
 
     # Settling
 
-    def report(self, attempt: ReceivedAttempt, outcome: Outcome) -> None:
-        """Send an outcome, or keep it for the next stream. Only the first of an attempt counts."""
-        if attempt.outcome is None:
-            attempt.outcome = outcome
-            if attempt.session is not None:
-                attempt.session.send_outcome(attempt)
-
-    def detach(self, attempt: ReceivedAttempt) -> None:
-        """Handle an unsettled attempt whose stream has ended."""
-        attempt.detach()
-        if attempt.terms is None:
-            self.refuse(attempt)
-            return
-        self.unclaimed[attempt] = None
-        if attempt.is_claiming:
-            self.cancel(attempt)
-
     def reclaim(self) -> None:
         """Ask the newest member, if there is one, for the attempts that have none."""
         if self.sessions:
-            for attempt in self.unclaimed:
+            for attempt in list(self.unclaimed):
+                self.handle(attempt, "reclaim_sent")
                 self.sessions[-1].reclaim(attempt)
-            self.unclaimed.clear()
 
-    def refuse(self, attempt: ReceivedAttempt) -> None:
-        """Cancel an attempt whose outcome will not be recorded."""
-        attempt.is_refused = True
-        attempt.detach()
-        self.settle(attempt)
-        self.cancel(attempt)
-
-    def settle(self, attempt: ReceivedAttempt) -> None:
-        """Stop keeping the outcome of an attempt."""
-        del self.unsettled[attempt.identity]
-        self.changes.unpark_all()
-        if attempt.result is not None:
-            self._conclude(attempt)
-
-    def _conclude(self, attempt: ReceivedAttempt) -> None:
-        """Report the end of a `once` attempt that is neither running nor unsettled."""
-        result = attempt.result
-        assert result is not None, "the attempt is still running"
-        was_reported = attempt.outcome is result and not attempt.is_refused
-        # A suspended attempt only asks for more of its journal, and then starts again.
-        if not attempt.is_once or (was_reported and result.status == SUSPENDED):
+    def count_reset(self, attempt: ReceivedAttempt, address: str) -> None:
+        """Count a reset. Replace an outcome that never gets through, since another attempt would fare no better."""
+        result = attempt.lifecycle.result
+        assert result is not None, "the attempt has no result"
+        step = attempt.assignment
+        attempt.resets += 1
+        if attempt.resets == 1:
+            logger.warning(RESET, step.path, step.run_id, PROXY_HINT)
+        if attempt.resets < MAX_RESETS:
             return
-        is_verdict = result.status in ("succeeded", "failed")
-        late_result = attempt.late_result()
-        if is_verdict and attempt.terms is not None and not (was_reported or attempt.is_refused or late_result):
-            # It was given up, and this outcome needs an attempt to be recorded.
-            attempt.outcome = result
-            self.unsettled[attempt.identity] = attempt
-            self.unclaimed[attempt] = None
-            self.reclaim()
-            return
-        # Every new stream repeats these. After a commit, only a restored store needs to learn of the end.
-        is_committed = was_reported and attempt.terms is not None
-        self.remember_ended(attempt.identity, None if is_committed else late_result)
-        if not (was_reported and is_verdict):
-            self.report_ended([attempt.identity])
+        if result.status == "succeeded":
+            title = f"the step finished, but the proxy at {address} refused its result {attempt.resets} times"
+            error = ErrorRecord("too_large", title, PROXY_HINT, step.path, step.attempt)
+            substitute = Outcome("failed", error=error, is_permanent=not retries_by_name(step.node, error.type))
+        else:
+            substitute = replace(result, value=None, artifacts=None)
+        attempt.outputs = set()
+        self.handle(attempt, "undeliverable", substitute)
 
     def remember_ended(self, identity: Identity, result: app_wire.Returned | None) -> None:
         self.ended[identity] = result

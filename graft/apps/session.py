@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from graft.apps import logger
 from graft.apps.attempts import Identity, ReceivedAttempt, WorkerState
+from graft.apps.lifecycle import AttemptLifecycle, Event
 from graft.errors import GraftError, StorageError, Unreachable
 from graft.plan.apps import NO_WORKER
 from graft.plan.artifacts import stored_hashes
@@ -122,7 +123,8 @@ class WorkerSession:
         """True if a newer stream can take over all the attempts of this one."""
         if not (self.released.is_set() and self._attempts) or self._state.sessions[-1].released.is_set():
             return False
-        return all(attempt.terms is not None and attempt.outcome is None for attempt in self._attempts.values())
+        lifecycles = (attempt.lifecycle for attempt in self._attempts.values())
+        return all(lifecycle.can_reclaim and lifecycle.report == "nothing" for lifecycle in lifecycles)
 
     @property
     def _was_frozen(self) -> bool:
@@ -147,8 +149,8 @@ class WorkerSession:
     def _note_reset(self) -> None:
         """Blame a reset on the first large outcome. A later one may only have met a limit that others had used up."""
         attempt = self._first_large
-        if attempt is not None and attempt.identity in self._state.unsettled:
-            attempt.count_reset(self.address)
+        if attempt is not None and attempt.lifecycle.is_unsettled and attempt.lifecycle.report == "result":
+            self._state.count_reset(attempt, self.address)
 
     def _close(self, reason: str) -> None:
         self.close_reason = self.close_reason or reason
@@ -165,7 +167,7 @@ class WorkerSession:
             # The member may have received outcomes without recording them.
             state.report_ended(state.ended)
         for attempt in (*self._attempts.values(), *self._uncommitted.values(), *self._reclaiming.values()):
-            state.detach(attempt)
+            state.handle(attempt, "disconnected")
         state.reclaim()
         self.registered.set()
         self.released.set()
@@ -176,14 +178,13 @@ class WorkerSession:
             case wire.Start():
                 self._receive(message)
             case wire.Cancel(number) if number in self._attempts:
-                self._attempts[number].is_cancelled = True
-                self._state.cancel(self._attempts[number])
+                self._state.handle(self._attempts[number], "cancelled")
             case app_wire.Terms(number):
                 self._terms[number] = message
             case app_wire.MayContinue(number, offer):
                 self._offers[number] = offer
             case app_wire.Committed(number) if number in self._uncommitted:
-                self._state.settle(self._uncommitted.pop(number))
+                self._state.handle(self._uncommitted.pop(number), "committed")
             case app_wire.Heard(sent_at):
                 self.confirmed_at = sent_at
             case app_wire.Resume(key, token, number, chunks):
@@ -209,9 +210,8 @@ class WorkerSession:
             case app_wire.HandOver():
                 self.released.set()
             case app_wire.Claimed(number):
-                if (attempt := self._attempts.get(number)) is not None and attempt.is_claiming:
-                    attempt.is_claiming = False
-                    self._start_unless_frozen(attempt)
+                if (attempt := self._attempts.get(number)) is not None and attempt.lifecycle.code == "claiming":
+                    self._start_unless_frozen(attempt, "claimed")
             case app_wire.Stored(error):
                 self._stored.send_nowait(error)
             case app_wire.FinishedRuns(runs):
@@ -239,8 +239,7 @@ class WorkerSession:
     def say_goodbye(self) -> None:
         """Give up the attempts that have not ended. The member closes the stream once it has received everything."""
         for attempt in list(self._attempts.values()):
-            attempt.outcome = attempt.left_behind()
-            self._report(attempt, attempt.outcome)
+            self._state.handle(attempt, "left")
         self.send(app_wire.Goodbye())
         self._outbox.close()
 
@@ -252,7 +251,8 @@ class WorkerSession:
         inputs = set(stored_hashes(start.values))
         large_values = value_blobs(start.values)
         terms = self._terms.pop(start.number, None)
-        attempt = ReceivedAttempt(self, start.number, assignment, terms, inputs, large_values, time.time())
+        lifecycle = AttemptLifecycle(assignment.path, assignment.node.effect == "once", can_reclaim=terms is not None)
+        attempt = ReceivedAttempt(lifecycle, self, start.number, assignment, terms, inputs, large_values, time.time())
         attempt.assignment = replace(
             assignment,
             app=state.release,
@@ -262,40 +262,34 @@ class WorkerSession:
             recall=attempt.look_up,
             on_abandoned=partial(state.report_abandoned, attempt),
             offer=self._offers.pop(start.number, None),
-            give_up=partial(state.report, attempt),
+            give_up=partial(state.handle, attempt, "given_up"),
         )
         if attempt.identity in state.running or attempt.identity in state.unsettled:
-            outcome = attempt.lost(NO_WORKER, "its worker was still stopping an earlier attempt")
+            outcome = lifecycle.lost(NO_WORKER, "its worker was still stopping an earlier attempt")
             self.send(wire.Settled(start.number, outcome))
             return
         self._attempts[start.number] = attempt
         state.running[attempt.identity] = attempt
-        state.unsettled[attempt.identity] = attempt
         state.ended.pop(attempt.identity, None)
         if state.is_leaving:
-            state.finish(attempt, attempt.unstarted())
-        elif attempt.is_once:
-            attempt.is_claiming = True
-            self.send(app_wire.Claim(attempt.number))
+            state.handle(attempt, "declined")
         else:
-            self._start_unless_frozen(attempt)
+            self._start_unless_frozen(attempt, "received")
 
-    def _start_unless_frozen(self, attempt: ReceivedAttempt) -> None:
-        if self._was_frozen:
-            self._state.finish(attempt, attempt.unstarted())
-        else:
-            self._state.start(attempt)
+    def _start_unless_frozen(self, attempt: ReceivedAttempt, event: Event) -> None:
+        self._state.handle(attempt, "declined" if self._was_frozen else event)
 
     def send_outcome(self, attempt: ReceivedAttempt) -> None:
         """Send the outcome of an attempt that the member waits for, after its files."""
-        outcome = attempt.outcome
+        lifecycle = attempt.lifecycle
+        outcome = lifecycle.outcome
         assert outcome is not None, "the attempt has no outcome"
-        if outcome.status == SUSPENDED and attempt.epoch:
+        if outcome.status == SUSPENDED and lifecycle.epoch:
             # An inline step needs more of its journal to start, but a member never starts a reclaimed attempt.
-            self._report(attempt, attempt.unstarted())
+            self._report(attempt, lifecycle.unstarted())
         elif not attempt.has_large_outcome:
             self._report(attempt, outcome)
-        elif attempt.outputs or attempt.epoch:
+        elif attempt.outputs or lifecycle.epoch:
             self._spawn(self._send_large, attempt, outcome)
         else:
             self._first_large = self._first_large or attempt
@@ -306,59 +300,55 @@ class WorkerSession:
             self._first_large = self._first_large or attempt
             await self._upload_outputs(attempt, outcome)
             # Those of reclaimed attempts are committed one at a time, in case a proxy refuses them together.
-            while attempt.epoch and attempt.number in self._uncommitted:
+            while attempt.lifecycle.epoch and attempt.number in self._uncommitted:
                 await self._state.changes.park()
 
     def _report(self, attempt: ReceivedAttempt, outcome: Outcome) -> None:
         if self._attempts.pop(attempt.number, None) is None:
             return  # It was given up or refused during its upload.
         attempt.send_log()
-        attempt.detach()
         self._outbox.put(self._receiver.finish(attempt.number, outcome))
-        if attempt.terms is None or outcome.status == SUSPENDED:
-            self._state.settle(attempt)
-        else:
+        self._state.handle(attempt, "sent", outcome)
+        if attempt.lifecycle.delivery == "sent":
             self._uncommitted[attempt.number] = attempt
 
     # Reclaiming
 
     def reclaim(self, attempt: ReceivedAttempt) -> None:
         assert attempt.terms is not None, "the attempt cannot be reclaimed"
-        attempt.epoch += 1
         self._reclaiming[attempt.identity] = attempt
-        self.send(app_wire.Reclaim(*attempt.identity, attempt.terms.origin, attempt.epoch))
+        self.send(app_wire.Reclaim(*attempt.identity, attempt.terms.origin, attempt.lifecycle.epoch))
 
     def _resume(self, attempt: ReceivedAttempt, number: int, recorded_chunks: int) -> None:
         self._attempts[number] = attempt
         attempt.resume(self, number, recorded_chunks)
-        if attempt.outcome is not None:
-            self.send_outcome(attempt)
+        self._state.handle(attempt, "resumed")
 
     def _postpone(self, attempt: ReceivedAttempt) -> None:
         """Reclaim an attempt again with the next heartbeat. A plain result need not wait for a check or a pool."""
-        self._state.unclaimed[attempt] = None
+        self._state.handle(attempt, "postponed")
         if not attempt.chunks and (result := attempt.late_result()) is not None:
             self.send(result)
 
     def _refuse(self, identity: Identity) -> None:
         if identity in self._reclaiming:
-            self._state.refuse(self._reclaiming.pop(identity))
+            self._state.handle(self._reclaiming.pop(identity), "refused")
         elif (attempt := self._state.unsettled.get(identity)) is not None:
             for attempts in (self._attempts, self._uncommitted):
                 if attempts.get(attempt.number) is attempt:
-                    self._state.refuse(attempts.pop(attempt.number))
+                    self._state.handle(attempts.pop(attempt.number), "refused")
 
     # Files
 
     def download_inputs(self, attempt: ReceivedAttempt, missing: str) -> None:
         """Start an attempt again once the file that it lacked is here. None of its code has run."""
         if self._nursery is None:
-            self._state.finish(attempt, attempt.unstarted())
+            self._state.handle(attempt, "declined")
         else:
             self._spawn(self._download_inputs, attempt, missing)
 
     async def _download_inputs(self, attempt: ReceivedAttempt, missing: str) -> None:
-        outcome: Outcome | None = attempt.unstarted()
+        outcome: Outcome | None = attempt.lifecycle.unstarted()
         # A flow's function only passes stored files on.
         others = attempt.large_values if needs_coroutine(attempt.assignment.node) else attempt.inputs
         attempt.inputs.add(missing)
@@ -369,16 +359,14 @@ class WorkerSession:
                 await self._state.files.download(self._channel, missing)
                 await self._prefetch(list(others))
             attempt.downloading = trio.CancelScope()
-            if attempt.is_stopping:
-                outcome = Outcome("cancelled")
-            elif attempt.session is self:
-                self._state.start(attempt)
+            if attempt.session is self:
                 outcome = None
+                self._state.handle(attempt, "downloaded")
         except GraftError as error:
-            outcome = attempt.lost("shortage", f"an input of the step cannot be downloaded: {error.message}")
+            outcome = attempt.lifecycle.lost("shortage", f"an input of the step cannot be downloaded: {error.message}")
         finally:
             if outcome is not None:
-                self._state.finish(attempt, outcome)
+                self._state.handle(attempt, "finished", outcome)
 
     async def _download_cached(self, response: wire.CacheResponse, hashes: list[str]) -> None:
         if (attempt := self._attempts.get(response.number)) is not None:

@@ -28,19 +28,31 @@ from graft.statuses import FINAL, LOST_MEMBER, RECLAIMED
 
 DETACHED: Final = "waiting for its worker to reconnect"
 
+RATE_RECLAIM_RULES: Final = 12
+"""The rules from which a pool with only a rate neither makes an attempt exclusive nor prevents its reclaim."""
+
 # The rejections of `ReclaimAttempt`.
 ENDED: Final = "the attempt has ended"
 NOT_YET: Final = "the attempt cannot be reclaimed yet"
 
 
 def is_exclusive(s: State, step: Step) -> bool:
-    """Return whether a step has a pool, a key or an undo, so that its attempt must not outlast the grace period.
+    """Return whether a step has a limited pool, a key or an undo, so that it must not outlast the grace period.
 
     The keys and undos of its run and of the steps around it count too, since those can finish without the attempt.
     """
-    if s.line_of(step).uses or s.run_of(step).keys:
+    if _uses_limited_pool(s, step) or s.run_of(step).keys:
         return True
     return any(owner.holds_key or s.node_of(owner).undo for owner in (step, *concurrency.ancestors(s, step)))
+
+
+def _uses_limited_pool(s: State, step: Step) -> bool:
+    """Return whether a step uses any pool but those with only a rate, which limit nothing once it has started."""
+    uses = s.line_of(step).uses
+    if s.meta.rules < RATE_RECLAIM_RULES:
+        return bool(uses)
+    found = (pools.find_pool(s, name) for name, _ in uses)
+    return any(pool is None or pool.limit for pool in found)
 
 
 def try_detach(s: State, step: Step, loss: AttemptSettled) -> bool:
@@ -100,12 +112,13 @@ def check(s: State, command: ReclaimAttempt) -> str | None:
         return NOT_YET
     if step.member:
         return None
-    claims = s.line_of(step).uses
     if step.status == "uncertain":
-        has_room = all(pools.has_capacity(s, *claim) for claim in claims)
+        has_room = all(pools.has_capacity(s, *claim) for claim in s.line_of(step).uses)
         return None if has_room and not s.is_open(step) else NOT_YET
+    if _uses_limited_pool(s, step) or step.concurrency_key:
+        return ENDED
     # A `once` step is queued only after a verdict. An upgrade may have changed what any other step is to do.
-    if claims or step.concurrency_key or s.node_of(step).effect == "once" or custody.revision != run.revision:
+    if s.node_of(step).effect == "once" or custody.revision != run.revision:
         return ENDED
     return None if step.lost and (step.status == "queued" or s.is_stranded(step)) else ENDED
 
@@ -154,6 +167,8 @@ def _revive_queued(s: State, step: Step) -> None:
     step.attempt += 1
     step.lost -= 1
     s.move(step, "start", RECLAIMED)
+    # Its pools have only rates, and it paid those when it started.
+    s.pool_ledger.take(s.line_of(step).uses, steps.key_of(step))
 
 
 def _assign(s: State, step: Step, member: Member) -> None:

@@ -82,7 +82,7 @@ class Context:
 
     @property
     def is_stopped(self) -> bool:
-        """True once the step has been cancelled or has timed out.
+        """True once the step has been cancelled or has timed out, or its worker has asked it to stop.
 
         Long-running synchronous functions should poll this and return early. Async functions are cancelled at their
         next checkpoint.

@@ -39,6 +39,10 @@ class StepFailure(Exception):
         self.group: BaseException | None = None  # of that one exception, if the code raised it like this
 
 
+class UnstorableResult(StepFailure):
+    """The step's result cannot be stored. A retry would only repeat its work, so that needs `on` to name the type."""
+
+
 class AttemptLost(StepFailure):
     """The attempt was interrupted by Graft, the machine or a shutdown, and does not count against its retries.
 

@@ -19,7 +19,7 @@ from graft.plan.tags import escape_json, for_validation
 from graft.plan.types import problems
 from graft.values.classes import instance_phrase
 from graft.values.encoding import needs_tags, string_form
-from graft.worker.failures import StepFailure
+from graft.worker.failures import StepFailure, UnstorableResult
 
 EXCERPT_CHARS = 80
 MAX_SEARCHED = 100_000  # containers to search for the invalid part of a result
@@ -69,7 +69,7 @@ def encode_result(value: Any, returns: Any | None, max_bytes: int) -> bytes:
         if type(value) is not str:  # strings can be long and need no checks
             data = data if is_stored else escape_json(_checked_json(value, data))
             if len(data) <= max_bytes and nests_deeper(data, MAX_JSON_DEPTH):
-                raise StepFailure("output_schema", f"the result nests deeper than {MAX_JSON_DEPTH} levels")
+                raise UnstorableResult("output_schema", f"the result nests deeper than {MAX_JSON_DEPTH} levels")
     except StepFailure:
         raise
     except Exception as error:
@@ -91,7 +91,9 @@ def _checked_json(value: Any, data: bytes) -> bytes:
             _in_seconds(msgspec.to_builtins(value, builtin_types=(timedelta,), enc_hook=string_form))
         )
     if b"null" in data and needs_tags(value) and (match := _find(value, _is_not_finite, "", set())):
-        raise StepFailure("output_schema", f"the result{match[0]} is not a finite number, which JSON cannot represent")
+        raise UnstorableResult(
+            "output_schema", f"the result{match[0]} is not a finite number, which JSON cannot represent"
+        )
     return data
 
 
@@ -105,7 +107,7 @@ def _check_keys(value: Any, data: bytes) -> None:
     if match := _find(value, _has_equal_keys, "", set(), containers=True):
         path, table = match
         keys = " and ".join(map(repr, _equal_keys(table)))
-        raise StepFailure(
+        raise UnstorableResult(
             "output_schema",
             f"the result{path} has keys that collide in JSON: {keys}",
             "keys are strings in JSON, so one of the values would be lost; convert the keys to distinct strings",
@@ -129,7 +131,7 @@ def _has_equal_keys(value: Any) -> bool:
 
 def check_size(size: int, max_bytes: int) -> None:
     if size > max_bytes:
-        raise StepFailure(
+        raise UnstorableResult(
             "too_large",
             f"the result is {size} bytes; the limit is {max_bytes}",
             'write it to a file and return the path, or use `output = "file"` for a command or request',
@@ -202,16 +204,16 @@ def _excerpt(data: bytes, position: int) -> str:
 
 def _encoding_failure(value: Any, error: Exception) -> StepFailure:
     if isinstance(error, RecursionError):
-        return StepFailure("output_schema", "the result contains itself or is nested too deeply")
+        return UnstorableResult("output_schema", "the result contains itself or is nested too deeply")
     if match := _find(value, _has_invalid_key, "", set(), containers=True):
         path, table = match
         key = next(item for item in table if _is_unserializable({item: None}))
         title = f"the result{path} has the key {key!r}, {instance_phrase(_type_name(key))}: JSON keys must be strings"
-        return StepFailure("output_schema", title, "convert the keys to strings, or return a list of pairs")
+        return UnstorableResult("output_schema", title, "convert the keys to strings, or return a list of pairs")
     path, culprit = _find(value, _is_unserializable, "", set()) or ("", value)
     kind = _type_name(culprit)
     hint = JSON_HINT if _children(culprit) is None and isinstance(error, TypeError) else str(error)
-    return StepFailure(
+    return UnstorableResult(
         "output_schema",
         f"the result{path} is {UNENCODABLE.get(kind, instance_phrase(kind))} that is not JSON serializable",
         hint,

@@ -125,7 +125,12 @@ async def test_running_steps_survive_more_dropped_connections_than_max_lost(open
         state = site.worker.attachment._state
         for epoch in range(1, 13):
             site.proxy.cut()
-            await until(lambda epoch=epoch: all(one.epoch >= epoch and one.session for one in state.running.values()))
+            attempts = state.running.values()
+            await until(
+                lambda epoch=epoch, attempts=attempts: all(
+                    one.lifecycle.epoch >= epoch and one.session for one in attempts
+                )
+            )
         world.go.set()
         assert [await result_of(site.client, run_id) for run_id in runs] == [1, 1, 1]
         assert world.events.count("start") == 3

@@ -21,7 +21,7 @@ import trio
 from graft.plan import Tree
 from graft.plan.artifacts import below_scratch
 from graft.platform.files import SHORTAGE_ERRNOS, temporary_sibling
-from graft.worker.failures import AttemptLost, StepFailure
+from graft.worker.failures import AttemptLost, StepFailure, UnstorableResult
 
 LOCALE_HINT: Final = "" if sys.getfilesystemencoding() == "utf-8" else "the locale is not UTF-8: set PYTHONUTF8=1"
 CHUNK_BYTES: Final = 1024 * 1024
@@ -189,4 +189,4 @@ class Download:
 
 
 def too_large(name: str) -> StepFailure:
-    return StepFailure("too_large", f"the file {name} exceeds the download limit of {MAX_DOWNLOAD_BYTES} bytes")
+    return UnstorableResult("too_large", f"the file {name} exceeds the download limit of {MAX_DOWNLOAD_BYTES} bytes")

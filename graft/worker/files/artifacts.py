@@ -30,7 +30,7 @@ from graft.plan.artifacts import (
     replace_stored,
     stored_file,
 )
-from graft.worker.failures import AttemptLost, StepFailure
+from graft.worker.failures import AttemptLost, StepFailure, UnstorableResult
 from graft.worker.files.access import AbandonFlag, evaluate_path, in_thread, is_os_safe, read_chunks
 from graft.worker.files.appends import append_predicate
 from graft.worker.files.artifact_patterns import evaluate_pattern
@@ -282,7 +282,7 @@ class StepFiles:
         names = await in_thread(partial(self._matching, key, patterns), AbandonFlag())
         if len(names) > MAX_ARTIFACTS or sum(map(len, names)) > MAX_NAMES:
             title = f"`{key}` matches {len(names)} files; the limit is {MAX_ARTIFACTS}, or fewer with long names"
-            raise StepFailure("too_large", title, "pack them into an archive", is_trusted=True)
+            raise UnstorableResult("too_large", title, "pack them into an archive", is_trusted=True)
         try:
             return await in_thread(partial(self._store_all, names, abandoned := AbandonFlag()), abandoned)
         except OSError as error:

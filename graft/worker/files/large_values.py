@@ -11,7 +11,7 @@ from graft.plan.spilled import INLINE_BYTES, MARK, load, spill, value_blobs
 from graft.storage.blobs import BlobDirectory
 from graft.storage.blobs.payloads import BlobPayloads
 from graft.worker.assignment import Assignment, CacheHit, Outcome
-from graft.worker.failures import AttemptLost, StepFailure
+from graft.worker.failures import AttemptLost, UnstorableResult
 from graft.worker.files.access import AbandonFlag, in_thread
 from graft.worker.files.artifacts import missing_input, storage_failure
 from graft.worker.results import check_size
@@ -59,5 +59,5 @@ class AttemptPayloads(BlobPayloads):
             raise storage_failure(assignment.node, error) from None
         if len(reference) > INLINE_BYTES:
             title = "the result contains too many separately stored arrays, tables or files; the limit is about 10,000"
-            raise StepFailure("too_large", title, "combine them into fewer, larger ones", is_trusted=True)
+            raise UnstorableResult("too_large", title, "combine them into fewer, larger ones", is_trusted=True)
         return replace(outcome, value=reference)

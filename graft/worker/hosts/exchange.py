@@ -179,7 +179,7 @@ class AttemptReceiver:
             return wire.settled_frame(number, outcome)
         except (OverflowError, ValueError, TypeError) as error:
             problem = ErrorRecord("output_schema", f"the outcome of the step cannot be sent: {error}", "")
-            return wire.settled_frame(number, Outcome("failed", error=problem))
+            return wire.settled_frame(number, Outcome("failed", error=problem, is_permanent=True))
 
     def _look_up(self, number: int, key: KeyParts, on_result: Callable[[CacheHit | None], None]) -> None:
         self._lookups[number] = on_result

@@ -34,7 +34,7 @@ from graft.plan.calls import JOURNAL, MAX_CAUSES, Activation, JournalPage, encod
 from graft.usercode.functions import PythonFunction
 from graft.values import CodecError
 from graft.worker.assignment import Outcome
-from graft.worker.failures import YIELD_VARIABLE, AttemptLost, StepFailure, describe_stuck_flow
+from graft.worker.failures import YIELD_VARIABLE, AttemptLost, StepFailure, UnstorableResult, describe_stuck_flow
 from graft.worker.files.artifacts import storage_failure
 from graft.worker.hosts import flow_table
 from graft.worker.logs.tracebacks import is_runtime_frame, log_traceback
@@ -384,7 +384,7 @@ async def _encode_result(attempt: RunningAttempt, host: FlowHost, report: Report
     # The output of a run may be redacted, but a flow would continue with a wrong value.
     _, scope, _ = attempt.assignment.key
     if redacted != data and (restarts or scope != 0):
-        raise StepFailure("output_schema", "the result contains a secret, which cannot be stored")
+        raise UnstorableResult("output_schema", "the result contains a secret, which cannot be stored")
     if redacted != data:
         attempt.warn_of_mask()
     return redacted

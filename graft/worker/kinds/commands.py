@@ -31,7 +31,7 @@ from graft.platform.files import SHORTAGE_ERRNOS, read_file
 from graft.platform.processes import signal_name
 from graft.usercode.import_path import import_variables
 from graft.worker.attempt import EMPTY_TABLE, RunningAttempt
-from graft.worker.failures import AttemptLost, StepFailure, StepSkipped
+from graft.worker.failures import AttemptLost, StepFailure, StepSkipped, UnstorableResult
 from graft.worker.files.access import LOCALE_HINT, evaluate_path, is_os_safe
 from graft.worker.files.file_systems import CHDIR_WRAPPER
 from graft.worker.processes.orphans import kill_strays
@@ -83,7 +83,7 @@ class Capture:
         with self._scope:
             yield
         if self.overflowed:
-            raise StepFailure(
+            raise UnstorableResult(
                 "too_large",
                 f"the command printed more than the limit of {self._max_bytes} bytes, and was stopped",
                 '`output = "none"` only logs the output; for a large result, write a file and use `output = "file"`',
@@ -163,7 +163,7 @@ def read_state_file(path: str) -> Any:
     except OSError as error:
         if error.errno == errno.EFBIG:
             title = f"the command wrote more than {MAX_STATE_BYTES} bytes to ${NAME}"
-            raise StepFailure("too_large", title) from None
+            raise UnstorableResult("too_large", title) from None
         raise StepFailure("output_schema", f"${NAME} cannot be read: {error.strerror}") from None
     return decode_json(data, f"the content of ${NAME}") if data.strip() else {}
 

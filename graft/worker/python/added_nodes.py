@@ -21,7 +21,7 @@ from graft.usercode import Next, NodeResult
 from graft.usercode.signatures import resolved_signature
 from graft.values.encoding import has_part
 from graft.values.hints import is_easily_lost
-from graft.worker.failures import StepFailure
+from graft.worker.failures import StepFailure, UnstorableResult
 from graft.worker.python.typed_values import warn_once
 from graft.worker.results import encode_result
 
@@ -59,7 +59,7 @@ async def encode_added(attempt: RunningAttempt, result: NodeResult[Any]) -> byte
         raise StepFailure("output_schema", f"the added nodes are invalid: {first}", error.message) from None
     if len(data) > MAX_ADDED_BYTES:
         title = f"the added nodes take {len(data)} bytes; the limit is {MAX_ADDED_BYTES}"
-        raise StepFailure("too_large", title, "add fewer nodes at a time")
+        raise UnstorableResult("too_large", title, "add fewer nodes at a time")
     return attempt.mask_value(data, "an added node")
 
 

@@ -42,7 +42,12 @@ class Invocation:
     ) -> None:
         wrapped = WrappedFunction(function, managers, loop)
         self._wrapped = wrapped
+        self._is_async = is_async
         self.call = loop.start(wrapped.run_on_loop) if is_async else start_in_thread(wrapped.run_in_thread)
+
+    def is_in_thread(self) -> bool:
+        """Return whether the function is a `def` that has returned no awaitable, so that `cancel` cannot stop it."""
+        return not self._is_async and self._wrapped.awaiting is None
 
     @property
     def was_interrupted(self) -> bool:

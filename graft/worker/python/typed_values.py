@@ -30,7 +30,7 @@ from graft.values.encoding import JSON_SCALARS, Substitute
 from graft.values.hints import Hinter, is_json, is_lossy
 from graft.values.params import mark_param
 from graft.values.run_time_classes import RunTimeClasses
-from graft.worker.failures import StepFailure
+from graft.worker.failures import StepFailure, UnstorableResult
 from graft.worker.files.artifacts import storage_failure
 from graft.worker.logs.redaction import is_too_short
 from graft.worker.results import StoredValue, encode_result
@@ -60,13 +60,13 @@ async def encode_typed(
         return StoredValue(_with_hints(attempt, form, value, subject, losses))
     if not assignment.may_tag:
         hint = "upgrade every member, so that the cluster supports typed values"
-        raise StepFailure("output_schema", f"{subject} is not JSON serializable", hint)
+        raise UnstorableResult("output_schema", f"{subject} is not JSON serializable", hint)
     mapped = assignment.dataflow.mapped
     encoder = make_encoder(attempt, pickle=pickle)
     try:
         stored = await _in_thread(attempt, lambda: encoder.list_items(encoder.encode(value), mapped))
     except CodecError as error:
-        raise StepFailure("output_schema", f"{subject}{error.path} {error.message}", error.hint or "") from None
+        raise UnstorableResult("output_schema", f"{subject}{error.path} {error.message}", error.hint or "") from None
     except StorageError as error:
         raise storage_failure(assignment.node, error) from None
     if assignment.is_check and ((verdict := view(stored, bool)) is False or verdict is None):  # as from `mask.any()`
@@ -100,7 +100,7 @@ def _with_hints(
             problem = f"{failure.message}, so {receiver} receives its JSON form"
             advice = "convert it before returning it"
             if is_zoned(loss.value):
-                raise StepFailure("output_schema", f"{subject}{loss.path} {failure.message}")
+                raise UnstorableResult("output_schema", f"{subject}{loss.path} {failure.message}")
         warnings.append((loss.path, f"{subject}{loss.path} {problem}; {advice}"))
     if warnings:
         first, text = warnings[0]
@@ -218,7 +218,7 @@ async def encode_exact(attempt: RunningAttempt, value: Any, *, pickle: bool) -> 
     try:
         stored = await _in_thread(attempt, partial(exact_value, value, lambda: encoder))
     except CodecError as error:
-        raise StepFailure("output_schema", f"the result{error.path} {error.message}", error.hint or "") from None
+        raise UnstorableResult("output_schema", f"the result{error.path} {error.message}", error.hint or "") from None
     except StorageError as error:
         raise storage_failure(attempt.assignment.node, error) from None
     _report_warnings(attempt, encoder)
