@@ -39,7 +39,7 @@ def validate_alias(alias: str, run_id: str | None = None) -> str:
     if not RUN_ID.fullmatch(alias):
         raise UsageError(f"{alias[:80]!r} is not a valid alias", hint=_ID_SYNTAX, fields={"alias": _ID_SYNTAX})
     if run_id:
-        hint = "an id names one run forever, and an alias names successive runs, each with a generated id"
+        hint = "an id names one run, and an alias names successive runs, each with a generated id"
         raise UsageError("a run cannot be started with both an id and an alias", hint=hint, fields={"alias": hint})
     return alias
 

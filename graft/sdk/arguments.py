@@ -66,7 +66,7 @@ def run_name(id: object, alias: object, coalesce: object = None) -> RunName:
     if alias is None:
         return RunName(id=None if id is None else str(id))
     if id is not None:
-        hint = "an `id` names one run forever, and an `alias` names successive runs, each with a generated id"
+        hint = "an `id` names one run, and an `alias` names successive runs, each with a generated id"
         raise UsageError("`id` and `alias` are mutually exclusive", hint=hint)
     return RunName(alias=validate_alias(str(alias)))
 

@@ -111,7 +111,8 @@ def run(
         flow: A function decorated with `flow`, or a target of `graft run`: `"etl.toml"`, `"etl.py:load"` or the name
             of a deployed flow.
         params: Values for the flow's params.
-        id: The id of the run. Repeating it resumes that run, or returns its result if it has finished.
+        id: The id of the run. Repeating it resumes that run, or returns its result if it has finished. Once
+            retention has removed the run, its id starts a new one.
         alias: A name that successive runs share, instead of `id`. If the newest run with it is unfinished, that run is
             used, and resumed if it was interrupted. Otherwise a run with a generated id is started.
         priority: From -100 to 100. Runs with a higher one get free slots first. Defaults to 0, or in a flow to that

@@ -295,5 +295,5 @@ def test_an_unknown_option_of_using_lists_those_of_a_start(option):
     def remind():
         pass
 
-    with pytest.raises(TypeError, match=f"unknown option `{option}`; a start takes alias, connection, delay, id,"):
+    with pytest.raises(TypeError, match=f"unknown option `{option}`; a start takes alias, coalesce, connection,"):
         remind.using(**{option: 1})

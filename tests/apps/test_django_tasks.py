@@ -106,10 +106,14 @@ TESTS = """
             with transaction.atomic():
                 run = echo.enqueue(value)
                 aliased = echo.using(alias="latest").enqueue(2)
+                shared = [echo.using(coalesce="a", delay="1h").enqueue(3) for _ in range(2)]
+                self.assertEqual([handle.created for handle in (run, *shared)], [None] * 3)
                 value.append(2)
                 self.assertRaisesRegex(UsageError, "only when that commits", run.result)
                 self.assertRaises(UnknownRun, graft.get_run, run.id)
             self.assertEqual(run.result(), [1])
+            self.assertEqual([handle.status() for handle in shared], ["queued"] * 2)
+            self.assertEqual([handle.created for handle in (run, *shared)], [True, True, False])
             self.assertEqual(graft.get_run(aliased.id).result(), 2)
 
         def test_a_savepoint_that_rolls_back_starts_nothing(self):

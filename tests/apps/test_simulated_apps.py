@@ -46,6 +46,11 @@ async def cart() -> list[str]:
     return [await graft.signal("item"), await graft.signal("item")]
 
 
+@app.flow
+async def coalescer() -> list[bool | None]:
+    return [(await double.using(coalesce="one", delay="1h").aenqueue(Decimal(1))).created for _ in range(2)]
+
+
 def test_a_background_task_can_be_played():
     assert play(double, params={"amount": "1.10"}, real=True).result() == Decimal("2.20")
 
@@ -66,6 +71,26 @@ def test_a_start_by_name_or_alias_finds_its_run():
 
     (other,) = play(caller, real=True, mock={caller: starts}).others
     assert (other.alias, other.result()) == ("one", 2)
+
+
+def test_starts_with_a_coalesce_key_share_a_run_that_has_not_begun():
+    def starts():
+        runs = [double.using(coalesce="one").enqueue(Decimal(1)) for _ in range(2)]
+        assert [(run.id, run.created) for run in runs] == [(runs[0].id, True), (runs[0].id, False)]
+        with pytest.raises(RunConflict):
+            double.using(coalesce="one").enqueue(Decimal(2))
+
+    def enqueues_itself(amount):
+        created.append(len(created) < 2 and double.using(coalesce="one").enqueue(amount).created)
+        return amount
+
+    created = []
+    others = play(caller, real=True, mock={caller: starts, double: enqueues_itself}).others
+    assert (len(others), created) == (3, [True, True, False])
+
+
+def test_a_simulated_flow_can_coalesce():
+    assert play(coalescer, real=True).result() == [True, False]
 
 
 @pytest.mark.parametrize("name", [{"id": "ann"}, {"alias": "ann"}])

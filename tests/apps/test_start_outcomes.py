@@ -11,9 +11,11 @@ from attrs import evolve
 
 import graft
 from graft.api.starts import Start
-from graft.errors import RunConflict, UsageError
+from graft.errors import Rejected, RunConflict, UsageError
 from graft.sdk.calls import _SessionProxy
 from graft.sdk.outbox.payloads import Payload, encode_payload
+from graft.service import starts as service_starts
+from graft.statuses import HOLDS_END
 from graft.usercode import start_warnings
 from tests.apps.attached import open_standalone
 from tests.support.engines import flow, task
@@ -171,6 +173,18 @@ def test_coalesce_queues_one_successor_behind_a_begun_run(warnings):
     assert not warnings()
 
 
+@pytest.mark.slow
+def test_a_successor_does_not_overlap_the_thread_of_a_cancelled_run(warnings):
+    first = begin(coalesce="doc")
+    second = sync.using(coalesce="doc").enqueue(7)
+    first.cancel()
+    until_sync(lambda: any(event.reason == HOLDS_END for event in first.events()))
+    assert second.status() == "queued"
+    world.may_end.set()
+    assert second.result() == 2
+    assert first.status() == "cancelled"
+
+
 def test_a_task_can_enqueue_itself_with_coalesce(warnings):
     poll.using(coalesce="news").enqueue("coalesce")
     app.advance("1h")
@@ -224,3 +238,15 @@ async def test_a_client_learns_the_outcome_in_calls_and_streams(tmp_path):
         assert [outcome.created for outcome in outcomes] == [True, True, False, None]
         first, second = [await submit(evolve(start, coalesce="k")) for _ in range(2)]
         assert (first.created, second.created, second.run_id) == (True, False, first.run_id)
+
+        await member.client.cancel("r")
+        await member.client.remove(["r"])
+        assert (await submit(evolve(start, run_id="r", nonce=2))).created, "an id ends with its run"
+
+
+async def test_a_member_refuses_coalesce_until_the_cluster_version_supports_it(tmp_path, monkeypatch):
+    start = Start(flow(task("work")), base=tmp_path, coalesce="k")
+    async with open_standalone(tmp_path) as member:
+        monkeypatch.setattr(service_starts, "COALESCE_SINCE", member.engine.host.driver.version + 1)
+        with pytest.raises(Rejected, match="version"):
+            await member.client.submit_start(start)

@@ -148,13 +148,13 @@ class Busy:
     async def retry(self, attempt: Any) -> None:
         await attempt(self, 0)
 
-    async def call(self, service: str, method: str, request: pb.StartRequest, *, timeout: float) -> None:  # noqa: ASYNC109
+    async def call(self, service: str, method: str, request: pb.StartRequest, *, timeout: float) -> pb.StartReply:  # noqa: ASYNC109
         with trio.move_on_after(timeout):
             if request.run_id == "stuck":
                 await trio.sleep_forever()
             async with self._turn:
                 await trio.sleep(2)
-                return
+                return pb.StartReply(run_id=request.run_id)
         raise Unreachable("no response", address="a:1")
 
 

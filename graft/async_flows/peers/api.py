@@ -223,7 +223,7 @@ def _refuse_options(options: dict[str, Any]) -> None:
 def _address(id: object, alias: object) -> dict[str, str]:
     """Return the argument that names a run, if there is one. Raises UsageError."""
     if id is not None and alias is not None:
-        hint = "an `id` names one run forever, and an `alias` the newest of several"
+        hint = "an `id` names one run, and an `alias` the newest of several"
         raise UsageError("`id` and `alias` are mutually exclusive", hint=hint)
     for key, value in (("id", id), ("alias", alias)):
         if value is not None:
