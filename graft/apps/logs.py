@@ -73,11 +73,21 @@ def copy_records(guest: object) -> Iterator[None]:
             logging.setLogRecordFactory(current.previous)
 
 
-async def log_warning(attempt: RunningAttempt) -> None:
-    """Log an attempt's first warning, if it has one. An app prints no summary of a run, which would show it."""
-    if not attempt.warning:
-        return
-    fields = {"run_id": attempt.assignment.run_id, "step": attempt.assignment.path, "title": attempt.warning}
+async def log_warnings(attempt: RunningAttempt, warned_sites: set[str]) -> None:
+    """Log an attempt's first warning, and those about lines of code that are not in `warned_sites` yet.
+
+    An app prints no summary of a run, which would show them.
+    """
+    if attempt.warning:
+        await _log_warning(attempt, attempt.warning)
+    for site, text in list(attempt.site_warnings.items()):
+        if site not in warned_sites:
+            warned_sites.add(site)
+            await _log_warning(attempt, text)
+
+
+async def _log_warning(attempt: RunningAttempt, text: str) -> None:
+    fields = {"run_id": attempt.assignment.run_id, "step": attempt.assignment.path, "title": text}
     message = "The step %(step)s of run %(run_id)s has a warning: %(title)s"
     # A handler may block or fail. The warning is also in the step's log.
     with suppress(Exception):

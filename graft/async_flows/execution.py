@@ -262,6 +262,7 @@ class Execution:
 
         Its `finally` blocks run, and their output is discarded. A step that they await does not start: it blocks, and
         is cancelled in the next round (`FlowRun.drain`). A coroutine that outlasts all rounds is never freed.
+        Their own effects are refused, as `graft.async_flows.guards` describes.
         """
         self.loop.is_draining = True
         self.loop.services.set_replaying(True)

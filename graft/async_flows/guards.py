@@ -1,21 +1,32 @@
-"""Refusal of what a flow's function cannot do, because a replay would do it again or differently.
+"""Detection of the effects of a flow's function, which a replay would repeat.
 
-An audit hook observes the calls themselves, so it does not matter which library makes them. Imports and log handlers
-are exempt: neither affects the flow's result. Files and clocks are left to the replay check and the simulator.
-Calls that raise no audit event are guarded by `graft.worker.python.connection_guards`.
+An audit hook observes the calls themselves, so it does not matter which library makes them. Calls that raise no audit
+event are observed by `graft.worker.python.connection_guards`. Reading files and clocks is left to the replay check and
+the simulator. What an effect leads to is decided by the first of these rules that applies:
+
+* It is ignored if an import, a log handler, the garbage collector or Graft itself has caused it.
+* While the coroutine is being unloaded, it is refused, because the run is only waiting. The exception is a coroutine
+  that has had an effect before: its `finally` block may release a lock that its replay acquires again.
+* It fails a flow that `is_guarded`, if it is in `_FORBIDDEN`.
+* It gets a warning. Such flows work in released versions, so they must continue to.
+
+Python calls the hook for the events of all threads, including one for each call of `id`, and cannot remove it. So it is
+installed only when a flow's function first runs, and it begins with one lookup in a set.
 
 Python only warns of a coroutine that is never awaited. In a flow, that skips steps or makes a condition true.
 """
 
 from __future__ import annotations
 
+import asyncio
+import os
 import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from functools import cache
 from types import CoroutineType, FrameType
-from typing import Any, Final, NoReturn
+from typing import Any, Final
 
 from graft.async_flows import interpreter
 from graft.async_flows.loop import IN_A_TASK, FlowLoop
@@ -37,7 +48,36 @@ _FORBIDDEN: Final = {
     **dict.fromkeys(("subprocess.Popen", "os.system", "os.exec", "os.fork", "os.posix_spawn"), "start a subprocess"),
     **dict.fromkeys(("graft.start_thread", "_thread.start_new_thread"), "start a thread"),
 }
-_LOGS: Final = "graft.worker.logs."  # which starts a thread when something asks for the descriptor of the output
+_TOLERATED: Final = {
+    **dict.fromkeys(
+        (
+            "open",
+            "os.chmod",
+            "os.chown",
+            "os.link",
+            "os.mkdir",
+            "os.remove",
+            "os.removexattr",
+            "os.rename",
+            "os.rmdir",
+            "os.setxattr",
+            "os.symlink",
+            "os.truncate",
+            "os.utime",
+        ),
+        "change a file",
+    ),
+    **dict.fromkeys(("os.kill", "os.killpg"), "signal a process"),
+    "_thread.start_joinable_thread": "start a thread",
+}
+_WATCHED: Final = frozenset(_FORBIDDEN | _TOLERATED)
+_WRITING_FLAGS: Final = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
+_OUTPUT_DEVICES: Final = (os.devnull, "/dev/stdout", "/dev/stderr", "/dev/tty")
+
+_LOGGING_MODULES: Final = ("logging", "loguru._handler")
+_LOGS: Final = "graft.worker.logs."  # which opens the log, and starts a thread if something asks for its descriptor
+# These replace `open` and `os.open`. They are in `_LOGS`, but act for their caller.
+_OPEN_WRAPPERS: Final = ("_DuplicatingOpen.", "_without_terminal.")
 
 
 class _Guarded(threading.local):
@@ -56,13 +96,17 @@ _thread: Final = _Guarded()
 def _install() -> None:
     sys.addaudithook(_audit)
     interpreter.watch_collections()
+
+
+@cache
+def _intercept_unawaited() -> None:
     interpreter.intercept_unawaited(_report_unawaited)
 
 
 def _report_unawaited(coroutine: CoroutineType[Any, Any, Any]) -> bool:
     """Pass a dropped coroutine to the flow that has created it. Return False if it may not be the running flow's."""
     loop = _thread.loop
-    if loop is None or interpreter.is_collecting() or not coroutine.cr_origin:
+    if loop is None or not loop.is_guarded or interpreter.is_collecting() or not coroutine.cr_origin:
         return False
     file, number, _ = coroutine.cr_origin[0]
     if line := project_line(file, number):
@@ -70,21 +114,49 @@ def _report_unawaited(coroutine: CoroutineType[Any, Any, Any]) -> bool:
     return True
 
 
-def _audit(event: str, args: tuple[object, ...]) -> None:
-    if event in _FORBIDDEN and _thread.loop is not None and not _is_exempt(sys._getframe(1)):
-        refuse(_FORBIDDEN[event])
+def _audit(event: str, args: tuple[Any, ...]) -> None:
+    if event in _WATCHED and _thread.loop is not None:
+        _observe(_thread.loop, event, args)
 
 
-def refuse(action: str) -> NoReturn:
-    """Fail the flow whose function is running on this thread."""
-    assert _thread.loop is not None
-    _thread.loop.refuse(f"an async flow cannot {action}", IN_A_TASK)
+def _observe(loop: FlowLoop, event: str, args: tuple[Any, ...]) -> None:
+    if _is_harmless(event, args) or _is_exempt(sys._getframe(1)):
+        return
+    is_forbidden = loop.is_guarded and event in _FORBIDDEN
+    # The garbage collector may be removing a temporary file that some step has dropped.
+    if is_forbidden or not interpreter.is_collecting():
+        _handle_effect(loop, _FORBIDDEN.get(event) or _TOLERATED[event], is_forbidden=is_forbidden)
+
+
+def _is_harmless(event: str, args: tuple[Any, ...]) -> bool:
+    """Return whether an event only reads or prints, or asks whether a process exists."""
+    if event == "open":
+        file, _, flags = args
+        return not flags & _WRITING_FLAGS or isinstance(file, int) or os.fsdecode(file) in _OUTPUT_DEVICES
+    return event in ("os.kill", "os.killpg") and args[1] == 0
+
+
+def _handle_effect(loop: FlowLoop, action: str, *, is_forbidden: bool) -> None:
+    if loop.is_draining and not loop.has_effects:
+        # A step that is awaited now raises the same. An `except Exception` would report it, or try again for ever.
+        raise asyncio.CancelledError
+    if is_forbidden:
+        loop.refuse(f"an async flow cannot {action}", IN_A_TASK)
+    if not loop.is_draining:
+        loop.has_effects = True
+        loop.warn_of_effect(action)
+
+
+def report_connection_use(action: str) -> None:
+    """Handle an effect through a connection. The caller has checked `guards_connections`."""
+    loop = _thread.loop
+    assert loop is not None
+    _handle_effect(loop, action, is_forbidden=loop.is_guarded and loop.history_version > 0)
 
 
 def guards_connections() -> bool:
-    """Return whether the caller is a flow's function that must not use connections, not even open ones."""
-    loop = _thread.loop
-    if loop is None or loop.history_version == 0:
+    """Return whether the caller is a flow's function, for which using even an open connection is an effect."""
+    if _thread.loop is None:
         return False
     # The garbage collector may be closing a connection that some step has dropped.
     return not (interpreter.is_collecting() or _is_exempt(sys._getframe(1)))
@@ -97,10 +169,16 @@ def call_when_lifted(callback: Callable[[], None]) -> None:
 
 
 def _is_exempt(frame: FrameType | None) -> bool:
-    """Return whether an import or a log handler is among the callers, up to the flow's loop."""
+    """Return whether an import, a log handler or the like is among the callers, up to the flow's loop."""
     while frame is not None and frame.f_code is not FlowLoop.run_once.__code__:
+        code = frame.f_code
         module = frame.f_globals.get("__name__", "")
-        if frame.f_code.co_filename.startswith("<frozen importlib") or module == "logging" or module.startswith(_LOGS):
+        if code.co_filename.startswith("<frozen importlib") or module in _LOGGING_MODULES:
+            return True
+        if module.startswith(_LOGS) and not code.co_qualname.startswith(_OPEN_WRAPPERS):
+            return True
+        if module == "tempfile" and code.co_name == "_get_default_tempdir":
+            # The first `gettempdir` of a process tests the directory by writing to it.
             return True
         frame = frame.f_back
     return False
@@ -108,12 +186,11 @@ def _is_exempt(frame: FrameType | None) -> bool:
 
 def guarding(loop: FlowLoop | None) -> AbstractContextManager[None]:
     """Apply the guards to this thread on behalf of a flow's loop, or with None, lift them."""
-    if loop is not None and loop.is_guarded:
+    if loop is not None:
         _install()
-        return _switch_guards(loop)
-    if _thread.loop is not None:
-        return _switch_guards(None)
-    return nullcontext()
+    elif _thread.loop is None:
+        return nullcontext()
+    return _switch_guards(loop)
 
 
 @contextmanager
@@ -122,7 +199,9 @@ def _switch_guards(loop: FlowLoop | None) -> Iterator[None]:
     outer_callbacks = _thread.callbacks
     # With this setting of the thread, a coroutine has `cr_origin`: the line that has created it.
     depth = sys.get_coroutine_origin_tracking_depth()
-    sys.set_coroutine_origin_tracking_depth(depth or 1)
+    if loop is not None and loop.is_guarded:
+        _intercept_unawaited()
+        sys.set_coroutine_origin_tracking_depth(depth or 1)
     _thread.loop = loop
     try:
         with ExitStack() as callbacks:

@@ -194,8 +194,11 @@ class FlowLoop(_AbstractLoop):
         # The coroutine is being unwound to free it. No call starts any more, and none has to be stopped first.
         self.is_draining = False
 
-        # The guards apply to its code (`graft.async_flows.guards`). An app enables them only in tests and checks.
+        # Some effects of its code fail the flow (`graft.async_flows.guards`). An app sets it only in tests and checks.
         self.is_guarded = True
+
+        # Its code has had an effect, so it may have more while it is unwound.
+        self.has_effects = False
 
         # The number of requests so far to cancel a task or a scope.
         self.cancellations = 0
@@ -244,6 +247,10 @@ class FlowLoop(_AbstractLoop):
 
     def refuse(self, problem: str, hint: str) -> NoReturn:
         """Fail the flow, whether or not it catches the exception that this raises."""
+        raise NotImplementedError
+
+    def warn_of_effect(self, action: str) -> None:
+        """Warn that the running line of user code does something that each replay repeats."""
         raise NotImplementedError
 
     # Running

@@ -91,3 +91,6 @@ class Services(Protocol):
 
     def warn(self, text: str) -> None:
         """Write a warning to the flow's log, unless its output is being discarded."""
+
+    def warn_about_site(self, site: str, text: str) -> None:
+        """Like `warn`, but only once for a `site`, which names a kind of problem and its line."""

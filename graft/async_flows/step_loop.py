@@ -23,7 +23,7 @@ import msgspec
 from graft.async_flows import interpreter
 from graft.async_flows.exceptions import FlowError
 from graft.async_flows.guards import guarding
-from graft.async_flows.loop import FlowLoop, Task
+from graft.async_flows.loop import IN_A_TASK, FlowLoop, Task
 from graft.async_flows.outbox import Outbox
 from graft.async_flows.parking import ParkingObserver
 from graft.async_flows.pending import CallOutcome, LoopTimer, PendingCall, Sleep, StepCall
@@ -177,6 +177,13 @@ class StepLoop(FlowLoop):
         error = FlowError(f"{self.user_line()}: {problem}", hint=hint)
         self.fail(error)
         raise error
+
+    def warn_of_effect(self, action: str) -> None:
+        line = self.user_line()
+        reason = "each replay repeats that, and from then on its cleanup has effects whenever a waiting run is unloaded"
+        text = f"{line}: an async flow should not {action}: {reason}; {IN_A_TASK}"
+        with self.serving():
+            self.services.warn_about_site(f"effect at {line}", text)
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         # Only a failed callback has a handle. The other reports come from the garbage collector, at any time.

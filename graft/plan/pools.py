@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Collection
 from hashlib import blake2b
 from typing import Any, Literal
 
@@ -14,6 +15,9 @@ from graft.plan.trees import Tree
 
 CLUSTER_PREFIX = "cluster."
 """The name prefix of cluster-wide pools."""
+
+TYPE_POOL = "type:"
+"""What follows `CLUSTER_PREFIX` in the name of a pool that enforces a limit by node type."""
 
 SHARED_PREFIX = "shared."
 """The prefix with which a plan names a pool that the flows of a namespace share. A flow's source cannot contain it."""
@@ -63,6 +67,18 @@ class Concurrency:
 def has_prefix(name: str, prefix: str) -> bool:
     """Return whether a pool's name has a scope's prefix, and is not that of a flow with a name such as `cluster.x`."""
     return name.startswith(prefix) and "/" not in name
+
+
+def describe_undeclared_pool(user: str, pool: str, existing: Collection[str]) -> str:
+    """Return the warning for a cluster pool that is not among `existing`, or "" if it is or no other one is either."""
+    cluster_pools = (name for name in existing if has_prefix(name, CLUSTER_PREFIX))
+    declared = sorted(name for name in cluster_pools if not name.startswith(CLUSTER_PREFIX + TYPE_POOL))
+    if pool in existing or not declared:
+        return ""
+    return (
+        f"{user} uses the pool `{pool}`, which is not declared and so has no limit; "
+        f"use one of the declared pools ({', '.join(declared)}), or add it to the setting `engine.pools`"
+    )
 
 
 def parse_rate(text: str) -> tuple[int, int]:

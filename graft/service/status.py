@@ -61,6 +61,7 @@ async def cluster_status(host: Host, space: SpaceMonitor, *, cluster: str, has_q
     """Build the member's status. `has_quorum` is true if it has recently heard from a majority."""
     usage = await trio.to_thread.run_sync(space.usage)
     raft = host.driver.status()  # after the last checkpoint, so that `applied` matches `state_hash`
+    pool_warnings = host.orchestrator.assigner.undeclared_pools.warnings(host.engine.state)
     return ClusterStatus(
         cluster=cluster,
         member=raft.id,
@@ -79,5 +80,5 @@ async def cluster_status(host: Host, space: SpaceMonitor, *, cluster: str, has_q
         graft_version=__version__,
         live_runs=count_unfinished(host.engine.state),
         metrics=collect_metrics(host).summarize(),
-        warnings=(*space.warnings(), *warnings(host.driver)),
+        warnings=(*space.warnings(), *warnings(host.driver), *pool_warnings),
     )

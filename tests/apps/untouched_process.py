@@ -44,7 +44,8 @@ def state():
         "environment": dict(os.environ),
         "import hooks": [*sys.meta_path, *sys.path_hooks],
         "import path": list(sys.path),
-        "gc": (gc.get_threshold(), list(gc.callbacks), gc.get_freeze_count()),
+        "gc": (gc.get_threshold(), gc.get_freeze_count()),
+        "gc callbacks": list(gc.callbacks),
         "limits": resource.getrlimit(resource.RLIMIT_NOFILE),
         "logging": (list(logging.root.handlers), logging.root.level),
         "random": random.getstate(),
@@ -98,8 +99,16 @@ async def order(cart: Cart):
     return await deliver(await pack(cart))
 
 
+@app.flow
+def without_function():
+    return ship(Cart())
+
+
 async def main():
     async with app:
+        assert await graft.arun(without_function) == Cart()
+        compare()
+        print("changed before an async flow:", sorted(changed))
         assert await graft.arun(order, {"cart": Cart(2)}) == Cart(2)
 
 

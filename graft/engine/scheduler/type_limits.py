@@ -15,24 +15,23 @@ from graft.engine.graph import QueueLine
 from graft.engine.records import Pool
 from graft.plan import DeclaredPool, Node
 from graft.plan.actions import PythonAction
-from graft.plan.pools import CLUSTER_PREFIX
+from graft.plan.pools import CLUSTER_PREFIX, TYPE_POOL
 
 SINCE: Final = 11  # the cluster version; older releases would ignore the pools and diverge
-_TYPE: Final = "type:"
 _ANY: Final = "*"
-_PREFIX: Final = CLUSTER_PREFIX + _TYPE
+_PREFIX: Final = CLUSTER_PREFIX + TYPE_POOL
 
 
 def type_pools(limits: Mapping[str, int], default: int) -> tuple[DeclaredPool, ...]:
     """Return the cluster-wide pools that enforce `limits`. A `default` of 0 leaves other types unlimited."""
     return tuple(
-        DeclaredPool(_TYPE + name, limit) for name, limit in sorted({**limits, _ANY: default}.items()) if limit
+        DeclaredPool(TYPE_POOL + name, limit) for name, limit in sorted({**limits, _ANY: default}.items()) if limit
     )
 
 
 def supported_pools(pools: Iterable[DeclaredPool], version: int) -> tuple[DeclaredPool, ...]:
     """Return the cluster-wide pools that every member enforces at a cluster version."""
-    return tuple(pool for pool in pools if version >= SINCE or not pool.name.startswith(_TYPE))
+    return tuple(pool for pool in pools if version >= SINCE or not pool.name.startswith(TYPE_POOL))
 
 
 def has_type_pools(pools: Mapping[str, Pool]) -> bool:

@@ -1,8 +1,8 @@
 """Guards for the connections that an async flow's function could use without an audit event.
 
 Sending on an open socket raises none, and nor does a driver that is written in C. Like the other guards (see
-`graft.async_flows.guards`), these affect only the thread of a flow's function. Older histories are exempt, because
-their functions may have made these calls, and must make them again to replay.
+`graft.async_flows.guards`), these affect only the thread of a flow's function. Older histories only get a warning,
+because their functions may have made these calls, and must make them again to replay.
 
 SQLite is a file, so it may be read like one. Only writing is refused, since each replay would repeat it.
 """
@@ -17,7 +17,7 @@ from contextlib import suppress
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
-from graft.async_flows.guards import USE_NETWORK, call_when_lifted, guards_connections, refuse
+from graft.async_flows.guards import USE_NETWORK, call_when_lifted, guards_connections, report_connection_use
 from graft.worker.python.import_hooks import when_imported
 
 
@@ -38,7 +38,7 @@ def _guard_sending(cls: type[socket.socket], name: str) -> None:
     @functools.wraps(original)
     def send(sock: socket.socket, /, *args: Any, **kwargs: Any) -> Any:
         if guards_connections() and _is_connection(sock):
-            refuse(USE_NETWORK)
+            report_connection_use(USE_NETWORK)
         return original(sock, *args, **kwargs)
 
     setattr(cls, name, send)
@@ -60,7 +60,7 @@ def _refusing(function: Callable[..., Any]) -> Callable[..., Any]:
     @functools.wraps(function)
     def call(*args: Any, **kwargs: Any) -> Any:
         if guards_connections():
-            refuse(USE_NETWORK)
+            report_connection_use(USE_NETWORK)
         return function(*args, **kwargs)
 
     return call
@@ -86,7 +86,7 @@ def _patch_sqlite(module: Any) -> None:
     def authorize(action: int, table: str | None, _column: object, schema: str | None, _trigger: object) -> int:
         # Statements that change nothing, such as CREATE TABLE IF NOT EXISTS, also report a change of the schema.
         if action in updates and schema == "main" and table != "sqlite_master" and guards_connections():
-            refuse("modify a database")  # SQLite takes the exception for a denial
+            report_connection_use("modify a database")  # SQLite takes an exception for a denial
         return int(module.SQLITE_OK)
 
     def remove_authorizer(connection: Any) -> None:

@@ -88,6 +88,9 @@ class FlowHost(Services):
         # The warnings about steps that it has written, so that a loop does not repeat them.
         self._warned: set[str] = set()
 
+        # The warnings about lines of its code, by their site. This includes those that a replay has not logged again.
+        self._site_warnings: dict[str, str] = {}
+
         # The decoders of the current attempt, by whether they load pickles.
         self._decoders: dict[bool, Decoder] = {}
 
@@ -122,7 +125,11 @@ class FlowHost(Services):
 
     def activate(self, attempt: RunningAttempt, page: JournalPage) -> Report:
         with self._acting_for(attempt):
-            return self.execution.activate(page)
+            report = self.execution.activate(page)
+            if report.status != "suspended" and self._site_warnings and not self.release:
+                # Only a warning of the last activation appears in the run's summary.
+                attempt.add_to_summary(next(iter(self._site_warnings.values())))
+            return report
 
     def find_closure(self, attempt: RunningAttempt, page: JournalPage) -> Closure | Activation | None:
         _, _, ordinal = attempt.assignment.key
@@ -310,3 +317,9 @@ class FlowHost(Services):
     def warn(self, text: str) -> None:
         if not self.step.is_muted and self.attempt is not None:
             self.attempt.warn(text)
+
+    def warn_about_site(self, site: str, text: str) -> None:
+        if site not in self._site_warnings:
+            self._site_warnings[site] = text
+            if not self.step.is_muted and self.attempt is not None:
+                self.attempt.warn_about_site(f"{self._flow.function.__module__}: {site}", text)

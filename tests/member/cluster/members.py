@@ -25,6 +25,7 @@ from graft.member.cluster.lease_times import LeaseTimes
 from graft.member.cluster.member import ClusterMember
 from graft.member.cluster.shared_files import SharedFiles
 from graft.member.cluster.standby import Standbys
+from graft.plan import DeclaredPool
 from graft.raft.driver import Founding
 from graft.service.maintenance.blob_collector import FileCollector
 from graft.statuses import FINAL
@@ -81,6 +82,7 @@ class Node:
             ),
             self.capacity,
             times=self.cluster.times,
+            pools=self.cluster.pools,
             strict=True,
         )
         self.cluster.network.join(self.id, self.member.receive)
@@ -161,6 +163,7 @@ class Cluster:
         self.files: Path | None = None  # parent of the members' file directories
         self.shared: ObjectBlobs | None = None  # shared file storage
         self.told: list[str] = []  # operator log messages
+        self.pools: tuple[DeclaredPool, ...] = ()
         self.founders = tuple(raft.RaftMember(id, n + 1, "voter") for n, id in enumerate(ids))
         self.nodes = {founder.id: Node(self, founder.id) for founder in self.founders}
 

@@ -153,9 +153,12 @@ def _preview(request: Deploy, contents: BundleContents, location: Location) -> _
 
 
 async def _for_cluster(service: Service, request: Deploy, contents: BundleContents) -> tuple[Deploy, BundleContents]:
-    """Remove the features that the cluster's version lacks, with a warning."""
+    """Remove the features that the cluster's version lacks, with a warning. Also warn of the pools that it lacks."""
+    from graft.use_cases.flows.cluster_pools import undeclared_pool_warnings
     from graft.use_cases.flows.validated_params import plan_for_cluster
 
+    for text in await undeclared_pool_warnings(service, request.plan):
+        warn(text)
     request = evolve(request, plan=await plan_for_cluster(service, request.plan, warn))
     if not (service.is_remote and any(file.is_directory for file in contents.files)):
         return request, contents

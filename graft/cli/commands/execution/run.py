@@ -34,6 +34,7 @@ from graft.plan.validators import has_validators
 from graft.platform.wall_clock import now_ms
 from graft.use_cases.data_directory import check_id
 from graft.use_cases.flows.bundles import prepare_base
+from graft.use_cases.flows.cluster_pools import undeclared_pool_warnings
 from graft.use_cases.flows.executors import EXECUTOR_VARIABLE, choose_executor, with_run_executor
 from graft.use_cases.flows.loading import short_secret_warnings
 from graft.use_cases.interrupts import Interrupts
@@ -452,6 +453,8 @@ def _start(
         if is_reused:  # The owner has changed since. Starting again could create the next run.
             return True
         await _check_anchors(engine, selection)
+        for text in await undeclared_pool_warnings(engine, plan):
+            warn(text)
         if has_validators(plan) and selection is None and not options["deployed"]:
             from graft.use_cases.flows.validated_params import plan_for_cluster
 

@@ -25,6 +25,7 @@ from graft.plan.calls import (
 )
 from graft.plan.computed_limits import timeout_of
 from graft.plan.defaults import with_changed_fields
+from graft.plan.misspellings import find_misspelling_by_type
 from graft.plan.tags import escape_input, for_validation
 from graft.plan.types import problems, render_type
 
@@ -137,8 +138,13 @@ def check_signal(plan: Plan, name: str, value: Any) -> None:
 
 
 def check_data(node: Node, signal: str, value: Any) -> None:
-    """Raise UsageError if `value` does not match the node's `returns`."""
-    if node.returns is not None and (errors := problems(node.returns, value)):
+    """Raise UsageError if `value` does not match the node's `returns`, or has a misspelled key."""
+    if node.returns is None:
+        return
+    errors = problems(node.returns, value)
+    if not errors and (misspelling := find_misspelling_by_type(node.returns, value)):
+        errors = [str(misspelling)]
+    if errors:
         hint = f"{node.name} expects {render_type(node.returns)}"
         noun = "request" if signal.startswith(REQUEST_PREFIX) else "signal"
         raise UsageError(f"invalid data for {noun} {signal.removeprefix(REQUEST_PREFIX)}: {errors[0]}", hint=hint)

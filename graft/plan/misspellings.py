@@ -1,0 +1,75 @@
+"""Keys of a message that resemble a field which it omits, and which would silently get its default.
+
+A message may have unknown keys, because its sender may be newer than the flow, or another company's webhook. So only a
+key that equals an omitted field apart from case, `_` and `-` is refused. `graft.usercode.message_keys` applies the same
+rule to Python classes, whose aliases a plan's type does not show.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+from typing import Any, Final, NamedTuple
+
+from graft.plan.types import Type, head, problems
+
+MAX_KEY: Final = 80  # characters that are compared and shown
+MIN_SIMILARITY: Final = 0.75  # as `difflib` measures it
+
+
+class Misspelling(NamedTuple):
+    """An unknown key, with the path that leads to it, and the omitted field that it resembles."""
+
+    path: str
+    field: str
+    # The two differ only in case, `_` and `-`.
+    is_certain: bool
+
+    def __str__(self) -> str:
+        return f"unknown field `{self.path}`; did you mean `{self.field}`?"
+
+
+def key_path(path: str, key: str) -> str:
+    return f"{path}.{key[:MAX_KEY]}" if path else key[:MAX_KEY]
+
+
+def compare_keys(unknown: Iterable[str], omitted: Collection[str], path: str) -> Iterator[Misspelling]:
+    """Yield the unknown keys of one record that resemble one of its omitted fields."""
+    from difflib import get_close_matches  # Most programs never get here.
+
+    fields = {_normalize(name): name for name in omitted}
+    for key in unknown if fields else ():
+        normalized = _normalize(key)
+        if normalized in fields:
+            yield Misspelling(key_path(path, key), fields[normalized], is_certain=True)
+        elif matches := get_close_matches(normalized[:MAX_KEY], fields, 1, MIN_SIMILARITY):
+            yield Misspelling(key_path(path, key), fields[matches[0]], is_certain=False)
+
+
+def _normalize(name: str) -> str:
+    return name.casefold().replace("_", "").replace("-", "")
+
+
+def find_misspelling_by_type(type_: Type, value: Any, path: str = "") -> Misspelling | None:
+    """Return the first certain misspelling in a value that matches a type, or None."""
+    if isinstance(type_, str) or not isinstance(value, (dict, list)):
+        return None
+    parts: Iterable[tuple[Type, Any, str]] = ()
+    match head(type_):
+        case "optional":
+            parts = [(type_[1], value, path)]
+        case "union":
+            members = (member for member in type_[1:] if not problems(member, value))
+            found = [find_misspelling_by_type(member, value, path) for member in members]
+            return found[0] if found and all(found) else None
+        case "list" if isinstance(value, list):
+            parts = ((type_[1], item, f"{path}[{index}]") for index, item in enumerate(value))
+        case "table" if isinstance(value, dict):
+            parts = ((type_[1], item, key_path(path, key)) for key, item in value.items())
+        case "record" if isinstance(value, dict):
+            fields = dict(type_[1])
+            omitted = {_normalize(name): name for name in fields if name not in value}
+            for key in value if omitted else ():
+                if key not in fields and _normalize(key) in omitted:
+                    return Misspelling(key_path(path, key), omitted[_normalize(key)], is_certain=True)
+            parts = ((fields[key], item, key_path(path, key)) for key, item in value.items() if key in fields)
+    return next(filter(None, (find_misspelling_by_type(*part) for part in parts)), None)

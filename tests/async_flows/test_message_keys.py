@@ -1,0 +1,163 @@
+"""Messages with a misspelled key, whose field would silently get its default."""
+
+from dataclasses import dataclass, field
+from typing import Literal, NotRequired, TypedDict
+
+import msgspec
+import pydantic
+import pytest
+from pydantic.alias_generators import to_camel
+
+import graft
+from graft import flow, signal
+from graft.async_flows import events
+from graft.errors import UsageError
+from graft.plan.misspellings import find_misspelling_by_type
+from graft.usercode.message_keys import find_misspellings
+from graft.usercode.typed_arguments import convert_result
+from graft.values import Decoder
+from tests.async_flows.sites import eviction, local, probe, steady_clock  # noqa: F401
+from tests.async_flows.tasks import gated
+from tests.async_flows.test_effects import warnings  # noqa: F401
+from tests.async_flows.test_interaction import ask
+
+# ruff: noqa: F811
+
+
+@dataclass(frozen=True)
+class Refund:
+    cents: int = 0
+    dry_run: bool = False
+
+
+class Table(TypedDict):
+    dry_run: NotRequired[bool]
+
+
+class Renamed(msgspec.Struct, rename="camel"):
+    dry_run: bool = False
+
+
+class Model(pydantic.BaseModel):
+    dry_run: bool = False
+    refund: Refund | None = None
+
+
+class Camel(Model):
+    model_config = pydantic.ConfigDict(alias_generator=to_camel)
+
+
+class Lenient(Model):
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def accept_old_name(cls, data):
+        return {"dry_run": data["dryrun"]}
+
+
+@dataclass
+class Batch:
+    kind: Literal["batch"]
+    refunds: list[Refund] = field(default_factory=list)
+
+
+@dataclass
+class Other:
+    kind: Literal["other"]
+    dryrun: bool = False
+
+
+@pytest.mark.parametrize(
+    ("kind", "payload", "expected"),
+    [
+        (Refund, {"Dry-Run": True}, [("Dry-Run", "dry_run", True)]),
+        (Refund, {"dry_rn": True}, [("dry_rn", "dry_run", False)]),
+        (Refund, {"livemode": True}, []),
+        (Refund, {"dryrun": True, "dry_run": True}, []),
+        (Table, {"dryrun": True}, [("dryrun", "dry_run", True)]),
+        (Renamed, {"dry_run": True}, [("dry_run", "dryRun", True)]),
+        (Renamed, {"dryRun": True}, []),
+        (Model, {"dryRun": True}, [("dryRun", "dry_run", True)]),
+        (Model, {"refund": {"dryrun": True}}, [("refund.dryrun", "dry_run", True)]),
+        (Camel, {"dryRun": True, "refund": {"dryRun": True}}, []),
+        (Camel, {"dryrun": True}, [("dryrun", "dryRun", True)]),
+        (Lenient, {"dryrun": True}, []),
+        (pydantic.RootModel[list[Model]], [{"dryrun": True}], [("[0].dryrun", "dry_run", True)]),
+        (dict[str, Refund | None], {"a": None, "b": {"dryrun": True}}, [("b.dryrun", "dry_run", True)]),
+        (frozenset[Refund], [{"dryrun": True}], [("[0].dryrun", "dry_run", True)]),
+        (Batch | Other, {"kind": "batch", "refunds": [{"dryrun": True}]}, [("refunds[0].dryrun", "dry_run", True)]),
+        (Batch | Other, {"kind": "other", "dryrun": True}, []),
+        (dict, {"dryrun": True}, []),
+    ],
+)
+def test_keys_that_resemble_an_omitted_field(kind, payload, expected):
+    assert list(find_misspellings(kind, payload, convert_result(kind, payload, Decoder()))) == expected
+
+
+def test_the_type_in_a_plan_shows_misspellings_too():
+    refund = ("record", (("cents", "int"), ("dry_run", ("optional", "bool"))))
+    batch = ("table", ("list", ("optional", refund)))
+    assert find_misspelling_by_type(batch, {"a": [None, {"cents": 1, "dryRun": True}]}).path == "a[1].dryRun"
+    assert find_misspelling_by_type(refund, {"cents": 1, "dry_rn": True}) is None
+    either = ("union", refund, ("record", (("dryrun", "bool"),)))
+    assert find_misspelling_by_type(either, {"cents": 1, "dryrun": True}) is None
+
+
+@flow
+async def refunds(kind: str):
+    await gated("busy")
+    returns = {"dataclass": Refund, "model": Model, "table": Table}[kind]
+    received = await signal("refund", returns=returns)
+    await signal("end")
+    return received.get("dry_run", False) if kind == "table" else received.dry_run
+
+
+@pytest.mark.parametrize("kind", ["dataclass", "model", "table"])
+@pytest.mark.parametrize("is_early", [False, True])
+async def test_a_misspelled_signal_is_refused_also_in_a_replay(local, kind, is_early):
+    await local.start(refunds, kind=kind)
+    if is_early:
+        await local.runs.signal("r", "refund", {"dryrun": True})
+        probe.open("busy")
+        assert "did you mean `dry_run`?" in (await local.reach("refund", "skipped")).reason
+    else:
+        probe.open("busy")
+        await local.reach("refund")
+        with pytest.raises(UsageError, match=r"unknown field `dryrun`; did you mean `dry_run`\?"):
+            await local.runs.signal("r", "refund", {"dryrun": True})
+    await local.runs.signal("r", "refund", {"dry_run": True, "livemode": True})
+    await local.reach("end")
+    await local.crash()
+    await local.runs.signal("r", "end", None)
+    assert await local.result() is True
+
+
+async def test_a_misspelled_signal_that_was_accepted_replays_unchanged(local, monkeypatch):
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr(events, "find_misspellings", lambda *arguments: ())
+        await local.start(refunds, kind="table")
+        await local.runs.signal("r", "refund", {"dryrun": True})
+        probe.open("busy")
+        await local.reach("end")
+    await local.crash()
+    await local.runs.signal("r", "end", None)
+    assert await local.result() is False
+
+
+@flow
+async def serves():
+    seen = []
+    async for request in graft.requests("refund", Model):
+        seen.append(request.data.dry_run)
+        await request.reply(seen)
+
+
+async def test_a_misspelled_request_is_refused_and_a_resemblance_gets_one_warning(local, eviction, warnings):
+    await local.start(serves)
+    assert await ask(local, "refund", {"dry_rn": True}, "1") == [False]
+    with pytest.raises(UsageError, match=r"unknown field `dryrun`; did you mean `dry_run`\?"):
+        await ask(local, "refund", {"dryrun": True}, "2")
+    await local.crash()
+    assert await ask(local, "refund", {"dry_run": True}, "3") == [False, True]
+    (warning,) = warnings
+    assert "test_message_keys.py:" in warning
+    assert "unknown field `dry_rn`; did you mean `dry_run`?" in warning
