@@ -14,7 +14,7 @@ from graft.formatting import join_names
 from graft.plan import Plan
 from graft.plan.undo_blocks import undone_path
 from graft.service.queries.result_use import expected_result, readers
-from graft.statuses import FINAL, INTERRUPTED
+from graft.statuses import FINAL, INTERRUPTED, WARNING_PREFIX
 from graft.use_cases.analysis.outline import block_of, node_at, plan_path, run_nodes
 from graft.use_cases.analysis.retry_preview import parked_steps
 from graft.use_cases.analysis.run_tree import RunTree
@@ -110,6 +110,15 @@ async def resolve_step(
         await engine.submit(Resume(run_id))
     answer = _answer(had_effect)
     await engine.submit(Resolve(run_id, path=path, answer=answer, reason=reason, result=result or ""))
+
+
+async def conversion_warning(source: RunReader, run_id: str, path: str) -> str:
+    """Return the warning with which a step's latest resolution was recorded, or ""."""
+    # The events of a single step end with its final status, which precedes the resolution of a finished step.
+    events = await source.events(run_id)
+    reasons = [event.reason for event in events if event.path == path and event.what in ("answered", "succeeded")]
+    _, prefix, text = "".join(reasons[-1:]).partition(WARNING_PREFIX)
+    return prefix + text
 
 
 async def find_stale_steps(

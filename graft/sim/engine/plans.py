@@ -318,6 +318,8 @@ class _PlanGenerator:
             retry = options["retry"]
             options |= {"effect": "once", "retry": None if retry is None else _for_once(retry)}
             options["check"] = self._inner("check") if self.has("check") else None
+            if retry is None and options["check"] is not None and self.rng.chance(400):
+                options["retry"] = Retry(initial_ms=100)
         if self.has("undo") and not is_final:
             options["undo"] = self._inner("undo")
         elif "effect" not in options and self.has("cache"):

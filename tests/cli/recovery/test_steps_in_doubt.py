@@ -135,6 +135,20 @@ def test_a_confirmed_effect_is_reported_until_the_flow_gets_its_result(graft, ru
     assert (graft("inbox").out, Path("ledger").read_text()) == ("", "pay\n")
 
 
+def test_resolving_a_finished_step_reports_a_result_that_cannot_be_converted(graft, run):
+    Path("opaque.py").write_text(
+        "import threading, graft\n"
+        "@graft.task(effect='once')\n"
+        "async def pay() -> threading.Event:\n"
+        "    raise TimeoutError\n"
+        "@graft.flow\n"
+        "async def order():\n"
+        "    await pay()\n"
+    )
+    assert graft("run", "opaque.py", "--id", "r").code == 1
+    assert "JSON cannot express" in graft("resolve", "r/pay", "--did", "--result", "1").err
+
+
 def test_a_definite_failure_of_a_cancelled_item_needs_no_resolution(graft, run):
     run("declined", 1)
     preview = graft("retry", "r", "--plan").err

@@ -25,6 +25,7 @@ from graft.use_cases.cooperation.related_runs import RelatedRuns
 from graft.use_cases.interrupts import Interrupts
 from graft.use_cases.location import Location
 from graft.use_cases.recovery import (
+    conversion_warning,
     preview_resolution,
     resolve_step,
 )
@@ -307,6 +308,9 @@ def resolve(
                 await resolve_step(engine, run_id, path, had_effect=did, result=result, reason=reason)
                 verbosity.announce([intention])  # only now, because the engine may reject it
                 if warning:
+                    note(warning)
+                # Otherwise the progress of the run shows it.
+                if did and (has_finished or no_wait) and (warning := await conversion_warning(engine, run_id, path)):
                     note(warning)
                 if has_finished:
                     return exit_codes.SUCCEEDED
