@@ -178,6 +178,14 @@ async def offload(ctx) -> None:
 @app.flow
 async def offloaded() -> None:
     await offload()
+
+@app.task
+def outlast(ctx) -> int:
+    from graft.worker.python.current_step import running_step
+    note(ctx.run_id)
+    while not running_step().is_abandoned:  # Reading `ctx.is_stopped` would count as seeing the stop.
+        time.sleep(0.02)
+    return os.getpid()
 """
 
 
@@ -350,6 +358,15 @@ def test_a_signal_to_all_processes_drains_the_children(site):
     assert not site.leftovers(run)
     site.work()
     assert run.result() == child
+
+
+def test_a_task_that_finishes_without_seeing_the_end_of_a_drain_counts(site):
+    site.write("jobs.py", JOBS.replace("drain=600", "drain=0"))
+    site.work("--processes", "1")
+    run = site.submit_and_wait_for_task("outlast")
+    os.kill(site.parent.pid, signal.SIGTERM)
+    assert site.parent.end() == 0
+    assert run.status() == "succeeded"
 
 
 @pytest.mark.release

@@ -102,6 +102,13 @@ class Ledger:
         """Return the receipt of a run's first execution that has taken effect."""
         return next((execution.receipt for execution in self.executions[run_id] if execution.ending in FINISHED), None)
 
+    def with_successors(self, run_ids: set[str]) -> set[str]:
+        """Add the runs that have not begun, and wait for one of these because they share its coalescing key."""
+        coalescing = [start for start in self.starts if "coalesce" in start.options]
+        keys = {start.options["coalesce"] for start in coalescing if start.run_id in run_ids}
+        successors = {start.run_id for start in coalescing if start.options["coalesce"] in keys}
+        return run_ids | {run_id for run_id in successors if not self.executions[run_id]}
+
     def check_starts(self, statuses: Mapping[str, str], results: Mapping[str, Any], listed: set[str]) -> None:
         """Check that no start was dropped, given each run's status and result, and the runs that are in the inbox."""
         for start in self.starts:

@@ -25,11 +25,11 @@ from tests.promises.world import AppProcess, World, open_world
 
 # The durations lie on both sides of Graft's limits: 3 s after a closed stream, 10 s to a fence, and 15 s of grace.
 TASK_SECONDS = (0.0, 0.5, 2.5, 7.0, 13.0, 18.0, 24.0, 33.0)
-FAULT_SECONDS = (0.5, 2.0, 5.0, 9.0, 12.0, 17.0, 26.0)
+FAULT_SECONDS = (0.5, 2.0, 5.0, 9.0, 12.0, 12.0, 17.0, 17.0, 26.0)
 PAUSE_SECONDS = (0.0, 0.0, 0.001, 0.06, 0.5, 2.0, 6.0)
 DRAIN_SECONDS = (0.0, 2.0, 10.0, 20.0)
 ENDINGS = ("value",) * 6 + ("error", "unstorable")
-QUEUES = ((), (), ("default",), ("mail",))
+QUEUES = ((), (), (), (), ("default",), ("mail",))
 ACTIONS = 20
 RESEND_SECONDS = 2.0
 CALM_POLL_SECONDS = 10.0
@@ -64,7 +64,9 @@ class History:
             self._operate,
         ]
         # Each seed has only some kinds of fault, since one kind can hide the bugs that another would show.
-        faults = rng.sample(faults, rng.randint(1, 5))
+        faults = rng.sample(faults, rng.choice((1, 1, 2, 3, 5)))
+        if rng.random() < 0.5:
+            faults.append(self._interrupt_server)
         for _ in range(rng.randint(1, 3)):
             self._add_worker()
         await trio.sleep(1)
@@ -75,6 +77,8 @@ class History:
         await trio.sleep(max(FAULT_SECONDS) + 1)
         # Sometimes no worker is left for a queue, whose runs must then be in the inbox.
         self._world.start_worker(f"r{self._release}", rng.choice(((), (), (), ("default",))))
+        if rng.random() < 0.5:
+            self._request(self._resolve_doubts)
 
     # Callers and operators
 
@@ -133,7 +137,10 @@ class History:
         self._request(self._resolve_doubts)
 
     async def _cancel_or_retry(self, run_id: str, service: LocalService) -> None:
-        if (await service.summary(run_id)).status in ENDED:
+        status = (await service.summary(run_id)).status
+        if status == "succeeded":
+            return
+        if status in ENDED:
             self._ledger.note(f"an operator retries {run_id}")
             self._ledger.requested_reruns[run_id].append(now())
             await service.submit(operations.Retry(run_id))
@@ -224,7 +231,7 @@ async def check_when_calm(world: World) -> None:
         await trio.sleep(CALM_POLL_SECONDS)
         run_ids = sorted({start.run_id for start in ledger.starts})
         statuses = {run_id: (await service.summary(run_id)).status for run_id in run_ids}
-        listed = {item.run_id for item in await service.inbox()}
+        listed = ledger.with_successors({item.run_id for item in await service.inbox()})
         is_settled = all(status in ENDED or run_id in listed for run_id, status in statuses.items())
         executions = [execution for executions in ledger.executions.values() for execution in executions]
         is_idle = len(ledger.history) == length and all(one.ending or one.worker.is_gone for one in executions)

@@ -49,7 +49,7 @@ STAGES = [
         f"{PYTHON} -m tests.sim.sweep --core 100 --full 5 --budget 4 {SWEEP}",
         (*PRODUCT, "examples", "tests/sim/sweep.py"),
     ),
-    Stage("sim-apps", f"{PYTHON} -m tests.promises --seeds 100:400 --budget 120", (*PRODUCT, "tests/promises")),
+    Stage("sim-apps", f"{PYTHON} -m tests.promises --seeds 0:300 --budget 120", (*PRODUCT, "tests/promises")),
     Stage("python-3.13", f"{NOX} pythons-3.13", (*PRODUCT, "tests")),
     Stage("lowest", f"{NOX} smoke_lowest", (*PRODUCT, "tests/transport", "tests/repository/test_pythons.py")),
 ]
