@@ -167,7 +167,7 @@ STREAM_BUGS: Final[tuple[Bug, ...]] = (
         "38",
         "a partitioned worker keeps running a step that holds a mutex",
         "reclaims:is_exclusive",
-        "s.line_of(step).uses",
+        "_uses_limited_pool(s, step)",
         "False",
     ),
     _bug(
