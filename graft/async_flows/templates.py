@@ -84,6 +84,9 @@ class AppCode(Hashable, Protocol):
     def resolve(self, target: str) -> PythonFunction:
         """Return the function that has a name. Raises TargetProblem."""
 
+    def resolve_action(self, action: PythonAction, node: Node) -> PythonFunction:
+        """Return the function of a node's action. Raises TargetProblem."""
+
     def find(self, target: str) -> object:
         """Return the object that has a name. Raises TargetProblem."""
 

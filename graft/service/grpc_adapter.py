@@ -199,7 +199,10 @@ class _StartHandlers:
         )
         start = with_queueing(start, Queueing(request.priority, request.tenant, request.delay_ms, request.due_wall))
         outcome = await service.submit_start(start, None if has_validators(start.plan) else request.plan_hash or None)
-        return pb.StartReply(run_id=outcome.run_id, created=outcome.created, found_begun_task=outcome.found_begun_task)
+        reply = pb.StartReply(run_id=outcome.run_id, found_begun_task=outcome.found_begun_task)
+        if outcome.created is not None:
+            reply.created = outcome.created
+        return reply
 
     async def start_in_stream(self, service: LocalService, request: pb.StartRequest) -> pb.StartReply:
         """Return an error in the reply, so that it does not end the stream."""

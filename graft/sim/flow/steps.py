@@ -614,9 +614,10 @@ class MockWorker:
         # A DAG can be simulated without its modules. An unknown or ambiguous class then matches only by its name.
         classes = classes_named(attempt.error.removeprefix("python."))
         candidates = set(map(classes_of, classes))
-        error = evolve(outcome.error, classes=candidates.pop()) if len(candidates) == 1 else outcome.error
+        if len(candidates) == 1 and outcome.error is not None:
+            outcome = replace(outcome, error=evolve(outcome.error, classes=candidates.pop()))
         outcome = replace(outcome, had_no_effect=bool(classes) and all(map(_rules_out_effect, classes)))
-        return replace(outcome, error=error, is_in_doubt=any(_leaves_in_doubt(node, cls) for cls in classes))
+        return replace(outcome, is_in_doubt=any(_leaves_in_doubt(node, cls) for cls in classes))
 
     def _completed(self, attempt: MockAttempt, value: Any) -> Outcome:
         """Return the outcome of an attempt that produced a result, which the worker may still reject."""

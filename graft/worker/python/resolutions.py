@@ -30,7 +30,9 @@ async def convert_resolution(target: str, role: Any, result: str) -> dict[str, A
     """Return the fields of a `graft.service.result_conversion.Conversion` for `result`, which is JSON."""
     step = running_step()
     assert step is not None, "it runs as a task"
-    annotation = result_annotation(_load(step.attempt, PythonAction(target, role=role)))
+    attempt = step.attempt
+    assert isinstance(attempt, RunningAttempt)
+    annotation = result_annotation(_load(attempt, PythonAction(target, role=role)))
     if annotation in (inspect.Parameter.empty, Any, object):
         return {}
     if isinstance(annotation, str):
@@ -40,7 +42,7 @@ async def convert_resolution(target: str, role: Any, result: str) -> dict[str, A
     value = escape(msgspec.json.decode(result))
     is_expressible = _is_expressible(annotation, ())
     try:
-        converted = convert_typed(annotation, value, make_decoder(step.attempt, pickle=False), None)
+        converted = convert_typed(annotation, value, make_decoder(attempt, pickle=False), None)
     except Exception as error:  # A validator may raise anything.
         if is_expressible:
             return {"problem": " ".join(str(error).split()) or type(error).__name__, "returns": name}
