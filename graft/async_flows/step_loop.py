@@ -180,7 +180,10 @@ class StepLoop(FlowLoop):
 
     def warn_of_effect(self, action: str) -> None:
         line = self.user_line()
-        reason = "each replay repeats that, and from then on its cleanup has effects whenever a waiting run is unloaded"
+        reason = (
+            "each replay repeats that, and whenever the waiting run is unloaded, its `finally` blocks and `with` exits "
+            "then really run, for example deleting a temporary directory that it still needs"
+        )
         text = f"{line}: an async flow should not {action}: {reason}; {IN_A_TASK}"
         with self.serving():
             self.services.warn_about_site(f"effect at {line}", text)

@@ -68,6 +68,7 @@ def run_failure(
     *,
     skipped_cleanup: bool = False,
     notices: Sequence[str] = (),
+    hint: str | None = None,
 ) -> RunFailed:
     """Return the exception for a run that finished unsuccessfully.
 
@@ -76,6 +77,7 @@ def run_failure(
         cause: The exception that failed the run, if it has been restored.
         skipped_cleanup: True if an async flow was cancelled without running its `except` and `finally` blocks.
         notices: Those of the run.
+        hint: How to continue it.
     """
     errors = () if error is None else tuple(error.leaves())
     listed = [part for leaf in errors[:MAX_LISTED] for part in dict.fromkeys((leaf, next(leaf.origins())))]
@@ -83,7 +85,6 @@ def run_failure(
     if len(errors) > MAX_LISTED:
         lines.append(f"and {len(errors) - MAX_LISTED} more")
     message = f"run {run_id} {status.replace('_', ' ')}: " + ("\n".join(lines) or reason)
-    hint = f"`graft.get_run({run_id!r}, flow).retry()` reruns the steps that did not succeed"
     if skipped_cleanup:
         message += f"; {CLEANUP_SKIPPED}, because it was parked"
         hint = "undos are not affected, but whatever its `except` and `finally` blocks would have done is left to you"
@@ -95,11 +96,18 @@ def run_failure(
     return failure
 
 
-def failure_of(run: RunView) -> RunFailed:
+def failure_of(run: RunView, hint: str | None = None) -> RunFailed:
     """Return `run_failure` for the view of a run, without a cause."""
     skipped_cleanup = run.status == "cancelled" and bool(run.cleanup_warning)
     return run_failure(
-        run.run_id, run.name, run.status, run.reason, run.error, skipped_cleanup=skipped_cleanup, notices=run.notices
+        run.run_id,
+        run.name,
+        run.status,
+        run.reason,
+        run.error,
+        skipped_cleanup=skipped_cleanup,
+        notices=run.notices,
+        hint=hint,
     )
 
 

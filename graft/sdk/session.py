@@ -377,6 +377,7 @@ class CallerSession:
         context: dict[str, str] | None = None,
         coalesce: str = "",
         nonce: int = 0,
+        default_digests: dict[str, str] | None = None,
     ) -> StartOutcome:
         """Start or resume a run. `uploads` has the payloads of its params, and `forms` is `Submission.json_forms`."""
         self._starting[run_id] += 1
@@ -399,6 +400,7 @@ class CallerSession:
                         context=context or {},
                         coalesce=coalesce,
                         nonce=nonce,
+                        default_digests=default_digests or {},
                     )
                     return await self._start_for_app(with_queueing(start, queueing))
                 if program.schedules:
@@ -457,6 +459,7 @@ class CallerSession:
                 alias=start.alias,
                 wait_seconds=0,
                 context=start.context,
+                default_digests=start.default_digests,
             )
             request = with_queueing(request, start.queueing)
             try:
@@ -717,12 +720,18 @@ class CallerSession:
         found = await self._own_settler.take_failure()
         if isinstance(found, InboxItem):
             raise self._blocked_error(found)
-        return None if found is None else Failure(failure_of(found), found.exception, Path(found.flow_base))
+        return None if found is None else self._failure(found)
 
     async def all_runs(self) -> list[RunView]:
         """Return the runs of a test, oldest first."""
         run_ids = [run.run_id async for run in self._service.find(RunQuery())]
         return [await self._service.get(run_id) for run_id in reversed(run_ids)]
+
+    def _failure(self, view: RunView) -> Failure:
+        from graft.use_cases.analysis.unchecked_steps import retry_hint
+
+        error = failure_of(view, retry_hint(view, self._location.flags))
+        return Failure(error, view.exception, Path(view.flow_base))
 
     def _blocked_error(self, item: InboxItem) -> RunBlocked:
         if self._settler is not None:
@@ -906,7 +915,7 @@ class CallerSession:
         if view.status != "succeeded":
             if self._settler is not None:
                 self._settler.observe_failure(view.run_id, view.generation)
-            return Failure(failure_of(view), view.exception, Path(view.flow_base))
+            return self._failure(view)
         stored = view.hinted_outputs or view.outputs
         return await self._outputs(stored, view.flow_base, may_return_pickles(view.plan), downloads)
 

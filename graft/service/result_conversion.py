@@ -33,6 +33,7 @@ class Conversion(msgspec.Struct):
     problem: str = ""  # why the result does not match `returns`
     returns: str = ""
     warning: str = ""  # why the result cannot be converted, although it may be right
+    ignored_key: str = ""  # describes a key that resembles an omitted field
 
 
 class ConvertedResult(NamedTuple):
@@ -76,7 +77,9 @@ async def convert_result(host: Host, step: Step, node: Node, value: bytes | None
     if conversion.warning:
         return ConvertedResult(value, f"the result is recorded as plain JSON, because {conversion.warning}")
     if is_exact and conversion.value:
-        return ConvertedResult(bytes(conversion.value))
+        value = bytes(conversion.value)
+    if conversion.ignored_key:
+        return ConvertedResult(value, f"the result has a key that is ignored: {conversion.ignored_key}")
     return ConvertedResult(value)
 
 

@@ -25,6 +25,7 @@ RECEIPT = '{"id": "ch_1", "day": "2027-01-02"}'
 class Receipt:
     id: str
     day: date
+    paid_cents: int = 0
 
     def __post_init__(self):
         if not self.id.startswith("ch_"):
@@ -100,11 +101,19 @@ async def test_a_result_is_refused_until_it_fits(tmp_path, name):
             ("null", "does not match the return type"),
             ('{"id": "ch_1"}', "day"),
             (RECEIPT.replace("ch_1", "1"), "not a charge"),
+            (RECEIPT.replace("}", ', "paidCents": 5}'), "did you mean `paid_cents`"),
         ]:
             with pytest.raises(UsageError, match=problem):
                 await client.resolve(run_id, "charge", "did", result)
         await client.resolve(run_id, "charge", "did", RECEIPT)
         assert await result_of(client, run_id) == 2027
+
+
+async def test_a_key_that_resembles_an_omitted_field_gets_a_warning(tmp_path):
+    async with uncertain(tmp_path, "order") as (client, run_id):
+        await client.resolve(run_id, "charge", "did", RECEIPT.replace("}", ', "paid_cent": 5}'))
+        assert await result_of(client, run_id) == 2027
+        assert "did you mean `paid_cents`" in (await step_of(client, run_id, "charge")).reason
 
 
 async def test_an_undo_gets_the_converted_result(tmp_path):

@@ -89,6 +89,7 @@ async def test_unloading_changes_no_file(local, work, monkeypatch, change):
     assert "handler" not in probe.calls
     line = CHANGES[change].__code__.co_firstlineno
     assert f"test_effects.py:{line}: an async flow should not change a file" in local.steps()["flow"].reason
+    assert "`finally` blocks and `with` exits then really run" in local.steps()["flow"].reason
 
 
 @flow

@@ -96,7 +96,6 @@ def build_exception(
     cause = None
     if failure.exception is not None and failure.error is not None:
         cause = restore_cause(failure.exception, failure.error)
-    exception = run_failure(failure.run_id, failure.flow, failure.status, failure.reason, failure.error, cause)
-    # The library's hint is to call `retry`, which a flow cannot do.
-    exception.hint = error.detail
-    return exception
+    return run_failure(
+        failure.run_id, failure.flow, failure.status, failure.reason, failure.error, cause, hint=error.detail
+    )

@@ -51,6 +51,7 @@ from graft.use_cases.analysis.outline import run_nodes
 from graft.use_cases.analysis.retry_preview import parked_steps, possibly_undone, reopened_scopes, undone_steps
 from graft.use_cases.analysis.run_tree import RunTree
 from graft.use_cases.analysis.step_details import GROUP_LINES, failed_attempt_tail
+from graft.use_cases.analysis.unchecked_steps import find_unchecked_steps
 from graft.use_cases.analysis.unschedulable import is_unplaceable
 
 if TYPE_CHECKING:
@@ -240,7 +241,7 @@ def next_commands(view: RunView, code: int, flags: str) -> list[tuple[str, str]]
         return [
             *logs,
             (f"graft show {run}{flags}", "show every step"),
-            retry,
+            *_retry_commands(view, *retry, flags),
         ]
     if code == exit_codes.UNCERTAIN:
         uncertain = next(step for step in walk_steps(view.steps) if step.needs_resolution)
@@ -256,7 +257,7 @@ def next_commands(view: RunView, code: int, flags: str) -> list[tuple[str, str]]
             (f"graft resolve {quote(f'{run}/{uncertain.path}')} --did-not{flags}", "it did not: run it again"),
         ]
     if code == exit_codes.CANCELLED:
-        return [(f"graft retry {run}{flags}", "rerun the cancelled steps")]
+        return _retry_commands(view, f"graft retry {run}{flags}", "rerun the cancelled steps", flags)
     if code == exit_codes.WAITING and view.reason.endswith(NEEDS_KEYS):
         return [
             (f"graft choose-keys old {run}{flags}", "the lost messages are being repeated, in their order"),
@@ -272,7 +273,7 @@ def next_commands(view: RunView, code: int, flags: str) -> list[tuple[str, str]]
         if view.is_parked_by_exception:
             return [
                 (f"graft logs {run}{flags}", "show the exception"),
-                (f"graft retry {run}{flags}", "continue, and rerun the step that failed"),
+                *_retry_commands(view, f"graft retry {run}{flags}", "continue, and rerun the step that failed", flags),
                 (f"graft inbox{flags}", "show the other ways to continue"),
             ]
         if _app_advice(view):
@@ -293,6 +294,20 @@ def next_commands(view: RunView, code: int, flags: str) -> list[tuple[str, str]]
     if any(node.artifacts for node in run_nodes(view).values()):
         return [(f"graft artifacts {run}{flags}", "list its artifacts")]
     return []
+
+
+def _retry_commands(view: RunView, retry: str, description: str, flags: str) -> list[tuple[str, str]]:
+    """Return the suggestion of a retry, after that of a resolution for which it would wait."""
+    unchecked = find_unchecked_steps(view)
+    description += unchecked.caution
+    if not unchecked.unresolved:
+        return [(retry, description)]
+    resolve = f"graft resolve {quote(f'{view.run_id}/{unchecked.unresolved[0]}')}"
+    return [
+        (f"{resolve} --did{flags}", "if it took effect; set its result with `--result JSON`"),
+        (f"{resolve} --did-not{flags}", "if it did not"),
+        (retry, f"then {description}"),
+    ]
 
 
 def parked_commands(run_id: str, flags: str) -> list[tuple[str, str]]:

@@ -42,6 +42,7 @@ from graft.plan.added_nodes import (
 )
 from graft.plan.apps import AppRelease, split_app_base
 from graft.plan.calls import JournalPage, is_async, is_function, needs_coroutine
+from graft.plan.checked_tasks import with_checked_task
 from graft.plan.computed_limits import LimitValues, attached_limits, with_recorded_timeout
 from graft.plan.placement import with_executor
 from graft.plan.start_context import traceparent_of
@@ -203,6 +204,8 @@ class Assigner:
         else:
             subject = self._keys.for_step(run, path, node) if is_regular else self._keys.for_subject(run, effect.key)
             lookup = lookup_of(self._values, self._paths, effect.key, subject)
+            if is_check:
+                node = with_checked_task(node, self._paths.node(parent, scope.parent_ordinal))
         if needs_coroutine(node):
             function = self._upgraded(run, scope, graph.block.nodes[-1], self._values.plan(run.no).plan)
             node = function if is_function(node) else with_coroutine(node, function)

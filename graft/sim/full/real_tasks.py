@@ -117,7 +117,7 @@ async def run_step(
             invoke = partial(thread.run, invoke)
         result = await _observe(environment, call, invoke, is_async=function.is_async)
         with unconfined():
-            return await unpack_result(attempt, function, result)
+            return await unpack_result(attempt, function, result, resolve_task)
 
 
 def _wrap(

@@ -319,7 +319,7 @@ class PlayedWorld(CaseWorld):
             value = mock
         else:
             return None
-        value = run_inline(unpack_result(attempt, function, value))
+        value = run_inline(unpack_result(attempt, function, value, resolve_task))
         returns = None if assignment.is_check and (value is False or value is None) else node.returns
         data = encode_result(value, returns, assignment.max_result_bytes)
         return Outcome("succeeded", data, state=attempt.state, adds=attempt.adds)

@@ -17,6 +17,7 @@ from attrs import evolve
 
 from graft.plan.actions import PythonAction
 from graft.plan.calls import ARGUMENTS
+from graft.plan.checked_tasks import checked_task
 from graft.plan.defaults import DEFAULTS_ARGUMENT, with_marks
 from graft.plan.start_context import TASK_ORIGIN
 from graft.plan.task_runs import ALL_PARAMS, APP_MODULE, takes_all_params, target_name
@@ -229,8 +230,13 @@ async def _check_shutdown(processes: StepProcesses) -> None:
         raise AttemptLost("lost_member", title) from None
 
 
-async def unpack_result(attempt: RunningAttempt, function: PythonFunction, result: Any) -> Any:
-    """Validate a return value, record any state update and added nodes, and return the step's result."""
+async def unpack_result(
+    attempt: RunningAttempt, function: PythonFunction, result: Any, resolve_task: Resolver | None = None
+) -> Any:
+    """Validate a return value, record any state update and added nodes, and return the step's result.
+
+    `resolve_task` is as for `bind_arguments`.
+    """
     if (
         (action := attempt.assignment.node.action)
         and isinstance(action, PythonAction)
@@ -240,9 +246,13 @@ async def unpack_result(attempt: RunningAttempt, function: PythonFunction, resul
             raise UnstorableResult(
                 "output_schema", "a step of an async flow cannot update state or add nodes", "return them"
             )
-        return await encode_exact(
-            attempt, result.data if isinstance(result, NodeResult) else result, pickle=action.pickle
-        )
+        value = result.data if isinstance(result, NodeResult) else result
+        if attempt.assignment.is_check and (target := checked_task(attempt.assignment.node)):
+            from graft.worker.python.checked_results import encode_checked_result  # lazy: checks are rare
+
+            load = partial(resolve_task or partial(_resolve_checked_task, attempt), target)
+            return await encode_checked_result(attempt, function, value, load)
+        return await encode_exact(attempt, value, pickle=action.pickle)
     check_uses(function, result, attempt.assignment.dataflow)
     value = result.data if isinstance(result, NodeResult) else result
     if attempt.footprint is not None:
@@ -256,6 +266,13 @@ async def unpack_result(attempt: RunningAttempt, function: PythonFunction, resul
         attempt.update_state(await encode_typed(attempt, result.state, "the state update"))
         attempt.adds = await encode_added(attempt, result)
     return data
+
+
+def _resolve_checked_task(attempt: RunningAttempt, target: str) -> PythonFunction:
+    app_code = attempt.resources.code.app_code
+    if app_code is None:
+        return resolve_target(attempt, target)
+    return app_code.resolve_action(PythonAction(target, role="call"), attempt.assignment.node)
 
 
 async def bind_arguments(

@@ -76,6 +76,10 @@ def declined():
     decline.map([0.1, 0.3])
 
 @flow
+async def refused():
+    await decline(0)
+
+@flow
 async def booking():
     await book()
 
@@ -147,6 +151,51 @@ def test_resolving_a_finished_step_reports_a_result_that_cannot_be_converted(gra
     )
     assert graft("run", "opaque.py", "--id", "r").code == 1
     assert "JSON cannot express" in graft("resolve", "r/pay", "--did", "--result", "1").err
+
+
+def test_resolving_a_waiting_step_reports_a_result_that_cannot_be_converted(graft, run):
+    Path("opaque.py").write_text(
+        "import graft\n"
+        "class Plain: pass\n"
+        "@graft.task(effect='once')\n"
+        "async def pay() -> Plain:\n"
+        "    return Plain()\n"
+        "@graft.flow\n"
+        "async def order():\n"
+        "    await pay()\n"
+    )
+    assert graft("run", "opaque.py", "--id", "r").code == 7
+    assert graft("resolve", "r/pay", "--did", "--result", "1").err.count("JSON cannot express") == 1
+
+
+def test_the_result_of_a_command_is_refused_for_a_misspelled_key(graft):
+    Path("pay.toml").write_text(
+        '[nodes.pay]\nrun = "kill -9 $$"\neffect = "once"\noutput = "json"\nreturns = { paid_cents = "int?" }\n'
+    )
+    assert graft("run", "pay.toml", "--id", "r").code == 7
+    assert "did you mean `paid_cents`" in graft("resolve", "r/pay", "--did", "--result", '{"paidCents": 5}').err
+
+
+def test_a_check_outside_an_app_gives_the_declared_type(graft, run):
+    Path("typed.py").write_text(
+        "import datetime, graft\n"
+        "def find():\n"
+        "    return '2027-01-02'\n"
+        "@graft.task(effect='once', check=find)\n"
+        "async def pay() -> datetime.date:\n"
+        "    raise TimeoutError\n"
+        "@graft.flow\n"
+        "async def order():\n"
+        "    return (await pay()).year\n"
+    )
+    assert "2027" in graft("run", "typed.py").out
+
+
+@pytest.mark.parametrize(
+    ("name", "advice"), [("unchecked", "graft resolve r/pay --did-not"), ("refused", "may have had its effect")]
+)
+def test_the_summary_says_what_a_retry_does_to_a_once_step(graft, run, name, advice):
+    assert advice in graft("run", f"bank.py:{name}", "--id", "r").err
 
 
 def test_a_definite_failure_of_a_cancelled_item_needs_no_resolution(graft, run):

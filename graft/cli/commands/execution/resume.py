@@ -309,8 +309,7 @@ def resolve(
                 verbosity.announce([intention])  # only now, because the engine may reject it
                 if warning:
                     note(warning)
-                # Otherwise the progress of the run shows it.
-                if did and (has_finished or no_wait) and (warning := await conversion_warning(engine, run_id, path)):
+                if did and (warning := await conversion_warning(engine, run_id, path)):
                     note(warning)
                 if has_finished:
                     return exit_codes.SUCCEEDED
