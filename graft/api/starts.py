@@ -90,6 +90,7 @@ class Start:
         coalesce: A key by which this joins a run of the flow that has not begun, or else queues behind one that has.
             As with `alias`, `run_id` is then only the id for a run that may be created.
         nonce: A random number of up to 63 bits, by which a resent start recognizes the run that it has created.
+        default_digests: The digests of a task's defaults, by param, for the comparison with a run that this finds.
     """
 
     plan: Plan
@@ -116,6 +117,7 @@ class Start:
     inherited: bytes = field(default=b"", kw_only=True)
     coalesce: str = field(default="", kw_only=True)
     nonce: int = field(default=0, kw_only=True)
+    default_digests: Mapping[str, str] = field(factory=dict, kw_only=True)
 
 
 @frozen
@@ -127,11 +129,13 @@ class StartOutcome:
         created: True if it has created the run, and False if it has found it. None if that is unknown, because a run
             had the id of a start without a `nonce`, or the cluster's version is below 15.
         found_begun_task: True if its alias belongs to the run of a task that has had an attempt.
+        found_other_params: True if its id or alias belongs to a run that has another value for a param that it omits.
     """
 
     run_id: str
     created: bool | None
     found_begun_task: bool = False
+    found_other_params: bool = False
 
 
 def nonce_of(token: str) -> int:

@@ -25,6 +25,7 @@ from graft.api.starts import Start, nonce_of, with_queueing
 from graft.apps import logger
 from graft.errors import GraftError, RunConflict, UnknownFlow
 from graft.plan.queueing import Queueing
+from graft.programs.task_defaults import default_digests
 from graft.safe_text import plain_text
 from graft.sdk.app_tests import active_tests
 from graft.sdk.calls import session_at
@@ -110,7 +111,7 @@ class Outbox:
         refusals = {}
         for row in rows:
             try:
-                batch.append(_start_of(row, program_of(row.flow)))
+                batch.append(_start_of(row, program_of(row.flow), self._flows[row.flow]))
             except GraftError as error:
                 refusals[row.token] = error
         return refusals | complete(session_at(self._location, BLOCKING, is_app=True).start_batch(batch))
@@ -139,7 +140,7 @@ class Outbox:
             )
 
 
-def _start_of(row: table.Row, program: Program) -> RelayedStart:
+def _start_of(row: table.Row, program: Program, flow: FlowFunction) -> RelayedStart:
     payload = decode_payload(row.payload)
     start = Start(
         program.plan,
@@ -152,6 +153,7 @@ def _start_of(row: table.Row, program: Program) -> RelayedStart:
         token=row.token,
         coalesce=payload.coalesce,
         nonce=nonce_of(row.token),
+        default_digests=default_digests(flow),
     )
     return with_queueing(start, Queueing(payload.priority, payload.tenant, due_wall=payload.due_wall)), payload.blobs
 

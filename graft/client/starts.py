@@ -198,8 +198,9 @@ class Started:
 def _outcome_of(request: pb.StartRequest, reply: pb.StartReply) -> StartOutcome:
     if request.alias or request.coalesce:
         run_id = reply.aliased_id or reply.run_id
-        return StartOutcome(run_id, run_id == request.run_id, reply.found_begun_task)
-    return StartOutcome(request.run_id, reply.created if reply.HasField("created") else None)
+        return StartOutcome(run_id, run_id == request.run_id, reply.found_begun_task, reply.found_other_params)
+    created = reply.created if reply.HasField("created") else None
+    return StartOutcome(request.run_id, created, found_other_params=reply.found_other_params)
 
 
 def generate_run_id(name: str) -> str:
@@ -262,6 +263,7 @@ class StartRequests:
             token=start.token,
             coalesce=start.coalesce,
             nonce=start.nonce,
+            default_digests=start.default_digests or None,
             max_parallel=start.max_parallel,
             keep_going=start.keep_going,
             inherited=start.inherited,

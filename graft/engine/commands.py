@@ -225,6 +225,7 @@ class CallPeer(Command):
     queueing: Annotated[Queueing | None, Since(14)] = None  # of the run that it starts
     coalesce: Annotated[str, Since(15)] = ""  # this and the next are as in `StartRun`
     follows: Annotated[int, Since(15)] = 0
+    found_other_params: Annotated[bool, Since(15)] = False  # see `graft.plan.peers.FOUND_OTHER_PARAMS`
 
 
 class PassMessages(Command):

@@ -65,6 +65,11 @@ CREATED: Final = "created"
 FOUND: Final = "found"
 FOUND_BEGUN: Final = "begun"
 FOUND_OWN: Final = "own"
+FOUND_OTHER_PARAMS: Final = "other_params"
+"""The call has found a run with another value for a param that it omits."""
+
+DEFAULT_DIGESTS: Final = "default_digests"
+"""The argument of a start that has its `Start.default_digests`."""
 
 UNKNOWN_RUN: Final = "run.unknown"
 UNKNOWN_FLOW: Final = "run.unknown_flow"

@@ -7,7 +7,10 @@ function's signature, and a run can take the plan of another release without a c
 from __future__ import annotations
 
 import re
+from hashlib import blake2b
 from typing import Final
+
+import msgspec
 
 from graft.plan.actions import Action, PythonAction
 from graft.plan.params import params_read
@@ -33,6 +36,21 @@ def takes_all_params(action: Action) -> bool:
 def target_name(name: str) -> str:
     """Return the name of an app's flow or task as it follows `APP_MODULE` in a target."""
     return re.sub(r"\W|^(?=\d)", "_", name)
+
+
+def argument_digest(text: bytes) -> str:
+    """Return the digest of an argument's JSON, which is the same for equal values."""
+    return blake2b(canonical_json(text), digest_size=16).hexdigest()
+
+
+def canonical_json(text: str | bytes) -> bytes:
+    """Return JSON with sorted keys, in which `4.0` is `4`. Callers differ in how they write a whole `float`."""
+
+    def read_float(digits: str) -> float:
+        number = float(digits)
+        return int(number) if number.is_integer() else number
+
+    return msgspec.json.encode(msgspec.json.Decoder(float_hook=read_float).decode(text), order="sorted")
 
 
 def required_by_options(block: Block) -> set[str]:

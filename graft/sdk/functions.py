@@ -20,6 +20,7 @@ from graft.plan.durations import Duration, check_timeout
 from graft.plan.queueing import Delay, Queueing, Tenant, parse_queueing
 from graft.platform.wall_clock import now_ms
 from graft.programs.records import Program
+from graft.programs.task_defaults import default_digests
 from graft.sdk.app_tests import active_tests
 from graft.sdk.apps import (
     apps_at,
@@ -50,7 +51,7 @@ from graft.sim.active import simulations
 from graft.use_cases.data_directory import LAST
 from graft.use_cases.flows.executors import EXECUTOR_VARIABLE, choose_executor
 from graft.use_cases.location import Location, LocationArguments
-from graft.usercode.start_warnings import call_site, warn_of_absorbed_start
+from graft.usercode.start_warnings import call_site, warn_of_absorbed_start, warn_of_other_params
 from graft.worker.python.current_step import calling_run
 from graft_dsl.python.app_tasks import as_flow
 
@@ -553,8 +554,9 @@ async def _prepare(
             if program.is_app or name.alias:
                 # The service compares only these with an existing run, and adds the defaults.
                 values = {param: value for param, value in values.items() if param in (params or ())}
+            digests = {} if name.is_generated else default_digests(flow)
             if name.alias:
-                start = AliasStart(name.alias, run_id, values, uploads, message, queueing, context)
+                start = AliasStart(name.alias, run_id, values, uploads, message, queueing, context, digests)
                 outcome = await _start_by_alias(session, program, start)
             else:
                 outcome = await session.start(
@@ -569,9 +571,12 @@ async def _prepare(
                     context=context,
                     coalesce=name.coalesce or "",
                     nonce=0 if is_new else secrets.randbits(NONCE_BITS) | 1,
+                    default_digests=digests,
                 )
         handle.id = outcome.run_id
         handle.created = outcome.run_id == run_id if is_new else outcome.created
+        if outcome.found_other_params:
+            warn_of_other_params(call_site(), plan.name, outcome.run_id)
         if name.alias and program.is_app and message is None and not (outcome.created or is_awaited):
             _warn_if_absorbed(plan.name, name.alias, outcome, location)
 

@@ -110,7 +110,10 @@ class AsyncRun(AsyncHandle[R]):
             raise UsageError(problem, hint="use its handle after the `atomic` block; the log reports a refused start")
         if run is None:
             problem = f"run {self.id} has not arrived from the outbox in {limit:g} s"
-            hint = "its transaction must commit, and a worker must run; a refusal is in the column graft_outbox.error"
+            hint = (
+                "it may have been refused: see `graft inbox`, and the reason in the column graft_outbox.error. "
+                "Otherwise its transaction has not committed, or no worker is running"
+            )
             if limit == seconds:
                 raise TimeoutError(f"{problem}: {hint}")
             raise UnknownRun(f"{problem}, or has been removed since", hint=hint)

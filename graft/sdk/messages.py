@@ -89,6 +89,7 @@ class AliasStart:
         new_id: The id for the run, if one is created. It stays the same when the call is repeated.
         params: The given params, without defaults, which an unfinished run must have too.
         uploads: Their payloads.
+        default_digests: See `Start.default_digests`.
     """
 
     alias: str
@@ -98,6 +99,7 @@ class AliasStart:
     message: Message | None
     queueing: Queueing
     context: dict[str, str] = Factory(dict)
+    default_digests: dict[str, str] = Factory(dict)
 
 
 @frozen

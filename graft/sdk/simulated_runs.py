@@ -19,6 +19,7 @@ from graft.plan.start_context import stored_context
 from graft.plan.tags import exported
 from graft.programs.params import convert_params
 from graft.programs.records import Program
+from graft.programs.task_defaults import default_digests
 from graft.sdk.arguments import RunName, check_caller, message_of
 from graft.sdk.database_drivers import adapt
 from graft.sdk.handles import AsyncRun
@@ -89,6 +90,7 @@ async def start_simulated(
         context,
         message,
         name.coalesce or "",
+        default_digests(flow),
     )
     if connection is None:
         _crash_point(f"starts a run of `{program.plan.name}`")

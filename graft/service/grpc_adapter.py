@@ -191,6 +191,7 @@ class _StartHandlers:
             token=request.token,
             coalesce=request.coalesce,
             nonce=request.nonce,
+            default_digests=dict(request.default_digests),
             max_parallel=request.max_parallel,
             keep_going=request.keep_going,
             inherited=request.inherited,
@@ -199,7 +200,11 @@ class _StartHandlers:
         )
         start = with_queueing(start, Queueing(request.priority, request.tenant, request.delay_ms, request.due_wall))
         outcome = await service.submit_start(start, None if has_validators(start.plan) else request.plan_hash or None)
-        reply = pb.StartReply(run_id=outcome.run_id, found_begun_task=outcome.found_begun_task)
+        reply = pb.StartReply(
+            run_id=outcome.run_id,
+            found_begun_task=outcome.found_begun_task,
+            found_other_params=outcome.found_other_params,
+        )
         if outcome.created is not None:
             reply.created = outcome.created
         return reply

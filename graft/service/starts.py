@@ -34,7 +34,7 @@ from graft.engine.driver.state.answers import encode_message, request_id, signal
 from graft.engine.driver.state.evaluation import concurrency_key
 from graft.engine.driver.state.paths import split_item
 from graft.engine.driver.state.reasons import plain_reason
-from graft.engine.driver.state.repeated_starts import has_params
+from graft.engine.driver.state.repeated_starts import ParamsMatch, compare_params, shares_defaults
 from graft.engine.effects import Applied
 from graft.engine.engine import request_digest
 from graft.engine.graph import plan_graph
@@ -129,7 +129,12 @@ class StartOperations:
             run_id = await start_shared(start, hash, by, named)
             if run_id == start.run_id:
                 return StartOutcome(run_id, created=True)
-            return StartOutcome(run_id, created=False, found_begun_task=self._is_begun_task(start, run_id))
+            return StartOutcome(
+                run_id,
+                created=False,
+                found_begun_task=self._is_begun_task(start, run_id),
+                found_other_params=self._has_other_params(start, run_id, named),
+            )
 
         command, applied = await self._submit(start, hash, by, backfill)
         created = True if applied.refused is None else self._has_created(command, applied.result)
@@ -139,7 +144,8 @@ class StartOperations:
                 await self._join(start, command, applied.result)
             if start.message is not None:
                 await self._deliver(command.run_id, start.message, by)
-        return StartOutcome(command.run_id, created)
+        is_other = not created and self._has_other_params(start, command.run_id, named)
+        return StartOutcome(command.run_id, created, found_other_params=is_other)
 
     def _new_run_id(self, plan: Plan) -> str:
         return new_run_id(plan.stored_name, self._host.environment.clock.wall(), next(self._id_suffixes))
@@ -249,11 +255,21 @@ class StartOperations:
     def _stored_params(self, run_id: str, start: Start) -> bytes:
         return msgspec.json.encode(self._host.values.encrypt_params(run_id, start.plan.root, start.params))
 
-    def _has_flow_and_params(self, run: Run, start: Start, named: Collection[str]) -> bool:
-        """Return whether a run has the flow name and the `named` params of a start. Its plan may be another."""
+    def _compare(self, run: Run, start: Start, named: Collection[str]) -> ParamsMatch:
+        """Compare the flow name and the params of a run with those of a start. Its plan may be another."""
         if run.name != start.plan.stored_name:
-            return False
-        return has_params(self._host.view.params(run.no, 0), start.plan, self._stored_params(run.id, start), named)
+            return ParamsMatch()
+        digests = start.default_digests if shares_defaults(self._host.engine.state, run, str(start.base)) else None
+        stored = self._host.view.params(run.no, 0)
+        return compare_params(stored, start.plan, self._stored_params(run.id, start), named, digests)
+
+    def _has_other_params(self, start: Start, run_id: str, named: Collection[str]) -> bool:
+        """Return whether a start has found a run with another value for a param that it omits.
+
+        The params of a start with a message are only for a run that it may create.
+        """
+        run = self._host.view.run_by_id(run_id) if start.message is None and not start.coalesce else None
+        return run is not None and self._compare(run, start, named).only_in_passed
 
     # Starts with a token
 
@@ -287,7 +303,7 @@ class StartOperations:
                 hint=f"choose another --id, or see it with `graft show {run.id}`",
                 fields={"run_id": f"another run has this id, and was started {option}"},
             )
-        if _is_same_app(run.base, command.base) and self._has_flow_and_params(run, start, named):
+        if _is_same_app(run.base, command.base) and self._compare(run, start, named).in_passed:
             return
         forms = [command, replace(command, params=msgspec.json.encode(dict(start.params)))]
         if has_validators(start.plan):
@@ -328,11 +344,11 @@ class StartOperations:
         """Raise RunConflict unless an existing run is one that the start could have created."""
         if run.coalesce_key != coalesce_key(start.plan.stored_name, start.coalesce):
             raise RunConflict(f"run {run.id} already exists, and does not have this `coalesce` key", hint="omit the id")
-        if not self._has_flow_and_params(run, start, named):
+        if not self._compare(run, start, named).in_all:
             raise RunConflict(
                 f"the `coalesce` key `{start.coalesce}` belongs to the unfinished run {run.id}, "
                 "which has different params",
-                hint="put what differs into the key, or let the task read it when it runs",
+                hint="pass the same arguments in every call; put what differs into the key, or let the task read it",
                 fields={"coalesce": "an unfinished run has this key, with different params"},
             )
 
@@ -379,7 +395,7 @@ class StartOperations:
         if start.message is None:
             return None
         run = self._host.view.run_by_alias(start.alias, _answer_id(start.message))
-        if run is None or run.status in FINAL or not self._has_flow_and_params(run, start, named):
+        if run is None or run.status in FINAL or not self._compare(run, start, named).in_passed:
             return None
         return run
 
@@ -387,7 +403,7 @@ class StartOperations:
         """Raise RunConflict unless an existing run is one that the start could have created."""
         if run.alias != start.alias:
             raise RunConflict(f"run {run.id} already exists, and does not have this alias", hint="omit the id")
-        if self._has_flow_and_params(run, start, named):
+        if self._compare(run, start, named).in_passed:
             return
         alias = unqualified(start.alias)
         difference = "different params" if run.name == start.plan.stored_name else f"the flow {unqualified(run.name)}"

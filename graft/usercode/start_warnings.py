@@ -9,6 +9,10 @@ from typing import Final
 _logger: Final = logging.getLogger("graft.app")
 _OWN_PACKAGES: Final = ("graft", "graft_dsl")
 _USE_COALESCE: Final = "To have it run again afterwards, use `.using(coalesce=KEY).enqueue(…)` instead of `alias`"
+_OTHER_PARAMS: Final = (
+    "The run keeps that value, and this call starts nothing. Pass the argument in every call, or make it a part of "
+    "the `id` or `alias`"
+)
 
 _warned: Final[set[tuple[str, str, str]]] = set()
 
@@ -32,6 +36,18 @@ def describe_absorbed_row(flow: str) -> str:
     """Return the same warning for a start from an outbox, whose call site is unknown."""
     text = f"a start of `{flow}` from the outbox does nothing: its alias belongs to a run that has already begun"
     return f"{text}. {_USE_COALESCE}"
+
+
+def warn_of_other_params(site: str, flow: str, run_id: str) -> None:
+    """Warn that an id or an alias has joined a start to a run that has another value for an omitted argument."""
+    text = f"this start of `{flow}` omits an argument, but has found run {run_id}, which has its own value for it"
+    _warn_once("other params", site, flow, f"{text}. {_OTHER_PARAMS}")
+
+
+def describe_row_with_other_params(flow: str) -> str:
+    """Return the same warning for a start from an outbox."""
+    text = f"a start of `{flow}` from the outbox omits an argument, but has found a run that has its own value for it"
+    return f"{text}. {_OTHER_PARAMS}"
 
 
 def warn_of_repeated_start(flow: str, run_id: str) -> None:

@@ -44,6 +44,7 @@ class TaskParams:
         signature: The function's signature, without the parameter for its `Context`.
         annotations: The annotation of each named parameter, or `Any`.
         declared: The params of its plan, by name.
+        defaults: What omitted arguments stand for. It is empty behind a decorator, which may supply other values.
     """
 
     def __init__(self, function: Callable[..., Any]) -> None:
@@ -55,6 +56,9 @@ class TaskParams:
         # A decorator may add or remove arguments, so the signature does not tell what a call needs.
         self._is_wrapped = inspected.is_wrapped
 
+        self.defaults = {
+            param.name: param.default for param in own if param.default is not _KINDS.empty and not self._is_wrapped
+        }
         self.annotations: dict[str, Any] = {}
         self.declared: dict[str, Param] = {}
         for name, param in inspected.params.items():

@@ -22,9 +22,9 @@ from graft.errors import InvalidParams, UsageError
 from graft.plan.actions import PeerOperation
 from graft.plan.calls import check_signal_name
 from graft.plan.durations import Duration
-from graft.plan.peers import ALIAS_PREFIX, CREATED, FOUND_BEGUN, FOUND_OWN, PARAM_PREFIX
+from graft.plan.peers import ALIAS_PREFIX, CREATED, FOUND_BEGUN, FOUND_OTHER_PARAMS, FOUND_OWN, PARAM_PREFIX
 from graft.plan.queueing import parse_queueing
-from graft.usercode.start_warnings import call_site, warn_of_absorbed_start
+from graft.usercode.start_warnings import call_site, warn_of_absorbed_start, warn_of_other_params
 from graft_dsl.grammar.names import flow_name
 from graft_dsl.python.app_tasks import as_flow
 from graft_dsl.python.references import Reference
@@ -53,10 +53,13 @@ def enqueue_step(flow: object, params: Params, coalesce: str | None, options: di
     address = _address(options.pop("id", None), options.pop("alias", None))
     target, arguments = _describe_start("start", flow, params, address, options)
     target = target._replace(coalesce=coalesce or "")
-    site = call_site() if "alias" in address and getattr(target.flow, "app", None) else None
+    site = call_site() if address else ""
+    is_app_alias = "alias" in address and getattr(target.flow, "app", None) is not None
 
     def wrap(started: StartedPeer) -> RunHandle:
-        if site is not None and started.outcome in (FOUND_BEGUN, FOUND_OWN) and not loop.is_replaying:
+        if site and started.outcome == FOUND_OTHER_PARAMS and not loop.is_replaying:
+            warn_of_other_params(site, target.name, started.id)
+        if is_app_alias and started.outcome in (FOUND_BEGUN, FOUND_OWN) and not loop.is_replaying:
             warn_of_absorbed_start(site, target.name, address["alias"], started.id, is_own=started.outcome == FOUND_OWN)
         return _handle_of(started, target)
 

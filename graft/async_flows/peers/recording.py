@@ -21,7 +21,8 @@ from graft.plan import Block, Node, Plan, Tree, encode
 from graft.plan.actions import Action, FailAction, PeerAction
 from graft.plan.calls import ARGUMENTS
 from graft.plan.defaults import CHANGED, CHANGED_ARGUMENT
-from graft.plan.peers import PARAM_PREFIX
+from graft.plan.peers import DEFAULT_DIGESTS, PARAM_PREFIX
+from graft.programs.task_defaults import default_digests
 from graft_dsl.python.steps import FlowFunction
 
 MAX_CACHED: Final = 256  # templates
@@ -58,6 +59,8 @@ def _action_of(call: StepCall, target: PeerCall, services: Services) -> tuple[Ac
     derived = _derived_params(call, flow, started, services) | dict(target.queueing)
     if target.coalesce:
         derived["coalesce"] = target.coalesce
+    if (target.coalesce or "id" in trees or "alias" in trees) and (digests := default_digests(flow)):
+        derived[DEFAULT_DIGESTS] = digests
     for name, value in derived.items():
         arguments[DERIVED_PREFIX + name] = value
         trees[name] = ("attr", ("var", ARGUMENTS), DERIVED_PREFIX + name)

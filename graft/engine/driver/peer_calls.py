@@ -25,7 +25,7 @@ from graft.engine.driver.state.failed_children import is_failed_child, may_conti
 from graft.engine.driver.state.idempotency_keys import IdempotencyKeys
 from graft.engine.driver.state.interaction_reader import InteractionReader
 from graft.engine.driver.state.reasons import plain_reason
-from graft.engine.driver.state.repeated_starts import has_params
+from graft.engine.driver.state.repeated_starts import ParamsMatch, compare_params, shares_defaults
 from graft.engine.driver.state.run_ids import derived_run_id, unique_text
 from graft.engine.driver.state.secret_params import redactor_of
 from graft.engine.driver.state.spilled_values import LoadingPrograms
@@ -252,13 +252,18 @@ class _Call:
         ):
             rejection, follows = shared
             other = self._values.run(follows)
-            self._check_is_same(other, plan, params, given)
+            if not self._compare(other, plan, params, given).in_all:
+                raise self._conflict_with(other)
             existing = other if rejection == coalescing.JOINS else None
         if existing is not None:
             peer = self._peer = PeerRun(existing.id, existing.no)
-            self._check_is_same(existing, plan, params, given)
+            match = self._compare(existing, plan, params, given)
+            if not match.in_passed:
+                raise self._conflict_with(existing)
             if message is not None:
                 return self._send(peer, existing)
+            if match.only_in_passed and self._calls.engine.state.meta.rules >= aliases.START_OUTCOME_RULES:
+                self._new = partial(self._new, found_other_params=True)
             return self._outcome(peer._replace(is_done=True))
 
         key = concurrency_key(plan, run_id, params, self._calls.time.clock())
@@ -342,16 +347,24 @@ class _Call:
                 return None
         return None if run is None else self._values.run(run.no)
 
-    def _check_is_same(self, run: Run, plan: Plan, params: dict[str, Any], given: dict[str, Any]) -> None:
+    def _compare(self, run: Run, plan: Plan, params: dict[str, Any], given: dict[str, Any]) -> ParamsMatch:
+        if run.name != plan.stored_name:
+            return ParamsMatch()
+        digests = self._arguments.get(peers.DEFAULT_DIGESTS, {})
+        is_shared = shares_defaults(self._calls.engine.state, run, self._action.base or self._caller.base)
+        if not (is_shared and isinstance(digests, dict)):
+            digests = None
         stored = _encode(self._values.encrypt_params(run.id, plan.root, params))
-        if run.name != plan.stored_name or not has_params(self._view.params(run.no, 0), plan, stored, given):
-            subject = "has that alias, and" if self._arguments.get("alias") else "already exists with"
-            if self._action.has_coalesce:
-                subject = "has that `coalesce` key, and"
-            raise RunConflict(
-                f"run {unqualified(run.id)} {subject} a different flow or different params",
-                hint=f"see `graft show {unqualified(run.id)}`",
-            )
+        return compare_params(self._view.params(run.no, 0), plan, stored, given, digests)
+
+    def _conflict_with(self, run: Run) -> RunConflict:
+        subject = "has that alias, and" if self._arguments.get("alias") else "already exists with"
+        if self._action.has_coalesce:
+            subject = "has that `coalesce` key, and"
+        return RunConflict(
+            f"run {unqualified(run.id)} {subject} a different flow or different params",
+            hint=f"see `graft show {unqualified(run.id)}`",
+        )
 
     def _check_unfinished(self, run: Run) -> None:
         if run.status not in FINAL:

@@ -42,7 +42,16 @@ from graft.namespaces import unqualified
 from graft.plan import ErrorRecord, decode
 from graft.plan.actions import PeerAction
 from graft.plan.codec import hash_of_encoded
-from graft.plan.peers import CONFLICT, CREATED, DESCENDANTS_VARIABLE, FOUND, FOUND_BEGUN, FOUND_OWN, PeerFailure
+from graft.plan.peers import (
+    CONFLICT,
+    CREATED,
+    DESCENDANTS_VARIABLE,
+    FOUND,
+    FOUND_BEGUN,
+    FOUND_OTHER_PARAMS,
+    FOUND_OWN,
+    PeerFailure,
+)
 from graft.plan.queueing import DEFAULT_QUEUEING
 from graft.plan.start_context import StoredContext
 from graft.statuses import FINAL, PEER
@@ -148,7 +157,7 @@ def apply(s: State, command: CallPeer, handlers: Handlers) -> str | None:
     # An operation on the step's own run may have cancelled it.
     _set_peer(s, step, peer)
     if not command.was_done and s.meta.rules >= aliases.START_OUTCOME_RULES and _action_of(s, step).starts:
-        step.start_outcome = CREATED if command.start is not None else _describe_found(s, step, peer)
+        step.start_outcome = CREATED if command.start is not None else _describe_found(s, step, peer, command)
     if step.status != "ready":
         return None
     if command.value is not None:
@@ -158,8 +167,10 @@ def apply(s: State, command: CallPeer, handlers: Handlers) -> str | None:
     return None
 
 
-def _describe_found(s: State, step: Step, peer: PeerRun) -> str:
+def _describe_found(s: State, step: Step, peer: PeerRun, command: CallPeer) -> str:
     """Return the `Step.start_outcome` of a call that has found its run."""
+    if command.found_other_params:
+        return FOUND_OTHER_PARAMS
     if peer.no == step.run:
         return FOUND_OWN
     run = s.unfinished_run(peer.no)

@@ -13,7 +13,7 @@ from graft.api.protocol import Service
 from graft.api.runs import RunSummary
 from graft.api.starts import TOKEN_PREFIX, Start
 from graft.errors import GraftError, UnknownRun
-from graft.usercode.start_warnings import describe_absorbed_row
+from graft.usercode.start_warnings import describe_absorbed_row, describe_row_with_other_params
 
 FIRST_POLL_SECONDS: Final = 0.02
 MAX_POLL_SECONDS: Final = 0.5
@@ -42,6 +42,8 @@ async def start_batch(
                 outcome = await service.submit_start(start)
                 if outcome.found_begun_task:
                     await warn(f"warning: {describe_absorbed_row(start.plan.name)}")
+                if outcome.found_other_params:
+                    await warn(f"warning: {describe_row_with_other_params(start.plan.name)}")
             except GraftError as error:
                 if is_transient(error):
                     outages.append(error)

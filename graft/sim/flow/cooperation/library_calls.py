@@ -19,7 +19,7 @@ from graft.api.starts import Message, StartOutcome
 from graft.engine import Applied
 from graft.engine.commands import AnswerWait, FirstSignal, RegisterPlan, StartRun
 from graft.engine.driver.state.answers import check_signal, encode_payload
-from graft.engine.driver.state.repeated_starts import has_params
+from graft.engine.driver.state.repeated_starts import compare_params
 from graft.engine.records import NONE, answer_key, digest
 from graft.engine.registries import aliases
 from graft.engine.scheduler import coalescing
@@ -56,6 +56,7 @@ class TaskStart(NamedTuple):
     context: StoredContext
     message: Message | None
     coalesce: str = ""
+    default_digests: dict[str, str] | None = None
 
 
 class KnownRun(NamedTuple):
@@ -80,7 +81,8 @@ class _Delivery(NamedTuple):
 
 def _check_is_same(run: KnownRun, start: TaskStart, params: bytes) -> None:
     """Raise RunConflict unless a run is one that a start could have created."""
-    if run.plan.stored_name != start.plan.stored_name or not has_params(run.params, start.plan, params, start.given):
+    match = compare_params(run.params, start.plan, params, start.given, start.default_digests)
+    if run.plan.stored_name != start.plan.stored_name or not (match.in_all if start.coalesce else match.in_passed):
         raise RunConflict(f"run {run.id} already exists with a different flow or different params")
 
 
