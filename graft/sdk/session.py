@@ -651,11 +651,10 @@ class CallerSession:
 
     async def _retry_dag(self, run_id: str, path: str | None, force: bool) -> None:
         """Retry a run with its own plan, and treat its stale steps as `graft retry` does without a terminal."""
-        from graft.use_cases.analysis.retry_preview import read_for_retry
-        from graft.use_cases.analysis.stale_steps import stale_in_retry
+        from graft.use_cases.analysis.stale_steps import read_stale_in_retry
         from graft.use_cases.retries import submit_retry
 
-        stale = await stale_in_retry(self._service, await read_for_retry(self._service, run_id, path), path, None)
+        stale = await read_stale_in_retry(self._service, run_id, path)
         kept = list(stale.kept)
         if stale.rerun:
             kept += await submit_retry(self._service, run_id, path, "", None, force=force, stale=stale)

@@ -189,7 +189,9 @@ class Worker:
         try:
             outcome = await self._run_to_outcome(attempt)
             # The attempt's scope has ended, so no cancellation discards the outcome. Its files are still locked.
-            if attempt.footprint is not None and not outcome.footprint and outcome.status != "lost":
+            # A step that was stopped must settle promptly, so its files are not hashed.
+            has_ended = outcome.status in ("succeeded", "failed", "skipped")
+            if attempt.footprint is not None and has_ended and not outcome.footprint:
                 outcome = replace(outcome, footprint=await attempt.footprint.finish(outcome))
         finally:
             if attempt.claim is not None:

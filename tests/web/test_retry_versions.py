@@ -301,3 +301,16 @@ def test_diffs_are_bounded():
     assert diff_texts(f"a\n{middle}a\n", f"b\n{middle}b\n") is None
     assert len(diff_texts(f"{middle}a\n{middle}", f"{middle}b\n{middle}")) == 8
     assert len(diff_texts("", middle * 2)) == MAX_DIFF_LINES + 1
+
+
+async def test_a_retry_reruns_a_stale_pure_step_and_warns_of_an_ordinary_one(api):
+    nodes = "nodes.a = { run = 'cat source', effect = 'pure' }\nnodes.b.run = 'cat source'\n"
+    (api.base / "source").write_text("buggy")
+    await api.run(nodes + "nodes.c = { needs = ['a', 'b'], run = 'grep fixed source' }")
+    (api.base / "source").write_text("fixed")
+    preview, succeeded = await retry(api)
+    assert succeeded == preview["rerun"] == ["a", "c"]
+    assert preview["warnings"] == [
+        "a runs again, because source has changed.",
+        "source has changed, but the earlier result of b is kept. Rerun from there to recompute it.",
+    ]

@@ -40,7 +40,7 @@ from graft.use_cases.analysis.outline import (
     run_nodes,
     walk_nodes,
 )
-from graft.use_cases.analysis.retry_preview import check_retry, reopened_scopes
+from graft.use_cases.analysis.retry_preview import check_retry, read_for_retry, reopened_scopes
 from graft.use_cases.analysis.reused_types import check_reused_types
 from graft.use_cases.analysis.run_records import read_records
 from graft.use_cases.analysis.upgrade_preview import plan_migration, upgrade_effects
@@ -92,6 +92,13 @@ async def stale_in_retry(source: RunReader, run: RunView, path: str | None, poli
     if run.status in FINAL:
         reruns.add(step for scope in reopened_scopes(run, path) for step in scope.rerun)
     return await _Decision(run, run.plan, reruns, policy).decide(source, Path(run.flow_base))
+
+
+async def read_stale_in_retry(source: RunReader, run_id: str, path: str | None) -> StaleSteps:
+    """Apply the default policy to the retry of a run, which is read in full only if its files can have changed."""
+    if not _has_local_files(await source.get(run_id, brief=True)):
+        return StaleSteps()
+    return await stale_in_retry(source, await read_for_retry(source, run_id, path), path, None)
 
 
 async def stale_in_resume(source: RunReader, run_id: str, policy: Policy) -> Sequence[FileChange]:

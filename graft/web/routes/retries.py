@@ -12,7 +12,7 @@ from graft.api.deployments import MAX_VERSION_NUMBER
 from graft.api.protocol import RunReader, Service
 from graft.errors import GraftError
 from graft.use_cases.analysis.retry_preview import RetryPreview, read_for_retry
-from graft.use_cases.analysis.stale_steps import stale_in_retry
+from graft.use_cases.analysis.stale_steps import read_stale_in_retry
 from graft.use_cases.retries import FindStale, find_target, preview_on_version, submit_retry
 from graft.web.problems import to_problem
 from graft.web.routes.operations import ACT, MAX_BULK_RUNS, BulkFailure, BulkRequest, BulkResult, StepPath, for_each_run
@@ -115,11 +115,11 @@ async def retry_runs(service: Service, body: BulkRetryRequest) -> BulkResult:
 
 
 async def _retry(service: Service, run_id: str, request: RetryRequest, find_stale: FindStale) -> None:
-    run = await read_for_retry(service, run_id, request.path)
     target = None
     if request.version is not None:
+        run = await read_for_retry(service, run_id, request.path)
         target = await find_target(service, run, request.path, request.version, find_stale)
-    stale = await stale_in_retry(service, run, request.path, None) if target is None else None
+    stale = await read_stale_in_retry(service, run_id, request.path) if target is None else None
     await submit_retry(service, run_id, request.path, request.reason, target, force=request.force, stale=stale)
 
 
