@@ -77,7 +77,7 @@ BUGS: Final[tuple[Bug, ...]] = (
     synthetic(
         "shell7",
         "a step's timeout never starts",
-        edit("worker.worker:Worker._run", "attempt.start_timeout()", "pass"),
+        edit("worker.worker:Worker._run_to_outcome", "attempt.start_timeout()", "pass"),
     ),
     synthetic(
         "shell8",
