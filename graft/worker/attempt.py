@@ -38,7 +38,6 @@ from graft.worker.failures import (
 )
 from graft.worker.files.artifacts import StepFiles
 from graft.worker.files.large_values import AttemptPayloads
-from graft.worker.files.scratch_changes import scratch_to_report
 from graft.worker.heartbeat import MAX_TEXT, MAX_VALUE_BYTES, HeartbeatMonitor, ProgressNote
 from graft.worker.logs.store import StepLog
 from graft.worker.logs.tracebacks import user_traceback
@@ -46,6 +45,7 @@ from graft.worker.python.current_step import INIT_LOCK
 from graft.worker.results import encode_result
 from graft.worker.secrets import MASKED, PREFIX
 from graft.worker.spilled_inputs import InputLoader
+from graft.worker.workspace import scratch_to_report
 
 if TYPE_CHECKING:
     from graft.worker.cache.footprint_recorder import FootprintRecorder

@@ -94,6 +94,17 @@ class Workspace(msgspec.Struct, frozen=True, array_like=True):
         return any(directory and b'"' + directory in result for directory in (self.scratch, self.bundle))
 
 
+def scratch_to_report(workspace: Workspace) -> int:
+    """Return the id of a scratch directory that has files, unless the engine could learn nothing from it, or else 0."""
+    if not workspace.scratch_id or workspace.earlier_scratch_id == workspace.scratch_id:
+        return 0
+    try:
+        with os.scandir(workspace.scratch) as entries:
+            return workspace.scratch_id if any(entries) else 0
+    except OSError:
+        return 0
+
+
 def _is_below(path: str, directory: bytes) -> bool:
     return bool(directory) and os.fsencode(path).startswith(directory + b"/")
 

@@ -28,6 +28,7 @@ MAY_SLEEP = (
     "tests/bench/",
     "tests/chaos/",
     "tests/compatibility/async_project/",
+    "tests/promises/",  # Its clock is virtual.
     "tests/use_cases/cooperation/flows.py",
     "tests/support/waiting.py",
 )

@@ -16,12 +16,11 @@ from contextlib import suppress
 from functools import lru_cache, partial
 from itertools import islice
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 import msgspec
 import trio
 
-from graft.ids import KeyParts
 from graft.plan.actions import ExecAction, PythonAction, RunAction
 from graft.plan.artifacts import SCRATCH_VARIABLE, below_scratch, files_in
 from graft.plan.records import FILES
@@ -47,9 +46,10 @@ from graft.worker.inputs import field_values
 from graft.worker.python.process_state import copy_environment
 
 if TYPE_CHECKING:
+    from graft.plan import Tree
     from graft.usercode import PythonFunction
-    from graft.worker.attempt import RunningAttempt
-    from graft.worker.cache.keys import CacheKey
+    from graft.worker.heartbeat import HeartbeatMonitor
+    from graft.worker.resources import WorkerResources
 
 # These limits apply to each name or pattern.
 MAX_LISTED_FILES: Final = 100
@@ -72,6 +72,20 @@ class _Version(NamedTuple):
 
 
 _Versions = dict[str, _Version]
+
+
+class RecordedAttempt(Protocol):
+    """The subset of `RunningAttempt` that this module uses."""
+
+    assignment: Assignment
+    resources: WorkerResources
+    heartbeat: HeartbeatMonitor | None
+
+    def evaluate(self, tree: Tree) -> Any: ...
+
+    def is_staged(self, path: Path) -> bool: ...
+
+    def set_waiting(self, is_waiting: bool) -> None: ...
 
 
 def has_footprint(assignment: Assignment) -> bool:
@@ -113,7 +127,7 @@ def _decoded(environment: tuple[tuple[bytes, bytes], ...]) -> dict[str, str]:
 class FootprintRecorder:
     """The footprint of one attempt. Call a `watch` method or `take_from_cache`, and then `finish`."""
 
-    def __init__(self, attempt: RunningAttempt) -> None:
+    def __init__(self, attempt: RecordedAttempt) -> None:
         assignment = attempt.assignment
         self._attempt = attempt
         self._assignment = assignment
@@ -129,7 +143,7 @@ class FootprintRecorder:
         self._cached: Mapping[FileReference, Mapping[str, str]] | None = None
         self._hashes: dict[str, str] = {}
         self._is_watching = False
-        self.observed: KeyParts = ()
+        self.observed: tuple[FileUse, ...] = ()  # the files that a cached function was seen to use
 
     # Before the step
 
@@ -166,15 +180,20 @@ class FootprintRecorder:
             if references or self._assignment.node.cache is not None:
                 await self._guarded(in_thread, partial(self._scan_first, references), self._abandoned)
 
-    def take_from_cache(self, key: CacheKey, function: PythonFunction | None) -> None:
+    def take_from_cache(
+        self,
+        contents: Mapping[FileReference, Mapping[str, str]],
+        command: CommandFiles | None,
+        function: PythonFunction | None,
+    ) -> None:
         """Use the digests of the key of a cache hit."""
         self._is_watching = True
         if function is not None:
             self._enter(function)
-        self._command = key.command
+        self._command = command
         self._cached = {
             reference: files
-            for reference, files in key.contents.items()
+            for reference, files in contents.items()
             if self._is_shared(reference) and not (function and reference.role == "code")
         }
 
@@ -271,7 +290,7 @@ class FootprintRecorder:
         return [*map(str, paths), *self._returned]
 
     def _uses(self, outcome: Outcome) -> list[FileUse]:
-        uses = [*self._declared_outputs(outcome), *self._observed()]
+        uses = [*self._declared_outputs(outcome), *self.observed]
         uses += filter(None, [self._code])
         if self._cached is not None:
             for reference, hashes in self._cached.items():
@@ -288,12 +307,6 @@ class FootprintRecorder:
                     file = os.path.normpath(self._base / record["path"])
                     self._hashes[file] = record["sha256"]
                     yield self._use("write", file)
-
-    def _observed(self) -> Iterator[FileUse]:
-        if self.observed:
-            from graft.worker.cache.dependencies import as_file_uses
-
-            yield from as_file_uses(self.observed)
 
     def _rescan(self) -> Iterator[FileUse]:
         declared = set(self._hashes)

@@ -41,7 +41,7 @@ async def run_cached(
 ) -> Outcome:
     """Return the cached result for the attempt's key, or run the attempt and have its result cached."""
     from graft.usercode.path_prediction import may_return_paths
-    from graft.worker.cache.dependencies import NATIVE_UNSEEN
+    from graft.worker.cache.dependencies import NATIVE_UNSEEN, as_file_uses
     from graft.worker.cache.keys import CacheKey, Uncacheable  # flows without a cache start faster
     from graft.worker.cache.output_files import put_outputs_in_place
 
@@ -73,8 +73,8 @@ async def run_cached(
         if attempt.claim is None and attempt.assignment.may_read_shared_results():
             await attempt.files.claim_inputs()
         if attempt.footprint is not None:
-            attempt.footprint.take_from_cache(key, function)
-            attempt.footprint.observed = cached.dependencies
+            attempt.footprint.take_from_cache(key.contents, key.command, function)
+            attempt.footprint.observed = tuple(as_file_uses(cached.dependencies))
         attempt.files.returns_paths = function is not None and may_return_paths(function)
         await attempt.record_result(cached.value)
         source = cached.source
@@ -101,7 +101,7 @@ async def run_cached(
     except (OSError, Uncacheable) as error:
         return _not_cached(attempt, outcome, _describe(error) if isinstance(error, OSError) else str(error))
     if attempt.footprint is not None:
-        attempt.footprint.observed = outcome.dependencies
+        attempt.footprint.observed = tuple(as_file_uses(outcome.dependencies))
     # The key covers the outputs too. If the cache has the key that they now give, nothing else caused the miss.
     if key.rewritten and attempt.assignment.workspace.is_shared and await _look_up(attempt, key.parts) is not None:
         changed_output = key.rewritten[0]

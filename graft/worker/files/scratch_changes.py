@@ -6,11 +6,9 @@ run, and later attempts compare it with theirs.
 
 from __future__ import annotations
 
-import os
 from typing import TYPE_CHECKING, Final
 
 from graft.statuses import WARNING_PREFIX
-from graft.worker.workspace import Workspace
 
 if TYPE_CHECKING:
     from graft.worker.attempt import RunningAttempt
@@ -37,14 +35,3 @@ def open_scratch(attempt: RunningAttempt) -> str:
             _warned.add(site)
             attempt.warn(CHANGED)
     return workspace.make_scratch()
-
-
-def scratch_to_report(workspace: Workspace) -> int:
-    """Return the id of a scratch directory that has files, unless the engine could learn nothing from it, or else 0."""
-    if not workspace.scratch_id or workspace.earlier_scratch_id == workspace.scratch_id:
-        return 0
-    try:
-        with os.scandir(workspace.scratch) as entries:
-            return workspace.scratch_id if any(entries) else 0
-    except OSError:
-        return 0
