@@ -72,7 +72,7 @@ async def test_starts_do_not_keep_a_retired_connection_in_use():
         stream = StartStream(channel, nursery, 60)
         await stream.start(pb.StartRequest(run_id="first"))
         send_goaway(server)
-        assert await stream.start(pb.StartRequest(run_id="in flight")) == "in flight"
+        assert (await stream.start(pb.StartRequest(run_id="in flight"))).run_id == "in flight"
         assert not stream.is_open
         nursery.cancel_scope.cancel()
 
