@@ -1,5 +1,6 @@
 """`graft.StepRejected` was released as `graft.Rejected`, which programs and stored data still name."""
 
+import io
 import pickle
 
 import msgspec
@@ -25,7 +26,11 @@ def test_both_names_catch_a_rejection():
 
 def test_pickles_are_those_of_the_release():
     assert type(pickle.loads(PICKLE)) is graft.StepRejected
-    assert pickle.dumps(graft.StepRejected("rejected", "no"), 0) == PICKLE
+    pickler = pickle.Pickler(output := io.BytesIO(), 0)
+    # Importing Dask in another test registers its own reducer for every exception class.
+    pickler.dispatch_table = {}
+    pickler.dump(graft.StepRejected("rejected", "no"))
+    assert output.getvalue() == PICKLE
 
 
 @pytest.mark.parametrize("form", ["tree", "graph"])
