@@ -181,7 +181,8 @@ def test_namespace_keyword_overrides_the_environment(flows, monkeypatch, tmp_pat
 def test_different_directories_of_steps_are_reported_once(flows, capsys, tmp_path):
     (tmp_path / "mixed.toml").write_text("graft = 1\nnodes.task.python = 'os:getcwd'\nnodes.command.run = 'true'")
     for _ in range(2):
-        graft.run(str(tmp_path / "mixed.toml"))
+        # The default directory may belong to an earlier test's process, and a change of owner repeats the warning.
+        graft.run(str(tmp_path / "mixed.toml"), data=tmp_path / "data")
     assert capsys.readouterr().err.count(f"call `os.chdir({str(tmp_path)!r})` before starting the run") == 1
 
 

@@ -137,7 +137,7 @@ class FootprintRecorder:
         self._command: CommandFiles | None = None
         self._function: PythonFunction | None = None
         self._code: FileUse | None = None
-        self._returned: list[str] = []
+        self._returned: dict[str, bool] = {}  # Only a `Path` stands for the files of a directory.
         self._started_ns = file_clock_ns(time.time_ns())
         self._before: dict[FileReference, _Versions | None] = {}
         self._cached: Mapping[FileReference, Mapping[str, str]] | None = None
@@ -255,7 +255,7 @@ class FootprintRecorder:
 
         names = named_paths({"result": result}, {"result"}, MAX_ARGUMENT_VALUES)
         with suppress(FileNotFoundError):  # The working directory has been deleted.
-            self._returned = list(dict.fromkeys(os.path.abspath(name.value) for name in names))
+            self._returned = {os.path.abspath(name.value): not isinstance(name.value, str) for name in names}
 
     async def finish(self, outcome: Outcome) -> bytes:
         """Return the encoded footprint, or nothing if the step has not started or its files cannot be read."""
@@ -362,8 +362,8 @@ class FootprintRecorder:
 
     def _returned_files(self) -> Iterator[FileUse]:
         """Yield the files that a function's result names, if they were written while it ran."""
-        for name in self._returned:
-            reference = FileReference(Path(name), "output")
+        for name, is_path in self._returned.items():
+            reference = FileReference(Path(name), "output", includes_directories=is_path)
             if self._is_shared(reference):
                 files = self._scan(reference) or {}
                 written = [file for file, version in files.items() if version.mtime_ns >= self._started_ns]
