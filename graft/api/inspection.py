@@ -436,7 +436,7 @@ class StartedQuery(Inspection[StartedSlice]):
 
 @frozen
 class StepFootprint:
-    """What a step has recorded besides its result.
+    """The footprint and the state update of a step.
 
     Attributes:
         footprint: The files that it used, in the form of `graft.worker.cache.footprints`, or nothing.

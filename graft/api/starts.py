@@ -122,7 +122,7 @@ class Start:
 
 @frozen
 class StartOutcome:
-    """What a start has done.
+    """The outcome of a start.
 
     Attributes:
         run_id: The run that it has created or found.

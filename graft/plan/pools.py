@@ -17,7 +17,7 @@ CLUSTER_PREFIX = "cluster."
 """The name prefix of cluster-wide pools."""
 
 TYPE_POOL = "type:"
-"""What follows `CLUSTER_PREFIX` in the name of a pool that enforces a limit by node type."""
+"""The text after `CLUSTER_PREFIX` in the name of a pool that enforces a limit by node type."""
 
 SHARED_PREFIX = "shared."
 """The prefix with which a plan names a pool that the flows of a namespace share. A flow's source cannot contain it."""

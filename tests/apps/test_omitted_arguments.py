@@ -149,7 +149,7 @@ async def test_a_member_does_not_trust_the_defaults_of_another_release(tmp_path)
         submit = member.client.submit_start
         omitted = evolve(start, coalesce="k")
         passed = evolve(omitted, params={"site": "c", **DEFAULT})
-        assert [(await submit(each)).created for each in (omitted, passed)] == [True, False]
+        assert [(await submit(start)).created for start in (omitted, passed)] == [True, False]
         assert not (await submit(evolve(omitted, base="app:omitted/2"))).created
         with pytest.raises(RunConflict, match="different params"):
             await submit(evolve(passed, base="app:omitted/2"))

@@ -19,7 +19,7 @@ from graft_dsl.diagnostics import At, NoteAt
 from graft_dsl.suggest import quoted
 
 Obstacle = tuple[str, str, At]
-"""Why a param cannot be filled by reference, what to do, and the location in the sub-flow."""
+"""The reason that a param cannot be filled by reference, its remedy, and the location in the sub-flow."""
 
 _MOVE_HINT: Final = "in that flow, use the param only where a secret is allowed, such as in `env` or a task's arguments"
 

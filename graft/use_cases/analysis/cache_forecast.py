@@ -48,7 +48,7 @@ FLUSH_TIMEOUT_SECONDS: Final = 2.0  # how long to wait for the recent writes of 
 
 @frozen
 class StepForecast:
-    """What would become of a step of a cached node.
+    """The predicted outcome of a step of a cached node.
 
     Attributes:
         path: That of the node itself if its items are not known yet.

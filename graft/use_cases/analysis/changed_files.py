@@ -155,11 +155,16 @@ class _Comparison:
         if use.kind == "write":
             # A later step that runs again must find the file as this one left it.
             return not self._later_writer(record, path, may_rerun=False)
+        # A step that has only appended to the file is never checked, so it cannot be reported instead of the reader.
         is_intermediate = any(
-            other.path != record.path and other.started_at <= record.started_at
+            other.path != record.path and other.started_at <= record.started_at and self._has_written(other, path)
             for _, other in self._writers.get((path, use.digest), ())
         )
         return not (is_intermediate or self._later_writer(record, path))
+
+    def _has_written(self, record: Record, path: str) -> bool:
+        directory = self._directory(record)
+        return any(use.kind == "write" and use.path(directory) == path for use in self._decode(record.footprint))
 
     def _later_writer(self, record: Record, path: str, *, may_rerun: bool = True) -> Record | None:
         """Return a later step of the run that has left a file as it is now."""

@@ -1,4 +1,4 @@
-"""What a retry, a resume or an upgrade does about *stale* steps: finished ones whose files have changed.
+"""The policy of retries, resumes and upgrades for *stale* steps: finished ones whose files have changed.
 
 =====================================================  ==========================================================
 step                                                   by default

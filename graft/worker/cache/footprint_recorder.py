@@ -102,7 +102,7 @@ def has_footprint(assignment: Assignment) -> bool:
 
 
 class _RunMemory(NamedTuple):
-    """What the attempts of one generation of a run share."""
+    """The state that the attempts of one generation of a run share."""
 
     functions: dict[tuple[str, Path, int], FileUse | None]
     # The references that are too large for the items of a map, each of which would otherwise walk them again.

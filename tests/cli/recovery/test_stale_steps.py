@@ -201,6 +201,15 @@ def test_the_runs_own_work_makes_nothing_stale(graft, write, second):
     assert "warning: tmp, which a writes, was then changed by b" in graft("retry", "r", "--from", "b", "--plan").err
 
 
+def test_the_reader_of_a_file_that_the_run_only_appended_to_is_stale(graft, write):
+    nodes = "nodes.a.run = 'echo row >> rows'\nnodes.b = { needs = ['a'], run = 'cat rows' }"
+    write("flow.toml", nodes + "\nnodes.c = { needs = ['b'], run = 'false' }")
+    assert graft("run", "flow.toml", "--id", "r").code == 1
+    assert "warning" not in graft("retry", "r", "--plan").err
+    write("rows", "edited")
+    assert "warning: rows, which b reads, has changed" in graft("retry", "r", "--plan").err
+
+
 def test_the_reader_of_an_overwritten_file_keeps_its_right_result(graft, write):
     nodes = "nodes.a.run = 'echo right > tmp'\nnodes.b = { needs = ['a'], run = 'cat tmp', effect = 'pure' }"
     write("flow.toml", nodes + "\nnodes.c = { needs = ['b'], run = 'test -e ok' }\noutputs.b = '${ b.out }'")
