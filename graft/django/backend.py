@@ -24,6 +24,7 @@ from django.db import connections
 from django.utils import timezone
 from django.utils.module_loading import import_string
 
+from graft.api.django_calls import DjangoCall
 from graft.api.runs import EventView, RunView
 from graft.django.app import App
 from graft.django.frameworks import FRAMEWORKS, Framework, framework_of
@@ -41,17 +42,6 @@ from graft.usercode import Context
 TASK_OPTIONS: Final = ("retry", "timeout", "retention")
 MAX_ID_PREFIX: Final = 30  # Django promises ids of fewer than 64 characters.
 ENGINE_ERROR: Final = "graft.RunFailed"  # the class of a failure without an exception, such as a timeout
-
-
-class _Call(msgspec.Struct, frozen=True):
-    """The stored form of an enqueued task. Times are Unix seconds."""
-
-    backend: str
-    queue: str
-    priority: int
-    run_after: float | None
-    enqueued_at: float
-    arguments: str  # the JSON of the pair of `args` and `kwargs`
 
 
 class Backend(FRAMEWORKS[0].base_backend):  # type: ignore[misc]
@@ -135,7 +125,7 @@ class Backend(FRAMEWORKS[0].base_backend):  # type: ignore[misc]
         due = task.run_after
         if due is not None and timezone.is_naive(due):
             due = timezone.make_aware(due, timezone.get_default_timezone())
-        call = _Call(
+        call = DjangoCall(
             backend=self.alias,
             queue=task.queue_name,
             priority=int(task.priority),
@@ -222,7 +212,7 @@ def _import_task(path: str) -> Any:
 
 def _restore_result(run_id: str, task: str, call: dict[str, Any]) -> Any:
     """Return the `TaskResult` that `enqueue` has returned, given the params of its run."""
-    stored = msgspec.convert(call, _Call)
+    stored = msgspec.convert(call, DjangoCall)
     configured = _import_task(task).using(
         backend=stored.backend,
         queue_name=stored.queue,
@@ -232,7 +222,7 @@ def _restore_result(run_id: str, task: str, call: dict[str, Any]) -> Any:
     return _ready_result(run_id, configured, stored)
 
 
-def _ready_result(run_id: str, task: Any, call: _Call) -> Any:
+def _ready_result(run_id: str, task: Any, call: DjangoCall) -> Any:
     base = framework_of(task).base
     args, kwargs = json.loads(call.arguments)
     return base.TaskResult(

@@ -2,8 +2,10 @@
 
 import random
 
+import msgspec
 import pytest
 
+from graft.api.django_calls import DjangoCall
 from graft.api.run_query import RunQuery
 from graft.service.maintenance import indexer
 from graft.service.queries.run_index import DIRECTORY, RunIndex
@@ -41,6 +43,25 @@ async def test_params_are_listed_as_short_text_without_secrets(api):
     for sort in ("newest", "longest"):
         [run] = (await api.read("/runs", sort=sort))["items"]
         assert run["params"] == {"day": "x" * 79 + "…", "n": "[1,2]"}
+
+
+@pytest.mark.parametrize(
+    ("arguments", "is_secret", "listed"),
+    [
+        ('[[7, "a"], {"to": ["ann"]}]', False, '7, "a", to=["ann"]'),
+        ("[[], {}]", False, ""),
+        (f'[["{"x" * 100}"], {{}}]', False, '"' + "x" * 78 + "…"),
+        ("[[7], {}]", True, None),
+        ("no JSON", False, None),
+    ],
+)
+async def test_the_arguments_of_a_django_task_are_listed(api, arguments, is_secret, listed):
+    declared = f"params.task.type = 'string'\nparams.call = {{ type = 'any', secret = {str(is_secret).lower()} }}"
+    call = msgspec.to_builtins(DjangoCall("default", "mail", 0, None, 1.5, arguments))
+    await api.run(f"{declared}\n{VALUE}", params={"task": "shop.tasks.send", "call": call})
+    [run] = (await api.read("/runs"))["items"]
+    assert run["params"].get("call.arguments") == listed
+    assert run["params"]["task"] == "shop.tasks.send"
 
 
 @pytest.mark.parametrize("is_indexed", [False, True])

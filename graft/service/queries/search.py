@@ -14,6 +14,7 @@ from hashlib import blake2b
 from itertools import islice
 from typing import Any, Final
 
+from graft.api.django_calls import format_django_arguments
 from graft.api.run_query import FAILING, FIELDS, CandidateRun, RunDetails, RunQuery
 from graft.api.timestamps import iso
 from graft.engine.driver.state.reasons import brief_value, plain_reason
@@ -79,6 +80,9 @@ def listed_params(view: StateView, run_id: str) -> dict[str, str]:
     """Return a run's params for `RunPage.params`. A run that has just been removed has none."""
     run = view.run_by_id(run_id)
     params = {} if run is None else _public_params(view, run)
+    # A Django task's arguments are at the end of its `call`, where the abbreviation would cut them off.
+    if (arguments := format_django_arguments(params)) is not None:
+        params["call.arguments"] = arguments
     return {name: _abbreviate(value) for name, value in islice(params.items(), MAX_LISTED_PARAMS)}
 
 

@@ -31,7 +31,10 @@ Timestamp = Annotated[
 
 @frozen(kw_only=True)
 class ListedRun(RunRow):
-    """A run in a list. `params` has up to 20 of its params as text of up to 80 characters, and never a secret one."""
+    """A run in a list. `params` has up to 20 of its params as text of up to 80 characters, and never a secret one.
+
+    A Django task also has the entry `call.arguments`, with the arguments that it was enqueued with.
+    """
 
     params: dict[str, str]
 
