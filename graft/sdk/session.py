@@ -29,7 +29,7 @@ from graft.api.runs import APP_KINDS, BLOCKING_KINDS, END_CURSOR, EventView, Inb
 from graft.api.spilled_values import reported_params
 from graft.api.starts import Message, Start, StartOutcome, with_queueing
 from graft.eager_waits import EagerSemaphore
-from graft.errors import ErrorCode, GraftError, RunConflict, UnknownFlow, UnknownRun, UsageError
+from graft.errors import ErrorCode, GraftError, RunConflict, UnknownFlow, UnknownRun, Unreachable, UsageError
 from graft.expressions.dataflow import may_return_pickles
 from graft.formatting import join_names
 from graft.plan.apps import split_app_base
@@ -378,6 +378,7 @@ class CallerSession:
         coalesce: str = "",
         nonce: int = 0,
         default_digests: dict[str, str] | None = None,
+        is_id_generated: bool = False,
     ) -> StartOutcome:
         """Start or resume a run. `uploads` has the payloads of its params, and `forms` is `Submission.json_forms`."""
         self._starting[run_id] += 1
@@ -401,6 +402,7 @@ class CallerSession:
                         coalesce=coalesce,
                         nonce=nonce,
                         default_digests=default_digests or {},
+                        is_id_generated=is_id_generated,
                     )
                     return await self._start_for_app(with_queueing(start, queueing))
                 if program.schedules:
@@ -460,6 +462,7 @@ class CallerSession:
                 wait_seconds=0,
                 context=start.context,
                 default_digests=start.default_digests,
+                is_id_generated=True,
             )
             request = with_queueing(request, start.queueing)
             try:
@@ -897,13 +900,13 @@ class CallerSession:
         if outcome is not None and outcome.has_outputs:
             if printed is not None and not outcome.is_log_empty:
                 async with self._fetches:
-                    await self._send_log(run_id, printed, False)
+                    await self._send_rest_of_log(run_id, printed)
             return await self._outputs(outcome.outputs, outcome.flow_base, outcome.may_have_pickles, downloads)
 
         async with self._fetches:
             view = await self._service.get(run_id, brief=True)
             if printed is not None and not view.is_log_empty:
-                await self._send_log(run_id, printed, False)
+                await self._send_rest_of_log(run_id, printed)
         if view.status not in FINAL:
             if seconds is None:  # it was retried in the meantime
                 return await self.result(run_id, seconds, printed=printed, downloads=downloads, resume=True)
@@ -945,20 +948,29 @@ class CallerSession:
             # Following costs a stream and a poll for each run, and many runs print nothing.
             outcome = await self._batches.wait(run_id, for_log=True)
             if outcome is None or not outcome.is_log_empty:
-                await self._send_log(run_id, printed, True)
+                with suppress(GraftError):  # The rest is read when the wait ends.
+                    await self._send_log(run_id, printed, follow=True)
 
-    async def _send_log(self, run_id: str, printed: Counter[str], follow: bool) -> None:
+    async def _send_rest_of_log(self, run_id: str, printed: Counter[str]) -> None:
+        """Send the lines that the host still lacks. The result does not depend on them, so a failure is a warning."""
+        try:
+            await self._send_log(run_id, printed, follow=False)
+        except GraftError as error:
+            if isinstance(error, Unreachable) and not self._location.is_remote:
+                raise  # The owner of the data directory has exited, and the host repeats its call with the next one.
+            await _notify(f"warning: some output may be missing ({error.message}); see `graft logs {run_id}`")
+
+    async def _send_log(self, run_id: str, printed: Counter[str], *, follow: bool) -> None:
         read: Counter[str] = Counter()
         notice = f"further output is not shown; see `graft logs {run_id}`"
-        with suppress(GraftError):  # the result does not depend on the log
-            async with aclosing(self._service.logs(run_id, follow=follow)) as lines:
-                async for line in lines:
-                    read[line.path] += 1
-                    if printed[line.path] < read[line.path] <= MAX_PRINTED_LINES + 1:
-                        printed[line.path] += 1
-                        await _current_reply.get()(
-                            "item", evolve(line, text=notice) if read[line.path] > MAX_PRINTED_LINES else line
-                        )
+        async with aclosing(self._service.logs(run_id, follow=follow)) as lines:
+            async for line in lines:
+                read[line.path] += 1
+                if printed[line.path] < read[line.path] <= MAX_PRINTED_LINES + 1:
+                    printed[line.path] += 1
+                    await _current_reply.get()(
+                        "item", evolve(line, text=notice) if read[line.path] > MAX_PRINTED_LINES else line
+                    )
 
     async def _wait_until_finished(self, run_id: str) -> RunOutcome | None:
         """Explain why the host is blocked. Raises RunBlocked if that is a failure, and not part of the flow."""
