@@ -30,6 +30,7 @@ def comparison(name: str, operator: str, value: str | list[str]) -> Any:
 
 IS_ACTIVE: Final = ("var", "active")
 IS_PARKED: Final = ("var", "parked")
+IS_SUSPECT: Final = ("var", "suspect")
 IS_PAUSED: Final = comparison("paused", "!=", "")  # This includes interrupted runs.
 OUTSIDE_APPS: Final = comparison("app", "==", "")
 
@@ -86,6 +87,7 @@ class RunDetails(msgspec.Struct, frozen=True):
     labels: Mapping[str, str]
     error_type: str = ""
     error_text: str = ""
+    queue: str = ""
 
 
 class CandidateRun:
@@ -100,10 +102,12 @@ class CandidateRun:
         *,
         is_failing: bool = False,
         is_active: bool = False,
+        is_suspect: bool = False,
     ) -> None:
         self.summary, self.now, self._read, self.read_causes = summary, now, read, read_causes
         self.is_failing = is_failing
         self.is_active = is_active
+        self.is_suspect = is_suspect
 
     @cached_property
     def details(self) -> RunDetails:
@@ -125,9 +129,11 @@ FIELDS: Final[dict[str, tuple[Any, str, Callable[[CandidateRun], Any]]]] = {
     "queued": ("bool", "whether it only lacks a slot, pool, key or worker", lambda run: run.summary.is_queued),
     "active": ("bool", "whether a step is running, unless the run is paused", lambda run: run.is_active),
     "parked": ("bool", "whether its code cannot continue it", lambda run: run.summary.is_parked),
+    "suspect": ("bool", "whether a recovery has left its remaining `once` steps in doubt", lambda run: run.is_suspect),
     "schedule": ("string", "the schedule that started it, or ''", lambda run: run.summary.schedule),
     "app": ("string", "the app whose workers run it, or ''", lambda run: run.summary.app),
     "release": ("string", "the release of its app that it belongs to now, or ''", lambda run: run.summary.release),
+    "queue": ("string", "the queue of an enqueued task, or '' for a flow", lambda run: run.details.queue),
     "generation": ("int", "1, 2, …", lambda run: run.summary.generation),
     "started_at": ("string", "ISO 8601 in UTC", lambda run: iso(run.summary.started_at)),
     "ended_at": ("string", "'' until it finishes", lambda run: iso(run.summary.ended_at) or ""),

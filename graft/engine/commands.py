@@ -172,6 +172,8 @@ class StartRun(Command):
     nonce: Annotated[int, Since(15)] = 0  # see `Run.nonce`
     coalesce: Annotated[str, Since(15)] = ""  # see `graft.engine.scheduler.coalescing`
     follows: Annotated[int, Since(15)] = 0  # the run with that key whose params the proposer has compared
+    is_id_generated: Annotated[bool, Since(15)] = False  # see `Run.has_generated_id`
+    is_audit_traffic: Annotated[bool, Since(15)] = False  # `audit` goes to the chain of traffic, not that of changes
 
 
 class PeerStart(NamedTuple):
@@ -226,6 +228,7 @@ class CallPeer(Command):
     coalesce: Annotated[str, Since(15)] = ""  # this and the next are as in `StartRun`
     follows: Annotated[int, Since(15)] = 0
     found_other_params: Annotated[bool, Since(15)] = False  # see `graft.plan.peers.FOUND_OTHER_PARAMS`
+    is_id_generated: Annotated[bool, Since(15)] = False  # as in `StartRun`
 
 
 class PassMessages(Command):
@@ -681,11 +684,18 @@ class SetClockOffset(Command):
 
 
 class ForceFailover(Command):
-    """Continue from a log whose tail was lost: end all incarnations, suspect all runs, pause schedules and triggers."""
+    """Continue from a log whose tail was lost: end all incarnations, suspect all runs, pause schedules and triggers.
+
+    With `leaves_shelved`, shelved runs are suspected when they wake. `stopped_at` is a time (Unix ms) by which the old
+    cluster had stopped, or 0. These fields select the behaviour instead of replay rules, since a recovery precedes the
+    registration that activates those.
+    """
 
     tag = 74
     since_version = 11
     is_restore: bool = False  # it is applied outside any log, so it need not follow older replay rules
+    leaves_shelved: Annotated[bool, Since(15)] = False
+    stopped_at: Annotated[int, Since(15)] = 0
 
 
 class ClearRun(Command):
@@ -876,6 +886,17 @@ class PauseSchedule(Command):
     note: str = ""  # user and note
 
 
+class PauseQueue(Command):
+    """Pause or resume a named queue of an app. Idempotent."""
+
+    tag = 164
+    since_version = 15
+    app: str  # the stored name
+    queue: str
+    paused: bool
+    note: str = ""  # user and note
+
+
 class FireSchedule(Command):
     """Start the run for a scheduled time, if the schedule allows it. Each time is accepted once.
 
@@ -916,6 +937,7 @@ class FireTrigger(Command):
     key: str = ""  # as in `StartRun`
     audit: tuple[bytes, int] | None = None  # as in `StartRun`
     may_repeat: bool = False  # the event may have been handled before a forced failover
+    is_audit_traffic: Annotated[bool, Since(15)] = False  # as in `StartRun`
 
 
 class ReportTrigger(Command):
@@ -986,6 +1008,7 @@ class RemoveRuns(Command):
     tag = 16
     since_version = 2
     runs: tuple[tuple[int, int], ...]
+    is_early: Annotated[bool, Since(15)] = False  # skip those for which `removal.may_remove_early` is false
 
 
 class SweepRun(Command):

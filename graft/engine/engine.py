@@ -10,7 +10,7 @@ An exception rolls back the changes to the affected run and quarantines it: ever
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import chain
 from typing import Any, Final
@@ -75,6 +75,7 @@ from graft.engine.commands import (
     MemberDown,
     MoveRun,
     PassMessages,
+    PauseQueue,
     PauseRun,
     PauseSchedule,
     ReclaimAttempt,
@@ -135,7 +136,8 @@ from graft.engine.operations import (
 )
 from graft.engine.operations.review import pause_suspect_saga
 from graft.engine.prefetch import Want, required_loads
-from graft.engine.records import CHANGES, INHERITED, NONE, REUSED_ITEMS, Release, Run, Scope, Step, digest, id_key
+from graft.engine.queue_census import QueueSteps
+from graft.engine.records import INHERITED, NONE, REUSED_ITEMS, Release, Run, Scope, Step, digest, id_key
 from graft.engine.registries import (
     aliases,
     apps,
@@ -144,6 +146,7 @@ from graft.engine.registries import (
     claims,
     deployments,
     log_chunks,
+    queue_pauses,
     quotas,
     receipts,
     schedules,
@@ -160,6 +163,7 @@ from graft.engine.state import HASH_KEY, REFILL_TIMER, Section, State
 from graft.errors import PlanError
 from graft.ids import StepKey
 from graft.plan import Concurrency, decode, plan_hash
+from graft.plan.named_queues import AppQueue
 from graft.statuses import DEADLINE, EXPIRED, FINAL, INTERNAL, SLEPT, TOTAL_TIMEOUT
 
 MAX_KNOWN_IDS: Final = 4096
@@ -215,6 +219,7 @@ class Engine:
         try:
             if run_no and s.lanes:
                 moves.wake(s, run_no)
+                scopes.run_agenda(s)  # A forced failover that the run has missed may have left work.
             rejection = section()
             while True:
                 scopes.run_agenda(s)
@@ -243,6 +248,7 @@ class Engine:
         if s.unfinished_run(run_no) is not None:
             s.begin()
             moves.wake(s, run_no)
+            s.agenda.clear()  # A step that has just become uncertain waits for a user, since its check may be at fault.
             pause_start.pause(s, s.runs[run_no], INTERNAL, f"entry {s.index}: {reason}"[:500])
             run_counts.update(s)
             s.commit()
@@ -299,11 +305,11 @@ class Engine:
         run.schedule, run.scheduled_time, run.backfill = command.schedule, command.scheduled_time, command.backfill
         run.no_cache, run.home, run.started_by = command.no_cache, command.leader, command.started_by
         run.nonce = command.nonce
+        run.has_generated_id = command.is_id_generated
         run.alias = command.alias
         aliases.take(s, run)
         start_tokens.record(s, command, run.no)
-        if command.audit:
-            audit.append(s, CHANGES, *command.audit)
+        audit.append_start(s, command)
         for ordinal, results in command.reused_items:
             s.write_value(run.no, 0, ordinal, REUSED_ITEMS, results)
         if command.inherited:
@@ -675,6 +681,10 @@ class Engine:
         """Return the groups of unfinished runs in memory that have any of these topics."""
         return self._census.groups(self.state, topics)
 
+    def queue_census(self) -> Mapping[AppQueue, QueueSteps]:
+        """Return the steps in memory that wait in each named queue, or run in it."""
+        return self._census.queues(self.state)
+
     def explain(self, key: StepKey) -> str:
         """Describe what a queued step is waiting for, or return "". Has no side effects."""
         s = self.state
@@ -811,6 +821,7 @@ def _register(engine: Engine, command: RegisterMember) -> list[Section]:
     s = engine.state
     sections: list[Section] = [(0, lambda: members.register(s, command))]
     if s.meta.failovers:
+        sections.append((0, partial(failover.note_registration, s)))
         sections.append((0, lambda: _restart_timeouts(s, batches.start_scan(s, QUESTIONS))))
     return sections + _losses(engine, command.member)
 
@@ -947,6 +958,7 @@ _SECTIONS: Final[dict[type[Command], Callable[[Engine, Any], list[Section]]]] = 
     RejectMessage: _on_state(parking.reject_message),
     SetSchedules: _single_section(Engine._set_schedules),
     RemoveSchedules: _on_state(schedules.remove),
+    PauseQueue: _on_state(queue_pauses.apply),
     PauseSchedule: _on_state(schedules.pause),
     FireSchedule: _single_section(lambda engine, command: schedules.fire(engine.state, command, engine._start)),
     FireTrigger: _single_section(lambda engine, command: triggers.fire(engine.state, command, engine._start)),

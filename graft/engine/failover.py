@@ -1,5 +1,7 @@
 """Forced failover: continuing from a log whose tail was lost. `graft.engine.suspects` has the rule for `once` steps.
 
+Only the runs in memory are visited. Shelved ones catch up when they wake (`graft.engine.suspicion`).
+
 A restore applies the same command, since a backup lacks everything after it. The stored reasons name a forced failover
 in both cases, and `graft.engine.driver.state.reasons` rewords them for display.
 
@@ -12,7 +14,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from graft.engine import members, steps, suspects, uncertainty
+from graft.engine import members, steps, suspects, suspicion, uncertainty
 from graft.engine.backlog import moves, rows
 from graft.engine.commands import (
     ChooseKeys,
@@ -25,7 +27,7 @@ from graft.engine.commands import (
 )
 from graft.engine.operations import answers, key_choice, pause
 from graft.engine.operations.review import pause_suspect_saga
-from graft.engine.records import NONE, Run, Step
+from graft.engine.records import NONE, Failover, Run
 from graft.engine.registries import schedules
 from graft.engine.state import Section, State
 from graft.plan.calls import NEEDS_KEYS, NEW_KEYS, OLD_KEYS
@@ -41,19 +43,30 @@ KEYS_FIXED: Final = (
 )
 
 
+def protection_for(s: State, stopped_at: int, *, is_restore: bool = False, **stamp: int) -> ForceFailover:
+    """Return the command for a state. Without a backlog or a `stopped_at`, it suits older cluster versions."""
+    return ForceFailover(is_restore, bool(s.lanes), stopped_at, **stamp)
+
+
 def force(s: State, command: ForceFailover) -> list[Section]:
-    """Suspect every unfinished run. Shelved ones wake, so that the operator sees at once all that needs a review."""
-    shelved = [rows.run_of(row) for row in s.shelf.index(rows.SHELVED)]
+    """Suspect every unfinished run. The commands of earlier releases wake the shelved ones for that."""
+    shelved = [] if command.leaves_shelved else [rows.run_of(row) for row in s.shelf.index(rows.SHELVED)]
     runs = [run.no for run in s.live_runs()] + shelved
     suspicions = [(no, partial(_suspect_run, s, no, command)) for no in sorted(runs)]
-    return [(0, partial(_record_failover, s, shelved)), *suspicions]
+    return [(0, partial(_record_failover, s, command, shelved)), *suspicions]
 
 
-def _record_failover(s: State, shelved: list[int]) -> None:
+def _stopped_wall(s: State, command: ForceFailover) -> int:
+    return command.stopped_at and command.stopped_at - s.meta.clock_offset
+
+
+def _record_failover(s: State, command: ForceFailover, shelved: list[int]) -> None:
     for no in shelved:
         moves.wake(s, no)
     meta = s.meta
     meta.failovers, meta.suspect_below, meta.failover_at = meta.failovers + 1, meta.next_run, meta.clock
+    if command.leaves_shelved:
+        meta.backlog_failovers += (Failover(meta.now, meta.clock, _stopped_wall(s, command), restarted_wall=0),)
     for _, member in sorted(s.members.items()):
         members.down(s, MemberDown(member.id, member.incarnation))
     meta.unconfirmed = ()
@@ -65,14 +78,7 @@ def _record_failover(s: State, shelved: list[int]) -> None:
 
 
 def _suspect_run(s: State, run: int, command: ForceFailover) -> None:
-    live = [step for step in s.steps_of_run(run) if step.status not in FINAL]
-    for step in live:
-        s.edit(step)
-        step.token += 1 << suspects.FAILOVER_SHIFT
-        step.custody = None  # The lost history may have replaced the attempt.
-        step.awaits_claim = False  # The claim may be in the lost history.
-        if suspects.may_have_run(s, step):
-            _suspect_step(s, step)
+    live = suspicion.suspect_run(s, s.runs[run], _stopped_wall(s, command))
     for incarnation in sorted({step.orphan for step in live if step.orphan > 0}):
         uncertainty.release(s, run, incarnation)
     for member in sorted({step.member for step in live} - {""}):
@@ -84,15 +90,11 @@ def _suspect_run(s: State, run: int, command: ForceFailover) -> None:
         key_choice.require(s, s.runs[run])
 
 
-def _suspect_step(s: State, step: Step) -> None:
-    if step.job and s.node_of(step).effect == "once":
-        job = s.jobs[step.job]
-        s.edit(job)
-        job.is_staged = True  # a job that cannot be found must not be submitted again
-    if step.status == "queued" or s.is_stranded(step):
-        steps.hold_suspect(s, step)
-    elif step.attempt:
-        step.may_have_effect = True
+def note_registration(s: State) -> None:
+    """Record when the timeouts of waits start again, for the runs that are still on disk."""
+    failovers = s.meta.backlog_failovers
+    if failovers and not failovers[-1].restarted_wall:
+        s.meta.backlog_failovers = (*failovers[:-1], failovers[-1]._replace(restarted_wall=max(1, s.meta.wall)))
 
 
 def clear_run(s: State, command: ClearRun) -> str | None:
@@ -105,7 +107,7 @@ def clear_run(s: State, command: ClearRun) -> str | None:
     s.edit(run)
     run.cleared = s.meta.failovers
     for step in s.steps_of_run(run.no):
-        if step.status == "uncertain" and step.error == suspects.MAY_HAVE_RUN and not s.is_open(step):
+        if suspects.is_held(step) and not s.is_open(step):
             uncertainty.resolve(s, ResolveStep(*steps.key_of(step), had_effect=False, note=command.note))
     return None
 

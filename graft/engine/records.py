@@ -86,7 +86,11 @@ HOUR_MS: Final = 3_600_000
 # The audit chains (`graft.engine.registries.audit`).
 CHANGES: Final = "changes"
 DENIALS: Final = "denials"  # separate, so that a flood of them cannot expire the record of a change
-CHAINS: Final = (CHANGES, DENIALS)
+OPERATIONS: Final = "operations"  # on runs; see `graft.service.audit.chains`
+TRAFFIC: Final = "traffic"  # starts and other routine requests
+ORIGINAL_CHAINS: Final = (CHANGES, DENIALS)  # the only ones before `CHAINS_SINCE`
+CHAINS: Final = (*ORIGINAL_CHAINS, OPERATIONS, TRAFFIC)
+CHAINS_SINCE: Final = 15
 
 
 class Record(msgspec.Struct, eq=False, kw_only=True, gc=False):
@@ -345,7 +349,7 @@ class Run(Record):
     backfill: int = 0  # see `StartRun`
     started_by: str = ""  # the user, if one started it
     may_repeat: bool = False  # the old primary may have started it too (`graft.engine.suspects`)
-    cleared: int = 0  # `Meta.failovers` when a user last declared that it is not suspect
+    cleared: int = 0  # `Meta.failovers` when a user or its delay last showed that it is not suspect
     cost: float = 0.0  # of the settled attempts of all generations
     published: int = 0  # the version of its published state (`graft.engine.operations.interaction`)
     streamed: int = 0  # the offset of the last item of its stream
@@ -398,6 +402,9 @@ class Run(Record):
     lacks_coalesce_key: bool = False  # it is `queued`, and has yet to acquire that key
     threads: tuple[int, ...] = ()  # the abandoned threads that keep it from ending (`graft.engine.threads`)
     thread_grace_ms: int = 0  # see `Step.thread_grace_ms`
+    seen_failovers: int = 0  # while it is shelved, how many `Meta.backlog_failovers` preceded that
+    # It is a task's, and its starter has declared that Graft generated its id. False also stands for unknown.
+    has_generated_id: bool = False
 
     def has_left_unread(self, id: str) -> bool:
         """Return whether the run has finished without reading or passing on the message with this id."""
@@ -714,9 +721,15 @@ class Step(Record):
     is_superseded: bool = False  # of an unchecked call that a retry has removed: a user was asked about a namesake
     start_outcome: str = ""  # for a call that starts a run, whether it has created one: see `graft.plan.peers.CREATED`
     failed_wall: int = 0  # while `is_unchecked`: the wall time of the failure, from which `check_delay` counts
+    requeued_wall: int = 0  # in an app: when it was last queued after an attempt (Unix ms)
 
     def key(self) -> bytes:
         return step_key(self.run, self.scope, self.ordinal)
+
+    @property
+    def queued_at(self) -> int:
+        """When a step that waits in a named queue began to do so, as Unix time in milliseconds."""
+        return max(self.started_wall, self.requeued_wall)
 
     @property
     def worker_token(self) -> int:
@@ -881,6 +894,18 @@ class Scan(NamedTuple):
     repeats: bool  # it starts over at the end
 
 
+class Failover(NamedTuple):
+    """A forced failover that has left runs on disk (`graft.engine.suspicion`)."""
+
+    # When it was applied, in engine time and in Unix ms.
+    now: int
+    clock: int
+    # The wall time by which the old cluster had stopped, or 0 if that is unknown.
+    stopped_wall: int
+    # The wall time at which the timeouts of waits started again, or 0 until a member has registered.
+    restarted_wall: int
+
+
 class Meta(Record):
     """The engine's own counters and clocks."""
 
@@ -904,6 +929,9 @@ class Meta(Record):
     is_behind: bool = False  # an entry has left work to the next `TimersDue` (`graft.engine.batches`)
     scans: tuple[Scan, ...] = ()
     clock_jumps: int = 0  # the sum of the changes to `clock_offset` since `BATCH_RULES`
+    backlog_failovers: tuple[Failover, ...] = ()  # oldest first
+    free_keys: tuple[str, ...] = ()  # see `graft.engine.scheduler.concurrency.defer_admissions`
+    early_cutoff: int = 0  # the latest `Run.ended_wall` among the runs that were removed early
 
     def key(self) -> bytes:
         return b"engine"
@@ -983,8 +1011,11 @@ class RunCounts(NamedRecord):
         return self.queued + self.running + self.waiting
 
 
-LANE_KINDS: Final = ("slot", "key", "delay", "retry", "run", "message", "timer")
-"""The kinds of wait of a shelved run. `slot` includes a worker and a pool."""
+LANE_KINDS: Final = ("slot", "key", "delay", "retry", "run", "message", "timer", "doubt", "paused")
+"""The kinds of wait of a shelved run. `slot` includes a worker and a pool.
+
+The last two wait for the review of a forced failover.
+"""
 
 
 class Lane(NamedRecord):
@@ -1008,6 +1039,10 @@ class Lane(NamedRecord):
     is_cancelling: bool = False
     # The `Node.queue` of a slot lane.
     queue: str = ""
+    # The steps in a named queue beyond the first of each run, if that run has a row in `rows.by_wait`.
+    extra_steps: int = 0
+    # The `Run.seen_failovers` of all its runs.
+    seen_failovers: int = 0
 
 
 # Deployments, schedules and triggers
@@ -1094,6 +1129,17 @@ class Release(NamedRecord):
     offered: int = 0  # sequence number of when a worker last connected, or it became current
     flow_names: tuple[str, ...] = ()  # unqualified; empty if it was last registered before `WHOLE_RELEASE_RULES`
     extended: int = 0  # sequence number of when a later worker last added a flow to it
+
+
+class QueuePause(NamedRecord):
+    """The pause of a named queue (`graft.engine.registries.queue_pauses`). Its name is a `queue_key`."""
+
+    type_tag = "queue_pause"
+
+    app: str = ""  # the stored name
+    queue: str = ""
+    since: int = 0  # Unix ms
+    note: str = ""  # user and note
 
 
 class FlowRetention(NamedRecord):

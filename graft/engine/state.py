@@ -43,6 +43,7 @@ from graft.engine.records import (
     Meta,
     NamedRecord,
     Pool,
+    QueuePause,
     Quota,
     Record,
     Release,
@@ -215,6 +216,7 @@ class State:
         self.apps = self._add_table(App)
         self.releases = self._add_table(Release)
         self.lanes = self._add_table(Lane)
+        self.queue_pauses = self._add_table(QueuePause)
         self.shelf = Shelf(lambda: self.writes, lambda: bool(self.lanes))
         self.hash = 0
 
@@ -223,7 +225,7 @@ class State:
         self.plan_users: dict[str, set[int]] = {}  # the runs in memory, by the hash of each of their plans
         self.orphaned: dict[int, set[int]] = {}  # by incarnation: at least the runs in which it has left orphans
         self.queue = FairQueue()
-        self.placement = Placement(self.scopes)
+        self.placement = Placement(self.scopes, self.queue_pauses)
         self.zones: dict[str, str] = {}  # by member
         self.ledger = SlotLedger()
         self.pool_ledger = PoolLedger()
@@ -855,8 +857,11 @@ class State:
             self.default_retry = Retry(attempts=config.retry_attempts, initial_ms=config.retry_backoff_ms)
 
     def reindex(self) -> None:
-        self.queue, self.ledger, self.placement = FairQueue(), SlotLedger(), Placement(self.scopes)
+        self.queue = FairQueue()
+        self.ledger = SlotLedger()
+        self.placement = Placement(self.scopes, self.queue_pauses)
         self.pool_ledger, self.keys, self.refill_at = PoolLedger(), KeyIndex(self.shelf), 0
+        self.keys.freed.update(dict.fromkeys(self.meta.free_keys))
         self.pool_declarations = DeclarationIndex()
         self.listeners = Listeners(self._is_waiting)
         self.has_type_limits = has_type_pools(self.pools)
@@ -907,7 +912,7 @@ class State:
         for step in waiting:
             self.enter_queue(step)
         stranded = [key for keys in self.placement.stranded.values() for key in keys]
-        self.placement = Placement(self.scopes)
+        self.placement = Placement(self.scopes, self.queue_pauses)
         for key in stranded:
             self.placement.strand(self.line_of(self.steps[key]).requirements, self.steps[key])
 

@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from graft.engine.graph import JOB
-from graft.engine.records import Meta, Run, Scope, Step
+from graft.engine.graph import JOB, BlockGraph
+from graft.engine.records import Failover, Meta, Run, Scope, Step
 from graft.engine.state import State
-from graft.plan import ErrorRecord
+from graft.plan import ErrorRecord, Node
 from graft.statuses import NOT_UNDONE
 
 MAY_HAVE_RUN: Final = ErrorRecord("failover", "the old primary may have started it")
@@ -34,7 +34,35 @@ def is_suspect_in(meta: Meta, run: Run) -> bool:
     """Like `is_suspect`, for a reader that has no `State`."""
     if run.cleared == meta.failovers:
         return False
+    if (missed := missed_failovers(meta, run)) and is_delayed_beyond(run, missed[-1].stopped_wall):
+        return False
     return run.no < meta.suspect_below or run.may_repeat or 0 < run.scheduled_time <= meta.failover_at
+
+
+def missed_failovers(meta: Meta, run: Run) -> tuple[Failover, ...]:
+    """Return the forced failovers that a run has yet to catch up with, because it is shelved."""
+    return () if run.shelved is None else meta.backlog_failovers[run.seen_failovers :]
+
+
+def is_delayed_beyond(run: Run, stopped_wall: int) -> bool:
+    """Return whether a run's start delay ends after the old cluster stopped, so that it cannot have begun there.
+
+    Earlier clusters stopped earlier still. But one of them may have had a copy of the run with another due time.
+    """
+    return 0 < stopped_wall < run.due_wall and not run.may_repeat
+
+
+def is_saga(run: Run, root: Scope, graph: BlockGraph) -> bool:
+    """Return whether a run could succeed although its steps were undone (`graft.engine.operations.review`)."""
+    # In a plan, an async flow that has not started and an async sub-flow count as undoable.
+    return run.status in ("queued", "running") and (root.history is not None or bool(graph.undoable))
+
+
+def restarted_timeout(run: Run, failover: Failover, limit: int | None) -> int:
+    """Return the wall time at which a wait expires after a failover that its run has missed, or 0 if it does not."""
+    if limit is None or run.paused or not failover.restarted_wall:
+        return 0
+    return failover.restarted_wall + limit
 
 
 def retain_pause(s: State, flow: str) -> str:
@@ -58,9 +86,18 @@ def may_have_run(s: State, step: Step) -> bool:
     """Return whether a step is a task with a lasting effect that the old primary may have started."""
     if step.cleared == s.meta.failovers or not is_suspect(s, s.run_of(step)):
         return False
-    node = s.node_of(step)
-    is_attempt = node.action.is_task and node.layer(s.level_of(step)) is None
+    return has_lasting_effect(s.node_of(step), s.level_of(step))
+
+
+def has_lasting_effect(node: Node, level: int) -> bool:
+    """Return whether a step at this level of a node is a task that is `once` or has an undo."""
+    is_attempt = node.action.is_task and node.layer(level) is None
     return is_attempt and (node.effect == "once" or node.undo is not None)
+
+
+def is_held(step: Step) -> bool:
+    """Return whether a step is uncertain only because of a forced failover, and is not known to have started."""
+    return step.status == "uncertain" and step.error == MAY_HAVE_RUN
 
 
 def may_have_job(s: State, step: Step) -> bool:

@@ -14,6 +14,7 @@ from graft.formatting import counted
 from graft.namespaces import namespace_of
 from graft.service.queries.history import RunReader
 
+MAX_COUNTED: Final = 5000  # inbox items, since a whole backlog may need a review
 DECISIONS: Final = {"paused": "paused run", "doubt": "uncertain step"}  # by `InboxItem.kind`
 
 
@@ -30,9 +31,11 @@ async def resume_firings(host: Host) -> FailoverProgress:
 
 def _remaining(host: Host) -> Iterator[str]:
     counts = defaultdict[str, Counter[str]](Counter)
-    for item in RunReader(host.view, host.values, host.paths).inbox(limit=None):
+    items = RunReader(host.view, host.values, host.paths).inbox(limit=MAX_COUNTED)
+    prefix = "at least " if len(items) >= MAX_COUNTED else ""
+    for item in items:
         if item.kind in DECISIONS:
             counts[namespace_of(item.run_id)][DECISIONS[item.kind]] += 1
     for namespace, by_noun in sorted(counts.items()):
         remaining = ", ".join(counted(count, noun) for noun, count in sorted(by_noun.items()))
-        yield f"still waiting in {namespace}: {remaining}; see `graft inbox --namespace {namespace}`"
+        yield f"still waiting in {namespace}: {prefix}{remaining}; see `graft inbox --namespace {namespace}`"

@@ -19,7 +19,7 @@ from graft.api.operations import DRY_RUN, DRY_RUN_PASSED
 from graft.api.runs import END_CURSOR, EventView, RunView, StepProgress
 from graft.api.spilled_values import load_run
 from graft.api.starts import FOOTPRINTS_SINCE, Message, Start, StartOutcome
-from graft.api.validation import check_upgrade_base
+from graft.api.validation import check_generation, check_upgrade_base
 from graft.engine.backlog import rows as backlog_rows
 from graft.engine.commands import (
     AnswerWait,
@@ -74,11 +74,13 @@ from graft.service.plan_registry import PlanRegistry
 from graft.service.queries.brief_events import brief_events
 from graft.service.queries.history import RunReader
 from graft.service.queries.run_views import index_before
+from graft.service.queries.suspect_runs import confirmable_paths
 from graft.service.queries.unfinished import UnfinishedRuns
 from graft.service.queries.waits import WaitInspector
 from graft.service.receipts import Receipts
 from graft.service.release_moves import check_move_approvals, check_move_replay, current_base
 from graft.service.resolution import DID, DID_NOT, REMAINING_STEPS, validate_resolution
+from graft.service.queue_pauses import QueuePauses
 from graft.service.schedules import ScheduleOperations
 from graft.service.starts import StartOperations
 from graft.service.upgrades import (
@@ -359,6 +361,7 @@ class Runs(RunReader):
         *,
         force: bool = False,
         stale: Sequence[str] = (),
+        generation: int = 0,
         by: str = "",
         roles: frozenset[str] | None = None,
     ) -> None:
@@ -367,6 +370,9 @@ class Runs(RunReader):
         An app's run moves to the current release. That raises Denied if it could weaken an approval.
         """
         run, host = self._run(run_id), self._host
+        check_generation(run.id, run.generation, generation)
+        # The engine's record changes in place, and the run may be retried during the checks.
+        generation = run.generation
         key = self._key(run, path)
         stale_keys = self._stale_keys(run, stale)
         check_move_approvals(host, run, by, roles)
@@ -377,7 +383,7 @@ class Runs(RunReader):
         grants = await self._check_reopening(run, path, by, roles, force=force)
         await self._grant_retries(grants, format_attribution(by, reason))
         description = f"retried {format_attribution(by, reason)}" if self._supports_attribution() else ""
-        command = RetryRun(run.no, key[1], key[2], run.generation, description, stale=stale_keys, **host.stamp())
+        command = RetryRun(run.no, key[1], key[2], generation, description, stale=stale_keys, **host.stamp())
         if run.status in FINAL:
             command = replace(command, undo_inputs=self._undo_inputs(run))
         rejection = (await host.submitter.request(command)).refused
@@ -520,6 +526,10 @@ class Runs(RunReader):
         if (path, answer, result) == (REMAINING_STEPS, DID_NOT, ""):
             applied = await host.submitter.request(ClearRun(run.no, format_attribution(by, reason), **host.stamp()))
             self._raise_if_rejected(applied.refused, run, took_effect=False)
+            return
+        if (path, answer, result) == (REMAINING_STEPS, DID, ""):
+            for held_path in confirmable_paths(self._values, self._paths, run, self._steps_of(run)):
+                await self.resolve(run_id, held_path, DID, reason=reason, by=by)
             return
         key = self._key(run, path)
         node = self._paths.node(self._values.scope(run.no, key[1]), key[2])
@@ -733,9 +743,10 @@ class Runs(RunReader):
         rejection = (await host.submitter.request(command)).refused
         self._raise_if_rejected(rejection, run, took_effect=False)
 
-    async def dismiss(self, run_id: str, reason: str = "", *, by: str = "") -> None:
+    async def dismiss(self, run_id: str, reason: str = "", *, generation: int = 0, by: str = "") -> None:
         """Clear a run's notices, and stop listing it as failing. Raises RunConflict if there is nothing to dismiss."""
         run = self._run(run_id)
+        check_generation(run.id, run.generation, generation)
         if run.status not in BAD and not run.notices:
             hint = "only failed runs, and runs with notices in the inbox, can be dismissed"
             raise RunConflict(f"run {run.id} has not failed: {run.status}", hint=hint)
@@ -819,6 +830,9 @@ class Runs(RunReader):
         return tuple(
             StepProgress(self._paths.path(*key), heartbeat.text, heartbeat.at) for key, heartbeat in heartbeats
         )
+
+    def queue_pauses(self, namespace: str, user: str) -> QueuePauses:
+        return QueuePauses(self._host, namespace, user)
 
     def workers(self, namespace: str) -> list[WorkerView]:
         """List the workers of a namespace's apps that are connected to this member."""

@@ -14,9 +14,9 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Final
 
-from graft.engine import steps
+from graft.engine import steps, suspicion
 from graft.engine.backlog import rows
-from graft.engine.backlog.waits import Line, Waits, waits_of
+from graft.engine.backlog.waits import Line, Waits, line_of, waits_of
 from graft.engine.commands import ShelveRuns
 from graft.engine.records import LANE_KINDS, NONE, Lane, Run, ShelvedDeclaration, Shelving, run_key
 from graft.engine.scheduler import queue_timeout
@@ -83,6 +83,10 @@ def _shelve(s: State, run: Run, waits: Waits) -> None:
         if line.kind == "slot":
             rank = rows.priority_part(waits.lines[line]) + rows.tenant_part(run.tenant)
             prefixes.append(rows.by_rank(lane.name) + rank)
+        if line.kind == "slot" and not line.is_function and s.meta.rules >= steps.QUEUE_FIGURE_RULES:
+            times = [step.queued_at for step in waits.steps if line_of(s, step) == line]
+            prefixes.append(rows.by_wait(lane.name) + rows.WAIT.pack(max(0, min(times)), len(times)))
+            lane.extra_steps += len(times) - 1
     prefixes += [rows.callers(step.peer.no) + rows.topic_part(step.peer.topic) for step in waits.steps if step.peer]
     if run.starter:
         prefixes.append(rows.started_by(run.starter))
@@ -99,6 +103,7 @@ def _shelve(s: State, run: Run, waits: Waits) -> None:
     s.edit(run)
     names = tuple(lane.name for lane in lanes)
     run.shelved = Shelving(lines[0].kind, names, tuple(prefixes + key_prefixes), tuple(counters))
+    run.seen_failovers = len(s.meta.backlog_failovers)
     s.write("live", run_key(run.no), None)
     s.write("keys", rows.SHELVED + run_key(run.no), rows.number_part(waits.weight))
     _update_indexes(s, run, run.shelved, change=1)
@@ -117,6 +122,9 @@ def _join_lane(s: State, run: Run, line: Line) -> Lane:
     is_cancelling = run.status == "cancelling"
     if is_cancelling:
         name += " cancelling"
+    # Readers find the runs that have missed a forced failover by their lanes, so later runs get others.
+    if seen_failovers := len(s.meta.backlog_failovers):
+        name += f" after failover {seen_failovers}"
     lane = s.lanes.get(name)
     if lane is None:
         lane = Lane(
@@ -129,6 +137,7 @@ def _join_lane(s: State, run: Run, line: Line) -> Lane:
             line.uses,
             is_cancelling=is_cancelling,
             queue=line.queue,
+            seen_failovers=seen_failovers,
         )
         s.add(lane)
     s.edit(lane)
@@ -137,6 +146,8 @@ def _join_lane(s: State, run: Run, line: Line) -> Lane:
 
 
 def _timer_prefixes(s: State, run: Run, waits: Waits) -> list[bytes]:
+    if run.paused:
+        return []  # Its timers are set again when it resumes.
     wall_times = [run.due_wall] if run.due_wall else []
     clock_times = []
     for step in waits.steps:
@@ -160,6 +171,8 @@ def _held(run: Run, waits: Waits) -> Iterator[tuple[str, Owner]]:
 
 def _awaited(run: Run, waits: Waits) -> Iterator[tuple[str, Owner, int]]:
     """Yield the concurrency keys that a run and its steps wait for, with their positions."""
+    if run.paused:
+        return
     if run.status == "queued" and not run.due_wall:
         yield run.waits_for, run_owner(run.no), run.position
     for step in waits.steps:
@@ -203,7 +216,10 @@ def _update_indexes(s: State, run: Run, shelving: Shelving, *, change: int) -> N
 
 
 def wake(s: State, no: int) -> None:
-    """Bring a run back into memory, if it is shelved. Its steps keep their positions in all queues."""
+    """Bring a run back into memory, if it is shelved. Its steps keep their positions in all queues.
+
+    If it has missed a forced failover, it may now be paused, and may have left work on the agenda.
+    """
     if no in s.runs or not s.shelf.has(no):
         return
     run = s.attach(no)
@@ -215,15 +231,23 @@ def wake(s: State, no: int) -> None:
     s.write("keys", rows.SHELVED + run_key(no), None)
     _update_indexes(s, run, shelving, change=-1)
     s.index_woken(run)
+    suspicion.catch_up(s, run)
     _catch_up(s, run)
     # This comes last, because the shelf reads nothing once there is no lane.
     for name in shelving.lanes:
         lane = s.lanes[name]
         s.edit(lane)
         lane.size -= 1
+        lane.extra_steps -= _extra_steps(shelving, name)
         lane.runs -= name == shelving.lanes[0]
         if not lane.size:
             s.delete(lane)
+
+
+def _extra_steps(shelving: Shelving, lane: str) -> int:
+    """Return what a run has added to `Lane.extra_steps`."""
+    index = rows.by_wait(lane)
+    return sum(rows.WAIT.unpack(row[len(index) :])[1] - 1 for row in shelving.rows if row.startswith(index))
 
 
 def _catch_up(s: State, run: Run) -> None:

@@ -171,7 +171,7 @@ class Policy:
             self._wide[no] = False
 
         waiters = _waiters(run, waits)
-        if not waiters and self._size and self._ends_soon(waits):
+        if not waiters and self._size and not run.paused and self._ends_soon(waits):
             return
         self._placed[no] = Placed(run.name, tuple(waiters), waits.weight)
         if not waiters:

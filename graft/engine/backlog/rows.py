@@ -23,6 +23,9 @@ HOLDER: Final = struct.Struct(">II")
 WAITER: Final = struct.Struct(">QQII")
 """The start of a row of `key_waiters`: position, the key's limit according to the waiter, scope and ordinal."""
 
+WAIT: Final = struct.Struct(">QI")
+"""The start of a row of `by_wait`: the earliest `Step.queued_at` of the run's steps in the lane, and their number."""
+
 _MAX_NUMBER: Final = (1 << 64) - 1
 
 
@@ -56,6 +59,11 @@ def by_age(lane: str) -> bytes:
 def by_rank(lane: str) -> bytes:
     """Return the index of a slot lane's runs by `priority_part`, `tenant_part` and age."""
     return _prefix("rank", lane)
+
+
+def by_wait(lane: str) -> bytes:
+    """Return the index of the runs of a named queue's lane, the longest wait first."""
+    return _prefix("wait", lane)
 
 
 def callers(run: int) -> bytes:
@@ -116,7 +124,7 @@ def topic_part(topic: int) -> bytes:
 
 
 def time_of(row: bytes) -> int:
-    """Return the time in a row of an index of timers."""
+    """Return the time in a row of an index of timers, or of `by_wait`."""
     return int.from_bytes(row[:NUMBER_BYTES], "big")
 
 

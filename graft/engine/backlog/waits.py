@@ -4,12 +4,19 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from graft.engine import suspects
 from graft.engine.graph import Uses
 from graft.engine.limits import step_timeout
 from graft.engine.records import NONE, Run, Scope, Step
 from graft.engine.state import State
 from graft.plan.calls import is_function
 from graft.statuses import SIGNAL
+
+REVIEW_LANE_RULES: Final = 12
+"""The rules from which a run that waits for the review of a forced failover can be shelved.
+
+Otherwise a backlog would fill the memory after all, as the leader wakes its runs and each makes room for the next.
+"""
 
 _OPEN: Final = ("running", "cancelling")
 
@@ -46,10 +53,23 @@ def waits_of(s: State, run: Run) -> Waits | None:
     """Return what a run in memory waits for, or None if it must stay there.
 
     That is the case while it works, during its undos and `finally` nodes, and while it needs an operator, who finds it
-    through the inbox.
+    through the inbox. The exception is the review of a forced failover, which can concern a whole backlog.
     """
-    if run.status not in ("queued", *_OPEN) or run.paused or run.running_steps or not s.release_name(run):
+    if run.status not in ("queued", *_OPEN) or run.running_steps or not s.release_name(run):
         return None
+    if not run.paused:
+        return _find_waits(s, run)
+    if run.pause_note != suspects.MAY_BE_UNDONE or s.meta.rules < REVIEW_LANE_RULES:
+        return None
+    waits = _find_waits(s, run)
+    if waits is None:
+        return None
+    # A paused run is in no queue, but it still hears from the runs that it awaits.
+    lines = [line for line in waits.lines if line.kind in ("run", "doubt")]
+    return waits._replace(lines=dict.fromkeys([*lines, Line("paused")], 0))
+
+
+def _find_waits(s: State, run: Run) -> Waits | None:
     waits = Waits({}, [s.scopes[run.no, 0]], [])
     if run.status == "queued":
         if run.schedule and not run.backfill:
@@ -61,16 +81,23 @@ def waits_of(s: State, run: Run) -> Waits | None:
             return None
         for step in s.live_children(scope):
             waits.steps.append(step)
-            if step.status in _OPEN and s.is_open(step):
+            if (step.status in _OPEN or _awaits_review(s, step)) and s.is_open(step):
                 waits.scopes.append(s.scopes[run.no, step.child])
-            elif (line := _line_of(s, step)) is not None:
+            elif (line := line_of(s, step)) is not None:
                 waits.lines[line] = max(step.priority, waits.lines.get(line, step.priority))
             elif not (step.is_suspended or (step.status == "pending" and step.peer is None)):
                 return None
     return waits if waits.lines else None
 
 
-def _line_of(s: State, step: Step) -> Line | None:
+def _awaits_review(s: State, step: Step) -> bool:
+    return suspects.is_held(step) and s.meta.rules >= REVIEW_LANE_RULES
+
+
+def line_of(s: State, step: Step) -> Line | None:
+    """Return what a step waits for, if a shelved run can wait for that."""
+    if _awaits_review(s, step):
+        return Line("doubt")
     if step.status == "queued" and step.concurrency_key and not step.holds_key:
         return Line("key")
     if step.status == "queued" or s.is_stranded(step):
@@ -84,6 +111,6 @@ def _line_of(s: State, step: Step) -> Line | None:
         return Line("run")
     if step.awaits_answer:
         # A registration restarts the timeouts that a forced failover has suspended, but only those in memory.
-        is_suspended = not step.wake and step_timeout(s, step) is not None
+        is_suspended = not step.wake and not s.run_of(step).paused and step_timeout(s, step) is not None
         return Line("message") if step.reason.startswith(SIGNAL) and not is_suspended else None
     return Line("timer") if step.status == "waiting" and step.is_timed else None

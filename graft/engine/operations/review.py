@@ -37,7 +37,6 @@ def pause_suspect_saga(s: State, run: Run, *, is_restore: bool = False) -> None:
 
 def _may_compensate(s: State, run: Run, *, is_restore: bool) -> bool:
     root = s.scopes[run.no, 0]
-    if root.history is not None and (is_restore or s.meta.rules >= ASYNC_REVIEW_RULES):
-        return True
-    # In a plan, an async flow that has not started and an async sub-flow count as undoable.
+    if is_restore or s.meta.rules >= ASYNC_REVIEW_RULES:
+        return suspects.is_saga(run, root, s.graph_of(root))
     return bool(s.graph_of(root).undoable)

@@ -227,6 +227,8 @@ def sections(s: State) -> Iterator[tuple[int, Callable[[], None]]]:
 
 def _admit(s: State, owner: Owner) -> None:
     run_no, _, ordinal = owner
+    if s.meta.backlog_failovers and s.runs[run_no].paused:
+        return  # It has just woken into the review of a forced failover, and so has left the queue.
     if ordinal != NONE:
         concurrency.admit(s, s.steps[owner])
         return

@@ -108,10 +108,15 @@ def _admissible(s: State, key: str) -> Owner | None:
 
 
 def defer_admissions(s: State) -> None:
-    """Leave the free keys to a later entry. Their first waiters wake, so that a restarted member finds them too."""
+    """Leave the free keys to a later entry. Their first waiters wake, so that a restarted member finds them too.
+
+    A waiter that has missed a forced failover may pause as it wakes, and so may the next. Such keys are stored.
+    """
     for key in sorted(s.keys.freed) if s.lanes else ():
         if (owner := _admissible(s, key)) is not None:
             moves.wake(s, owner[0])
+    if s.meta.backlog_failovers:
+        s.meta.free_keys = tuple(key for key in sorted(s.keys.freed) if _admissible(s, key) is not None)
     batches.defer(s)
 
 

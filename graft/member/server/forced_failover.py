@@ -28,6 +28,7 @@ from graft.member.server.identity import (
     save_identity,
 )
 from graft.member.server.prober import Prober, Profile
+from graft.member.server.protection import Progress, check_stopped_at, ignore_progress
 from graft.member.server.recovery import become_sole_member, make_host, require_identity, successor_identity
 from graft.member.server.transports import open_relay
 from graft.security.certificate_check import check_certificate
@@ -60,8 +61,17 @@ class FailoverReport:
     unreachable: tuple[str, ...]
 
 
-async def force_failover(settings: Settings, regions: Collection[str], *, is_confirmed: bool) -> FailoverReport:
+async def force_failover(
+    settings: Settings,
+    regions: Collection[str],
+    *,
+    is_confirmed: bool,
+    stopped_at: int = 0,
+    progress: Progress = ignore_progress,
+) -> FailoverReport:
     """Make a stopped member of one of `regions` the sole voter of a new cluster, or only preview that.
+
+    `stopped_at` is a time (Unix ms) by which the primary had stopped, or 0 if that is unknown.
 
     Raises UsageError if the primary is visibly alive, StoreHeld if the member is running, or Rejected.
     """
@@ -74,12 +84,14 @@ async def force_failover(settings: Settings, regions: Collection[str], *, is_con
         identity = require_identity(directory)
         host = make_host(directory, identity, store)
         _check_member(settings, regions, identity, host)
+        if not identity.promoting_from:  # Otherwise the last entry may be that of an interrupted attempt.
+            check_stopped_at(host.engine.state, stopped_at)
         unreachable = await _check_primary_is_down(settings, regions, identity, host)
         state, status = host.engine.state, host.driver.status()
         others = tuple(member.id for member in host.driver.configuration.members if member.id != host.member)
         known_until = state.meta.clock
         if is_confirmed:
-            identity, known_until = await _promote(directory, identity, host, others)
+            identity, known_until = await _promote(directory, identity, host, others, stopped_at, progress)
             state = host.engine.state  # a staged snapshot may have replaced it
         return FailoverReport(
             identity.cluster,
@@ -165,7 +177,7 @@ def _make_prober(settings: Settings, identity: DirectoryIdentity) -> Prober:
 
 
 async def _promote(
-    directory: Path, old: DirectoryIdentity, host: Host, others: Collection[str]
+    directory: Path, old: DirectoryIdentity, host: Host, others: Collection[str], stopped_at: int, progress: Progress
 ) -> tuple[DirectoryIdentity, int]:
     """Carry out or complete the failover. Return the new identity, and the time of the old cluster's last entry."""
     identity = old
@@ -173,7 +185,9 @@ async def _promote(
         superseded, known_until = (*old.superseded, old.cluster), max(1, host.engine.state.meta.clock)
         identity = evolve(successor_identity(old, host), superseded=superseded, met=old.met, promoting_from=known_until)
         save_identity(directory, identity)
-    last_entry_time = await become_sole_member(host, others, should_protect=True)
+    last_entry_time = await become_sole_member(
+        host, others, should_protect=True, stopped_at=stopped_at, progress=progress
+    )
     identity = evolve(identity, promoting_from=0)
     save_identity(directory, identity)
     return identity, old.promoting_from or last_entry_time

@@ -11,27 +11,30 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from pathlib import Path
+from typing import Final
 
 import trio
 from attrs import evolve, frozen
 
 from graft import raft
-from graft.engine.commands import CLUSTER_VERSION, ForceFailover
+from graft.engine.commands import CLUSTER_VERSION, needed_version
 from graft.engine.driver.environment import Capacity, MemberEnvironment
 from graft.engine.driver.host import Host
+from graft.engine.failover import protection_for
 from graft.errors import Rejected, UsageError
 from graft.interfaces import Store
 from graft.member.server.identity import DirectoryIdentity, check_can_start, cluster_id, load_identity, save_identity
-from graft.member.server.restore import Protection
+from graft.member.server.protection import Progress, Protection, check_stopped_at, ignore_progress
 from graft.platform.system import SystemClock, SystemEntropy
 from graft.raft.driver import Founding
 from graft.raft.events import MembershipChange
 from graft.service.queries.history import FILES
+from graft.service.queries.queues import count_unfinished
 from graft.storage import SnapshotDirectory, open_store
 from graft.storage.blobs import BlobDirectory
 from graft.storage.directory import Layout
 
-RECOVER_SECONDS = 60.0
+PROGRESS_SECONDS: Final = 1.0
 
 
 @frozen
@@ -65,15 +68,18 @@ class RecoveryResult:
     protection: Protection | None
 
 
-def preview_recovery(directory: Path) -> RecoveryPreview:
+def preview_recovery(directory: Path, stopped_at: int = 0) -> RecoveryPreview:
     """Preview `recover`. Raises the same errors, including StoreHeld if the member is running."""
     identity = require_identity(directory)
     store = open_store(directory, command="graft recover")
     try:
         host = make_host(directory, identity, store)
         lost = _other_members(directory, identity, host)
-        status, view = host.driver.status(), host.view
-        runs, live = sum(1 for _ in view.heads()), len(view.live_runs())
+        if not identity.recovering:
+            check_stopped_at(host.engine.state, stopped_at)
+        status = host.driver.status()
+        runs = sum(1 for _ in host.view.heads())
+        live = count_unfinished(host.engine.state)
         may_lose = _may_lose_entries(identity, host)
         return RecoveryPreview(
             identity.cluster, identity.member, lost, status.last_term, status.last, runs, live, may_lose
@@ -142,10 +148,13 @@ def successor_identity(identity: DirectoryIdentity, host: Host) -> DirectoryIden
     return DirectoryIdentity(local.id, local.incarnation, cluster, (local,), superseded=identity.superseded)
 
 
-async def recover(directory: Path, *, is_current: bool = False) -> RecoveryResult:
+async def recover(
+    directory: Path, *, is_current: bool = False, stopped_at: int = 0, progress: Progress = ignore_progress
+) -> RecoveryResult:
     """Make this directory the sole member of a new cluster. Raises UsageError, StorageError or Rejected.
 
     `is_current` declares that its log has every committed entry, so that no step is uncertain and nothing is paused.
+    `stopped_at` is a time (Unix ms) by which the old cluster had stopped, or 0 if that is unknown.
     """
     identity = require_identity(directory)
     store = open_store(directory, command="graft recover")
@@ -153,29 +162,36 @@ async def recover(directory: Path, *, is_current: bool = False) -> RecoveryResul
         host = make_host(directory, identity, store)
         lost = _other_members(directory, identity, host)
         check_can_start(evolve(identity, recovering=False))
+        if not identity.recovering:  # Otherwise the last entry may be that of an interrupted attempt.
+            check_stopped_at(host.engine.state, stopped_at)
         should_protect = not is_current and _may_lose_entries(identity, host)
         new_identity = successor_identity(identity, host)
         # The new id comes first. Otherwise a crash would let it lead under the old one, which the old members accept.
         save_identity(directory, evolve(new_identity, recovering=should_protect))
         try:
-            with trio.fail_after(RECOVER_SECONDS):
-                await become_sole_member(host, lost, should_protect=should_protect)
+            await become_sole_member(
+                host, lost, should_protect=should_protect, stopped_at=stopped_at, progress=progress
+            )
         except Rejected:
             if _count_voters(host) > 1:  # nothing was forced
                 save_identity(directory, identity)
             raise
         save_identity(directory, new_identity)
-        protection = Protection.of(host.engine.state) if should_protect else None
+        protection = Protection.of(host.engine.state, host.view, progress) if should_protect else None
         return RecoveryResult(new_identity.cluster, identity.member, lost, host.driver.applied, protection)
     finally:
         store.close()
 
 
-async def become_sole_member(host: Host, others: Collection[str], *, should_protect: bool) -> int:
+async def become_sole_member(
+    host: Host, others: Collection[str], *, should_protect: bool, stopped_at: int, progress: Progress
+) -> int:
     """Force out the `others`, and return the time of the old cluster's last entry. Can be repeated after a crash.
 
     They stay as non-voters until the engine is protected, since local commands can open a single-member store. If the
     cluster version is too old for that, they leave first, because it can be raised only with every member's consent.
+
+    There is no deadline, since the time depends on the disk and on the entries that are left to apply.
     """
     driver = host.driver
 
@@ -183,10 +199,16 @@ async def become_sole_member(host: Host, others: Collection[str], *, should_prot
         for member in filter(driver.configuration.find, others):
             await driver.change_members(MembershipChange("remove", member))
 
+    async def report_progress() -> None:
+        while True:
+            progress(f"applying the log: entry {driver.applied:,} of {driver.status().last:,}")
+            await trio.sleep(PROGRESS_SECONDS)
+
     last_entry_time = 0
     try:
         async with trio.open_nursery() as nursery:
             await nursery.start(driver.run)
+            nursery.start_soon(report_progress)
             if not driver.identity.sole:
                 members = tuple(
                     raft.RaftMember(member.id, member.incarnation, "executor" if member.id in others else "voter")
@@ -198,11 +220,14 @@ async def become_sole_member(host: Host, others: Collection[str], *, should_prot
             await driver.read_index()
             last_entry_time = host.engine.state.meta.clock
             if should_protect:
-                if driver.version < ForceFailover.since_version:
-                    await remove_others()
-                    await driver.raise_version(ForceFailover.since_version)
                 host.orchestrator.time.start_term()
-                await host.propose(ForceFailover(**host.stamp()))
+                # The end of the log has been applied only now, and may be later than the stated time.
+                stopped_at = stopped_at and max(stopped_at, last_entry_time)
+                command = protection_for(host.engine.state, stopped_at, **host.stamp())
+                if driver.version < needed_version(command):
+                    await remove_others()
+                    await driver.raise_version(needed_version(command))
+                await host.propose(command)
             await remove_others()
             nursery.cancel_scope.cancel()
     except* Rejected as group:

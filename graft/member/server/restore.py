@@ -27,12 +27,11 @@ from graft.engine.commands import ChooseKeys, ForceFailover
 from graft.engine.driver.engine_time import EngineTime
 from graft.engine.driver.state.loader import Loader
 from graft.engine.driver.state.view import StateView
-from graft.engine.failover import paused_names
-from graft.engine.state import State
-from graft.engine.suspects import MAY_BE_UNDONE
+from graft.engine.failover import protection_for
 from graft.errors import GraftError, StoreCorrupt, UsageError
 from graft.ids import LOCAL_MEMBER
 from graft.interfaces import Change, Store, Switch, WriteBatch
+from graft.member.server.protection import Progress, Protection, check_stopped_at, ignore_progress
 from graft.platform.files import check_regular, sync_directory
 from graft.platform.system import SystemClock, SystemEntropy
 from graft.raft.driver.bootstrap import Founding, initialize_store
@@ -41,7 +40,6 @@ from graft.security.keys.keyring import import_keyring
 from graft.service.maintenance.backup_format import MAGIC, open_backup, read_files
 from graft.service.maintenance.file_check import check_files, missing_files
 from graft.service.queries.history import FILES
-from graft.service.queries.queues import count_unfinished
 from graft.storage import open_store
 from graft.storage.blobs import BlobDirectory
 from graft.storage.directory import VOLUME_ENTRIES, Layout
@@ -50,27 +48,6 @@ from graft.storage.snapshot_format import decode
 
 MAX_HEADER_SIZE: Final = 4096  # bytes
 STAGING: Final = ".restoring"
-
-
-@frozen
-class Protection:
-    """The numbers of unfinished runs, and of the runs, schedules and triggers that `ForceFailover` has paused.
-
-    `async_runs` counts the runs that will pause for a choice of idempotency keys if they get a message.
-    """
-
-    live_runs: int
-    paused_runs: int
-    paused_schedules: int
-    paused_triggers: int
-    async_runs: int = 0
-
-    @classmethod
-    def of(cls, state: State) -> Protection:
-        live, (schedules, triggers) = state.live_runs(), paused_names(state)
-        paused_runs = sum(run.pause_note == MAY_BE_UNDONE for run in live)
-        async_runs = sum(run.key_choice is not None for run in live)
-        return cls(count_unfinished(state), paused_runs, len(schedules), len(triggers), async_runs)
 
 
 @frozen
@@ -95,14 +72,23 @@ class RestoreResult:
     is_damaged: bool = False
 
 
-def restore(file: Path, directory: Path, keys: Path | None = None, *, is_current: bool = False) -> RestoreResult:
+def restore(
+    file: Path,
+    directory: Path,
+    keys: Path | None = None,
+    *,
+    is_current: bool = False,
+    stopped_at: int = 0,
+    progress: Progress = ignore_progress,
+) -> RestoreResult:
     """Restore the backup `file` into `directory`, which must be empty or absent.
 
     `keys` is the keyring of an encrypted directory whose files or logs will be copied into the new one.
     `is_current` declares that nothing ran after the backup, so that no step is uncertain and nothing is paused.
+    `stopped_at` is a time (Unix ms) by which the old cluster had stopped. The default is now.
 
     Raises:
-        UsageError: If `file` is not a backup or `directory` is not empty.
+        UsageError: If `file` is not a backup, `directory` is not empty, or the backup is newer than `stopped_at`.
         StoreCorrupt: If the backup is corrupt. Nothing is left behind.
         StorageError: If the directory cannot be written.
     """
@@ -116,8 +102,8 @@ def restore(file: Path, directory: Path, keys: Path | None = None, *, is_current
             if keys is not None:
                 staging.mkdir(0o700, parents=True)
                 import_keyring(keys, staging)
-            restored = _restore_state(staging, header, decode(backup.read), is_current)
-            restored = _restore_artifacts(staging, restored, backup)
+            restored = _restore_state(staging, header, decode(backup.read), is_current, stopped_at, progress)
+            restored = _restore_artifacts(staging, restored, backup, progress)
         _install(staging, directory)
     except StoreCorrupt as error:
         raise StoreCorrupt(f"{file}: {error.message}", hint="the file is damaged: use another backup") from error
@@ -175,20 +161,30 @@ def _read_header(file: Path, backup: BinaryIO) -> dict[str, Any]:
 
 
 def _restore_state(
-    staging: Path, header: dict[str, Any], chunks: Iterator[list[Change]], is_current: bool
+    staging: Path,
+    header: dict[str, Any],
+    chunks: Iterator[list[Change]],
+    is_current: bool,
+    stopped_at: int,
+    progress: Progress,
 ) -> RestoreResult:
     store = open_store(staging, command="graft restore")
     runs, index, version = 0, header["applied"], header["version"]
     if not is_current:
         index, version = index + 1, max(version, ForceFailover.since_version)
+    rows = 0
     try:
         for chunk in chunks:
             runs += sum(table == "runs" for table, _, _ in chunk)
             store.commit(WriteBatch(staging=chunk))
+            rows += len(chunk)
+            progress(f"restoring the state: {rows:,} records")
         store.commit(WriteBatch(switch=Switch(index, 0)))
         while store.spare_rows():
             store.commit(WriteBatch(sweep=True))
-        protection = None if is_current else _protect(store, index)
+        protection = None if is_current else _protect(store, index, stopped_at, progress)
+        if StateView(store).meta().backlog_failovers:
+            version = max(version, ForceFailover.field_versions["leaves_shelved"])
         if protection is not None and protection.async_runs:
             version = max(version, ChooseKeys.since_version)
         initialize_store(store, Founding(LOCAL_MEMBER, version=version), SystemEntropy())
@@ -197,7 +193,7 @@ def _restore_state(
     return RestoreResult(header["applied"], runs, header["made_by"], header["files"], protection)
 
 
-def _protect(store: Store, index: int) -> Protection:
+def _protect(store: Store, index: int, stopped_at: int, progress: Progress) -> Protection:
     """Apply `ForceFailover` as the entry at `index`, which the store already counts as applied."""
     engine = Engine()
     loader = Loader(engine, StateView(store, Overlay()))
@@ -205,24 +201,29 @@ def _protect(store: Store, index: int) -> Protection:
     engine.applied = index - 1
     time = EngineTime(engine, SystemClock())
     time.start_term()
-    if loader.apply(index, ForceFailover(is_restore=True, **time.stamp())).refused:
+    check_stopped_at(engine.state, stopped_at)
+    command = protection_for(engine.state, stopped_at or time.clock(), is_restore=True, **time.stamp())
+    if loader.apply(index, command).refused:
         raise GraftError(
             "an internal error prevents Graft from protecting the restored runs; please report it",
             hint="--assume-current restores the backup, but repeats the steps that ran after it",
         )
     store.commit(WriteBatch(changes=engine.drain(), applied=index))
-    return Protection.of(engine.state)
+    return Protection.of(engine.state, StateView(store), progress)
 
 
-def _restore_artifacts(staging: Path, restored: RestoreResult, backup: BinaryIO) -> RestoreResult:
+def _restore_artifacts(staging: Path, restored: RestoreResult, backup: BinaryIO, progress: Progress) -> RestoreResult:
     is_damaged = False
     if restored.has_files:
-        _, is_damaged = _store_files(staging, backup)
+        _, is_damaged = _store_files(staging, backup, progress=progress)
+    progress("checking that no stored file is missing")
     missing = len(missing_files(staging))
     return evolve(restored, missing=missing, is_damaged=is_damaged and missing > 0)
 
 
-def _store_files(directory: Path, backup: BinaryIO, only: Collection[str] | None = None) -> tuple[int, bool]:
+def _store_files(
+    directory: Path, backup: BinaryIO, only: Collection[str] | None = None, progress: Progress = ignore_progress
+) -> tuple[int, bool]:
     """Store the backup's artifacts, or `only` some. Return the count and whether any were corrupt."""
     blobs, count, is_damaged = BlobDirectory(directory / FILES), 0, False
     try:
@@ -231,6 +232,7 @@ def _store_files(directory: Path, backup: BinaryIO, only: Collection[str] | None
                 try:
                     blobs.put(chunks, sha256)
                     count += 1
+                    progress(f"restoring stored files: {count:,}")
                 except StoreCorrupt:
                     is_damaged = True
     except StoreCorrupt:

@@ -18,7 +18,7 @@ from attrs import evolve
 
 from graft.agent_notes import AGENT_LABEL, NOTE_ARGUMENT
 from graft.api.deployments import ScheduleView
-from graft.api.resources import CachedView, QueueView, ResourceView
+from graft.api.resources import CachedView, NamedQueueView, QueueView, ResourceView
 from graft.api.run_query import CandidateRun, RunQuery
 from graft.api.runs import (
     NO_INPUTS,
@@ -66,6 +66,7 @@ from graft.service.queries.inbox import (
     waiting_steps,
 )
 from graft.service.queries.inputs import evaluate_inputs
+from graft.service.queries.named_queues import named_queue_views
 from graft.service.queries.queues import queue_views
 from graft.service.queries.run_views import (
     MAX_HOOKS,
@@ -81,6 +82,7 @@ from graft.service.queries.run_views import (
 )
 from graft.service.queries.search import RunFilter, listed_params, run_causes, run_details
 from graft.service.queries.selections import inbox_selections
+from graft.service.queries.suspect_runs import needs_resolution
 from graft.service.queries.unfinished import Selection, UnfinishedRuns
 from graft.service.queries.waits import WaitInspector
 from graft.statuses import BAD, FINAL
@@ -203,6 +205,7 @@ class RunReader:
             now,
             is_failing=is_failing and run.status in BAD,
             is_active=run.activity == RUNNING,
+            is_suspect=run_filter.uses_suspect and needs_resolution(self._view, run),
         )
         return summary if run_filter.matches(candidate) else None
 
@@ -314,6 +317,10 @@ class RunReader:
     def queues(self, now: int, namespace: str | None = None) -> list[QueueView]:
         """List the queues of the flows that have unfinished or recent runs at `now` (wall ms)."""
         return [] if self._waits is None else queue_views(self._waits.engine, self._view, now, namespace)
+
+    def named_queues(self, namespace: str | None = None) -> list[NamedQueueView]:
+        """List the named queues of apps, without their workers."""
+        return [] if self._waits is None else named_queue_views(self._waits.engine, self._view, namespace)
 
     def resources(self, namespace: str | None = None) -> list[ResourceView]:
         """List pools, concurrency keys and machine resources."""

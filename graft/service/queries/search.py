@@ -15,7 +15,8 @@ from itertools import islice
 from typing import Any, Final
 
 from graft.api.django_calls import format_django_arguments
-from graft.api.run_query import FAILING, FIELDS, CandidateRun, RunDetails, RunQuery
+from graft.api.run_query import FAILING, FIELDS, IS_SUSPECT, CandidateRun, RunDetails, RunQuery
+from graft.api.runs import error_type
 from graft.api.timestamps import iso
 from graft.engine.driver.state.reasons import brief_value, plain_reason
 from graft.engine.driver.state.view import RunHead, StateView
@@ -27,6 +28,7 @@ from graft.ids import HOOK_MARK
 from graft.namespaces import unqualified
 from graft.plan import ErrorRecord
 from graft.plan.codec import frozen as without_lists
+from graft.plan.named_queues import DEFAULT_QUEUE
 from graft.plan.spilled import decode_stored, is_spilled, with_json_forms
 from graft.plan.tags import displayed
 from graft.service.queries.selections import narrow
@@ -97,7 +99,9 @@ def run_details(view: StateView, run: Run) -> RunDetails:
     public = {name: value for name, value in _public_params(view, run).items() if not is_spilled(value)}
     leaves = [] if run.error is None else list(run.error.leaves())
     text = "; ".join(f"{leaf.title} {leaf.detail}".strip() for leaf in leaves)
-    return RunDetails(public, dict(plan.labels), leaves[0].type if leaves else "", text)
+    # The queue has no index term, since the indexes of earlier releases would lack it.
+    queue = (plan.root.nodes[0].queue or DEFAULT_QUEUE) if plan.root.is_task else ""
+    return RunDetails(public, dict(plan.labels), error_type(run.error), text, queue)
 
 
 def run_causes(view: StateView, run: Run) -> str:
@@ -259,6 +263,7 @@ class RunFilter:
         self._program, self._referenced = None, dict[str, frozenset[str]]()
         self._started: tuple[int, int] | None = None
         self.uses_failing = False
+        self.uses_suspect = False
         self._only_failed = False
         self._excluded_flows = frozenset[str]()
         self.selection = Selection(flow=unqualified(query.name) or None)
@@ -269,6 +274,7 @@ class RunFilter:
                 self.terms.update(_required_terms(tree))
                 self.selection = narrow(self.selection, _conjuncts(tree))
                 self.uses_failing = FAILING in walk(tree)
+                self.uses_suspect = IS_SUSPECT in walk(tree)
                 self._only_failed = FAILING in _conjuncts(tree)
                 if self._only_failed:
                     self.terms.add(" ".join(str(_equality_term("status", status)) for status in sorted(BAD)))

@@ -9,11 +9,11 @@ from attrs import evolve
 
 from graft.engine.census import Topic
 from graft.expressions import Tree
-from graft.service.queries.unfinished import CANCELLING_LANES, Selection
+from graft.service.queries.unfinished import CANCELLING_LANES, MISSED_LANES, Selection
 from graft.statuses import FINAL, INTERRUPTED
 
 _NOTHING: Final = Selection((), ())
-_PAUSED: Final = Selection((Topic.PAUSED, Topic.INTERRUPTED), ())
+_PAUSED: Final = Selection((Topic.PAUSED, Topic.INTERRUPTED), ("paused", MISSED_LANES))
 _FAILURES: Final = (Topic.UNCERTAIN, Topic.OUT_OF_RETRIES, Topic.AWAITS_CODE)
 
 _BY_FLAG: Final = {
@@ -25,12 +25,13 @@ _BY_FLAG: Final = {
 _BY_STATUS: Final = {
     **dict.fromkeys(FINAL, _NOTHING),
     INTERRUPTED: Selection((Topic.INTERRUPTED,), ()),
-    "paused": Selection((Topic.PAUSED,), ()),
+    "paused": Selection((Topic.PAUSED,), ("paused", MISSED_LANES)),
     "cancelling": Selection((Topic.CANCELLING,), (CANCELLING_LANES,)),
     "queued": Selection((Topic.QUEUED, Topic.NOT_STARTED), ("slot", "key", "delay")),
     "running": Selection((Topic.RUNNING, Topic.WAITING, Topic.UNCOUNTED), ("retry", "timer")),
     "waiting": Selection(
-        (Topic.WAITING, Topic.UNCOUNTED, Topic.NOT_STARTED, Topic.STRANDED, *_FAILURES), ("key", "run", "message")
+        (Topic.WAITING, Topic.UNCOUNTED, Topic.NOT_STARTED, Topic.STRANDED, *_FAILURES),
+        ("key", "run", "message", "doubt", MISSED_LANES),
     ),
 }
 
@@ -61,7 +62,8 @@ def narrow(selection: Selection, conditions: Iterable[Tree]) -> Selection:
 
 def inbox_selections(*, with_signals: bool) -> list[Selection]:
     """Return the runs that may have inbox items, in the order of `graft.service.queries.inbox.urgency`."""
-    routine = (
-        Selection((Topic.STRANDED, Topic.SIGNAL), ("message",)) if with_signals else Selection((Topic.STRANDED,), ())
-    )
-    return [Selection(_FAILURES, ()), Selection((Topic.APPROVAL, Topic.PAUSED), ()), routine]
+    routine = Selection((Topic.STRANDED,), ())
+    if with_signals:
+        # The runs that have missed a failover come last, since any number of them may need nothing.
+        routine = Selection((Topic.STRANDED, Topic.SIGNAL), ("message", MISSED_LANES))
+    return [Selection(_FAILURES, ("doubt",)), Selection((Topic.APPROVAL, Topic.PAUSED), ("paused",)), routine]

@@ -22,6 +22,9 @@ PAGE_SIZE: Final = 200
 CANCELLING_LANES: Final = "cancelling"
 """In `Selection.lane_kinds`, the lanes of cancelling runs, whatever their kind."""
 
+MISSED_LANES: Final = "missed"
+"""Likewise the lanes whose runs have missed a forced failover, and so may be paused or uncertain when they wake."""
+
 
 @frozen
 class Selection:
@@ -97,7 +100,10 @@ class UnfinishedRuns:
                 yield group
 
     def _lanes(self, selection: Selection, namespace: str | None) -> Iterator[Lane]:
+        meta = self._view.meta() if self._engine is None else self._engine.state.meta
         for lane in self._view.lanes() if self._engine is None else self._engine.state.lanes.values():
             kinds = {lane.kind, CANCELLING_LANES} if lane.is_cancelling else {lane.kind}
+            if lane.seen_failovers < len(meta.backlog_failovers):
+                kinds.add(MISSED_LANES)
             if kinds.intersection(selection.lane_kinds) and selection.includes(namespace, lane.flow, lane.app):
                 yield lane

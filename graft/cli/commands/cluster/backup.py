@@ -14,6 +14,7 @@ import click
 from graft.api import exit_codes
 from graft.cli.options.cluster import call_cluster, print_change
 from graft.cli.options.location import location_options
+from graft.cli.options.recovery import ProgressNotes, stopped_at_option
 from graft.cli.render.terminal import note, out_json
 from graft.errors import Unreachable, UsageError
 from graft.formatting import counted
@@ -25,7 +26,8 @@ from graft.use_cases.location import Location
 
 if TYPE_CHECKING:
     from graft.client import Client
-    from graft.member.server.restore import Protection, RestoreResult
+    from graft.member.server.protection import Protection
+    from graft.member.server.restore import RestoreResult
 
 DAEMON_SECONDS: Final = 30.0  # for a daemon without a socket to start up or shut down
 RETRY_SECONDS: Final = 0.05
@@ -105,8 +107,11 @@ def _back_up(location: Location, path: Path, *, with_files: bool) -> int:
     show_envvar=True,
     help="Nothing ran after the backup: make no step uncertain, and pause nothing.",
 )
+@stopped_at_option("GRAFT_RESTORE_STOPPED_AT", "The default is now.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-def restore(file: str, directory: str, only_files: bool, keys: str | None, assume_current: bool, as_json: bool) -> int:
+def restore(
+    file: str, directory: str, only_files: bool, keys: str | None, assume_current: bool, stopped_at: int, as_json: bool
+) -> int:
     """Restore the backup FILE to the data directory DIR, which must be empty or absent.
 
     The directory becomes the first member of a new cluster, with all the old runs. `graft serve` continues unfinished
@@ -115,6 +120,7 @@ def restore(file: str, directory: str, only_files: bool, keys: str | None, assum
 
     Runs may have advanced after the backup. As after a forced failover, their remaining `once` steps are therefore
     uncertain, and runs with an `undo`, schedules and triggers are paused. `graft inbox` lists what needs a decision.
+    Runs whose start delay has not ended are spared.
 
     With --files, restore only the stored files that are missing or corrupt in an existing DIR (see `graft doctor`),
     which may be in use. Exits with 1 if any are still missing.
@@ -132,7 +138,14 @@ def restore(file: str, directory: str, only_files: bool, keys: str | None, assum
         else:
             note(f"restored {_files(count)} to {directory}" + (f"; {file} lacks {missing} more" if missing else ""))
         return exit_codes.FAILED if missing else exit_codes.SUCCEEDED
-    restored = restore(Path(file), Path(directory), Path(keys) if keys else None, is_current=assume_current)
+    restored = restore(
+        Path(file),
+        Path(directory),
+        Path(keys) if keys else None,
+        is_current=assume_current,
+        stopped_at=stopped_at,
+        progress=ProgressNotes(),
+    )
     if as_json:
         out_json(
             {"directory": directory, "runs": restored.runs, "log_index": restored.applied, "made_by": restored.made_by}
@@ -171,9 +184,12 @@ def protection_fields(protection: Protection | None) -> dict[str, int]:
 
 
 def print_protection(protection: Protection, flags: str) -> None:
-    if protection.live_runs:
-        runs = counted(protection.live_runs, "unfinished run")
+    if protection.delayed_runs:
+        note(f"  {counted(protection.delayed_runs, 'delayed run')} cannot have started, and will run normally")
+    if suspect_runs := protection.live_runs - protection.delayed_runs:
+        runs = counted(suspect_runs, "unfinished run")
         note(f"  {runs}: the remaining `once` steps are uncertain, and need their `check` or `graft resolve`")
+        note(f"  `graft runs --where suspect{flags}` also lists those that will reach such a step later")
         note("  lost approvals and signals must be repeated; the timeouts of their waits start again")
         note(f"  without a server, `graft resume RUN{flags}` continues a run")
     if protection.async_runs:

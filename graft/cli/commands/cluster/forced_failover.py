@@ -8,9 +8,11 @@ from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, cast
 
 import click
+from click.core import ParameterSource
 
 from graft.api import exit_codes
 from graft.cli.commands.cluster.serve import parse_assignments
+from graft.cli.options.recovery import STOPPED_AT_HINT, ProgressNotes, stopped_at_option
 from graft.cli.render.terminal import note, out, out_json
 from graft.errors import UsageError
 from graft.formatting import timestamp
@@ -30,6 +32,7 @@ def forced_options(planned: Callable[..., None]) -> Callable[..., None]:
 
     @click.option("--force", is_flag=True, help="Promote the stopped standby on this machine. May lose data.")
     @click.option("--primary-stopped", is_flag=True, help="Confirm that the primary is stopped; --force needs this.")
+    @stopped_at_option("GRAFT_FAILOVER_STOPPED_AT")
     @click.option("--rejoin", is_flag=True, help="Prepare the fenced member on this machine to join the new cluster.")
     @click.option("--resume", is_flag=True, help="Resume the schedules and triggers that --force or a restore paused.")
     @click.option(
@@ -40,6 +43,7 @@ def forced_options(planned: Callable[..., None]) -> Callable[..., None]:
     def wrapper(
         force: bool,
         primary_stopped: bool,
+        stopped_at: int,
         rejoin: bool,
         resume: bool,
         files: tuple[str, ...],
@@ -51,12 +55,16 @@ def forced_options(planned: Callable[..., None]) -> Callable[..., None]:
             raise UsageError("--force, --rejoin and --resume are mutually exclusive")
         if primary_stopped and not force:
             raise UsageError("--primary-stopped requires --force")
+        # The variable may stay set for the commands that follow --force.
+        is_typed = click.get_current_context().get_parameter_source("stopped_at") == ParameterSource.COMMANDLINE
+        if is_typed and not force:
+            raise UsageError("--stopped-at requires --force")
         if (files or assignments) and not (force or rejoin):
             raise UsageError("--config and --set require --force or --rejoin")
         if bool(regions) == resume:
             raise UsageError("--resume takes no REGION" if resume else "specify the REGION that takes over")
         if force:
-            _force(_load_settings(files, assignments, location), regions, primary_stopped, as_json)
+            _force(_load_settings(files, assignments, location), regions, primary_stopped, stopped_at, as_json)
         elif rejoin:
             _rejoin(_load_settings(files, assignments, location), regions, as_json)
         elif resume:
@@ -79,17 +87,26 @@ def _load_settings(files: tuple[str, ...], assignments: tuple[str, ...], locatio
     return load(files or ((named,) if named else ()), environ=os.environ, flags=flags).settings
 
 
-def _force(settings: Settings, regions: tuple[str, ...], is_confirmed: bool, as_json: bool) -> None:
+def _force(settings: Settings, regions: tuple[str, ...], is_confirmed: bool, stopped_at: int, as_json: bool) -> None:
     import attrs
     import trio
 
     from graft.member.server.forced_failover import force_failover
 
-    report = trio.run(partial(force_failover, settings, regions, is_confirmed=is_confirmed))
+    report = trio.run(
+        partial(
+            force_failover,
+            settings,
+            regions,
+            is_confirmed=is_confirmed,
+            stopped_at=stopped_at,
+            progress=ProgressNotes(),
+        )
+    )
     if as_json:
         out_json(attrs.asdict(report) | {"applied": is_confirmed})
     else:
-        for line in _describe(report):
+        for line in _describe(report, stopped_at):
             out(plain_text(line))
     if not is_confirmed:
         raise UsageError(
@@ -105,7 +122,7 @@ def _force(settings: Settings, regions: tuple[str, ...], is_confirmed: bool, as_
     note("  run `graft failover --resume`")
 
 
-def _describe(report: FailoverReport) -> Iterator[str]:
+def _describe(report: FailoverReport, stopped_at: int) -> Iterator[str]:
     yield f"{report.member} has the log up to entry {report.log_index} of term {report.log_term}."
     since = f"after {timestamp(report.known_until)}" if report.known_until > 1 else "after that entry"
     yield f"Anything that the primary acknowledged {since} may be lost:"
@@ -118,6 +135,7 @@ def _describe(report: FailoverReport) -> Iterator[str]:
         yield f"Stored files that are missing here: {report.missing_blobs}"
     yield f"Unfinished runs, whose remaining `once` steps become uncertain: {report.live_runs}"
     yield "  those with an `undo` are paused, because the primary may have compensated them"
+    yield "  those whose start delay ends after --stopped-at are spared" if stopped_at else f"  {STOPPED_AT_HINT}"
     yield f"Schedules and triggers to pause: {report.schedules + report.triggers}"
     yield f"Members to fence: {', '.join(report.other_members) or 'none'}"
     yield from (f"  no response: {problem}" for problem in report.unreachable)

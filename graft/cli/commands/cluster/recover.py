@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 import click
 
 from graft.cli.commands.cluster.backup import OWNER_NOTE, print_protection, protection_fields
+from graft.cli.options.recovery import STOPPED_AT_HINT, ProgressNotes, stopped_at_option
 from graft.cli.render.terminal import note, out, out_json
 
 if TYPE_CHECKING:
@@ -28,8 +29,9 @@ REPEATS = "any step that only the lost members recorded will run again, even a `
     show_envvar=True,
     help="DIR has every committed entry: make no step uncertain, and pause nothing.",
 )
+@stopped_at_option("GRAFT_RECOVER_STOPPED_AT")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-def command(directory: str, yes: bool, assume_current: bool, as_json: bool) -> int:
+def command(directory: str, yes: bool, assume_current: bool, stopped_at: int, as_json: bool) -> int:
     """Turn the stopped member with data directory DIR into a single-member cluster.
 
     Use this only if a majority of the voters is permanently lost. Entries that only they had are lost, and this
@@ -46,9 +48,11 @@ def command(directory: str, yes: bool, assume_current: bool, as_json: bool) -> i
 
     path = Path(directory)
     if not yes:
-        _preview(preview_recovery(path), assume_current, as_json)
+        _preview(preview_recovery(path, stopped_at), assume_current, stopped_at, as_json)
         return 0
-    result = trio.run(partial(recover, path, is_current=assume_current))
+    result = trio.run(
+        partial(recover, path, is_current=assume_current, stopped_at=stopped_at, progress=ProgressNotes())
+    )
     if as_json:
         out_json(
             {"cluster": result.cluster, "member": result.member, "lost": list(result.lost), "log_index": result.applied}
@@ -66,7 +70,7 @@ def command(directory: str, yes: bool, assume_current: bool, as_json: bool) -> i
     return 0
 
 
-def _preview(preview: RecoveryPreview, assume_current: bool, as_json: bool) -> None:
+def _preview(preview: RecoveryPreview, assume_current: bool, stopped_at: int, as_json: bool) -> None:
     if as_json:
         fields = {"cluster": preview.cluster, "member": preview.member, "lost": list(preview.lost)}
         out_json(
@@ -88,3 +92,5 @@ def _preview(preview: RecoveryPreview, assume_current: bool, as_json: bool) -> N
     if preview.may_lose_entries:
         protected = "the remaining `once` steps will be uncertain, and sagas, schedules and triggers will be paused"
         note(REPEATS if assume_current else protected)
+        if not (assume_current or stopped_at):
+            note(STOPPED_AT_HINT)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import heapq
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
@@ -12,6 +12,7 @@ import msgspec
 
 from graft.engine.backlog import rows as backlog_rows
 from graft.engine.driver.state.bounded_cache import LruCache
+from graft.engine.driver.state.woken_runs import anticipate_run, anticipate_step
 from graft.engine.effects import Change, Happened, HistoryEvent, LazyChange
 from graft.engine.graph import PlanGraph, added_graph, plan_graph
 from graft.engine.journal import TIMER, Journal, decode_call, read_rows, template_graph
@@ -102,7 +103,10 @@ def missing_error(what: str) -> StoreCorrupt:
 
 
 class StateView:
-    """A typed reader of the state. There is no overlay if another process owns the data directory."""
+    """A typed reader of the state. There is no overlay if another process owns the data directory.
+
+    A shelved run that has missed a forced failover is shown as it will wake (`graft.engine.driver.state.woken_runs`).
+    """
 
     def __init__(self, store: Reader, overlay: Overlay | None = None) -> None:
         self.store = store
@@ -236,8 +240,28 @@ class StateView:
             yield key, decode_result(data)
 
     def run(self, no: int) -> Run | None:
-        run: Run | None = self._record("runs", run_key(no))
+        data = self.get("runs", run_key(no))
+        return None if data is None else self._decode_run(data)
+
+    def _decode_run(self, data: bytes) -> Run:
+        run: Run = self._decoded("runs", data)
+        if run.shelved is not None:
+            anticipate_run(self, self.meta(), run)
         return run
+
+    def step_decoder(self, no: int) -> Callable[[bytes], Step]:
+        """Return the function that decodes the rows of a run's steps."""
+        is_shelved = self.get("keys", backlog_rows.SHELVED + run_key(no)) is not None
+        meta = self.meta() if is_shelved else None
+        run = self.run(no) if meta is not None and meta.backlog_failovers else None
+
+        def decode_step(data: bytes) -> Step:
+            step: Step = self._decoded("steps", data)
+            if meta is not None and run is not None:
+                anticipate_step(self, meta, run, step)
+            return step
+
+        return decode_step
 
     def run_no(self, run_id: str) -> int | None:
         return self._number_at(id_key(run_id))
@@ -298,7 +322,7 @@ class StateView:
             if not head.id.startswith(prefix) or name not in ("", head.name) or (HOOK_MARK in head.id and not hooks):
                 continue
             if belongs_to(namespace, head.id):
-                yield self._decoded("runs", data)
+                yield self._decode_run(data)
 
     def index(
         self, prefix: bytes, start: bytes = b"", stop: bytes = backlog_rows.END, *, reverse: bool = False
@@ -353,8 +377,8 @@ class StateView:
         return record
 
     def step(self, run: int, scope: int, ordinal: int) -> Step | None:
-        step: Step | None = self._record("steps", step_key(run, scope, ordinal))
-        return step
+        data = self.get("steps", step_key(run, scope, ordinal))
+        return None if data is None else self.step_decoder(run)(data)
 
     def scopes_of(self, run: int) -> list[Scope]:
         rows = self.scan_run("scopes", run)
@@ -362,14 +386,15 @@ class StateView:
 
     def steps_of(self, run: int) -> list[Step]:
         """Return the steps of the current generation."""
-        steps: list[Step] = [self._decoded("steps", data) for _, data in self.scan_run("steps", run)]
+        steps = map(self.step_decoder(run), (data for _, data in self.scan_run("steps", run)))
         return [step for step in steps if not step.earlier]
 
     def steps_in(self, run: int, scope: int) -> Iterator[Step]:
         """Yield a scope's steps in reverse, since a map's live items are near its end."""
         start, stop = scope_key(run, scope), scope_key(run, scope + 1)
+        decode_step = self.step_decoder(run)
         for _, data in self.pages("steps", start, stop, group=run_key(run), reverse=True):
-            yield self._decoded("steps", data)
+            yield decode_step(data)
 
     def live_steps(self, run: int) -> Iterator[Step]:
         """Yield the started, unfinished steps without descending into finished scopes."""
@@ -395,9 +420,10 @@ class StateView:
             return None
         start = scope_key(scope.run, scope.no)
         rows = self.pages("steps", start, scope_key(scope.run, scope.no + 1), group=run_key(scope.run))
+        decode_step = self.step_decoder(scope.run)
         unfinished: dict[int, Step] = {}
         for (_, data), later in zip(rows, self.steps_in(scope.run, scope.no), strict=False):
-            earlier: Step = self._decoded("steps", data)
+            earlier = decode_step(data)
             for step in (earlier, later):
                 if step.status not in FINAL and not step.earlier:
                     unfinished[step.ordinal] = step

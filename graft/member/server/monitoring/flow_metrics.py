@@ -25,7 +25,9 @@ from graft.member.server.monitoring.spans import ENDS_ATTEMPT, async_node, error
 from graft.namespaces import namespace_of, qualify, unqualified
 from graft.observability.instruments import Labels, Measurements, Registry
 from graft.plan.calls import is_function
+from graft.plan.named_queues import serves
 from graft.service.queries.apps import app_views, no_worker_reason
+from graft.service.queries.named_queues import named_queue_views
 from graft.service.queries.queues import queue_views
 from graft.statuses import BAD, FINAL
 
@@ -76,6 +78,13 @@ APP_RUNNING: Final = Gauge("graft_app_steps_running", "Steps running on an app's
 APP_RUNS: Final = Gauge(
     "graft_app_runs_live", "Unfinished runs on the `current` release, or on `another` one.", (*APP, "on_release")
 )
+
+QUEUE: Final = (*APP, "queue")
+NAMED_LENGTH: Final = Gauge("graft_named_queue_length", "Steps that wait in a named queue.", QUEUE)
+NAMED_AGE: Final = Gauge("graft_named_queue_age_seconds", "How long its oldest step has waited, or 0.", QUEUE)
+NAMED_RUNNING: Final = Gauge("graft_named_queue_running", "Its steps that are running in the cluster.", QUEUE)
+NAMED_WORKERS: Final = Gauge("graft_named_queue_workers", "Workers connected to this member that serve it.", QUEUE)
+NAMED_PAUSED: Final = Gauge("graft_named_queue_paused", "1 if it is paused, or else 0.", QUEUE)
 
 
 @define
@@ -207,6 +216,7 @@ class FlowMetrics(MemberObserver):
         self._sample_blocked(gauges)
         self._sample_apps(gauges)
         self._sample_queues(gauges, now)
+        self._sample_named_queues(gauges, now)
         oldest = [group.runs[0] for group in self._host.engine.census(Topic.OVERDUE)]
         due = [(state.runs[number].name, state.runs[number].started_wall) for number in oldest]
         for schedule in state.schedules.values():
@@ -228,6 +238,19 @@ class FlowMetrics(MemberObserver):
                 gauges[RECENT_RUNS][*labels, "finished"] += queue.finished
                 gauges[RECENT_RUNS][*labels, "failed"] += queue.failed
 
+    def _sample_named_queues(self, gauges: Measurements, now: int) -> None:
+        workers = [worker for worker in self._host.attached_workers() if not worker.is_leaving]
+        for rank, queue in enumerate(named_queue_views(self._host.engine, self._host.view)):
+            app = (namespace_of(queue.app), unqualified(queue.app))
+            labels = (*app, queue.name) if rank < self._max_flows else (OTHER, OTHER, OTHER)
+            gauges[NAMED_LENGTH][labels] += queue.length
+            gauges[NAMED_AGE][labels] = max(gauges[NAMED_AGE][labels], queue.age_ms(now) / 1000)
+            gauges[NAMED_RUNNING][labels] += queue.running
+            gauges[NAMED_PAUSED][labels] += queue.paused
+            gauges[NAMED_WORKERS][labels] += sum(
+                (worker.namespace, worker.app) == app and serves(worker.queues, queue.name) for worker in workers
+            )
+
     def _sample_blocked(self, gauges: Measurements) -> None:
         engine = self._host.engine
         for group in engine.census(Topic.UNCERTAIN, Topic.STRANDED, Topic.OUT_OF_RETRIES, Topic.AWAITS_CODE):
@@ -238,6 +261,8 @@ class FlowMetrics(MemberObserver):
         for lane in engine.state.lanes.values():
             if no_worker_reason(engine.state, lane):
                 gauges[BLOCKED][*self._labels(lane.flow), "no_worker"] += lane.size
+            elif lane.kind == "doubt":
+                gauges[BLOCKED][*self._labels(lane.flow), "uncertain"] += lane.size
 
     def _sample_apps(self, gauges: Measurements) -> None:
         """Add the gauges of the apps. Only `graft_app_info` names a release, so that releases add few series."""
