@@ -60,7 +60,7 @@ from graft.api.interaction import (
 from graft.api.logs import LogLine, ReplayFilter
 from graft.api.membership import ChangeResult, ClusterStatus, FailoverProgress, KeyStatus, MemberView, RegionReport
 from graft.api.protocol import OnMemberLost, ignore_lost, run_id_of, with_run_id
-from graft.api.resources import CachedView, QueueView, QuotaView, ResourceView
+from graft.api.resources import CachedView, NamedQueueView, QueueView, QuotaView, ResourceView, with_workers
 from graft.api.rpcs import RPCS, decode_reply, encode_field
 from graft.api.run_monitor import RunMonitor
 from graft.api.run_query import RunPage, RunQuery
@@ -494,6 +494,28 @@ class Client:
     async def queues(self, *, stale: bool = False) -> Sequence[QueueView]:
         """List the flows that have unfinished or recent runs, with the length, age and throughput of their queues."""
 
+    async def named_queues(self, *, stale: bool = False) -> Sequence[NamedQueueView]:
+        """List the named queues of all apps, with their lengths, ages, workers and pauses."""
+        queues = await self._request("named_queues", stale=stale)
+        return with_workers(queues, await self.workers() if queues else ())
+
+    @remote
+    async def pause_queue(self, name: str, reason: str = "", *, app: str = "", force: bool = False) -> str:
+        """Stop starting the steps of a named queue until it is resumed, and return the name of its app.
+
+        Running steps finish, starts are still accepted, and timeouts keep counting.
+
+        Args:
+            name: The queue.
+            reason: A note, which is shown with the caller's name.
+            app: The queue's app. It is required if several apps have this queue.
+            force: If True, the queue need not be among `named_queues` yet.
+        """
+
+    @remote
+    async def resume_queue(self, name: str, reason: str = "", *, app: str = "") -> str:
+        """Resume a named queue if it is paused, and return the name of its app."""
+
     @remote
     async def resources(self, *, stale: bool = False) -> Sequence[ResourceView]:
         """List the pools and the concurrency keys that are in use."""
@@ -746,16 +768,26 @@ class Client:
         """
         await self.submit(operations.ChooseKeys(run_id, keys, reason, force))
 
-    async def dismiss(self, run_id: str, reason: str = "") -> None:
+    async def dismiss(self, run_id: str, reason: str = "", *, generation: int = 0) -> None:
         """Clear a run's notices from the inbox, and stop listing it as failing until a retry of it fails.
+
+        Args:
+            generation: As in `retry`.
 
         Raises:
             RunConflict: If the run has not failed, and has no notices.
         """
-        await self.submit(operations.Dismiss(run_id, reason))
+        await self.submit(operations.Dismiss(run_id, reason, generation=generation))
 
     async def retry(
-        self, run_id: str, path: str | None = None, reason: str = "", *, force: bool = False, stale: Sequence[str] = ()
+        self,
+        run_id: str,
+        path: str | None = None,
+        reason: str = "",
+        *,
+        force: bool = False,
+        stale: Sequence[str] = (),
+        generation: int = 0,
     ) -> None:
         """Reopen a finished run, or give the parked steps of an unfinished one a new retry budget.
 
@@ -763,12 +795,14 @@ class Client:
             path: The step to retry from. By default, the steps that did not succeed run again.
             force: Retry an async flow without `path` although its cleanup may have reversed a step that is kept.
             stale: Paths of further steps of a finished DAG to run again. It needs cluster version 15.
+            generation: The `RunSummary.generation` that you have seen. If the run has been retried since, that is a
+                conflict.
 
         Raises:
             RunConflict: If there is nothing to retry, the retry needs `path` or `force`, or the flow directory no
                 longer exists.
         """
-        await self.submit(operations.Retry(run_id, path, reason, force, stale=stale))
+        await self.submit(operations.Retry(run_id, path, reason, force, stale=stale, generation=generation))
 
     async def upgrade(
         self,
@@ -942,7 +976,7 @@ class Client:
         """Return up to 500 entries of the audit log. Requires the cluster's operator role.
 
         Args:
-            chain: `changes` or `denials`.
+            chain: `changes`, `operations`, `traffic` (which has the starts) or `denials`.
             start: The lowest sequence number to return.
         """
 

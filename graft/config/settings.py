@@ -569,7 +569,7 @@ class ObservabilitySettings:
     )
     audit_entries: int = setting(
         0,
-        "Entries for changes that the replicated audit log retains. 0 means one per 16 KiB of `storage.quota`.",
+        "Entries that each chain of the replicated audit log retains. 0 means one per 16 KiB of `storage.quota`.",
         check=at_least(0),
         kw_only=True,
     )

@@ -21,6 +21,7 @@ from graft.api.bundles import absolute_base
 from graft.api.starts import (
     COALESCE_SINCE,
     FOOTPRINTS_SINCE,
+    GENERATED_IDS_SINCE,
     TOKENS_SINCE,
     Message,
     Start,
@@ -39,7 +40,7 @@ from graft.engine.effects import Applied
 from graft.engine.engine import request_digest
 from graft.engine.graph import plan_graph
 from graft.engine.operations.answers import CLOSED, is_closed
-from graft.engine.records import REOPEN_TOPIC, Run, coalesce_key
+from graft.engine.records import CHAINS_SINCE, REOPEN_TOPIC, Run, coalesce_key
 from graft.engine.registries import aliases, start_tokens
 from graft.engine.scheduler import coalescing
 from graft.engine.scheduler.admission import EXISTS
@@ -122,6 +123,8 @@ class StartOperations:
             hash = self._plans.hash_of(start.plan)
         if start.message is not None and not start.message.id:
             start = evolve(start, message=evolve(start.message, id=secrets.token_hex(8)))
+        if not start.run_id:
+            start = evolve(start, is_id_generated=True)
         if start.alias or start.coalesce:
             # The id tells whether the run is this start's, also if an earlier try has created it.
             start = evolve(start, run_id=start.run_id or self._new_run_id(start.plan))
@@ -165,7 +168,9 @@ class StartOperations:
         command = replace(self._command(start, hash), first_signal=first_signal, alias=start.alias, follows=follows)
         if host.driver.version >= AppendAudit.since_version:
             record = START_RECORDER.get()
-            command = replace(command, started_by=by, audit=record(command.run_id) if record else None)
+            audit = record(command.run_id) if record else None
+            is_traffic = audit is not None and host.driver.version >= CHAINS_SINCE
+            command = replace(command, started_by=by, audit=audit, is_audit_traffic=is_traffic)
         if backfill:
             command = replace(command, backfill=backfill, decided=())
 
@@ -242,6 +247,7 @@ class StartOperations:
             token=start.token,
             coalesce=start.coalesce,
             nonce=start.nonce if host.driver.version >= COALESCE_SINCE else 0,
+            is_id_generated=start.is_id_generated and plan.root.is_task and host.driver.version >= GENERATED_IDS_SINCE,
             max_parallel=start.max_parallel,
             keep_going=start.keep_going,
             inherited=start.inherited if host.driver.version >= FOOTPRINTS_SINCE else b"",

@@ -47,7 +47,7 @@ async def call_handler(route: Route, call: Call, arguments: Mapping[str, Any]) -
     caller, text = call.caller, f"{route.method} {route.path}"
     roles = tuple(sorted(caller.roles))
     record = AuditRecord(CALLED, text, call.address, caller.user, roles, route.rule, namespace=caller.namespace)
-    audited = AuditedRequest(call.audit, record)
+    audited = AuditedRequest(call.audit, record, operation=route.path.rpartition("/")[2])
     audited.describe(arguments)
     audited.describe(_fields(arguments.get("body")))
     async with audited:

@@ -5,9 +5,10 @@ import json
 import pytest
 
 from graft.engine.commands import AppendAudit, SetQuota, StartRun, decode_command, encode_command, needed_version
-from graft.engine.records import CHANGES, DENIALS, canonical_json, entry_hash
+from graft.engine.records import CHANGES, DENIALS, TRAFFIC, canonical_json, entry_hash
 from graft.sim.engine.harness import EngineHarness
 from graft.use_cases.analysis.audit import Head, Verifier, parse_checkpoint
+from graft_dsl import compile_text
 
 
 def batch(texts, number=1, capacity=100, sender="a"):
@@ -19,8 +20,8 @@ def export(*commands):
     for command in commands:
         harness.apply(command)
         harness.reload()
-    head = harness.engine.state.audit_chains[CHANGES]
-    checkpoint = canonical_json({"checkpoint": {CHANGES: Head(head.last, head.last_hash), DENIALS: Head()}})
+    heads = {name: Head(head.last, head.last_hash) for name, head in harness.engine.state.audit_chains.items()}
+    checkpoint = canonical_json({"checkpoint": heads | {DENIALS: Head()}})
     return [*(row for (table, _), row in sorted(harness.stored.items()) if table == "keys"), checkpoint]
 
 
@@ -59,6 +60,26 @@ def test_every_edit_deletion_and_swap_is_detected(capacity):
             assert problems([*lines[:at], *edit, *lines[at + 1 :]])
         assert problems(lines[: at + 1])
     assert problems([lines[1], lines[0], *lines[2:]])
+
+
+@pytest.mark.parametrize(("is_traffic", "chain", "version"), [(False, CHANGES, 11), (True, TRAFFIC, 15)])
+def test_a_start_leaves_the_chain_of_changes_only_if_every_member_supports_that(is_traffic, chain, version):
+    harness = EngineHarness()
+    harness.start(compile_text("graft = 1\nname = 'f'\nnodes.go.wait = 'signal'").plan)
+    start = StartRun("audited", harness.engine.state.runs[1].plan, b"{}", audit=(b"{}", 2), is_audit_traffic=is_traffic)
+    harness.apply(start)
+    assert (list(harness.engine.state.audit_chains), needed_version(start)) == ([chain], version)
+
+
+def test_a_checkpoint_from_before_a_chain_existed_still_verifies():
+    earlier = export(batch("ab"))
+    lines = export(batch("abc"), AppendAudit(TRAFFIC, (b"{}", b"{}"), 100, "a", 2))
+    assert problems(lines, earlier) == []
+    assert problems([*lines[:3], *lines[4:]], earlier) == ["traffic: entry 1 is missing"]
+    assert problems([*lines[:-1], export(batch("abc"))[-1]]) == [
+        "traffic: entry 2 is not the recorded end of the chain"
+    ]
+    assert problems(export(batch("abc")), lines) == ["traffic: entries 1 to 2 are missing"]
 
 
 def test_a_checkpoint_detects_truncation_and_rewriting():

@@ -11,8 +11,8 @@ from typing import Final
 
 import msgspec
 
-from graft.engine.commands import AppendAudit
-from graft.engine.records import AuditChain, canonical_json, entry_hash, entry_key
+from graft.engine.commands import AppendAudit, StartRun
+from graft.engine.records import CHANGES, TRAFFIC, AuditChain, canonical_json, entry_hash, entry_key
 from graft.engine.state import State
 
 MAX_SENDERS: Final = 128
@@ -29,6 +29,12 @@ def append_batch(s: State, command: AppendAudit) -> None:
     chain.batches = (*batches.items(), (command.sender, command.batch))[-MAX_SENDERS:]
     for record in command.records:
         append(s, command.chain, record, command.capacity)
+
+
+def append_start(s: State, command: StartRun) -> None:
+    """Append the record that a start carries, if any."""
+    if command.audit:
+        append(s, TRAFFIC if command.is_audit_traffic else CHANGES, *command.audit)
 
 
 def append(s: State, name: str, record: bytes, capacity: int) -> None:

@@ -15,6 +15,8 @@ from collections.abc import Callable, Iterable
 from hashlib import blake2b
 from typing import Final
 
+from msgspec.structs import replace
+
 from graft.engine.commands import FireTrigger, ReportTrigger, StartRun, UpdateReceipts
 from graft.engine.records import Completion, Run, Trigger, TriggerFiring, id_key
 from graft.engine.state import State
@@ -122,7 +124,8 @@ def fire(s: State, command: FireTrigger, start: Callable[[StartRun, None, bool],
     if trigger.problem == PAUSED:
         return PAUSED
     if command.outcome == STARTED:
-        new = StartRun(command.run_id, version.plan, command.params, version.base, key=command.key, audit=command.audit)
+        new = StartRun(command.run_id, version.plan, command.params, version.base, key=command.key)
+        new = replace(new, audit=command.audit, is_audit_traffic=command.is_audit_traffic)
         if rejection := start(new, None, command.may_repeat):
             return rejection
         run = s.runs[s.known_ids[run_key]]

@@ -36,10 +36,11 @@ WITHOUT_QUORUM: Final = frozenset({"Cluster/TakeSnapshot", "Cluster/Join"})
 MAX_TARGETS: Final = 1000
 
 # The fields of requests and responses that are recorded.
-TARGETS: Final = ("run_id", "run_ids", "name", "schedule", "schedules", "member", "target", "ids", "node", "bundle")
+TARGETS: Final = ("run_id", "run_ids", "name", "schedule", "schedules", "member", "target", "ids", "node", "bundle", "queue")
 DETAILS: Final = (
     "act",
     "alias",
+    "app",
     "path",
     "answer",
     "role",
@@ -53,10 +54,15 @@ DETAILS: Final = (
 
 
 class AuditedRequest:
-    """An async context manager that records a request. `record` describes its caller and method."""
+    """An async context manager that records a request. `record` describes its caller and method.
 
-    def __init__(self, trail: AuditTrail, record: AuditRecord) -> None:
-        self._trail, self._record = trail, record
+    For `operation`, see `graft.service.audit.chains.chain_of`.
+    """
+
+    def __init__(self, trail: AuditTrail, record: AuditRecord, operation: str = "") -> None:
+        self._trail = trail
+        self._record = record
+        self._operation = operation
         self._targets: dict[str, None] = {}
         self._details: dict[str, str] = {}
         self._start: AuditRecord | None = None  # the record that went into a command
@@ -99,7 +105,7 @@ class AuditedRequest:
             self._trail(records[0])
             await self._trail.flush()
         else:
-            await self._trail.commit(records)
+            await self._trail.commit(records, self._operation)
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         if self._is_start:
@@ -117,7 +123,7 @@ class AuditedRequest:
     def _record_error(self, outcome: str, error: BaseException) -> None:
         self._details["error"] = f"error={error_type(error)}"
         for record in self._records(outcome, self._targets):
-            self._trail(record)
+            self._trail(record, self._operation)
 
     def _record_completion(self) -> None:
         failed = self.failed_targets
@@ -125,7 +131,7 @@ class AuditedRequest:
         for outcome, targets in ((SUCCEEDED, succeeded), (FAILED, failed)):
             if targets or (outcome == SUCCEEDED and not failed):
                 for record in self._records(outcome, targets):
-                    self._trail(record)
+                    self._trail(record, self._operation)
 
     def _record_start(self, run_id: str) -> tuple[bytes, int]:
         self._start = evolve(self._record, outcome=SUCCEEDED, target=unqualified(run_id))
@@ -195,7 +201,7 @@ def _audit_call(trail: AuditTrail, method: str, request: Any, caller: Caller) ->
     namespace = caller.namespace if spec.service == "Workflows" else ""
     text = "Start" if method in STARTS else spec.name
     record = AuditRecord(CALLED, text, caller.address, caller.display_name, roles, method, namespace=namespace)
-    audited = AuditedRequest(trail, record)
+    audited = AuditedRequest(trail, record, request.act if method == "Workflows/Act" else "")
     if spec.is_concurrent or not spec.client_streaming or method in SESSIONS:
         audited.describe(fields := _fields(request))
         if "plan" in fields and "run_id" not in fields:

@@ -13,9 +13,10 @@ import trio
 
 from graft.engine.commands import AppendAudit
 from graft.engine.driver.host import Host
-from graft.engine.records import CHAINS, CHANGES, DENIALS
+from graft.engine.records import CHAINS, CHAINS_SINCE, CHANGES, DENIALS, ORIGINAL_CHAINS
 from graft.errors import GraftError, NoQuorum, Rejected
 from graft.observability.audit import FAILED, REQUESTED, SUCCEEDED, Audit, AuditRecord, json_fields
+from graft.service.audit.chains import chain_of
 
 WINDOW_SECONDS: Final = 60.0
 MAX_PER_SOURCE: Final = 20  # per window
@@ -58,7 +59,7 @@ class DenialLimiter:
 class AuditTrail:
     """An `Audit` sink that passes records on to the `local` one, and replicates them while `run` is active.
 
-    `capacity` is the number of entries that the chain of changes retains.
+    `capacity` is the number of entries that each chain retains, except that of denials.
     """
 
     def __init__(self, local: Audit, member: str, capacity: int) -> None:
@@ -70,9 +71,10 @@ class AuditTrail:
         self._host: Host | None = None
         self._wakeup, self._progress = trio.Event(), trio.Event()
 
-    def __call__(self, record: AuditRecord) -> None:
+    def __call__(self, record: AuditRecord, operation: str = "") -> None:
+        """Queue a record. For `operation`, see `chain_of`."""
         if record.request or record.outcome == SUCCEEDED:
-            self._add(CHANGES, record)
+            self._add(chain_of(record, operation), record)
         elif self._denials.admit(record):
             self._add(DENIALS, record)
 
@@ -100,17 +102,18 @@ class AuditTrail:
     def _is_replicating(self) -> bool:
         return self._host is not None and self._host.driver.version >= AppendAudit.since_version
 
-    async def commit(self, records: Sequence[AuditRecord]) -> None:
-        """Append records to the chain of changes, and wait until they are replicated if the cluster version allows it.
+    async def commit(self, records: Sequence[AuditRecord], operation: str = "") -> None:
+        """Append the records of one request, and wait until they are replicated if the cluster version allows it.
 
         Raises:
             Rejected: If the queue is full.
             NoQuorum: If the wait times out. The records stay queued.
         """
-        if self._is_replicating and len(self._queues[CHANGES]) + len(records) > MAX_QUEUED:
+        chain = chain_of(records[0], operation)
+        if self._is_replicating and len(self._queues[chain]) + len(records) > MAX_QUEUED:
             raise Rejected("too many audit records await replication", reason="overloaded", hint="try again later")
         for record in records:
-            self._add(CHANGES, record)
+            self._add(chain, record)
         if not await self._wait_replicated(COMMIT_SECONDS):
             assert self._host is not None
             raise NoQuorum.reading(COMMIT_SECONDS, self._host.driver.leader)
@@ -149,15 +152,18 @@ class AuditTrail:
                     await self._send_batch(host, chain)
 
     async def _send_batch(self, host: Host, chain: str) -> None:
+        while not self._is_replicating:  # noqa: ASYNC110 - an older leader could not decode the command
+            await trio.sleep(RETRY_SECONDS)
         self._batch += 1
         records = tuple(self._queues[chain][:MAX_BATCH])
-        capacity = self.capacity if chain == CHANGES else min(MAX_DENIALS, self.capacity // 4 + 1)
-        command = AppendAudit(chain, records, capacity, self._sender, self._batch, **host.stamp())
+        capacity = min(MAX_DENIALS, self.capacity // 4 + 1) if chain == DENIALS else self.capacity
+        # A member of an older release would store the entries of another chain, but omit them from its exports.
+        stored_chain = chain if chain in ORIGINAL_CHAINS or host.driver.version >= CHAINS_SINCE else CHANGES
+        command = AppendAudit(stored_chain, records, capacity, self._sender, self._batch, **host.stamp())
         while True:
-            if self._is_replicating:  # an older leader could not decode the command
-                with suppress(GraftError):
-                    await host.submitter.request(command)
-                    break
+            with suppress(GraftError):
+                await host.submitter.request(command)
+                break
             await trio.sleep(RETRY_SECONDS)
         del self._queues[chain][: len(records)]
         self._applied[chain] += len(records)

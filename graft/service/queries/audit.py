@@ -13,7 +13,7 @@ from graft.errors import UsageError
 def audit_page(view: StateView, name: str, start: int) -> AuditPage:
     """Return a chain's entries from `start`, or from the oldest one if that has expired."""
     if name not in CHAINS:
-        raise UsageError(f"there is no audit chain {name[:80]!r}", hint=f"expected {' or '.join(CHAINS)}")
+        raise UsageError(f"there is no audit chain {name[:80]!r}", hint=f"expected one of {', '.join(CHAINS)}")
     chain = AuditChain(name=name)
     if (data := view.get("meta", chain.key())) is not None:
         chain = cast("AuditChain", decode_record("meta", data))

@@ -1,20 +1,21 @@
 """Reading and verification of audit chains.
 
-An export is a sequence of JSON lines: the entries of each chain, and then a checkpoint with the head of each.
+An export is a sequence of JSON lines: the entries of each chain, and then a checkpoint with the head of each. The
+checkpoint omits a chain that older releases lack while it is empty, so their exports have the same format.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable, Mapping
+from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
 from attrs import define
 
-from graft.api.access import PAGE_ENTRIES
+from graft.api.access import PAGE_ENTRIES, AuditPage
 from graft.api.protocol import RunReader
-from graft.engine.records import CHAINS, canonical_json, entry_hash
-from graft.errors import GraftError, StoreCorrupt
+from graft.engine.records import CHAINS, ORIGINAL_CHAINS, canonical_json, entry_hash
+from graft.errors import GraftError, StoreCorrupt, UsageError
 from graft.observability.audit import REQUESTED
 
 Entry = dict[str, Any]
@@ -51,15 +52,26 @@ def parse_checkpoint(line: bytes) -> Mapping[str, Head] | None:
         heads = _decode_checkpoint(line).checkpoint
     except _MALFORMED:
         return None
-    return heads if heads.keys() == set(CHAINS) else None
+    return heads if set(ORIGINAL_CHAINS) <= heads.keys() <= set(CHAINS) else None
+
+
+async def _first_page(reader: RunReader, chain: str) -> AuditPage:
+    try:
+        return await reader.audit_page(chain)
+    except UsageError:
+        if chain in ORIGINAL_CHAINS:
+            raise
+    # The member runs a release without this chain, so its cluster cannot have begun to use it.
+    return AuditPage(1, 0, "", ())
 
 
 async def export_lines(reader: RunReader, *, with_entries: bool = True) -> AsyncGenerator[bytes, None]:
     """Yield the lines of an export. Entries that are appended meanwhile are omitted."""
     heads = {}
     for chain in CHAINS:
-        head = await reader.audit_page(chain)
-        heads[chain] = Head(head.last, head.last_hash)
+        head = await _first_page(reader, chain)
+        if head.last or chain in ORIGINAL_CHAINS:
+            heads[chain] = Head(head.last, head.last_hash)
         for start in range(head.first, head.last + 1, PAGE_ENTRIES) if with_entries else ():
             page = head if start == head.first else await reader.audit_page(chain, start)
             if page.first > start:
@@ -69,14 +81,18 @@ async def export_lines(reader: RunReader, *, with_entries: bool = True) -> Async
     yield canonical_json(_Checkpoint(heads))
 
 
-async def latest_entries(reader: RunReader, matches: Callable[[Entry], bool], limit: int) -> list[Entry]:
+async def latest_entries(
+    reader: RunReader, matches: Callable[[Entry], bool], limit: int, chains: Sequence[str] = CHAINS
+) -> list[Entry]:
     """Return the newest matching entries, oldest first. A request whose outcome is recorded appears only once."""
-    entries = [entry for chain in CHAINS for entry in reversed(await _search(reader, chain, matches, limit))]
+    entries = [entry for chain in chains for entry in reversed(await _search(reader, chain, matches, limit))]
     return sorted(entries, key=lambda entry: entry["at"])[-limit:]
 
 
 async def _search(reader: RunReader, chain: str, matches: Callable[[Entry], bool], limit: int) -> list[Entry]:
-    head, entries, completed = await reader.audit_page(chain), list[Entry](), set[str]()
+    head = await _first_page(reader, chain)
+    entries: list[Entry] = []
+    completed: set[str] = set()
     for stop in range(head.last + 1, head.first, -PAGE_ENTRIES):
         page = await reader.audit_page(chain, max(0, stop - PAGE_ENTRIES))
         for entry in map(_intact_entry, reversed(page.entries)):
@@ -162,7 +178,7 @@ class Verifier:
                 self._report_missing(chain, first, progress.oldest.seq - 1)
                 if self._trusted and trusted.seq + 1 < first:
                     self._report(chain, f"cannot be compared with the checkpoint: the entries before {first} expired")
-            head = last if self._heads is None else self._heads[chain]
+            head = last if self._heads is None else self._heads.get(chain, Head())
             self._report_missing(chain, last.seq + 1, max(head.seq, trusted.seq))
             if head.seq <= last.seq and head != last:
                 self._report(chain, f"entry {last.seq} is not the recorded end of the chain")

@@ -26,6 +26,7 @@ def test_listing_exporting_and_verifying(graft):
     listed = graft("audit", "ls", "--json", "-n", "2000").out.splitlines()
     assert [json.loads(line)["seq"] for line in listed] == list(range(101, 1201))
     assert len(graft("audit", "ls", "--user", "user150").out.splitlines()) == 2
+    assert [bool(graft("audit", "ls", "--chain", chain).out) for chain in ("changes", "traffic")] == [True, False]
     Path("all").write_bytes(graft("audit", "export").out.encode())
     Path("head").write_text(graft("audit", "export", "--checkpoint").out)
     for arguments in (("--checkpoint", "all"), ("all", "--checkpoint", "head")):

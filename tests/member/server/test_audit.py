@@ -113,6 +113,20 @@ async def test_http_requests_logins_and_configured_quotas(tmp_path):
         assert [record.outcome for record in field.audited if record.target == run_id] == ["succeeded"] * 2
 
 
+async def test_a_retry_by_filters_names_its_runs(tmp_path):
+    field = Field(tmp_path, "a")
+    settings = field.settings("a", ["a"], **{"web.listen": "127.0.0.1:0", "engine.lease": "60s"})
+    opening = open_member_process(settings, peers=list, log=field.log, audit=field.audited.append, web=open_member_web)
+    async with opening, field.client() as client, httpx2.AsyncClient(timeout=60, trust_env=False) as api:
+        plan = compile_text("graft = 1\nname = 'f'\nnodes.a.fail = 'no'", filename="f.toml", base=tmp_path).plan
+        await client.start(plan, {}, base=tmp_path, run_id="r")
+        body = {"ended_before": (await client.wait("r")).ended_at + 1}
+        api.headers["Authorization"] = f"Bearer {(await client.create_token('ci', ['author'])).secret}"
+        (url,) = (line.split()[-1] for line in field.lines if "serves the web UI" in line)
+        await api.post(f"{url}/api/v1/bulk/retry-matching", json=body)
+        await wait_for_entries(client, {"token:ci POST /bulk/retry-matching r: succeeded"})
+
+
 async def test_webhooks_and_uploads_over_quota(tmp_path, monkeypatch):
     field, source = Field(tmp_path, "a"), tmp_path / "source"
     source.mkdir()
@@ -140,6 +154,7 @@ async def test_webhooks_and_uploads_over_quota(tmp_path, monkeypatch):
         await wait_for_entries(client, {"webhook delivery error=overloaded f: failed"})
         (start,) = await latest_entries(client, lambda entry: entry["target"] == run_id, 9)
         assert (start["reason"], start["namespace"], start["address"]) == ("triggered", "default", "127.0.0.1")
+        assert start["chain"] == "traffic"
         assert [record.reason for record in field.audited if record.target == run_id] == ["triggered"]
 
         await client.cancel(run_id)

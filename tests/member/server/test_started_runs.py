@@ -42,7 +42,7 @@ async def test_the_setting_the_log_and_the_audit_trail(tmp_path, caplog):
         (run_id,) = {await client.start(gate, alias="cart") for _ in range(3)}
 
         async def targets():
-            entries = map(json.loads, (await client.audit_page("changes")).entries)
+            entries = map(json.loads, (await client.audit_page("traffic")).entries)
             starts = [entry["target"] for entry in entries if entry["text"].startswith("Start")]
             return len(starts) == 4 and starts
 

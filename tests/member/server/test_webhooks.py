@@ -72,7 +72,7 @@ async def test_webhook_signals_only_its_step(tmp_path: Path) -> None:
                 "a webhook answered order-7/paid[1]",
                 "a webhook answered order-7/paid[0]",
             ]
-            entries = [json.loads(line) for line in (await client.audit_page("changes")).entries]
+            entries = [json.loads(line) for line in (await client.audit_page("traffic")).entries]
             requested = [(e["text"], e["target"]) for e in entries if e["outcome"] == "requested"]
             assert requested == [(f"webhook signal path=paid[{item}]", "order-7") for item in (1, 0)]
 

@@ -18,6 +18,7 @@ from graft.cli.read_session import read
 from graft.cli.render.styles import Span
 from graft.cli.render.table import print_table
 from graft.cli.render.terminal import note, out, out_json
+from graft.engine.records import CHAINS
 from graft.errors import UsageError
 from graft.observability.audit import EVENTS, OUTCOMES
 from graft.use_cases.analysis.audit import Entry, Head, Verifier, export_lines, latest_entries, parse_checkpoint
@@ -39,11 +40,18 @@ def command() -> None:
 @click.option("--user", metavar="NAME", help="Only entries with this identity.")
 @click.option("--target", metavar="NAME", help="Only entries about this run, flow, schedule or member.")
 @click.option("--outcome", type=click.Choice(OUTCOMES), help="Only entries with this outcome.")
+@click.option("--chain", type=click.Choice(CHAINS), help="Only entries of this chain. Starts are in `traffic`.")
 @click.option("-n", "--limit", type=click.IntRange(1), default=50, show_default=True, help="How many entries to list.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON Lines.")
 @location_options
 def show(
-    user: str | None, target: str | None, outcome: str | None, limit: int, as_json: bool, location: Location
+    user: str | None,
+    target: str | None,
+    outcome: str | None,
+    chain: str | None,
+    limit: int,
+    as_json: bool,
+    location: Location,
 ) -> None:
     """List the latest entries of all namespaces, oldest first."""
 
@@ -51,13 +59,14 @@ def show(
         is_about_target = target is None or target in entry["target"].split()
         return is_about_target and user in (None, entry["identity"]) and outcome in (None, entry["outcome"])
 
-    entries = read(location, lambda reader: latest_entries(reader, matches, limit))
+    chains = CHAINS if chain is None else (chain,)
+    entries = read(location, lambda reader: latest_entries(reader, matches, limit, chains))
     if as_json:
         for entry in entries:
             out_json(entry)
     elif entries:
         print_table(HEAD, [_row(entry) for entry in entries], shrink_column=4)
-    elif user or target or outcome:
+    elif user or target or outcome or chain:
         note("no audit entry matches")
     else:
         note("there are no audit entries; only `graft serve` records them")

@@ -1,0 +1,92 @@
+"""Frequent requests expire only the audit entries of their own kind."""
+
+import hashlib
+import json
+from contextlib import asynccontextmanager
+
+import httpx2
+import pytest
+
+from graft.engine.commands import CLUSTER_VERSION
+from graft.errors import UnknownRun
+from graft.member.server.process import open_member_process
+from graft.use_cases.analysis.audit import Verifier, export_lines, latest_entries
+from graft.web.member import open_member_web
+from graft_dsl import compile_text
+from tests.member.server.harness import Field
+from tests.support.waiting import until
+
+CAPACITY = 8
+FLOW = "graft = 1\nname = 'f'\nnodes.go.wait = 'signal'"
+
+
+@asynccontextmanager
+async def open_member(directory, **overrides):
+    """Yield a member on which `f` is deployed, a client, and an HTTP client with the token `contractor`."""
+    field = Field(directory, "a")
+    settings = field.settings("a", ["a"], **{"web.listen": "127.0.0.1:0", "engine.lease": "60s"}, **overrides)
+    opening = open_member_process(settings, peers=list, log=field.log, audit=field.audited.append, web=open_member_web)
+    async with opening as serving, field.client() as client:
+        await until(lambda: serving.member.host.driver.version == CLUSTER_VERSION)
+        await client.deploy_flow(compile_text(FLOW, filename="f.toml", base=directory), bundle=False)
+        headers = {"Authorization": f"Bearer {(await client.create_token('contractor', ['author'])).secret}"}
+        (url,) = (line.split()[-1] for line in field.lines if "serves the web UI" in line)
+        async with httpx2.AsyncClient(base_url=f"{url}/api/v1", headers=headers, timeout=60, trust_env=False) as api:
+            yield serving, client, api
+
+
+async def test_starts_and_bulk_operations_do_not_expire_the_record_of_a_token(tmp_path):
+    async with open_member(tmp_path, **{"observability.audit_entries": CAPACITY}) as (serving, client, _):
+        run_ids = [await client.start_flow("f") for _ in range(CAPACITY + 1)]
+        for run_id in run_ids:
+            await client.cancel(run_id)
+        await serving.audit.flush()
+        assert await latest_entries(client, lambda entry: entry["target"] == "contractor", 1)
+        starts = await latest_entries(client, lambda entry: "Start" in entry["method"], 99)
+        assert [entry["target"] for entry in starts] == run_ids[1:]
+        verifier = Verifier()
+        lines = [line async for line in export_lines(client)]
+        for line in lines:
+            verifier.add(line)
+        assert verifier.finish() == []
+        assert all(entry in map(json.loads, lines) for entry in starts)
+
+
+async def test_no_routine_request_takes_an_entry_from_operators(tmp_path):
+    async with open_member(tmp_path) as (serving, client, api):
+
+        async def lengths():
+            await until(lambda: not any(serving.audit._queues.values()))
+            return [(await client.audit_page(chain)).last for chain in ("changes", "operations")]
+
+        before = await lengths()
+        plan = compile_text(FLOW).plan
+        for _ in range(3):
+            await client.start(plan, alias="cart")
+        await client.signal(await client.start(plan), "go")
+        with pytest.raises(UnknownRun):
+            await client.request("missing", "ask")
+        await client.send_values({hashlib.sha256(b"value").hexdigest(): b"value"})
+        started = await api.post("/flows/f/runs", json={}, headers={"Idempotency-Key": "once"})
+        run_id = started.raise_for_status().json()["run_id"]
+        (await api.post(f"/runs/{run_id}/signal", json={"name": "go"})).raise_for_status()
+        await api.post(f"/runs/{run_id}/request", json={"name": "ask"})
+        for observer in serving.member.host.observers:
+            observer.runs_removed("removed by retention: 1 of f (old)", "")
+        assert await lengths() == before
+        texts = " ".join(json.loads(line)["text"] for line in (await client.audit_page("traffic")).entries)
+        for expected in (
+            "Start",
+            "act=signal",
+            "act=request",
+            "SendBundle",
+            "/runs",
+            "/signal",
+            "/request",
+            "retention",
+        ):
+            assert expected in texts
+
+        await client.pause(await client.start(plan))
+        (await api.post("/bulk/cancel", json={"run_ids": [await client.start(plan)]})).raise_for_status()
+        assert await lengths() == [before[0], before[1] + 4]
