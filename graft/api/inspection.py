@@ -340,6 +340,7 @@ class RetryEffect:
         refusal: The reason why the retry is refused unless it is forced, or "".
         remedy: What to do about that.
         children: The ids of the failed descendants that are retried too, once their parents await them.
+        unawaited: Those of the `children` that have not been awaited so far, and may never be.
     """
 
     rerun: tuple[str, ...]
@@ -348,6 +349,7 @@ class RetryEffect:
     refusal: str = ""
     remedy: str = ""
     children: tuple[str, ...] = ()
+    unawaited: tuple[str, ...] = ()
 
 
 @frozen

@@ -41,6 +41,7 @@ class Retry:
     reason: str = ""
     force: bool = False
     stale: Sequence[str] = field(default=(), kw_only=True)  # the paths of further steps of a finished run to rerun
+    generation: int = field(default=0, kw_only=True)  # the generation that the run must have, or 0 for any
 
 
 @frozen
@@ -154,6 +155,7 @@ class Dismiss:
 
     run_id: str
     reason: str = ""
+    generation: int = field(default=0, kw_only=True)  # as in `Retry`
 
 
 Operation = (

@@ -79,6 +79,12 @@ def error_line(error: ErrorRecord | None) -> str:
     return line if len(line) <= MAX_ERROR_LINE else line[: MAX_ERROR_LINE - 1] + "…"
 
 
+def error_type(error: ErrorRecord | None) -> str:
+    """Return the type of an error or of the first one in a group, or "" if there is none."""
+    leaf = None if error is None else next(error.leaves(), None)
+    return "" if leaf is None else leaf.type
+
+
 def condition(status: str, paused: str, waiting: str | None) -> str:
     """Return the display status, which adds `waiting`, `paused` and `interrupted` to the stored ones."""
     if status in FINAL:
@@ -216,6 +222,7 @@ class RunSummary:
         is_queued: True if it has no running step, and lacks a slot, a pool, a concurrency key or a worker. This needs
             cluster version 14.
         start_nonce: The `Start.nonce` of the start that created it, or 0.
+        error_type: The type of its error, which filters compare as `error.type`. Older members do not report it.
     """
 
     run_id: str
@@ -245,6 +252,7 @@ class RunSummary:
     has_notices: bool = field(default=False, kw_only=True)
     is_queued: bool = field(default=False, kw_only=True)
     start_nonce: int = field(default=0, kw_only=True)
+    error_type: str = field(default="", kw_only=True)
 
     @property
     def condition(self) -> str:

@@ -66,6 +66,12 @@ def validate_base(base: str) -> str:
     return base
 
 
+def check_generation(run_id: str, generation: int, expected: int) -> None:
+    """Raise RunConflict unless a run has the expected generation, which is 0 for any."""
+    if expected not in (0, generation):
+        raise RunConflict(f"run {run_id} is in generation {generation}, not {expected}", hint="read it again")
+
+
 def check_upgrade_base(run_id: str, own: str, new: str) -> None:
     """Raise RunConflict for an upgrade from the base `own` to `new` that would take a run into or out of an app."""
     before = split_app_base(own)

@@ -14,6 +14,7 @@ import msgspec
 
 from graft.api.operations import Cancel, Operation, Pause, Resume, Retry, Unpause, Upgrade, operation_name
 from graft.api.runs import RunSummary
+from graft.api.validation import check_generation
 from graft.api.wire import unpack
 from graft.client.calls import ClientCalls
 from graft.errors import Rejected, RunConflict, UnknownRun, Unreachable, UsageError
@@ -58,8 +59,9 @@ async def submit(calls: ClientCalls, operation: Operation, environment: bytes | 
     request, run_request = _encode(operation), pb.GetRequest(run_id=operation.run_id)
     request.environment = calls.environment if environment is None else environment
     generation, was_sent = 0, False
-    if isinstance(operation, Retry | Upgrade):
+    if isinstance(operation, Retry | Upgrade) or request.generation:
         generation = (await calls("Workflows", "Summary", run_request)).generation
+        check_generation(operation.run_id, generation, request.generation)  # An older member does not check it.
 
     async def is_done(channel: Channel) -> bool:
         summary = await channel.call("Workflows", "Summary", run_request, timeout=calls.seconds)

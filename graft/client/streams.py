@@ -8,18 +8,18 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, asynccontextmanager
 from functools import partial
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 import msgspec
 import trio
 from attrs import define
 
-from graft.api.run_query import RunPage, RunQuery
+from graft.api.run_query import FIELDS, RunPage, RunQuery
 from graft.api.runs import EventView, RunSummary
 from graft.api.wire import decode_value, unpack
 from graft.client.link import Link, is_transient
 from graft.eager_waits import items, put
-from graft.errors import GraftError, Rejected, UsageError
+from graft.errors import ExpressionError, GraftError, Rejected, UsageError
 from graft.statuses import FINAL
 from graft.transport.channel import Channel
 from graft.transport.proto import graft_pb2 as pb
@@ -177,17 +177,47 @@ class Watch:
             )
 
 
+def _reading_fields_first(where: Any) -> Any:
+    """Return an equivalent expression that a member is sure to reject if it does not know one of the fields.
+
+    Once a member has found a param or a label to be missing, it takes any error for a run that does not match.
+    """
+    from graft.expressions import free_vars
+    from graft.plan.codec import frozen as without_lists
+
+    try:
+        names = free_vars(without_lists(where)).intersection(FIELDS)
+    except ExpressionError:
+        return where  # The member reports it.
+    tables = names.intersection(("params", "labels"))
+    if not tables or names == tables:
+        return where
+    reads = [("compare", ("var", name), (("==", ("var", name)),)) for name in sorted(names - tables)]
+    return ("and", *reads, where)
+
+
 def _list_request(query: RunQuery, read: pb.Read) -> pb.ListRequest:
     return pb.ListRequest(
         prefix=query.prefix,
         name=query.name,
         hooks=query.hooks,
-        where=b"" if query.where is None else msgspec.json.encode(query.where),
+        where=b"" if query.where is None else msgspec.json.encode(_reading_fields_first(query.where)),
         search=query.search,
         live=query.live,
         with_params=query.with_params,
         read=read,
     )
+
+
+async def _fetch_runs(
+    fetch: Callable[[pb.ListRequest], Awaitable[pb.ListReply]], request: pb.ListRequest
+) -> pb.ListReply:
+    try:
+        return await fetch(request)
+    except UsageError as error:
+        if any(f"unknown name `{name}`" in error.message for name in FIELDS):
+            error.hint = "the connected member runs an older version of Graft, which lacks this filter"
+        raise
 
 
 async def find_page(
@@ -199,7 +229,7 @@ async def find_page(
 ) -> RunPage:
     request = _list_request(query, read)
     request.limit, request.below = limit, below or 0
-    reply = await fetch(request)
+    reply = await _fetch_runs(fetch, request)
     if not reply.below:
         raise UsageError("the connected member does not support cursors", hint="it runs an older version of Graft")
     runs, params = [unpack(RunSummary, run) for run in reply.runs], decode_value(reply.params) or {}
@@ -214,7 +244,7 @@ async def find_runs(
     remaining = NO_LIMIT if limit is None else limit
     while remaining > 0 and request.below != END:
         request.limit = min(PAGE, remaining)
-        reply = await fetch(request)
+        reply = await _fetch_runs(fetch, request)
         if query.is_search and not reply.below:
             raise UsageError(
                 "the connected member does not support searching", hint="it runs an older version of Graft"

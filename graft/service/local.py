@@ -375,7 +375,16 @@ class LocalService(StateReader):
                 await runs.resume(run_id, by=user)
             case operations.Retry(run_id, path, reason, force):
                 self._check_flow_directory(run_id)
-                await runs.retry(run_id, path, reason, force=force, stale=operation.stale, by=user, roles=roles)
+                await runs.retry(
+                    run_id,
+                    path,
+                    reason,
+                    force=force,
+                    stale=operation.stale,
+                    generation=operation.generation,
+                    by=user,
+                    roles=roles,
+                )
             case operations.Upgrade(run_id, plan, base, keep, reason, data, path, force):
                 plan = self._confine(plan)
                 await self._accept_base(base)
@@ -413,7 +422,7 @@ class LocalService(StateReader):
             case operations.ChooseKeys(run_id, keys, reason, force):
                 await runs.choose_keys(run_id, keys, reason, force=force, by=user)
             case operations.Dismiss(run_id, reason):
-                await runs.dismiss(run_id, reason, by=user)
+                await runs.dismiss(run_id, reason, generation=operation.generation, by=user)
             case _:
                 assert_never(operation)
 
@@ -521,6 +530,14 @@ class LocalService(StateReader):
     async def pause_schedule(self, name: str, reason: str = "", *, undo: bool = False) -> None:
         runs = await self._current_runs()
         await runs.schedule_operations.pause(self._stored(name), reason, undo=undo, by=self._user)
+
+    async def pause_queue(self, name: str, reason: str = "", *, app: str = "", force: bool = False) -> str:
+        runs = await self._current_runs()
+        return await runs.queue_pauses(self.namespace, self._user).pause(name, reason, app=app, force=force)
+
+    async def resume_queue(self, name: str, reason: str = "", *, app: str = "") -> str:
+        runs = await self._current_runs()
+        return await runs.queue_pauses(self.namespace, self._user).resume(name, reason, app=app)
 
     async def backfill_schedule(self, name: str, times: Sequence[int], parallel: int = 1) -> Sequence[str]:
         runs = await self._current_runs()

@@ -18,7 +18,7 @@ from graft.api.bundles import split_base
 from graft.api.json_records import walk_steps
 from graft.api.operations import Resume, Retry, Upgrade
 from graft.api.runs import is_in_step
-from graft.api.validation import check_upgrade_base
+from graft.api.validation import check_generation, check_upgrade_base
 from graft.errors import TOO_OLD, Denied, ErrorCode, Rejected, RunConflict, UsageError
 from graft.formatting import MAX_LISTED, join_names
 from graft.ids import HOOK_MARK
@@ -196,6 +196,29 @@ async def _param_warnings(reader: RunReader, run: RunView, target: Target, own: 
     return [f"Version {target.number} changes {' and '.join(changes)}, {advice}."] if changes else []
 
 
+async def retry_on_version(
+    service: Service,
+    run_id: str,
+    path: str | None,
+    reason: str,
+    version: int | None,
+    find_stale: FindStale,
+    *,
+    force: bool = False,
+    policy: Policy = None,
+    generation: int = 0,
+) -> list[FileChange]:
+    """Retry a run on a deployed version, the current one for 0, or its own for None. Return the kept stale steps."""
+    from graft.use_cases.analysis.stale_steps import read_stale_in_retry
+
+    target = None
+    if version is not None:
+        target = await find_target(service, await read_for_retry(service, run_id, path), path, version, find_stale)
+    stale = await read_stale_in_retry(service, run_id, path, policy) if target is None else target.stale
+    ignored = await submit_retry(service, run_id, path, reason, target, force=force, stale=stale, generation=generation)
+    return [*stale.kept, *ignored]
+
+
 async def submit_retry(
     service: Service,
     run_id: str,
@@ -205,12 +228,16 @@ async def submit_retry(
     *,
     force: bool = False,
     stale: StaleSteps | None = None,
+    generation: int = 0,
 ) -> Sequence[FileChange]:
     """Retry a run from `path`, on `target` or else on its own version. An interrupted run is resumed.
 
     `stale` is for the run's own version. Return those of its steps to rerun that had to be kept after all.
+    `generation` is as in `Retry`.
     """
     summary = await service.summary(run_id)
+    check_generation(run_id, summary.generation, generation)
+    retry = Retry(run_id, path, reason, force, generation=generation)
     rerun = stale.rerun if stale is not None and target is None else ()
     is_upgraded = target is not None
     if target is not None:
@@ -222,12 +249,13 @@ async def submit_retry(
         if summary.status in FINAL:
             return ()
     elif rerun and summary.status in FINAL:
-        if await _try_retry(service, Retry(run_id, path, reason, force, stale=[change.step for change in rerun])):
+        if await _try_retry(service, evolve(retry, stale=[change.step for change in rerun])):
             return ()
     elif stale is not None and rerun:
         is_upgraded = await _try_restart(service, run_id, reason, list(stale.reasons))
     if is_upgraded:
         summary = await service.summary(run_id)
+        retry = evolve(retry, generation=0)
         rerun = ()
     if summary.status not in FINAL and summary.paused not in ("", MANUAL):
         if not is_upgraded:  # resume it only if there is something to retry
@@ -237,7 +265,7 @@ async def submit_retry(
         parked = parked_steps(await service.get(run_id, around=path or "", summarize=True))
         if not any(path in (None, step.path) for step in parked):
             return ()
-    await service.submit(Retry(run_id, path, reason, force))
+    await service.submit(retry)
     return rerun
 
 

@@ -7,9 +7,10 @@ from graft import flow, signal
 from graft.api.run_query import RunQuery
 from graft.errors import Unreachable
 from graft.service.local import LocalService
-from graft.use_cases import bulk_cancellation
+from graft.use_cases import bulk_operations
 from graft.use_cases.analysis.run_filter import parse_filter
-from graft.use_cases.bulk_cancellation import BulkCancellation, select_runs
+from graft.use_cases.bulk_actions import cancel_action
+from graft.use_cases.bulk_operations import BulkOperation, select_runs
 from tests.async_flows.sites import local, steady_clock  # noqa: F401
 from tests.support.waiting import until
 
@@ -51,35 +52,35 @@ async def until_waiting(service, run_id, text):
 
 
 async def test_only_previewed_runs_that_still_match_are_cancelled_despite_a_lost_connection(local, monkeypatch):
-    monkeypatch.setattr(bulk_cancellation, "PAGE_SIZE", 2)
+    monkeypatch.setattr(bulk_operations, "PAGE_SIZE", 2)
     service = RemoteService(local.runs, user="ann")
     for run_id in "abcde":
         await local.start(job, run_id)
         await until_waiting(service, run_id, "first")
-    selection = await select_runs(service, RunQuery(where=parse_filter("'first' in waiting")))
+    selection = await select_runs(service, cancel_action(""), RunQuery(where=parse_filter("'first' in waiting")))
     await local.start(job, "later")
     await local.runs.signal("d", "first")
     await until_waiting(service, "later", "first")
     await until_waiting(service, "d", "second")
 
     results = []
-    cancellation = BulkCancellation(selection, "")
+    cancellation = BulkOperation(selection)
     service.breaks_at = "b"
     with pytest.raises(Unreachable):
-        await cancellation.cancel_all(service, results.append)
-    await cancellation.cancel_all(service, results.append)
-    assert [result.outcome for result in sorted(results)] == ["cancelled"] * 3 + ["skipped", "cancelled"]
-    assert await cancellation.wait_for_cleanup(service) == []
+        await cancellation.apply(service, results.append)
+    await cancellation.apply(service, results.append)
+    assert [result.outcome for result in sorted(results)] == ["done"] * 3 + ["skipped", "done"]
+    assert [run.status for run in await cancellation.wait_for_local_runs(service)] == ["cancelled"] * 4
     assert [run.run_id for run in await service.live()] == ["later", "d"]
 
 
 async def test_a_parent_is_cancelled_before_it_can_replace_its_child(local, monkeypatch):
-    monkeypatch.setattr(bulk_cancellation, "PAGE_SIZE", 1)
+    monkeypatch.setattr(bulk_operations, "PAGE_SIZE", 1)
     service = RemoteService(local.runs, user="ann")
     await local.start(parent)
     await until_waiting(service, "r", "child/")
     results = []
-    await BulkCancellation(await select_runs(service, RunQuery()), "").cancel_all(service, results.append)
+    await BulkOperation(await select_runs(service, cancel_action(""), RunQuery())).apply(service, results.append)
     await until(lambda: local.runs.status("r") == local.runs.status("child") == "cancelled")
     assert [result.run_id for result in results] == ["r", "child"]
     assert [run.status for run in await service.list()] == ["cancelled"] * 2

@@ -3,14 +3,15 @@
 import importlib
 import sys
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 import pytest
+import trio
 
 import graft as library
 from graft.api.operations import Request, Resolve
 from graft.api.starts import Start
-from graft.cli.commands.execution.pause import unpause_reviewed
 from graft.client import Client
 from graft.engine.commands import ChooseKeys, ForceFailover
 from graft.errors import RunConflict
@@ -20,6 +21,7 @@ from graft.storage import open_reader
 from graft.use_cases.flows.loading import compile_flow
 from tests.cli import conftest as cli
 from tests.support.servers import open_services
+from tests.support.terminals import graft_process
 from tests.support.web_api import open_api
 
 graft, generous_limits, plain_environment = cli.graft, cli.generous_limits, cli.plain_environment  # fixtures
@@ -160,7 +162,7 @@ async def test_the_api_and_the_client_choose_keys(tmp_path):
         await api.post_ok("/runs/b/choose-keys", keys="new")
 
 
-async def test_one_command_unpauses_the_reviewed_runs_and_no_others(tmp_path, capsys):
+async def test_one_command_unpauses_the_reviewed_runs_and_no_others(tmp_path):
     async with open_api(tmp_path) as api, open_services(api.engine) as address, Client(address) as client:
         await start(api, "listener", "a", "b", "held", "refunded")
         host = api.engine.host
@@ -168,9 +170,9 @@ async def test_one_command_unpauses_the_reviewed_runs_and_no_others(tmp_path, ca
         await api.post_ok("/runs/held/unpause")
         await api.post_ok("/runs/held/pause")
         await api.post_ok("/runs/refunded/cancel")
-        capsys.readouterr()
+        command = partial(graft_process, "unpause", "--reviewed", "--server", address, cwd=tmp_path)
         for expected in ("unpaused a\nunpaused b\n", "no run is paused for review\n"):
-            assert (await unpause_reviewed(client, "", ""), capsys.readouterr().err) == (0, expected)
+            assert tuple(await trio.to_thread.run_sync(command)) == (0, "", expected)
         assert [run.run_id for run in await client.live() if run.paused] == ["held"]
 
 

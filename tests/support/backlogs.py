@@ -44,9 +44,9 @@ class BacklogProject(Project):
         """Register the release `v1`, and leave it without a worker."""
         self.call(sys.executable, "-c", "from backlog_app import app\nwith app: pass", GRAFT_SERVER=server)
 
-    def spawn_worker(self, program=THIS_TREE, **variables):
+    def spawn_worker(self, program=THIS_TREE, options=(), **variables):
         """Start a worker, which logs to the file `workers.log`, and return its process."""
-        command = [*program, "worker", "backlog_app:app", f"--max-steps={MAX_STEPS}"]
+        command = [*program, "worker", "backlog_app:app", f"--max-steps={MAX_STEPS}", *options]
         with open(self.directory / "workers.log", "a") as log:
             process = start_forked(command, cwd=self.directory, env=environment(**variables), stderr=log)
         self._processes.enter_context(process)

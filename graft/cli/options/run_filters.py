@@ -1,58 +1,162 @@
-"""The filters that `graft runs` and `graft cancel` share."""
+"""The filters that `graft runs` shares with the commands that act on many runs."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any, TypeVar
+from collections.abc import Callable, Mapping, Sequence
+from functools import wraps
+from typing import Any
 
 import click
+from attrs import asdict, fields_dict, frozen
 
 from graft.api.run_query import RunQuery
 from graft.cli.options.times import parse_when
+from graft.errors import UsageError
 from graft.platform.wall_clock import now_ms
-from graft.use_cases.analysis.run_filter import combine_filters, parse_filter, time_range_filter
+from graft.use_cases.analysis.run_filter import (
+    combine_filters,
+    ended_before_filter,
+    parse_filter,
+    queue_and_error_filter,
+    time_range_filter,
+)
 from graft.use_cases.flows.loading import flow_name
 
-F = TypeVar("F", bound=Callable[..., Any])
+Callback = Callable[..., Any]
 
 
-def filter_options(command: F) -> F:
-    """Add --where, --search, --since and --until."""
-    options = (
-        click.option(
-            "--where",
-            metavar="EXPR",
-            help="Only runs for which EXPR is true: \"status == 'waiting' and params.env == 'prod'\".",
-        ),
-        click.option(
-            "--search",
-            metavar="TEXT",
-            help="Only runs whose id, flow name, parameters, labels or errors contain every word of TEXT.",
-        ),
-        click.option(
-            "--since",
-            metavar="WHEN",
-            help="Only runs that started since a duration ago (12h) or a timestamp (2026-01-31).",
-        ),
-        click.option("--until", metavar="WHEN", help="Only runs that started before WHEN."),
-    )
+@frozen
+class Filters:
+    """The filters of a command line, named after their options. Those that are not given are None."""
+
+    flow: str | None = None
+    queue: str | None = None
+    error_type: str | None = None
+    where: str | None = None
+    search: str | None = None
+    since: str | None = None
+    until: str | None = None
+    ended_before: str | None = None
+
+    @property
+    def given(self) -> dict[str, str]:
+        """The values by option."""
+        return {f"--{name.replace('_', '-')}": text for name, text in asdict(self).items() if text is not None}
+
+    def query(self, *, hooks: bool, live: bool) -> RunQuery:
+        """Convert the filters to a query. Raises UsageError."""
+        now = now_ms()
+        name = "" if self.flow is None else flow_name(self.flow)
+        expression = time_range_filter(parse_when("--since", self.since, now), parse_when("--until", self.until, now))
+        for condition in (
+            ended_before_filter(parse_when("--ended-before", self.ended_before, now)),
+            queue_and_error_filter(self.queue, self.error_type),
+            None if self.where is None else parse_filter(self.where),
+        ):
+            expression = combine_filters(expression, condition)
+        return RunQuery(name=name, hooks=hooks, where=expression, search=self.search or "", live=live)
+
+
+@frozen
+class Selector:
+    """The options with which a command selects many runs instead of naming them."""
+
+    filters: Filters
+    waiting: bool
+    hooks: bool
+    is_all: bool
+    yes: bool
+
+    @property
+    def is_given(self) -> bool:
+        """True if the options select runs."""
+        return self.is_all or self.waiting or bool(self.filters.given)
+
+    def is_bulk(self, *, has_runs: bool) -> bool:
+        """Return whether the options select the runs. Raises UsageError unless either they or the arguments do."""
+        if has_runs and (self.is_given or self.hooks):
+            raise UsageError("specify either RUN or filters", hint="to select the runs of a flow, use --flow FLOW")
+        if not (has_runs or self.is_given):
+            raise UsageError("no runs selected", hint="pass RUN, a filter such as --flow or --where, or --all")
+        return not has_runs
+
+
+def reject_bulk_options(options: Mapping[str, object]) -> None:
+    """Raise UsageError if a command that names its runs has any of these options, which are given with their values."""
+    for option, value in options.items():
+        if value:
+            raise UsageError(f"{option} applies only to runs that are selected with filters", hint="omit it")
+
+
+_FILTER_OPTIONS = (
+    click.option("--queue", metavar="QUEUE", help="Only tasks that were enqueued in QUEUE."),
+    click.option("--error-type", metavar="TYPE", help="Only runs that failed with TYPE, such as python.KeyError."),
+    click.option(
+        "--where",
+        metavar="EXPR",
+        help="Only runs for which EXPR is true: \"status == 'waiting' and params.env == 'prod'\".",
+    ),
+    click.option(
+        "--search",
+        metavar="TEXT",
+        help="Only runs whose id, flow name, parameters, labels or errors contain every word of TEXT.",
+    ),
+    click.option(
+        "--since", metavar="WHEN", help="Only runs that started since a duration ago (12h) or a timestamp (2026-01-31)."
+    ),
+    click.option("--until", metavar="WHEN", help="Only runs that started before WHEN."),
+)
+
+ended_before_option = click.option("--ended-before", metavar="WHEN", help="Only runs that finished before WHEN.")
+json_option = click.option("--json", "as_json", is_flag=True, help="With filters: print each run as a JSON line.")
+
+
+def _with_options(command: Callback, options: Sequence[Callable[[Callback], Callback]]) -> Callback:
     for option in reversed(options):
         command = option(command)
     return command
 
 
-def build_query(
-    flow: str | None,
-    where: str | None,
-    search: str | None,
-    since: str | None,
-    until: str | None,
-    *,
-    hooks: bool,
-    live: bool,
-) -> RunQuery:
-    """Convert the filters of a command line to a query. Raises UsageError."""
-    name = "" if flow is None else flow_name(flow)
-    started = time_range_filter(parse_when("--since", since, now_ms()), parse_when("--until", until, now_ms()))
-    expression = combine_filters(started, None if where is None else parse_filter(where))
-    return RunQuery(name=name, hooks=hooks, where=expression, search=search or "", live=live)
+def _pop_filters(values: dict[str, Any]) -> Filters:
+    return Filters(**{name: values.pop(name, None) for name in fields_dict(Filters)})
+
+
+def filter_options(command: Callback) -> Callback:
+    """Add the filters, which are passed as `filters` together with the command's own `flow`."""
+
+    @wraps(command)
+    def callback(**values: Any) -> Any:
+        filters = _pop_filters(values)
+        return command(filters=filters, **values)
+
+    return _with_options(callback, _FILTER_OPTIONS)
+
+
+def selector_options(subject: str) -> Callable[[Callback], Callback]:
+    """Add the options that are passed as `selector`. `subject` describes a run that the command can select."""
+    options = (
+        click.option("--flow", metavar="FLOW", help="Only runs of FLOW (a name or a file)."),
+        *_FILTER_OPTIONS,
+        click.option("--waiting", is_flag=True, help="Only unfinished runs that need attention."),
+        click.option("--hooks", is_flag=True, help="Include hook runs."),
+        click.option(
+            "--all", "is_all", is_flag=True, help=f"Select every {subject} in the namespace, unless filtered."
+        ),
+        click.option("--yes", is_flag=True, help="Act on the selected runs without asking."),
+    )
+
+    def decorate(command: Callback) -> Callback:
+        @wraps(command)
+        def callback(*, waiting: bool, hooks: bool, is_all: bool, yes: bool, **values: Any) -> Any:
+            filters = _pop_filters(values)
+            for option, text in filters.given.items():
+                # An unset shell variable must not widen the selection.
+                if not text.strip():
+                    raise UsageError(f"{option} is empty", hint="give it a value, or omit it")
+            if waiting and filters.ended_before:
+                raise UsageError("--waiting selects unfinished runs, so it excludes --ended-before")
+            return command(selector=Selector(filters, waiting, hooks, is_all, yes), **values)
+
+        return _with_options(callback, options)
+
+    return decorate

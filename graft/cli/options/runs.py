@@ -82,9 +82,10 @@ def run_argument(*, required: bool = True) -> Callable[[F], F]:
     return click.argument("run", metavar="RUN" if required else "[RUN]", required=required, type=RunName())
 
 
-def runs_argument() -> Callable[[F], F]:
-    """Add one or more RUN arguments, passed as `runs`."""
-    return click.argument("runs", metavar="RUN...", nargs=-1, required=True, type=RunName())
+def runs_argument(*, required: bool = True) -> Callable[[F], F]:
+    """Add the RUN arguments, passed as `runs`."""
+    metavar = "RUN..." if required else "[RUN...]"
+    return click.argument("runs", metavar=metavar, nargs=-1, required=required, type=RunName())
 
 
 STALE_VARIABLE: Final = "GRAFT_STALE"

@@ -25,6 +25,7 @@ from graft.api.runs import (
     Template,
     condition,
     error_line,
+    error_type,
 )
 from graft.engine.driver.state.interaction import discard_reason
 from graft.engine.driver.state.paths import Paths
@@ -192,6 +193,7 @@ def summary(run: Run, waiting: str | None = None, awaited_run: str = "", *, is_p
         is_parked=is_parked,
         is_queued=run.activity == QUEUED,
         start_nonce=run.nonce,
+        error_type=error_type(run.error),
     )
 
 

@@ -25,6 +25,7 @@ from graft.transport.proto.records_pb2 import RegionLoss as RegionLoss
 from graft.transport.proto.records_pb2 import RegionReport as RegionReport
 from graft.transport.proto.records_pb2 import ResourceView as ResourceView
 from graft.transport.proto.records_pb2 import QueueView as QueueView
+from graft.transport.proto.records_pb2 import NamedQueueView as NamedQueueView
 from graft.transport.proto.records_pb2 import TokenView as TokenView
 from graft.transport.proto.records_pb2 import Receipt as Receipt
 from graft.transport.proto.records_pb2 import OutlineQuery as OutlineQuery
@@ -314,7 +315,7 @@ class BackupChunk(_message.Message):
     def __init__(self, data: _Optional[bytes] = ..., checksum: _Optional[str] = ..., size: _Optional[int] = ...) -> None: ...
 
 class StartRequest(_message.Message):
-    __slots__ = ("plan", "plan_hash", "params", "run_id", "base", "given", "excluded", "schedule", "moment", "no_cache", "retention", "message", "alias", "wait_seconds", "priority", "tenant", "delay_ms", "due_wall", "environment", "context", "token", "max_parallel", "keep_going", "inherited", "given_updates", "coalesce", "nonce", "default_digests")
+    __slots__ = ("plan", "plan_hash", "params", "run_id", "base", "given", "excluded", "schedule", "moment", "no_cache", "retention", "message", "alias", "wait_seconds", "priority", "tenant", "delay_ms", "due_wall", "environment", "context", "token", "max_parallel", "keep_going", "inherited", "given_updates", "coalesce", "nonce", "default_digests", "is_id_generated")
     class GivenEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -364,6 +365,7 @@ class StartRequest(_message.Message):
     COALESCE_FIELD_NUMBER: _ClassVar[int]
     NONCE_FIELD_NUMBER: _ClassVar[int]
     DEFAULT_DIGESTS_FIELD_NUMBER: _ClassVar[int]
+    IS_ID_GENERATED_FIELD_NUMBER: _ClassVar[int]
     plan: bytes
     plan_hash: str
     params: bytes
@@ -392,7 +394,8 @@ class StartRequest(_message.Message):
     coalesce: str
     nonce: int
     default_digests: _containers.ScalarMap[str, str]
-    def __init__(self, plan: _Optional[bytes] = ..., plan_hash: _Optional[str] = ..., params: _Optional[bytes] = ..., run_id: _Optional[str] = ..., base: _Optional[str] = ..., given: _Optional[_Mapping[str, bytes]] = ..., excluded: _Optional[_Iterable[str]] = ..., schedule: _Optional[str] = ..., moment: _Optional[int] = ..., no_cache: bool = ..., retention: _Optional[_Union[Retention, _Mapping]] = ..., message: _Optional[_Union[StartMessage, _Mapping]] = ..., alias: _Optional[str] = ..., wait_seconds: _Optional[float] = ..., priority: _Optional[int] = ..., tenant: _Optional[str] = ..., delay_ms: _Optional[int] = ..., due_wall: _Optional[int] = ..., environment: _Optional[bytes] = ..., context: _Optional[_Mapping[str, str]] = ..., token: _Optional[str] = ..., max_parallel: _Optional[int] = ..., keep_going: bool = ..., inherited: _Optional[bytes] = ..., given_updates: _Optional[bytes] = ..., coalesce: _Optional[str] = ..., nonce: _Optional[int] = ..., default_digests: _Optional[_Mapping[str, str]] = ...) -> None: ...
+    is_id_generated: bool
+    def __init__(self, plan: _Optional[bytes] = ..., plan_hash: _Optional[str] = ..., params: _Optional[bytes] = ..., run_id: _Optional[str] = ..., base: _Optional[str] = ..., given: _Optional[_Mapping[str, bytes]] = ..., excluded: _Optional[_Iterable[str]] = ..., schedule: _Optional[str] = ..., moment: _Optional[int] = ..., no_cache: bool = ..., retention: _Optional[_Union[Retention, _Mapping]] = ..., message: _Optional[_Union[StartMessage, _Mapping]] = ..., alias: _Optional[str] = ..., wait_seconds: _Optional[float] = ..., priority: _Optional[int] = ..., tenant: _Optional[str] = ..., delay_ms: _Optional[int] = ..., due_wall: _Optional[int] = ..., environment: _Optional[bytes] = ..., context: _Optional[_Mapping[str, str]] = ..., token: _Optional[str] = ..., max_parallel: _Optional[int] = ..., keep_going: bool = ..., inherited: _Optional[bytes] = ..., given_updates: _Optional[bytes] = ..., coalesce: _Optional[str] = ..., nonce: _Optional[int] = ..., default_digests: _Optional[_Mapping[str, str]] = ..., is_id_generated: bool = ...) -> None: ...
 
 class StartMessage(_message.Message):
     __slots__ = ("name", "data", "id", "is_request", "changed_fields")
@@ -515,6 +518,40 @@ class QueuesReply(_message.Message):
     QUEUES_FIELD_NUMBER: _ClassVar[int]
     queues: _containers.RepeatedCompositeFieldContainer[_records_pb2.QueueView]
     def __init__(self, queues: _Optional[_Iterable[_Union[_records_pb2.QueueView, _Mapping]]] = ...) -> None: ...
+
+class NamedQueuesReply(_message.Message):
+    __slots__ = ("queues",)
+    QUEUES_FIELD_NUMBER: _ClassVar[int]
+    queues: _containers.RepeatedCompositeFieldContainer[_records_pb2.NamedQueueView]
+    def __init__(self, queues: _Optional[_Iterable[_Union[_records_pb2.NamedQueueView, _Mapping]]] = ...) -> None: ...
+
+class PauseQueueRequest(_message.Message):
+    __slots__ = ("queue", "reason", "app", "force")
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    APP_FIELD_NUMBER: _ClassVar[int]
+    FORCE_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    reason: str
+    app: str
+    force: bool
+    def __init__(self, queue: _Optional[str] = ..., reason: _Optional[str] = ..., app: _Optional[str] = ..., force: bool = ...) -> None: ...
+
+class ResumeQueueRequest(_message.Message):
+    __slots__ = ("queue", "reason", "app")
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    APP_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    reason: str
+    app: str
+    def __init__(self, queue: _Optional[str] = ..., reason: _Optional[str] = ..., app: _Optional[str] = ...) -> None: ...
+
+class QueueChangeReply(_message.Message):
+    __slots__ = ("app",)
+    APP_FIELD_NUMBER: _ClassVar[int]
+    app: str
+    def __init__(self, app: _Optional[str] = ...) -> None: ...
 
 class InboxRequest(_message.Message):
     __slots__ = ("read", "run_id")
@@ -753,7 +790,7 @@ class ProgressReply(_message.Message):
     def __init__(self, steps: _Optional[_Iterable[_Union[_records_pb2.StepProgress, _Mapping]]] = ...) -> None: ...
 
 class ActRequest(_message.Message):
-    __slots__ = ("act", "run_id", "path", "reason", "answer", "result", "data", "name", "id", "plan", "base", "keep", "force", "keys", "changed_fields", "environment", "stale")
+    __slots__ = ("act", "run_id", "path", "reason", "answer", "result", "data", "name", "id", "plan", "base", "keep", "force", "keys", "changed_fields", "environment", "stale", "generation")
     ACT_FIELD_NUMBER: _ClassVar[int]
     RUN_ID_FIELD_NUMBER: _ClassVar[int]
     PATH_FIELD_NUMBER: _ClassVar[int]
@@ -771,6 +808,7 @@ class ActRequest(_message.Message):
     CHANGED_FIELDS_FIELD_NUMBER: _ClassVar[int]
     ENVIRONMENT_FIELD_NUMBER: _ClassVar[int]
     STALE_FIELD_NUMBER: _ClassVar[int]
+    GENERATION_FIELD_NUMBER: _ClassVar[int]
     act: str
     run_id: str
     path: str
@@ -788,7 +826,8 @@ class ActRequest(_message.Message):
     changed_fields: _containers.RepeatedScalarFieldContainer[str]
     environment: bytes
     stale: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, act: _Optional[str] = ..., run_id: _Optional[str] = ..., path: _Optional[str] = ..., reason: _Optional[str] = ..., answer: _Optional[str] = ..., result: _Optional[str] = ..., data: _Optional[bytes] = ..., name: _Optional[str] = ..., id: _Optional[str] = ..., plan: _Optional[bytes] = ..., base: _Optional[str] = ..., keep: _Optional[_Iterable[str]] = ..., force: bool = ..., keys: _Optional[str] = ..., changed_fields: _Optional[_Iterable[str]] = ..., environment: _Optional[bytes] = ..., stale: _Optional[_Iterable[str]] = ...) -> None: ...
+    generation: int
+    def __init__(self, act: _Optional[str] = ..., run_id: _Optional[str] = ..., path: _Optional[str] = ..., reason: _Optional[str] = ..., answer: _Optional[str] = ..., result: _Optional[str] = ..., data: _Optional[bytes] = ..., name: _Optional[str] = ..., id: _Optional[str] = ..., plan: _Optional[bytes] = ..., base: _Optional[str] = ..., keep: _Optional[_Iterable[str]] = ..., force: bool = ..., keys: _Optional[str] = ..., changed_fields: _Optional[_Iterable[str]] = ..., environment: _Optional[bytes] = ..., stale: _Optional[_Iterable[str]] = ..., generation: _Optional[int] = ...) -> None: ...
 
 class ActReply(_message.Message):
     __slots__ = ()

@@ -7,7 +7,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class RunSummary(_message.Message):
-    __slots__ = ("run_id", "name", "status", "generation", "started_at", "ended_at", "paused", "reason", "idle", "waiting", "schedule", "scheduled_for", "started_by", "cost", "tolerated", "error_line", "app", "release", "alias", "starter", "awaited_run", "is_parked", "dismissed", "has_notices", "is_queued", "start_nonce")
+    __slots__ = ("run_id", "name", "status", "generation", "started_at", "ended_at", "paused", "reason", "idle", "waiting", "schedule", "scheduled_for", "started_by", "cost", "tolerated", "error_line", "app", "release", "alias", "starter", "awaited_run", "is_parked", "dismissed", "has_notices", "is_queued", "start_nonce", "error_type")
     RUN_ID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     STATUS_FIELD_NUMBER: _ClassVar[int]
@@ -34,6 +34,7 @@ class RunSummary(_message.Message):
     HAS_NOTICES_FIELD_NUMBER: _ClassVar[int]
     IS_QUEUED_FIELD_NUMBER: _ClassVar[int]
     START_NONCE_FIELD_NUMBER: _ClassVar[int]
+    ERROR_TYPE_FIELD_NUMBER: _ClassVar[int]
     run_id: str
     name: str
     status: str
@@ -60,10 +61,11 @@ class RunSummary(_message.Message):
     has_notices: bool
     is_queued: bool
     start_nonce: int
-    def __init__(self, run_id: _Optional[str] = ..., name: _Optional[str] = ..., status: _Optional[str] = ..., generation: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., paused: _Optional[str] = ..., reason: _Optional[str] = ..., idle: _Optional[_Iterable[int]] = ..., waiting: _Optional[str] = ..., schedule: _Optional[str] = ..., scheduled_for: _Optional[int] = ..., started_by: _Optional[str] = ..., cost: _Optional[float] = ..., tolerated: _Optional[int] = ..., error_line: _Optional[str] = ..., app: _Optional[str] = ..., release: _Optional[str] = ..., alias: _Optional[str] = ..., starter: _Optional[str] = ..., awaited_run: _Optional[str] = ..., is_parked: bool = ..., dismissed: _Optional[str] = ..., has_notices: bool = ..., is_queued: bool = ..., start_nonce: _Optional[int] = ...) -> None: ...
+    error_type: str
+    def __init__(self, run_id: _Optional[str] = ..., name: _Optional[str] = ..., status: _Optional[str] = ..., generation: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., paused: _Optional[str] = ..., reason: _Optional[str] = ..., idle: _Optional[_Iterable[int]] = ..., waiting: _Optional[str] = ..., schedule: _Optional[str] = ..., scheduled_for: _Optional[int] = ..., started_by: _Optional[str] = ..., cost: _Optional[float] = ..., tolerated: _Optional[int] = ..., error_line: _Optional[str] = ..., app: _Optional[str] = ..., release: _Optional[str] = ..., alias: _Optional[str] = ..., starter: _Optional[str] = ..., awaited_run: _Optional[str] = ..., is_parked: bool = ..., dismissed: _Optional[str] = ..., has_notices: bool = ..., is_queued: bool = ..., start_nonce: _Optional[int] = ..., error_type: _Optional[str] = ...) -> None: ...
 
 class RunView(_message.Message):
-    __slots__ = ("run_id", "name", "status", "generation", "started_at", "ended_at", "paused", "reason", "idle", "waiting", "schedule", "scheduled_for", "started_by", "cost", "tolerated", "error_line", "app", "release", "alias", "starter", "awaited_run", "is_parked", "dismissed", "has_notices", "is_queued", "start_nonce", "params", "outputs", "error", "plan", "plan_hash", "flow_base", "steps", "counts", "hooks", "state", "added", "upgrades", "hinted_outputs", "unread_signals", "is_log_empty", "templates", "left_out", "exception", "contested_signal", "notices", "failure_warning")
+    __slots__ = ("run_id", "name", "status", "generation", "started_at", "ended_at", "paused", "reason", "idle", "waiting", "schedule", "scheduled_for", "started_by", "cost", "tolerated", "error_line", "app", "release", "alias", "starter", "awaited_run", "is_parked", "dismissed", "has_notices", "is_queued", "start_nonce", "error_type", "params", "outputs", "error", "plan", "plan_hash", "flow_base", "steps", "counts", "hooks", "state", "added", "upgrades", "hinted_outputs", "unread_signals", "is_log_empty", "templates", "left_out", "exception", "contested_signal", "notices", "failure_warning")
     class CountsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -97,6 +99,7 @@ class RunView(_message.Message):
     HAS_NOTICES_FIELD_NUMBER: _ClassVar[int]
     IS_QUEUED_FIELD_NUMBER: _ClassVar[int]
     START_NONCE_FIELD_NUMBER: _ClassVar[int]
+    ERROR_TYPE_FIELD_NUMBER: _ClassVar[int]
     PARAMS_FIELD_NUMBER: _ClassVar[int]
     OUTPUTS_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
@@ -144,6 +147,7 @@ class RunView(_message.Message):
     has_notices: bool
     is_queued: bool
     start_nonce: int
+    error_type: str
     params: bytes
     outputs: bytes
     error: bytes
@@ -165,7 +169,7 @@ class RunView(_message.Message):
     contested_signal: str
     notices: _containers.RepeatedScalarFieldContainer[str]
     failure_warning: str
-    def __init__(self, run_id: _Optional[str] = ..., name: _Optional[str] = ..., status: _Optional[str] = ..., generation: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., paused: _Optional[str] = ..., reason: _Optional[str] = ..., idle: _Optional[_Iterable[int]] = ..., waiting: _Optional[str] = ..., schedule: _Optional[str] = ..., scheduled_for: _Optional[int] = ..., started_by: _Optional[str] = ..., cost: _Optional[float] = ..., tolerated: _Optional[int] = ..., error_line: _Optional[str] = ..., app: _Optional[str] = ..., release: _Optional[str] = ..., alias: _Optional[str] = ..., starter: _Optional[str] = ..., awaited_run: _Optional[str] = ..., is_parked: bool = ..., dismissed: _Optional[str] = ..., has_notices: bool = ..., is_queued: bool = ..., start_nonce: _Optional[int] = ..., params: _Optional[bytes] = ..., outputs: _Optional[bytes] = ..., error: _Optional[bytes] = ..., plan: _Optional[bytes] = ..., plan_hash: _Optional[str] = ..., flow_base: _Optional[str] = ..., steps: _Optional[_Iterable[_Union[StepView, _Mapping]]] = ..., counts: _Optional[_Mapping[str, int]] = ..., hooks: _Optional[_Iterable[_Union[RunSummary, _Mapping]]] = ..., state: _Optional[bytes] = ..., added: _Optional[_Iterable[_Union[AddedNodes, _Mapping]]] = ..., upgrades: _Optional[int] = ..., hinted_outputs: _Optional[bytes] = ..., unread_signals: _Optional[_Iterable[str]] = ..., is_log_empty: bool = ..., templates: _Optional[bytes] = ..., left_out: _Optional[int] = ..., exception: _Optional[bytes] = ..., contested_signal: _Optional[str] = ..., notices: _Optional[_Iterable[str]] = ..., failure_warning: _Optional[str] = ...) -> None: ...
+    def __init__(self, run_id: _Optional[str] = ..., name: _Optional[str] = ..., status: _Optional[str] = ..., generation: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., paused: _Optional[str] = ..., reason: _Optional[str] = ..., idle: _Optional[_Iterable[int]] = ..., waiting: _Optional[str] = ..., schedule: _Optional[str] = ..., scheduled_for: _Optional[int] = ..., started_by: _Optional[str] = ..., cost: _Optional[float] = ..., tolerated: _Optional[int] = ..., error_line: _Optional[str] = ..., app: _Optional[str] = ..., release: _Optional[str] = ..., alias: _Optional[str] = ..., starter: _Optional[str] = ..., awaited_run: _Optional[str] = ..., is_parked: bool = ..., dismissed: _Optional[str] = ..., has_notices: bool = ..., is_queued: bool = ..., start_nonce: _Optional[int] = ..., error_type: _Optional[str] = ..., params: _Optional[bytes] = ..., outputs: _Optional[bytes] = ..., error: _Optional[bytes] = ..., plan: _Optional[bytes] = ..., plan_hash: _Optional[str] = ..., flow_base: _Optional[str] = ..., steps: _Optional[_Iterable[_Union[StepView, _Mapping]]] = ..., counts: _Optional[_Mapping[str, int]] = ..., hooks: _Optional[_Iterable[_Union[RunSummary, _Mapping]]] = ..., state: _Optional[bytes] = ..., added: _Optional[_Iterable[_Union[AddedNodes, _Mapping]]] = ..., upgrades: _Optional[int] = ..., hinted_outputs: _Optional[bytes] = ..., unread_signals: _Optional[_Iterable[str]] = ..., is_log_empty: bool = ..., templates: _Optional[bytes] = ..., left_out: _Optional[int] = ..., exception: _Optional[bytes] = ..., contested_signal: _Optional[str] = ..., notices: _Optional[_Iterable[str]] = ..., failure_warning: _Optional[str] = ...) -> None: ...
 
 class AddedNodes(_message.Message):
     __slots__ = ("path", "plan")
@@ -559,6 +563,28 @@ class QueueView(_message.Message):
     unserved: int
     def __init__(self, flow: _Optional[str] = ..., app: _Optional[str] = ..., queued: _Optional[int] = ..., running: _Optional[int] = ..., waiting: _Optional[int] = ..., oldest_queued_at: _Optional[int] = ..., period_ms: _Optional[int] = ..., started: _Optional[int] = ..., succeeded: _Optional[int] = ..., failed: _Optional[int] = ..., cancelled: _Optional[int] = ..., parked: _Optional[int] = ..., unserved: _Optional[int] = ...) -> None: ...
 
+class NamedQueueView(_message.Message):
+    __slots__ = ("app", "name", "length", "running", "oldest_queued_at", "workers", "paused", "paused_at", "pause_note")
+    APP_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    LENGTH_FIELD_NUMBER: _ClassVar[int]
+    RUNNING_FIELD_NUMBER: _ClassVar[int]
+    OLDEST_QUEUED_AT_FIELD_NUMBER: _ClassVar[int]
+    WORKERS_FIELD_NUMBER: _ClassVar[int]
+    PAUSED_FIELD_NUMBER: _ClassVar[int]
+    PAUSED_AT_FIELD_NUMBER: _ClassVar[int]
+    PAUSE_NOTE_FIELD_NUMBER: _ClassVar[int]
+    app: str
+    name: str
+    length: int
+    running: int
+    oldest_queued_at: int
+    workers: int
+    paused: bool
+    paused_at: int
+    pause_note: str
+    def __init__(self, app: _Optional[str] = ..., name: _Optional[str] = ..., length: _Optional[int] = ..., running: _Optional[int] = ..., oldest_queued_at: _Optional[int] = ..., workers: _Optional[int] = ..., paused: bool = ..., paused_at: _Optional[int] = ..., pause_note: _Optional[str] = ...) -> None: ...
+
 class TokenView(_message.Message):
     __slots__ = ("id", "user", "roles", "created_at", "expires_at", "created_by", "is_session")
     ID_FIELD_NUMBER: _ClassVar[int]
@@ -900,20 +926,22 @@ class Anomaly(_message.Message):
     def __init__(self, kind: _Optional[str] = ..., node: _Optional[str] = ..., path: _Optional[str] = ..., value: _Optional[int] = ..., usual: _Optional[int] = ..., message: _Optional[str] = ..., is_running: bool = ...) -> None: ...
 
 class RetryEffect(_message.Message):
-    __slots__ = ("rerun", "reopened", "kept_later", "refusal", "remedy", "children")
+    __slots__ = ("rerun", "reopened", "kept_later", "refusal", "remedy", "children", "unawaited")
     RERUN_FIELD_NUMBER: _ClassVar[int]
     REOPENED_FIELD_NUMBER: _ClassVar[int]
     KEPT_LATER_FIELD_NUMBER: _ClassVar[int]
     REFUSAL_FIELD_NUMBER: _ClassVar[int]
     REMEDY_FIELD_NUMBER: _ClassVar[int]
     CHILDREN_FIELD_NUMBER: _ClassVar[int]
+    UNAWAITED_FIELD_NUMBER: _ClassVar[int]
     rerun: _containers.RepeatedScalarFieldContainer[str]
     reopened: _containers.RepeatedScalarFieldContainer[str]
     kept_later: _containers.RepeatedScalarFieldContainer[str]
     refusal: str
     remedy: str
     children: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, rerun: _Optional[_Iterable[str]] = ..., reopened: _Optional[_Iterable[str]] = ..., kept_later: _Optional[_Iterable[str]] = ..., refusal: _Optional[str] = ..., remedy: _Optional[str] = ..., children: _Optional[_Iterable[str]] = ...) -> None: ...
+    unawaited: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, rerun: _Optional[_Iterable[str]] = ..., reopened: _Optional[_Iterable[str]] = ..., kept_later: _Optional[_Iterable[str]] = ..., refusal: _Optional[str] = ..., remedy: _Optional[str] = ..., children: _Optional[_Iterable[str]] = ..., unawaited: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RequestView(_message.Message):
     __slots__ = ("id", "name", "status", "data", "is_omitted", "note", "received_at")

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final, Literal
 
-from graft.api.run_query import FIELDS
+from graft.api.run_query import FIELDS, comparison
 from graft.api.timestamps import iso
 from graft.errors import UsageError
+from graft.plan.named_queues import check_queue
 from graft.statuses import APPROVAL
 
 if TYPE_CHECKING:
@@ -40,6 +41,25 @@ def time_range_filter(since: int | None, until: int | None) -> Any:
         )
 
     return combine_filters(bound(">=", since), bound("<", until))
+
+
+def ended_before_filter(timestamp: int | None) -> Any:
+    """Return a filter for the runs that finished before a time in Unix milliseconds."""
+    if timestamp is None:
+        return None
+    return ("and", comparison("ended_at", "!=", ""), comparison("ended_at", "<", iso(timestamp) or ""))
+
+
+def queue_and_error_filter(queue: str | None, error_type: str | None) -> Any:
+    """Return a filter for the tasks of a queue and the runs with a type of error. Raises UsageError."""
+    in_queue = None
+    if queue is not None:
+        check_queue(queue)
+        in_queue = comparison("queue", "==", queue)
+    if error_type is None:
+        return in_queue
+    has_error = ("compare", ("attr", ("var", "error"), "type"), (("==", ("const", error_type)),))
+    return combine_filters(in_queue, has_error)
 
 
 def parse_filter(text: str) -> Any:

@@ -94,11 +94,11 @@ async def stale_in_retry(source: RunReader, run: RunView, path: str | None, poli
     return await _Decision(run, run.plan, reruns, policy).decide(source, Path(run.flow_base))
 
 
-async def read_stale_in_retry(source: RunReader, run_id: str, path: str | None) -> StaleSteps:
-    """Apply the default policy to the retry of a run, which is read in full only if its files can have changed."""
+async def read_stale_in_retry(source: RunReader, run_id: str, path: str | None, policy: Policy = None) -> StaleSteps:
+    """Apply a policy to the retry of a run, which is read in full only if its files can have changed."""
     if not _has_local_files(await source.get(run_id, brief=True)):
         return StaleSteps()
-    return await stale_in_retry(source, await read_for_retry(source, run_id, path), path, None)
+    return await stale_in_retry(source, await read_for_retry(source, run_id, path), path, policy)
 
 
 async def stale_in_resume(source: RunReader, run_id: str, policy: Policy) -> Sequence[FileChange]:

@@ -220,6 +220,11 @@ async def choose_keys_of_runs(service: Service, body: BulkKeysRequest) -> BulkRe
     return await for_each_run(service, body.run_ids, lambda run_id: choose_keys(service, run_id, request))
 
 
+def bulk_failure(run_id: str, error: GraftError) -> BulkFailure:
+    is_blocked = isinstance(error, RunConflict) and error.code in BLOCKING_CODES
+    return BulkFailure(run_id, to_problem(error), is_blocked)
+
+
 async def for_each_run(
     service: Service, run_ids: Iterable[str], operation: Callable[[str], Awaitable[None]]
 ) -> BulkResult:
@@ -231,8 +236,7 @@ async def for_each_run(
             try:
                 await operation(await run_id_of(service, run_id))
             except GraftError as error:
-                is_blocked = isinstance(error, RunConflict) and error.code in BLOCKING_CODES
-                failures[run_id] = BulkFailure(run_id, to_problem(error), is_blocked)
+                failures[run_id] = bulk_failure(run_id, error)
 
     async with trio.open_nursery() as nursery:
         for _ in range(BULK_CONCURRENCY):

@@ -2,22 +2,58 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Final
 
 import trio
-from attrs import frozen
+from attrs import evolve, frozen
 from msgspec import Meta
 
 from graft.api.deployments import MAX_VERSION_NUMBER
 from graft.api.protocol import RunReader, Service
 from graft.errors import GraftError
 from graft.use_cases.analysis.retry_preview import RetryPreview, read_for_retry
-from graft.use_cases.analysis.stale_steps import read_stale_in_retry
-from graft.use_cases.retries import FindStale, find_target, preview_on_version, submit_retry
+from graft.use_cases.analysis.run_filter import combine_filters, ended_before_filter
+from graft.use_cases.bulk_actions import retry_action
+from graft.use_cases.bulk_operations import (
+    DONE,
+    LEFT_TO_STARTER,
+    REFUSED,
+    SKIPPED,
+    BulkOperation,
+    RunResult,
+    select_runs,
+)
+from graft.use_cases.retries import FindStale, find_target, preview_on_version, retry_on_version
 from graft.web.problems import to_problem
-from graft.web.routes.operations import ACT, MAX_BULK_RUNS, BulkFailure, BulkRequest, BulkResult, StepPath, for_each_run
+from graft.web.records import Cursor, RunStatus, decode_cursor, encode_cursor
+from graft.web.routes.operations import (
+    ACT,
+    MAX_BULK_RUNS,
+    BulkFailure,
+    BulkRequest,
+    BulkResult,
+    StepPath,
+    bulk_failure,
+    for_each_run,
+)
+from graft.web.routes.runs import (
+    MAX_TIMESTAMP,
+    ErrorType,
+    FlowName,
+    Hooks,
+    Prefix,
+    Queue,
+    RunFilters,
+    RunNumber,
+    Search,
+    Timestamp,
+    Where,
+    naming_parameters,
+)
 from graft.web.routing import Route
 from graft.web.version_files import open_version_files
+
+COUNTED_PAGES: Final = 5
 
 TargetVersion = Annotated[
     int,
@@ -29,6 +65,9 @@ TargetVersion = Annotated[
 ]
 Force = Annotated[
     bool, Meta(description="Retry an async flow although its cleanup may have reversed a step that is kept.")
+]
+Unsuccessful = Annotated[
+    bool, Meta(description="Also select cancelled runs, and failures that are dismissed, handled or superseded.")
 ]
 RunIds = Annotated[tuple[str, ...], Meta(max_length=MAX_BULK_RUNS, description="A run. Repeat it for each one.")]
 
@@ -65,6 +104,66 @@ class BulkRetryPreview:
 
     items: list[RunRetryPreview]
     failed: list[BulkFailure]
+
+
+@frozen
+class FailureGroup:
+    """The number of matching runs of one flow with the same status and type of error."""
+
+    name: str
+    status: str
+    error_type: str
+    count: int
+
+
+@frozen
+class RetryMatches:
+    """A part of the runs that a retry would select. Only a null `next_cursor` marks the last part.
+
+    Attributes:
+        groups: Their numbers, largest first.
+        ended_before: The time just after the last of them ended, or 0. Pass the maximum of all parts to the retry.
+    """
+
+    count: int
+    groups: list[FailureGroup]
+    ended_before: int
+    next_cursor: str | None
+
+
+@frozen(kw_only=True)
+class RetryMatchingRequest(RunFilters):
+    """A retry of the failing runs that match the filters.
+
+    Attributes:
+        ended_before: Runs that end at this time (Unix ms) or later are spared, such as those that fail again.
+        cursor: The `next_cursor` of the previous response.
+    """
+
+    ended_before: Annotated[int, Meta(ge=1, le=MAX_TIMESTAMP)]
+    unsuccessful: Unsuccessful = False
+    cursor: Cursor = ""
+    reason: str = ""
+    version: TargetVersion | None = None
+    force: Force = False
+
+
+@frozen
+class RetryMatchingResult:
+    """The outcome for a part of the matching runs. Repeat the request with `next_cursor` until that is null.
+
+    Attributes:
+        skipped: The runs that changed during the request.
+        left_to_starter: The runs that are retried only together with the failed run that started and awaited them.
+        run_ids: The runs in `succeeded` and `failed`, which the audit log names.
+    """
+
+    succeeded: list[str]
+    failed: list[BulkFailure]
+    skipped: list[str]
+    left_to_starter: list[str]
+    run_ids: list[str]
+    next_cursor: str | None
 
 
 async def get_retry_preview(
@@ -115,12 +214,72 @@ async def retry_runs(service: Service, body: BulkRetryRequest) -> BulkResult:
 
 
 async def _retry(service: Service, run_id: str, request: RetryRequest, find_stale: FindStale) -> None:
-    target = None
-    if request.version is not None:
-        run = await read_for_retry(service, run_id, request.path)
-        target = await find_target(service, run, request.path, request.version, find_stale)
-    stale = await read_stale_in_retry(service, run_id, request.path) if target is None else None
-    await submit_retry(service, run_id, request.path, request.reason, target, force=request.force, stale=stale)
+    await retry_on_version(
+        service, run_id, request.path, request.reason, request.version, find_stale, force=request.force
+    )
+
+
+async def count_retry_matching(
+    reader: RunReader,
+    name: FlowName = "",
+    status: RunStatus | None = None,
+    where: Where = "",
+    search: Search = "",
+    prefix: Prefix = "",
+    hooks: Hooks = False,
+    since: Timestamp | None = None,
+    until: Timestamp | None = None,
+    queue: Queue | None = None,
+    error_type: ErrorType | None = None,
+    unsuccessful: Unsuccessful = False,
+    cursor: Cursor = "",
+) -> RetryMatches:
+    """Count the failing runs that match the filters, up to 1000 at a time."""
+    filters = RunFilters(
+        name=name,
+        status=status,
+        where=where,
+        search=search,
+        prefix=prefix,
+        hooks=hooks,
+        since=since,
+        until=until,
+        queue=queue,
+        error_type=error_type,
+    )
+    async with open_version_files(reader) as find_stale:
+        action = retry_action("", lambda _: find_stale, unsuccessful=unsuccessful)
+        below = decode_cursor(cursor, RunNumber)
+        with naming_parameters():
+            selection = await select_runs(reader, action, filters.query(), below, COUNTED_PAGES)
+    groups = [FailureGroup(*group, count) for group, count in selection.counts.most_common()]
+    return RetryMatches(len(selection.runs), groups, selection.ended_before, encode_cursor(selection.below))
+
+
+async def retry_matching(service: Service, body: RetryMatchingRequest) -> RetryMatchingResult:
+    """Retry the failing runs that match the filters, up to 200 at a time. It is safe to repeat a request."""
+    results: list[RunResult] = []
+    async with open_version_files(service) as find_stale:
+        action = retry_action(
+            body.reason, lambda _: find_stale, version=body.version, force=body.force, unsuccessful=body.unsuccessful
+        )
+        with naming_parameters():
+            query = body.query()
+            query = evolve(query, where=combine_filters(ended_before_filter(body.ended_before), query.where))
+            selection = await select_runs(service, action, query, decode_cursor(body.cursor, RunNumber), max_pages=1)
+        await BulkOperation(selection).apply(service, results.append)
+
+    def run_ids(*outcomes: str) -> list[str]:
+        return [result.run_id for result in results if result.outcome in outcomes]
+
+    return RetryMatchingResult(
+        succeeded=run_ids(DONE),
+        failed=[bulk_failure(result.run_id, result.error) for result in results if result.error is not None],
+        skipped=run_ids(SKIPPED),
+        left_to_starter=run_ids(LEFT_TO_STARTER),
+        run_ids=run_ids(DONE, REFUSED),
+        next_cursor=encode_cursor(selection.below),
+    )
 
 
 ROUTES = (
@@ -128,4 +287,6 @@ ROUTES = (
     Route("POST", "/runs/{run_id}/retry", retry_run, ACT),
     Route("GET", "/bulk/retry-preview", get_bulk_retry_preview, "Workflows/Get"),
     Route("POST", "/bulk/retry", retry_runs, ACT),
+    Route("GET", "/bulk/retry-matching", count_retry_matching, "Workflows/List"),
+    Route("POST", "/bulk/retry-matching", retry_matching, ACT),
 )

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import heapq
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 from typing import Annotated
 
@@ -11,11 +13,18 @@ from attrs import asdict, evolve, frozen
 from msgspec import Meta
 
 from graft.api.protocol import RunReader, Service
-from graft.api.run_query import RunPage, RunQuery
+from graft.api.run_query import IS_PARKED, RunPage, RunQuery, comparison
 from graft.errors import UnknownRun, UsageError
 from graft.platform.wall_clock import now_ms
 from graft.statuses import FINAL
-from graft.use_cases.analysis.run_filter import RunOrder, combine_filters, parse_filter, sort_key, time_range_filter
+from graft.use_cases.analysis.run_filter import (
+    RunOrder,
+    combine_filters,
+    parse_filter,
+    queue_and_error_filter,
+    sort_key,
+    time_range_filter,
+)
 from graft.web.records import Cursor, Limit, RunRow, RunStatus, decode_cursor, encode_cursor, run_row
 from graft.web.routing import Route
 
@@ -27,6 +36,17 @@ MAX_TIMESTAMP = 253_402_300_799_999  # the end of the year 9999
 Timestamp = Annotated[
     int, Meta(ge=0, le=MAX_TIMESTAMP, description="A bound on the start time, as Unix time in milliseconds.")
 ]
+FlowName = Annotated[str, Meta(description="The name of the flow.")]
+Where = Annotated[str, Meta(max_length=MAX_FILTER_CHARS, description="As in `graft runs --where`.")]
+Search = Annotated[str, Meta(max_length=MAX_FILTER_CHARS, description="Words that must occur in the run.")]
+Prefix = Annotated[str, Meta(description="A prefix of the run id.")]
+Hooks = Annotated[bool, Meta(description="Include hook runs.")]
+Queue = Annotated[str, Meta(min_length=1, description="The queue of an enqueued task. A flow's run is in none.")]
+ErrorType = Annotated[
+    str,
+    Meta(min_length=1, max_length=MAX_FILTER_CHARS, description="The type of the error, such as `python.KeyError`."),
+]
+RunNumber = Annotated[int, Meta(ge=1, le=1 << 62)]  # in a cursor
 
 
 @frozen(kw_only=True)
@@ -53,44 +73,91 @@ class RunList:
     sorted_among: int | None = None
 
 
+@frozen(kw_only=True)
+class RunFilters:
+    """Conditions that a run must all meet. The time range includes `since` and excludes `until`."""
+
+    name: FlowName = ""
+    status: RunStatus | None = None
+    where: Where = ""
+    search: Search = ""
+    prefix: Prefix = ""
+    hooks: Hooks = False
+    since: Timestamp | None = None
+    until: Timestamp | None = None
+    queue: Queue | None = None
+    error_type: ErrorType | None = None
+
+    def query(self) -> RunQuery:
+        """Convert the filters to a query. Raises UsageError."""
+        condition = time_range_filter(self.since, self.until)
+        condition = combine_filters(condition, queue_and_error_filter(self.queue, self.error_type))
+        if self.where.strip():
+            condition = combine_filters(condition, parse_filter(self.where))
+        if self.status is not None:
+            condition = combine_filters(comparison("status", "==", self.status), condition)
+        is_live = self.status is not None and self.status not in FINAL
+        return RunQuery(self.prefix, self.name, self.hooks, condition, self.search.strip(), is_live)
+
+
+@contextmanager
+def naming_parameters() -> Iterator[None]:
+    """Make the errors of a query name the request's parameters instead of the options of `graft runs`."""
+    try:
+        yield
+    except UsageError as error:
+        message = error.message.replace("--where", "where", 1).replace("--search", "search", 1)
+        raise UsageError(message, hint=error.hint) from None
+
+
 async def list_runs(
     reader: RunReader,
-    name: Annotated[str, Meta(description="The name of the flow.")] = "",
+    name: FlowName = "",
     status: RunStatus | None = None,
-    where: Annotated[str, Meta(max_length=MAX_FILTER_CHARS, description="As in `graft runs --where`.")] = "",
-    search: Annotated[str, Meta(max_length=MAX_FILTER_CHARS, description="Words that must occur in the run.")] = "",
-    prefix: Annotated[str, Meta(description="A prefix of the run id.")] = "",
+    where: Where = "",
+    search: Search = "",
+    prefix: Prefix = "",
     live: Annotated[bool, Meta(description="Match only unfinished runs.")] = False,
     parked: Annotated[bool | None, Meta(description="Match only parked runs, or if false only the others.")] = None,
-    hooks: Annotated[bool, Meta(description="Include hook runs.")] = False,
+    hooks: Hooks = False,
     since: Timestamp | None = None,
     until: Timestamp | None = None,
+    queue: Queue | None = None,
+    error_type: ErrorType | None = None,
     sort: RunOrder = "newest",
     limit: Limit = 50,
     cursor: Cursor = "",
 ) -> RunList:
     """List or search runs. The time range includes `since` and excludes `until`."""
+    filters = RunFilters(
+        name=name,
+        status=status,
+        where=where,
+        search=search,
+        prefix=prefix,
+        hooks=hooks,
+        since=since,
+        until=until,
+        queue=queue,
+        error_type=error_type,
+    )
     try:
-        condition = combine_filters(time_range_filter(since, until), parse_filter(where) if where.strip() else None)
-        if status is not None:
-            condition = combine_filters(parse_filter(f"status == '{status}'"), condition)
-            live = live or status not in FINAL
-        if parked:
-            condition = combine_filters(parse_filter("parked"), condition)
-            live = True
-        query = RunQuery(prefix, name, hooks, condition, search.strip(), live, with_params=True)
-        if sort != "newest":
-            runs = await _sorted_page(reader, query, sort, limit, cursor)
-        else:
-            page = await reader.find_page(query, limit, decode_cursor(cursor, Annotated[int, Meta(ge=1, le=1 << 62)]))
-            runs = RunList(_rows(page), encode_cursor(page.below))
-    except UsageError as error:  # its message names the option of `graft runs`
+        with naming_parameters():
+            query = filters.query()
+            query = evolve(query, live=query.live or live, with_params=True)
+            if parked:
+                query = evolve(query, where=combine_filters(IS_PARKED, query.where), live=True)
+            if sort != "newest":
+                runs = await _sorted_page(reader, query, sort, limit, cursor)
+            else:
+                page = await reader.find_page(query, limit, decode_cursor(cursor, RunNumber))
+                runs = RunList(_rows(page), encode_cursor(page.below))
+    except UsageError as error:
         if parked and "unknown name `parked`" in error.message:
             raise UsageError(
                 "the member is too old to find parked runs", hint="they are among the waiting ones"
             ) from None
-        message = error.message.replace("--where", "where", 1).replace("--search", "search", 1)
-        raise UsageError(message, hint=error.hint) from None
+        raise
     if parked is False:  # This is not part of the query, which older members would reject.
         return evolve(runs, items=[run for run in runs.items if not run.is_parked])
     return runs

@@ -46,11 +46,14 @@ def test_a_preview_changes_nothing_and_its_hint_spares_later_runs(graft, write):
     [
         (["--yes"], "no runs selected"),
         (["--flow", "", "--since", "1h", "--yes"], "--flow is empty"),
+        (["--queue", " ", "--all"], "--queue is empty"),
+        (["--queue", "a,b"], "not a valid name for a queue"),
         (["job", "--all"], "either RUN or filters"),
         (["--where", "statsu == 'queued'"], "statsu"),
     ],
 )
-def test_an_unclear_selection_is_refused(graft, arguments, message):
-    result = graft("cancel", *arguments)
+@pytest.mark.parametrize("command", ["cancel", "retry", "resolve --did-not", "pause", "unpause", "dismiss"])
+def test_an_unclear_selection_is_refused(graft, command, arguments, message):
+    result = graft(*command.split(), *arguments)
     assert result.code == 2
     assert message in result.err

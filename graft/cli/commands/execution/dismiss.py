@@ -5,16 +5,22 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 import click
+from attrs import evolve
 
 from graft.api import exit_codes
 from graft.api.operations import Dismiss
-from graft.api.run_query import FAILING, RunQuery
 from graft.cli.options.common import reason_option
 from graft.cli.options.location import location_options
-from graft.cli.options.runs import RunName
+from graft.cli.options.run_filters import (
+    Selector,
+    ended_before_option,
+    json_option,
+    reject_bulk_options,
+    selector_options,
+)
+from graft.cli.options.runs import runs_argument
 from graft.cli.render.terminal import note
-from graft.errors import RunConflict, UsageError
-from graft.use_cases.flows.loading import flow_name
+from graft.errors import RunConflict
 from graft.use_cases.interrupts import Interrupts
 from graft.use_cases.location import Location
 from graft.use_cases.runs import resolve_run_id
@@ -24,30 +30,30 @@ if TYPE_CHECKING:
 
 
 @click.command("dismiss")
-@click.argument("runs", metavar="[RUN...]", nargs=-1, type=RunName())
-@click.option("--flow", metavar="FLOW", help="Dismiss every failing run of FLOW (a name or a file).")
+@runs_argument(required=False)
+@selector_options("failing run")
+@ended_before_option
 @reason_option()
+@json_option
 @location_options
-def command(runs: tuple[str, ...], flow: str | None, reason: str, location: Location) -> int:
+def command(runs: tuple[str, ...], selector: Selector, reason: str, as_json: bool, location: Location) -> int:
     """Dismiss failed runs, and runs with notices, that need no more attention.
 
     They leave the web UI's Overview and `graft runs --where failing`, for all users. They keep their status, and are
     listed again if a retry fails. Their notices leave the inbox.
+
+    Instead of RUN, select many failing runs as in `graft cancel`. With --flow alone, the command does not ask.
     """
     from graft.cli.session import run_with_service
 
-    if bool(flow) == bool(runs):
-        raise UsageError("specify either runs or --flow")
-    query = RunQuery(name=flow_name(flow), hooks=True, where=FAILING) if flow else None
+    if selector.is_bulk(has_runs=bool(runs)):
+        return _dismiss_matching(selector, reason, location, as_json=as_json)
+    reject_bulk_options({"--json": as_json})
     remaining: list[str] = []  # Resolved once, so that `last` means the same run after a reconnect.
 
     async def body(service: Service) -> int:
-        if not remaining and query is not None:
-            remaining.extend([run.run_id async for run in service.find(query)])
-        elif not remaining:
-            remaining.extend(dict.fromkeys([await resolve_run_id(service, run) for run in runs]))
         if not remaining:
-            note(f"{flow} has no failing runs")
+            remaining.extend(dict.fromkeys([await resolve_run_id(service, run) for run in runs]))
         code = exit_codes.SUCCEEDED
         while remaining:
             try:
@@ -62,3 +68,19 @@ def command(runs: tuple[str, ...], flow: str | None, reason: str, location: Loca
 
     with Interrupts() as interrupts:
         return run_with_service(location, interrupts, body)
+
+
+def _dismiss_matching(selector: Selector, reason: str, location: Location, *, as_json: bool) -> int:
+    from graft.cli.bulk import act_on_matching
+    from graft.use_cases.bulk_actions import dismiss_action
+
+    flow = selector.filters.flow
+    is_direct = list(selector.filters.given) == ["--flow"] and not selector.waiting
+    return act_on_matching(
+        dismiss_action(reason, live=selector.waiting),
+        evolve(selector, hooks=selector.hooks or flow is not None),  # FLOW may be a hook.
+        location,
+        as_json=as_json,
+        is_direct=is_direct,
+        if_empty=f"{flow} has no failing runs" if is_direct else "",
+    )

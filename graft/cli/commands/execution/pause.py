@@ -6,16 +6,18 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 import click
+from attrs import evolve
 
 from graft.api import exit_codes
 from graft.api.operations import Cancel, ChooseKeys, Pause, Unpause
 from graft.cli.options.common import reason_option
 from graft.cli.options.location import location_options
-from graft.cli.options.run_filters import build_query, filter_options
+from graft.cli.options.run_filters import Selector, json_option, reject_bulk_options, selector_options
 from graft.cli.options.runs import RunName, StepName, run_argument, runs_argument
 from graft.cli.render.terminal import note
 from graft.errors import ErrorCode, RunConflict, UsageError
 from graft.plan.calls import KEY_CHOICES
+from graft.plan.named_queues import check_queue
 from graft.statuses import FINAL, MANUAL
 from graft.use_cases.data_directory import find_step
 from graft.use_cases.interrupts import Interrupts
@@ -49,45 +51,37 @@ def apply_to_runs(
 
 
 @click.command("pause")
-@runs_argument()
+@runs_argument(required=False)
+@selector_options("unfinished run")
 @reason_option()
+@json_option
 @location_options
-def pause(runs: tuple[str, ...], reason: str, location: Location) -> int:
+def pause(runs: tuple[str, ...], selector: Selector, reason: str, as_json: bool, location: Location) -> int:
     """Stop starting new steps in a run. Running steps finish normally.
 
     RUN is an id, an id prefix, `@ALIAS` or `last`. The run's timeouts are suspended while it is paused. Continue with
     `graft unpause`, or with `graft resume` to also wait for the result.
+
+    Instead of RUN, select many runs as in `graft cancel`. That pauses only existing runs. To hold a queue's later tasks
+    too, use `graft queue pause`.
     """
-    return apply_to_runs(Pause, runs, reason, location, "paused")
+    if not selector.is_bulk(has_runs=bool(runs)):
+        reject_bulk_options({"--json": as_json})
+        return apply_to_runs(Pause, runs, reason, location, "paused")
 
+    from graft.cli.bulk import act_on_matching
+    from graft.use_cases.bulk_actions import pause_action
 
-async def unpause_reviewed(engine: Service, reason: str, flags: str) -> int:
-    """Unpause every run that a recovery paused for review. After an interruption, this continues with the rest."""
-    from graft.api.live_runs import live_including
-    from graft.api.run_query import IS_PAUSED
-    from graft.engine.suspects import MAY_BE_UNDONE
-
-    paused = await live_including(engine, IS_PAUSED)
-    run_ids = [run.run_id for run in paused if run.paused and run.reason.endswith(MAY_BE_UNDONE)]
-    if not run_ids:
-        note("no run is paused for review")
-    elif not engine.is_remote:
-        hint = f"start `graft serve{flags}` first, or continue each with `graft resume RUN{flags}`"
-        raise RunConflict("no process is running the paused runs", hint=hint)
-    code = exit_codes.SUCCEEDED
-    for run_id in reversed(run_ids):  # Oldest first.
-        try:
-            await engine.submit(Unpause(run_id, reason=reason))
-        except RunConflict as error:
-            note(f"error: {error.message}")
-            code = exit_codes.FAILED
-        else:
-            note(f"unpaused {run_id}")
-    return code
+    if queue := selector.filters.queue:
+        check_queue(queue)
+        note(
+            f"this pauses only existing tasks; to hold later ones too, use `graft queue pause {queue}{location.flags}`"
+        )
+    return act_on_matching(pause_action(reason), selector, location, as_json=as_json)
 
 
 @click.command("unpause")
-@click.argument("runs", metavar="[RUN...]", nargs=-1, type=RunName())
+@runs_argument(required=False)
 @click.option(
     "--reviewed",
     "is_reviewed",
@@ -95,21 +89,39 @@ async def unpause_reviewed(engine: Service, reason: str, flags: str) -> int:
     help="Continue every run in the namespace that a restore or a forced failover paused for review. "
     "First cancel those whose steps were undone.",
 )
+@selector_options("run that a user paused")
 @reason_option()
+@json_option
 @location_options
-def unpause(runs: tuple[str, ...], is_reviewed: bool, reason: str, location: Location) -> int:
+def unpause(
+    runs: tuple[str, ...], is_reviewed: bool, selector: Selector, reason: str, as_json: bool, location: Location
+) -> int:
     """Continue a paused run without waiting for it.
 
     RUN is an id, an id prefix, `@ALIAS` or `last`. If the run's process has exited, use `graft resume` instead.
-    """
-    from graft.cli.session import run_with_service
 
-    if is_reviewed == bool(runs):
+    Instead of RUN, select many runs as in `graft cancel`. Runs that are paused for review are selected only with
+    --reviewed, which does not ask unless you add filters.
+    """
+    if is_reviewed and runs:
         raise UsageError("specify either runs or --reviewed")
-    if runs:
+    if not is_reviewed and not selector.is_bulk(has_runs=bool(runs)):
+        reject_bulk_options({"--json": as_json})
         return apply_to_runs(Unpause, runs, reason, location, "unpaused")
-    with Interrupts() as interrupts:
-        return run_with_service(location, interrupts, lambda engine: unpause_reviewed(engine, reason, location.flags))
+
+    from graft.cli.bulk import act_on_matching
+    from graft.use_cases.bulk_actions import unpause_action
+
+    is_direct = not selector.is_given
+    if_empty = "no runs to unpause; only --reviewed selects those that are paused for review"
+    if is_reviewed:
+        selector = evolve(selector, hooks=True)
+        if_empty = "no run is paused for review" if is_direct else "no matching run is paused for review"
+    elif queue := selector.filters.queue:
+        check_queue(queue)
+        note(f"this unpauses only single tasks; a paused queue needs `graft queue resume {queue}{location.flags}`")
+    action = unpause_action(reason, reviewed=is_reviewed)
+    return act_on_matching(action, selector, location, as_json=as_json, is_direct=is_direct, if_empty=if_empty)
 
 
 @click.command("choose-keys")
@@ -163,32 +175,14 @@ def choose_keys(keys: str, runs: tuple[str, ...], is_all: bool, force: bool, rea
 @click.command("cancel")
 @run_argument(required=False)
 @click.argument("step_name", metavar="[STEP]", required=False, type=StepName())
-@click.option("--flow", metavar="FLOW", help="Only runs of FLOW (a name or a file).")
-@filter_options
-@click.option("--waiting", is_flag=True, help="Only runs that need attention.")
-@click.option("--hooks", is_flag=True, help="Include hook runs.")
-@click.option("--all", "is_all", is_flag=True, help="Select every unfinished run in the namespace, unless filtered.")
-@click.option("--yes", is_flag=True, help="Cancel the selected runs without asking.")
+@selector_options("unfinished run")
 @reason_option()
 @click.option(
     "--json", "as_json", is_flag=True, help="Print events and the result, or each selected run, as JSON Lines."
 )
 @location_options
 def cancel(
-    run: str | None,
-    step_name: str | None,
-    flow: str | None,
-    where: str | None,
-    search: str | None,
-    since: str | None,
-    until: str | None,
-    waiting: bool,
-    hooks: bool,
-    is_all: bool,
-    yes: bool,
-    reason: str,
-    as_json: bool,
-    location: Location,
+    run: str | None, step_name: str | None, selector: Selector, reason: str, as_json: bool, location: Location
 ) -> int:
     """Cancel a run and wait for its `finally` steps. With STEP, cancel only that step.
 
@@ -200,23 +194,14 @@ def cancel(
     them, and asks before it cancels them. Without a terminal or with --json, it only previews them, unless you pass
     --yes. Runs that start after the preview are spared. It is safe to interrupt the command and to repeat it.
     """
-    filters = {"--flow": flow, "--where": where, "--search": search, "--since": since, "--until": until}
-    for option, text in filters.items():
-        # An unset shell variable must not widen the selection.
-        if text is not None and not text.strip():
-            raise UsageError(f"{option} is empty", hint="give it a value, or omit it")
-    is_bulk = is_all or waiting or any(filters.values())
-    if run is not None:
-        if is_bulk or hooks:
-            raise UsageError("specify either RUN or filters", hint="to select the runs of a flow, use --flow FLOW")
+    if not selector.is_bulk(has_runs=run is not None):
+        assert run is not None
         return cancel_one(run, step_name, reason, location, as_json=as_json)
-    if not is_bulk:
-        raise UsageError("no runs selected", hint="pass RUN, a filter such as --flow or --where, or --all")
 
-    from graft.cli.bulk_cancel import cancel_matching
+    from graft.cli.bulk import act_on_matching
+    from graft.use_cases.bulk_actions import cancel_action
 
-    query = build_query(flow, where, search, since, until, hooks=hooks, live=True)
-    return cancel_matching(query, reason, location, waiting=waiting, is_confirmed=yes, as_json=as_json)
+    return act_on_matching(cancel_action(reason), selector, location, as_json=as_json)
 
 
 def cancel_one(run: str, step_name: str | None, reason: str, location: Location, *, as_json: bool) -> int:

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
 
 import click
@@ -14,6 +16,7 @@ from graft.api import exit_codes
 from graft.api.operations import Resume
 from graft.cli.options.common import SingleUseOption, reason_option
 from graft.cli.options.location import location_options
+from graft.cli.options.run_filters import Selector, ended_before_option, reject_bulk_options, selector_options
 from graft.cli.options.runs import StepName, continuing_options, force_option, run_argument, stale_option
 from graft.cli.options.verbosity import Verbosity, is_ci, verbosity_options
 from graft.cli.read_session import read
@@ -29,7 +32,7 @@ from graft.use_cases.recovery import (
     preview_resolution,
     resolve_step,
 )
-from graft.use_cases.retries import PreparedRetry, prepare_retry, submit_retry
+from graft.use_cases.retries import FindStale, PreparedRetry, VersionFiles, prepare_retry, submit_retry
 from graft.use_cases.runs import choose_run_to_resume, describe_resume, last_event
 
 if TYPE_CHECKING:
@@ -137,7 +140,7 @@ async def _preview(source: RunReader, run: str | None, policy: Policy, flags: st
 
 
 @click.command("retry")
-@run_argument()
+@run_argument(required=False)
 @click.argument("step", metavar="[STEP]", required=False, type=StepName())
 @click.option(
     "--from",
@@ -149,6 +152,13 @@ async def _preview(source: RunReader, run: str | None, policy: Policy, flags: st
 )
 @click.option("--failed", is_flag=True, help="Rerun the steps that did not succeed (the default).")
 @click.option("--upgrade", is_flag=True, help="Use the current deployed version of the run's flow.")
+@selector_options("failing run")
+@ended_before_option
+@click.option(
+    "--unsuccessful",
+    is_flag=True,
+    help="With filters: also select cancelled runs, and failures that are dismissed, handled or superseded.",
+)
 @stale_option
 @force_option
 @reason_option()
@@ -156,11 +166,13 @@ async def _preview(source: RunReader, run: str | None, policy: Policy, flags: st
 @verbosity_options
 @location_options
 def retry(
-    run: str,
+    run: str | None,
     step: str | None,
     from_node: str | None,
     failed: bool,
     upgrade: bool,
+    selector: Selector,
+    unsuccessful: bool,
     stale: Policy,
     force: bool,
     reason: str,
@@ -181,7 +193,28 @@ def retry(
     `once`, has an undo, or precedes such a finished step.
 
     A failed run that RUN has started is retried too, when RUN awaits its result again.
+
+    Instead of RUN, select many failing runs as in `graft cancel`, or with --waiting the unfinished ones whose steps
+    gave up. Each is retried once, even if it fails again meanwhile. The command waits for them only if no other process
+    runs them.
     """
+    if selector.is_bulk(has_runs=run is not None):
+        _reject_single_run_options({"--from": from_node, "--no-wait": no_wait})
+        if unsuccessful and selector.waiting:
+            raise UsageError("--waiting selects unfinished runs, so it excludes --unsuccessful")
+        return _retry_matching(
+            selector,
+            reason,
+            location.accepting_environment(),
+            stale,
+            upgrade=upgrade,
+            force=force,
+            unsuccessful=unsuccessful,
+            plan_only=plan_only,
+            as_json=as_json,
+        )
+    assert run is not None
+    reject_bulk_options({"--unsuccessful": unsuccessful})
     if from_node is not None and failed:
         raise UsageError("--from and --failed are mutually exclusive")
     if "/" in run and step is None:
@@ -231,6 +264,52 @@ def retry(
         return run_with_service(location.accepting_environment(), interrupts, body)
 
 
+def _reject_single_run_options(options: Mapping[str, object]) -> None:
+    for option, value in options.items():
+        if value not in (None, False):
+            raise UsageError(f"{option} applies to a single run, not to filters", hint="omit it, or name one RUN")
+
+
+def _retry_matching(
+    selector: Selector,
+    reason: str,
+    location: Location,
+    policy: Policy,
+    *,
+    upgrade: bool,
+    force: bool,
+    unsuccessful: bool,
+    plan_only: bool,
+    as_json: bool,
+) -> int:
+    from graft.cli.bulk import act_on_matching
+    from graft.use_cases.bulk_actions import retry_action
+
+    if_empty = ""
+    if not (unsuccessful or selector.waiting):
+        if_empty = (
+            "no failing runs to retry; --unsuccessful adds the cancelled, dismissed, handled and superseded ones, "
+            "and --waiting selects unfinished ones"
+        )
+    with TemporaryDirectory(prefix="graft-") as scratch:
+
+        @cache
+        def find_stale(service: Service) -> FindStale:
+            return VersionFiles(service, Path(scratch), may_import=True, policy=policy).find_stale
+
+        action = retry_action(
+            reason,
+            find_stale,
+            version=0 if upgrade else None,
+            force=force,
+            policy=policy,
+            unsuccessful=unsuccessful,
+            live=selector.waiting,
+            flags=location.flags,
+        )
+        return act_on_matching(action, selector, location, as_json=as_json, plan_only=plan_only, if_empty=if_empty)
+
+
 async def _wants_rerun(changes: Sequence[FileChange]) -> bool:
     """Ask whether to rerun stale steps, if there are any and a user is at the terminal."""
     from graft.cli.approval_prompt import can_prompt, confirm
@@ -252,7 +331,7 @@ def _warn_of_kept(retry: PreparedRetry, changes: Sequence[FileChange], flags: st
 
 
 @click.command("resolve")
-@run_argument()
+@run_argument(required=False)
 @click.argument("step_name", metavar="[STEP]", required=False, type=StepName())
 @click.option("--did/--did-not", "did", default=None, help="Whether the step took effect.")
 @click.option("--result", metavar="JSON", help="With --did: the result to pass to dependent steps.")
@@ -261,16 +340,18 @@ def _warn_of_kept(retry: PreparedRetry, changes: Sequence[FileChange], flags: st
     is_flag=True,
     help="With --did-not, after a restore or forced failover: all steps that are not known to have started.",
 )
+@selector_options("suspect run")
 @reason_option()
 @continuing_options
 @verbosity_options
 @location_options
 def resolve(
-    run: str,
+    run: str | None,
     step_name: str | None,
     did: bool | None,
     result: str | None,
     remaining: bool,
+    selector: Selector,
     reason: str,
     plan_only: bool,
     no_wait: bool,
@@ -285,11 +366,25 @@ def resolve(
     `pick[1]/pack`, and can also be written as `RUN/STEP`. Exit codes and Ctrl-C work as in `graft run`.
 
     If the inbox lists a finished step that may have taken effect, this records the answer for `graft retry` to follow.
+
+    After a restore or a forced failover, select many suspect runs instead of RUN, as in `graft cancel`. That covers
+    only the steps that are not known to have started, and takes no --result. --did then applies only to enqueued tasks.
     """
     if did is None:
         raise UsageError("specify whether the step took effect", hint="--did or --did-not")
     if remaining and (did or result or step_name):
         raise UsageError("--remaining requires --did-not, and takes no STEP or --result")
+    if selector.is_bulk(has_runs=run is not None):
+        from graft.cli.bulk import act_on_matching
+        from graft.use_cases.bulk_actions import resolve_action
+
+        _reject_single_run_options({"--result": result, "--no-wait": no_wait})
+        action = resolve_action(reason, had_effect=did)
+        if_empty = (
+            f"no suspect runs to resolve; `graft inbox{location.flags}` lists steps that are known to have started"
+        )
+        return act_on_matching(action, selector, location, as_json=as_json, plan_only=plan_only, if_empty=if_empty)
+    assert run is not None
     with Interrupts() as interrupts:
         if plan_only:
             preview = read(location, lambda source: preview_resolution(source, run, step_name, did, result, remaining))

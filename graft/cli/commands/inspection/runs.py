@@ -14,7 +14,7 @@ from attrs import evolve
 from graft.api.json_records import summary_record
 from graft.api.run_query import FIELDS, RunQuery
 from graft.cli.options.location import location_options
-from graft.cli.options.run_filters import build_query, filter_options
+from graft.cli.options.run_filters import Filters, filter_options
 from graft.cli.options.stale import stale_option
 from graft.cli.read_session import read_or_stale
 from graft.cli.render import styles
@@ -60,11 +60,7 @@ if TYPE_CHECKING:
 @click.option("--json", "as_json", is_flag=True, help="Print JSON Lines.")
 @location_options
 def command(
-    flow: str | None,
-    where: str | None,
-    search: str | None,
-    since: str | None,
-    until: str | None,
+    filters: Filters,
     sort: RunOrder,
     waiting: bool,
     live: bool,
@@ -81,7 +77,7 @@ def command(
 
     `--all --json` streams every run.
     """
-    query = build_query(flow, where, search, since, until, hooks=hooks, live=live or waiting)
+    query = filters.query(hooks=hooks, live=live or waiting)
     most = None if everything else limit
     if watch and as_json:
         raise UsageError(
@@ -105,7 +101,7 @@ def command(
     if as_json:
         return
     if not runs:
-        note("no runs" + (" match" if query.is_search or waiting or live or flow else ""))
+        note("no runs" + (" match" if query.is_search or waiting or live or filters.flow else ""))
         return
     for line in lines(runs, reasons, waiting=waiting):
         out(line)

@@ -32,6 +32,7 @@ class RetriedChild(NamedTuple):
     run: Run
     parent: tuple[int, int]
     refusal: RunConflict | None
+    is_awaited: bool
 
 
 async def retried_children(
@@ -63,7 +64,7 @@ async def retried_children(
                 continue
             refusal = None if force and is_awaited else find_refusal(RunState(state.view, state.values, child), "")
             if refusal is None or is_awaited:
-                children.append(RetriedChild(child, (parent.no, parent.generation), refusal))
+                children.append(RetriedChild(child, (parent.no, parent.generation), refusal, is_awaited))
                 parents.append((child, is_awaited))
             await checkpoint()
     return children
@@ -97,4 +98,8 @@ async def joint_retry_effect(state: RunState, path: str, checkpoint: Checkpoint)
     if refusal := combine_refusals(None, children):
         problems = filter(None, (effect.refusal, refusal.message))
         effect = evolve(effect, refusal="; ".join(problems), remedy=CHILD_HINT)
-    return evolve(effect, children=tuple(unqualified(child.run.id) for child in children))
+    return evolve(
+        effect,
+        children=tuple(unqualified(child.run.id) for child in children),
+        unawaited=tuple(unqualified(child.run.id) for child in children if not child.is_awaited),
+    )

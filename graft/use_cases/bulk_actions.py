@@ -1,0 +1,232 @@
+"""The actions that apply to many runs: which runs each takes, and what it does to one of them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from graft.api.operations import Cancel, Dismiss, Pause, Resolve, Resume, Retry, Unpause
+from graft.api.run_query import FAILING, IS_PAUSED, IS_SUSPECT, comparison
+from graft.engine.suspects import MAY_BE_UNDONE
+from graft.errors import RunConflict, UnknownRun
+from graft.service.resolution import DID, DID_NOT, REMAINING_STEPS
+from graft.statuses import BAD, FINAL, MANUAL
+from graft.use_cases.analysis.retry_preview import check_retry, read_for_retry, read_retry_effect
+from graft.use_cases.analysis.stale_steps import retry_warnings
+from graft.use_cases.bulk_operations import DONE, LEFT_TO_STARTER, BulkAction, RunResult
+from graft.use_cases.retries import retry_on_version
+
+if TYPE_CHECKING:
+    from graft.api.protocol import RunReader, Service
+    from graft.api.runs import RunSummary
+    from graft.use_cases.analysis.stale_steps import Policy
+    from graft.use_cases.retries import FindStale
+
+UNSUCCESSFUL: Final = sorted({*BAD, "cancelled"})
+
+
+def cancel_action(reason: str) -> BulkAction:
+    """Return the action that cancels unfinished runs, except those whose clean-up is already in progress."""
+
+    async def accepts(reader: RunReader, run: RunSummary) -> bool:
+        return run.status not in FINAL and (run.status != "cancelling" or run.is_interrupted)
+
+    async def apply(service: Service, run: RunSummary) -> RunResult:
+        try:
+            await service.submit(Cancel(run.run_id, reason=reason))
+        except RunConflict:
+            # A child may have been cancelled with its parent.
+            if (await service.summary(run.run_id)).status != "cancelled":  # noqa: ASYNC120
+                raise
+        return RunResult(run.run_id, DONE)
+
+    return BulkAction(
+        verb="cancel",
+        progressive="cancelling",
+        participle="cancelled",
+        apply=apply,
+        accepts=accepts,
+        winds_down=True,
+        continues_runs=True,
+    )
+
+
+def pause_action(reason: str) -> BulkAction:
+    """Return the action that pauses the unfinished runs that are not paused yet."""
+
+    async def accepts(reader: RunReader, run: RunSummary) -> bool:
+        return run.status not in FINAL and not run.paused
+
+    async def apply(service: Service, run: RunSummary) -> RunResult:
+        await service.submit(Pause(run.run_id, reason))
+        return RunResult(run.run_id, DONE)
+
+    return BulkAction(
+        verb="pause",
+        progressive="pausing",
+        participle="paused",
+        apply=apply,
+        accepts=accepts,
+        winds_down=True,
+        needs_process=True,
+    )
+
+
+def unpause_action(reason: str, *, reviewed: bool) -> BulkAction:
+    """Return the action that continues the runs that a user paused, or else those that a recovery paused for review."""
+
+    async def accepts(reader: RunReader, run: RunSummary) -> bool:
+        return run.paused == MANUAL and run.reason.endswith(MAY_BE_UNDONE) == reviewed
+
+    async def apply(service: Service, run: RunSummary) -> RunResult:
+        await service.submit(Unpause(run.run_id, reason))
+        return RunResult(run.run_id, DONE)
+
+    return BulkAction(
+        verb="unpause",
+        progressive="unpausing",
+        participle="unpaused",
+        apply=apply,
+        accepts=accepts,
+        condition=IS_PAUSED,
+        identity=lambda run: run.reason,  # Another user may have paused it again.
+        needs_process=True,
+    )
+
+
+def dismiss_action(reason: str, *, live: bool) -> BulkAction:
+    """Return the action that dismisses failing runs or, with `live`, the notices of unfinished ones."""
+
+    async def accepts(reader: RunReader, run: RunSummary) -> bool:
+        return run.has_notices if live else run.status in BAD
+
+    async def apply(service: Service, run: RunSummary) -> RunResult:
+        await service.submit(Dismiss(run.run_id, reason, generation=run.generation))
+        return RunResult(run.run_id, DONE)
+
+    return BulkAction(
+        verb="dismiss",
+        progressive="dismissing",
+        participle="dismissed",
+        apply=apply,
+        accepts=accepts,
+        condition=None if live else FAILING,
+        live=live,
+        identity=lambda run: run.generation,
+    )
+
+
+def resolve_action(reason: str, *, had_effect: bool) -> BulkAction:
+    """Return the action that resolves the steps of suspect runs that are not known to have started."""
+
+    async def accepts(reader: RunReader, run: RunSummary) -> bool:
+        return run.status not in FINAL
+
+    async def apply(service: Service, run: RunSummary) -> RunResult:
+        if had_effect and not (await service.get(run.run_id, brief=True)).plan.root.is_task:
+            # A repeat of the command would give the same answer for the flow's next step, which nobody has checked.
+            message = f"run {run.run_id} is a flow, so --did must name the step that took effect"
+            raise RunConflict(message, hint=f"use `graft resolve {run.run_id} STEP --did`")
+        if run.is_interrupted and run.paused != MANUAL:
+            await service.submit(Resume(run.run_id))
+        await service.submit(Resolve(run.run_id, REMAINING_STEPS, DID if had_effect else DID_NOT, reason=reason))
+        return RunResult(run.run_id, DONE)
+
+    return BulkAction(
+        verb="resolve",
+        progressive="resolving",
+        participle="resolved",
+        apply=apply,
+        accepts=accepts,
+        condition=IS_SUSPECT,
+        continues_runs=True,
+    )
+
+
+def retry_action(
+    reason: str,
+    find_stale: Callable[[Service], FindStale],
+    *,
+    version: int | None = None,
+    force: bool = False,
+    policy: Policy = None,
+    unsuccessful: bool = False,
+    live: bool = False,
+    flags: str = "",
+) -> BulkAction:
+    """Return the action that retries failing runs.
+
+    Args:
+        find_stale: Returns the comparison with the files of `version`, which is as in `retry_on_version`.
+        unsuccessful: Take every finished run that did not succeed.
+        live: Take the unfinished runs that have a step that gave up instead.
+        flags: The location flags to append to suggested commands.
+    """
+    joint_retries = _JointRetries()
+
+    async def accepts(reader: RunReader, run: RunSummary) -> bool:
+        if not live:
+            return run.status in UNSUCCESSFUL
+        try:
+            check_retry(await read_for_retry(reader, run.run_id, None), None)
+        except (RunConflict, UnknownRun):
+            return False
+        return run.status not in FINAL
+
+    async def apply(service: Service, run: RunSummary) -> RunResult:
+        if await joint_retries.includes(service, run):
+            return RunResult(run.run_id, LEFT_TO_STARTER)
+        if run.app and not live and version is None:
+            # This saves reading the run, which has no files that could be stale.
+            await service.submit(Retry(run.run_id, None, reason, force, generation=run.generation))
+            return RunResult(run.run_id, DONE)
+        kept = await retry_on_version(
+            service,
+            run.run_id,
+            None,
+            reason,
+            version,
+            find_stale(service),
+            force=force,
+            policy=policy,
+            generation=run.generation,
+        )
+        return RunResult(run.run_id, DONE, warnings=list(retry_warnings(kept, run.run_id, flags)))
+
+    finished = comparison("status", "in", UNSUCCESSFUL) if unsuccessful else FAILING
+    return BulkAction(
+        verb="retry",
+        progressive="retrying",
+        participle="retried",
+        apply=apply,
+        accepts=accepts,
+        condition=None if live else finished,
+        live=live,
+        identity=lambda run: run.generation,
+        continues_runs=True,
+    )
+
+
+class _JointRetries:
+    """The children that must not be retried ahead of their parents (`graft.engine.operations.joint_retries`)."""
+
+    def __init__(self) -> None:
+        self._children: dict[tuple[str, int], set[str]] = {}  # by the id and the generation of a starter
+
+    async def includes(self, reader: RunReader, run: RunSummary) -> bool:
+        """Return whether a run is retried by a retry of its starter, which is yet to come or in progress."""
+        if not run.starter or run.ended_at is None:
+            return False
+        try:
+            starter = await reader.summary(run.starter)
+        except UnknownRun:
+            return False
+        if starter.status not in FINAL:
+            return starter.generation > 1 and any(end >= run.ended_at for _, end in starter.idle)
+        if starter.status not in UNSUCCESSFUL:
+            return False
+        key = (starter.run_id, starter.generation)
+        if key not in self._children:
+            effect = await read_retry_effect(reader, await read_for_retry(reader, starter.run_id, None), None)
+            self._children[key] = set() if effect is None else set(effect.children).difference(effect.unawaited)
+        return run.run_id in self._children[key]
