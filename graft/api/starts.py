@@ -15,6 +15,7 @@ from graft.errors import UsageError
 from graft.plan import Plan
 from graft.plan.deployment import RunRetention
 from graft.plan.queueing import Delay, Queueing, Tenant, parse_queueing
+from graft.plan.start_context import TRACEPARENT
 from graft.plan.state import StateFull, apply_reducers, validate_update
 
 TOKENS_SINCE: Final = 14
@@ -25,6 +26,9 @@ FOOTPRINTS_SINCE: Final = 15
 
 COALESCE_SINCE: Final = 15
 """The first cluster version that supports `Start.coalesce` and `Start.nonce`."""
+
+GENERATED_IDS_SINCE: Final = 15
+"""The first cluster version that records `Start.is_id_generated`."""
 
 NONCE_BITS: Final = 63
 
@@ -81,6 +85,7 @@ class Start:
         tenant: A name such as a customer's. The runs of a flow take turns by it.
         delay: Keep the run queued for this duration, or until this time.
         context: Strings for the run's tasks, as `ctx.start_context`. A run that exists already keeps its own.
+            Unless it has the key `traceparent`, which may be empty, a client adds the current OpenTelemetry span.
         token: A unique string. A later start with it does nothing, even after the run has finished or been removed.
             It is remembered for 30 days, and cannot be combined with `message`.
         max_parallel: How many steps of the run may run at once. 0 means no limit.
@@ -91,6 +96,8 @@ class Start:
             As with `alias`, `run_id` is then only the id for a run that may be created.
         nonce: A random number of up to 63 bits, by which a resent start recognizes the run that it has created.
         default_digests: The digests of a task's defaults, by param, for the comparison with a run that this finds.
+        is_id_generated: `run_id` is random, and only serves to resend this start. A nearly full store may then remove
+            a task's successful run early, as it may without a `run_id`.
     """
 
     plan: Plan
@@ -118,6 +125,7 @@ class Start:
     coalesce: str = field(default="", kw_only=True)
     nonce: int = field(default=0, kw_only=True)
     default_digests: Mapping[str, str] = field(factory=dict, kw_only=True)
+    is_id_generated: bool = field(default=False, kw_only=True)
 
 
 @frozen
@@ -146,6 +154,11 @@ def nonce_of(token: str) -> int:
 def queueing_of(start: Start) -> Queueing:
     """Return the validated `priority`, `tenant` and `delay` of a start. Raises UsageError."""
     return parse_queueing(start.priority, start.tenant, start.delay)
+
+
+def without_current_trace(start: Start) -> Start:
+    """Return a start to which a client adds no trace, for code that sends it on behalf of the real caller."""
+    return start if TRACEPARENT in start.context else evolve(start, context={**start.context, TRACEPARENT: ""})
 
 
 def with_queueing(start: Start, queueing: Queueing) -> Start:

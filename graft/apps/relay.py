@@ -33,6 +33,7 @@ from graft.sdk.database_drivers import Driver, TransactionError, adapt
 from graft.sdk.loading import already_loaded, load_flow
 from graft.sdk.outbox import table
 from graft.sdk.outbox.payloads import decode_payload
+from graft.sdk.outbox.tokens import has_generated_id
 from graft.sdk.waiters import BLOCKING, complete
 
 if TYPE_CHECKING:
@@ -154,6 +155,7 @@ def _start_of(row: table.Row, program: Program, flow: FlowFunction) -> RelayedSt
         coalesce=payload.coalesce,
         nonce=nonce_of(row.token),
         default_digests=default_digests(flow),
+        is_id_generated=has_generated_id(row.token, row.run_id),
     )
     return with_queueing(start, Queueing(payload.priority, payload.tenant, due_wall=payload.due_wall)), payload.blobs
 

@@ -37,6 +37,7 @@ from graft.client.link import is_transient
 from graft.client.streams import first_error
 from graft.eager_waits import acquire, put, take
 from graft.errors import ErrorCode, GraftError, Rejected, RunConflict, Unreachable, UsageError, too_old
+from graft.observability.current_trace import current_trace
 from graft.plan import Plan, encode
 from graft.plan.apps import APPS_SINCE, split_app_base
 from graft.plan.calls import ASYNC_FLOWS_SINCE
@@ -45,7 +46,7 @@ from graft.plan.deployment import RunRetention
 from graft.plan.peers import PEERS_SINCE
 from graft.plan.queueing import QUEUEING_SINCE
 from graft.plan.run_settings import RUN_SETTINGS_SINCE, check_max_parallel
-from graft.plan.start_context import CONTEXT_SINCE, has_custom_keys, stored_context
+from graft.plan.start_context import CONTEXT_SINCE, TRACEPARENT, has_custom_keys, stored_context
 from graft.transport.channel import Channel
 from graft.transport.compatibility import start_error
 from graft.transport.framing import frame
@@ -224,6 +225,12 @@ def _start_message(message: Message) -> pb.StartMessage:
     )
 
 
+def _context_of(start: Start) -> dict[str, str] | None:
+    """Return the context of a start, with the current trace unless it names one."""
+    context = start.context if TRACEPARENT in start.context else {**start.context, **current_trace()}
+    return dict(stored_context(context)) if context else None
+
+
 class StartRequests:
     """The start logic of one client, which encodes and sends each plan only once where possible."""
 
@@ -263,12 +270,13 @@ class StartRequests:
             token=start.token,
             coalesce=start.coalesce,
             nonce=start.nonce,
+            is_id_generated=start.is_id_generated or not start.run_id,
             default_digests=start.default_digests or None,
             max_parallel=start.max_parallel,
             keep_going=start.keep_going,
             inherited=start.inherited,
             given_updates=msgspec.json.encode(dict(start.given_updates)) if start.given_updates else None,
-            context=dict(stored_context(start.context)) if start.context else None,
+            context=_context_of(start),
             **queueing_of(start)._asdict(),
         )
 

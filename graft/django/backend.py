@@ -31,6 +31,7 @@ from graft.django.frameworks import FRAMEWORKS, Framework, framework_of
 from graft.errors import UnknownRun
 from graft.ids import RUN_ID
 from graft.plan import ErrorRecord
+from graft.sdk.arguments import GeneratedId
 from graft.sdk.calls import session_at
 from graft.sdk.database_drivers import adapt
 from graft.sdk.outbox.payloads import decode_payload
@@ -135,7 +136,7 @@ class Backend(FRAMEWORKS[0].base_backend):  # type: ignore[misc]
         )
         prefix = re.sub(r"\W", "", task.name, flags=re.ASCII).lstrip("_")[:MAX_ID_PREFIX] or "task"
         run_id = f"{prefix}-{secrets.token_hex(16)}"
-        start = self.declare_queues()[call.queue].using(id=run_id, priority=call.priority, delay=due)
+        start = self.declare_queues()[call.queue].using(id=GeneratedId(run_id), priority=call.priority, delay=due)
         start.enqueue(task.module_path, msgspec.to_builtins(call))
         result = _ready_result(run_id, task, call)
         framework.signals.task_enqueued.send(type(self), task_result=result)

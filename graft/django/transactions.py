@@ -18,7 +18,7 @@ from graft.api.validation import validate_params, validate_run_id
 from graft.errors import UsageError
 from graft.plan.queueing import parse_queueing
 from graft.platform.wall_clock import now_ms
-from graft.sdk.arguments import run_name
+from graft.sdk.arguments import GeneratedId, run_name
 from graft.sdk.enqueueing import start_enqueued
 from graft.sdk.handles import AsyncRun
 from graft.sdk.in_steps import warn_if_step_is_repeated
@@ -85,7 +85,7 @@ def start_on_commit(
     # With `coalesce`, this only stands in for the id until the commit.
     address = new_run_id(plan.name, now_ms(), secrets.randbits(20)) + secrets.token_hex(4)
     if name.is_generated:
-        options = {**options, "id": address}
+        options = {**options, "id": GeneratedId(address)}
         if not simulations:
             warn_if_step_is_repeated(plan.name)
     elif name.coalesce is None:

@@ -32,6 +32,12 @@ Data = str | os.PathLike[str] | None
 Server = str | Sequence[str] | None
 
 
+class GeneratedId(str):
+    """An `id` option that Graft has generated itself, because it needs the id before the start."""
+
+    __slots__ = ()
+
+
 @frozen
 class RunName:
     """The id, the alias or the `coalesce` key that a caller has given for a run. At most one is set."""
@@ -39,6 +45,7 @@ class RunName:
     id: str | None = None
     alias: str | None = None
     coalesce: str | None = None
+    is_id_chosen: bool = False  # there is an `id`, and it is not a `GeneratedId`
 
     @property
     def is_generated(self) -> bool:
@@ -64,7 +71,7 @@ def run_name(id: object, alias: object, coalesce: object = None) -> RunName:
             raise UsageError(f"`coalesce` takes a key, not {coalesce}", hint='name the work: `coalesce="sync-7"`')
         return RunName(coalesce=validate_coalesce(str(coalesce)))
     if alias is None:
-        return RunName(id=None if id is None else str(id))
+        return RunName() if id is None else RunName(id=str(id), is_id_chosen=not isinstance(id, GeneratedId))
     if id is not None:
         hint = "an `id` names one run, and an `alias` names successive runs, each with a generated id"
         raise UsageError("`id` and `alias` are mutually exclusive", hint=hint)

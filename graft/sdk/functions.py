@@ -16,6 +16,7 @@ from graft.api.validation import validate_run_id
 from graft.errors import ErrorCode, RunConflict, UnknownRun, UsageError
 from graft.import_aliases import keep_released_names
 from graft.namespaces import stored_name
+from graft.observability.current_trace import current_trace
 from graft.plan.durations import Duration, check_timeout
 from graft.plan.queueing import Delay, Queueing, Tenant, parse_queueing
 from graft.platform.wall_clock import now_ms
@@ -534,7 +535,7 @@ async def _prepare(
     handle._generated_id = run_id if is_new else ""
     if name.is_generated:
         warn_if_step_is_repeated(plan.name)
-    context = capture_context(flow) if program.is_app else {}
+    context = capture_context(flow) if program.is_app else current_trace()
     if connection is not None:
         from graft.sdk.outbox.writing import write_start
         from graft_dsl.python.steps import FlowFunction
@@ -572,6 +573,7 @@ async def _prepare(
                     coalesce=name.coalesce or "",
                     nonce=0 if is_new else secrets.randbits(NONCE_BITS) | 1,
                     default_digests=digests,
+                    is_id_generated=not name.is_id_chosen,
                 )
         handle.id = outcome.run_id
         handle.created = outcome.run_id == run_id if is_new else outcome.created

@@ -27,7 +27,7 @@ from graft.api.run_monitor import MAX_WATCHES, RunMonitor
 from graft.api.run_query import RunQuery
 from graft.api.runs import APP_KINDS, BLOCKING_KINDS, END_CURSOR, EventView, InboxItem, RunOutcome, RunSummary, RunView
 from graft.api.spilled_values import reported_params
-from graft.api.starts import Message, Start, StartOutcome, with_queueing
+from graft.api.starts import Message, Start, StartOutcome, with_queueing, without_current_trace
 from graft.eager_waits import EagerSemaphore
 from graft.errors import ErrorCode, GraftError, RunConflict, UnknownFlow, UnknownRun, Unreachable, UsageError
 from graft.expressions.dataflow import may_return_pickles
@@ -412,7 +412,7 @@ class CallerSession:
                     existing = await self._find_run(run_id)
                 if existing is None:
                     try:
-                        return await self._start_new(program, params, run_id, message, queueing, nonce)
+                        return await self._start_new(program, params, run_id, message, queueing, nonce, context or {})
                     except RunConflict:
                         # Another version of the flow may have started the run just now.
                         if message is None or (existing := await self._find_run(run_id)) is None:  # noqa: ASYNC120
@@ -481,7 +481,7 @@ class CallerSession:
         return await outbox.wait_for_token(self._service, token, seconds)
 
     async def _join_or_create(self, start: Start, *, is_app: bool) -> StartOutcome:
-        outcome = await self._service.submit_start(start)
+        outcome = await self._service.submit_start(without_current_trace(start))
         if not is_app:
             if outcome.created:
                 self._track(outcome.run_id)
@@ -491,7 +491,7 @@ class CallerSession:
     async def _start_for_app(self, start: Start) -> StartOutcome:
         """Start a run that no process has to stay for or resume. The service compares it with an existing one."""
         try:
-            return await self._service.submit_start(start)
+            return await self._service.submit_start(without_current_trace(start))
         except RunConflict as error:
             if "run_id" in error.fields:  # Its hint is for the command line.
                 raise _conflict(str(start.run_id), "a different flow or different params") from None
@@ -510,10 +510,12 @@ class CallerSession:
         message: Message | None,
         queueing: Queueing,
         nonce: int,
+        context: dict[str, str],
     ) -> StartOutcome:
         base = await self._prepare_start(program, params)
         start = Start(program.plan, params, base, run_id, retention=program.retention, message=message, nonce=nonce)
-        outcome = await self._service.submit_start(with_queueing(start, queueing))
+        start = with_queueing(evolve(start, context=context), queueing)
+        outcome = await self._service.submit_start(without_current_trace(start))
         self._track(run_id)
         return outcome
 

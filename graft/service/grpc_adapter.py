@@ -191,6 +191,7 @@ class _StartHandlers:
             token=request.token,
             coalesce=request.coalesce,
             nonce=request.nonce,
+            is_id_generated=request.is_id_generated,
             default_digests=dict(request.default_digests),
             max_parallel=request.max_parallel,
             keep_going=request.keep_going,

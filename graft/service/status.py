@@ -11,6 +11,7 @@ from graft.api.membership import ClusterStatus
 from graft.engine.driver.host import Host
 from graft.interfaces import Clock
 from graft.raft.driver import RaftDriver
+from graft.service.maintenance.early_removal import period_warnings
 from graft.service.maintenance.store_space import SpaceMonitor
 from graft.service.metrics import collect_metrics
 from graft.service.queries.queues import count_unfinished
@@ -80,5 +81,5 @@ async def cluster_status(host: Host, space: SpaceMonitor, *, cluster: str, has_q
         graft_version=__version__,
         live_runs=count_unfinished(host.engine.state),
         metrics=collect_metrics(host).summarize(),
-        warnings=(*space.warnings(), *warnings(host.driver), *pool_warnings),
+        warnings=(*space.warnings(), *period_warnings(host), *warnings(host.driver), *pool_warnings),
     )

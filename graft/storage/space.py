@@ -36,6 +36,10 @@ DISK_THRESHOLDS: Final = ((Level.PAUSING, 4 << 20), (Level.REFUSING, 16 << 20), 
 EARLY_WARNING_FRACTION: Final = 0.7
 """The fraction of its possible size from which a store is reported to the workers of apps."""
 
+EARLY_REMOVAL_START_FRACTION: Final = 0.85
+EARLY_REMOVAL_STOP_FRACTION: Final = 0.75
+"""The fractions of the quota from which, and down to which, the default retention removes runs early."""
+
 
 def capacity_bytes(usage: Usage) -> int:
     """Return the size to which a store can grow before it reaches its quota or fills its disk."""

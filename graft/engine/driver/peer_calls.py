@@ -36,6 +36,7 @@ from graft.engine.graph import PlanGraph
 from graft.engine.operations import joint_retries
 from graft.engine.operations.interaction import request_number
 from graft.engine.operations.peers import NO_WAIT, embedded_graph
+from graft.engine.operations.removal import EARLY_REMOVAL_RULES
 from graft.engine.records import END_TOPIC, STATE_TOPIC, PeerRun, Run, answer_key, digest
 from graft.engine.registries import aliases
 from graft.engine.scheduler import coalescing
@@ -274,6 +275,7 @@ class _Call:
             is_owned = self._action.operation == "run" and not (explicit_id or alias)
         peer = PeerRun(run_id, 0, is_owned=is_owned, topic=self._topic_after(message))
         value = self._immediate_result(peer)
+        records_origin = plan.root.is_task and self._calls.engine.state.meta.rules >= EARLY_REMOVAL_RULES
         return self._new(
             peer=peer,
             start=start,
@@ -283,6 +285,7 @@ class _Call:
             queueing=self._queueing(),
             coalesce=coalesce,
             follows=follows,
+            is_id_generated=records_origin and not explicit_id,
         )
 
     def _queueing(self) -> Queueing | None:

@@ -101,6 +101,7 @@ def start_command(peer: PeerRun, command: CallPeer, context: StoredContext = ())
         context=context,
         coalesce=command.coalesce,
         follows=command.follows,
+        is_id_generated=command.is_id_generated,
         **(command.queueing or DEFAULT_QUEUEING)._asdict(),
     )
 

@@ -7,6 +7,7 @@ in bounded batches. The driver loads those rows first, so that they can be subtr
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 from graft.engine import notices
 from graft.engine.commands import DropPlans, RemoveRuns, SweepRun
@@ -18,6 +19,14 @@ from graft.engine.scheduler import pools
 from graft.engine.state import State
 from graft.statuses import FINAL
 
+EARLY_REMOVAL_RULES: Final = 12
+"""The rules from which a task's run records that Graft generated its id, which allows its early removal."""
+
+
+def may_remove_early(s: State, run: Run) -> bool:
+    """Return whether a run is a task's success that has neither a chosen id nor a policy of its flow."""
+    return run.has_generated_id and run.status == "succeeded" and run.name not in s.retentions
+
 
 def remove(s: State, command: RemoveRuns) -> list[int]:
     """Remove runs and return their numbers. Skip those that a hook, a trigger or another run still needs."""
@@ -28,7 +37,11 @@ def remove(s: State, command: RemoveRuns) -> list[int]:
         if run is None or run.status not in FINAL:
             continue
         is_needed = s.has_live_hooks(no) or no in pinned or s.is_awaited(no) or bool(run.passing)
-        if run.generation == generation and not is_needed:
+        is_spared = command.is_early and not may_remove_early(s, run)
+        if run.generation == generation and not (is_needed or is_spared):
+            if command.is_early:
+                s.edit(s.meta)
+                s.meta.early_cutoff = max(s.meta.early_cutoff, run.ended_wall)
             _remove(s, run)
             removed.append(no)
         else:

@@ -32,8 +32,10 @@ from graft.member.cluster.lease_times import LeaseTimes
 from graft.member.cluster.rollback_detection import RollbackNotices
 from graft.plan import DeclaredPool
 from graft.raft.messages import Message
+from graft.service.maintenance.early_removal import EarlyRemoval
 from graft.service.maintenance.indexer import Indexer
 from graft.service.maintenance.payload_expiry import PayloadExpiry
+from graft.service.maintenance.quota_fill import QuotaFill
 from graft.service.maintenance.retention import Pruner
 from graft.service.maintenance.store_space import SpaceMonitor
 from graft.service.maintenance.sweeper import Sweeper
@@ -159,6 +161,7 @@ class ClusterMember:
         self._limits, self._pools = ClusterConfig() if limits is None else limits, pools
         self.space = SpaceMonitor(host, self.rpc)
         self.sweeper, self.pruner = Sweeper(host), Pruner(host)
+        self.fill = QuotaFill(host, self.space, self.rpc)
         self.expiry = PayloadExpiry(host, self.space)
         self.runs = ClusterRuns(host)
         duties = (
@@ -171,6 +174,7 @@ class ClusterMember:
             self.sweeper.expire_results_periodically,
             self.sweeper.expire_tokens_periodically,
             self.pruner.lead,
+            EarlyRemoval(host, self.fill, self.pruner).lead,
             self.expiry.lead,
             self.runs.quotas.lead,
             TriggerWatcher(host).lead,
@@ -284,6 +288,7 @@ class ClusterMember:
             nursery.start_soon(self._duties.run)
             nursery.start_soon(self.changes.run)
             nursery.start_soon(self.space.run)
+            nursery.start_soon(self.fill.run)
             await nursery.start(self._lease_driver.run)
             nursery.start_soon(self.indexer.run)
             nursery.start_soon(self.expiry.run)

@@ -46,9 +46,11 @@ from graft.raft.driver.driver import STANDALONE_CONFIG
 from graft.security.encryption import KEY_FILE, SecretCipher
 from graft.service.anomalies import AnomalyHooks
 from graft.service.maintenance.blob_collector import FileCollector
+from graft.service.maintenance.early_removal import EarlyRemoval
 from graft.service.maintenance.file_encryption import encrypt_files
 from graft.service.maintenance.indexer import Indexer
 from graft.service.maintenance.payload_expiry import PayloadExpiry, local_retention_ms
+from graft.service.maintenance.quota_fill import QuotaFill
 from graft.service.maintenance.retention import Pruner
 from graft.service.maintenance.store_space import SpaceMonitor
 from graft.service.maintenance.sweeper import Sweeper
@@ -222,6 +224,8 @@ async def _open_engine(
         )
         space, sweeper, collector = SpaceMonitor(host), Sweeper(host), FileCollector(host)
         expiry = PayloadExpiry(host, space, local_retention_ms())
+        pruner = Pruner(host)
+        early_removal = EarlyRemoval(host, QuotaFill(host, space), pruner)
         indexer = Indexer(host, None if ephemeral else data)
         if blobs is not None:
             blobs.clear_leftovers()
@@ -242,8 +246,9 @@ async def _open_engine(
                     engine.candidates, engine.environments = indexer, environments
                     for task in (host.lead, space.run, sweeper.run, collector.run, indexer.run, engine.anomalies.run):
                         nursery.start_soon(task)
-                    for duty in (space.lead, sweeper.lead, sweeper.expire_results_periodically, Pruner(host).lead):
+                    for duty in (space.lead, sweeper.lead, sweeper.expire_results_periodically, pruner.lead):
                         nursery.start_soon(run_forever, duty)
+                    nursery.start_soon(run_forever, early_removal.lead)
                     nursery.start_soon(run_forever, expiry.lead)
                     nursery.start_soon(run_forever, sweeper.expire_tokens_periodically)
                     for task in (expiry.run, TriggerWatcher(host).lead, host.continue_flows):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import secrets
 import time
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
@@ -16,6 +15,7 @@ from graft.sdk.app_tests import active_tests
 from graft.sdk.database_drivers import Driver, adapt
 from graft.sdk.outbox.payloads import Payload, encode_payload
 from graft.sdk.outbox.table import Row, insert, recipient_at
+from graft.sdk.outbox.tokens import new_token
 from graft.sdk.params import prepare_params, prepare_plain_params
 from graft.sdk.waiters import BLOCKING, Waiter
 
@@ -68,7 +68,8 @@ async def write_start(
         context=context,
     )
 
-    row = Row(secrets.token_hex(16), program.plan.name, handle.id, encode_payload(payload))
+    token = new_token(handle.id, is_id_chosen=run_name.is_id_chosen)
+    row = Row(token, program.plan.name, handle.id, encode_payload(payload))
     await insert(driver, recipient_at(app.name, handle._location), row)
     handle._outbox_token = row.token
     if run_name.alias or run_name.coalesce:  # Only the relay finds out whether the start joins another run.

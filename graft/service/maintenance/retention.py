@@ -3,7 +3,7 @@
 The policy comes from the flow (`graft.plan.deployment`) or else from the leader's settings. Each pass is a stateless
 scan, newest first, so leader changes and partial passes are harmless. Successful and unsuccessful runs are counted
 separately, so that frequent successes do not evict last night's failure. Without either policy, only the runs of tasks
-that were started alone expire.
+that were started alone expire, and sooner if the store fills up (`graft.service.maintenance.early_removal`).
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from functools import lru_cache
 from typing import Final
 
 import trio
+from msgspec.structs import replace
 
 from graft.engine.commands import RemoveRuns
 from graft.engine.driver.host import Host
@@ -24,6 +25,7 @@ from graft.engine.records import Run
 from graft.ids import HOOK_MARK
 from graft.plan.apps import split_app_base
 from graft.plan.deployment import KEEP_ALL, RunRetention
+from graft.service.maintenance.removal_pacer import RemovalPacer
 from graft.statuses import FINAL
 
 REMOVAL_BATCH_SIZE: Final = 200  # runs per command
@@ -70,7 +72,8 @@ class Pruner(MemberObserver):
         self._retained = 0  # runs that the last pass left
         self._removal_seconds = 0.0  # the part of the last pass that was not spent on scanning
         self._progress = trio.lowlevel.ParkingLot()
-        self._is_task = lru_cache(MAX_KNOWN_PLANS)(self._read_is_task)
+        self.is_task = lru_cache(MAX_KNOWN_PLANS)(self._read_is_task)
+        self._pacer = RemovalPacer(host)
         host.observers.append(self)
 
     def run_removed(self, run_id: str, plans: Sequence[str] = ()) -> None:
@@ -118,10 +121,10 @@ class Pruner(MemberObserver):
 
     def _has_tasks(self) -> bool:
         state = self._host.engine.state
-        return any(self._is_task(flow.plan) for release in state.releases.values() for flow in release.flows)
+        return any(self.is_task(flow.plan) for release in state.releases.values() for flow in release.flows)
 
     def _default_for(self, run: RunHead) -> RunRetention:
-        if self.default != KEEP_ALL or split_app_base(run.base) is None or not self._is_task(run.plan):
+        if self.default != KEEP_ALL or split_app_base(run.base) is None or not self.is_task(run.plan):
             return self.default
         return SUCCESSFUL_TASKS if run.status == "succeeded" else UNSUCCESSFUL_TASKS
 
@@ -148,24 +151,38 @@ class Pruner(MemberObserver):
             if is_expired and run.ended_wall <= finished_by:
                 expired.append(run)
             if len(expired) == REMOVAL_BATCH_SIZE:
-                await self._remove(expired)
+                await self._expire(expired, rules)
                 expired = []
-        await self._remove(expired)
+        await self._expire(expired, rules)
 
-    async def _remove(self, expired: Sequence[RunHead]) -> None:
-        """Remove the runs, except any that were reopened, have notices or a running hook, or are awaited."""
-        is_awaited = self._host.engine.state.is_awaited
-        runs = [
-            run for head in expired if not is_awaited(head.no) and (run := self._host.view.run(head.no)) is not None
-        ]
-        runs = [run for run in runs if not run.notices]
-        numbers = set[int]()
+    async def _expire(self, expired: Sequence[RunHead], rules: dict[str, RunRetention]) -> None:
+        """Remove a batch when its turn comes, except the runs that were reopened or got another policy meanwhile."""
+        if not expired:
+            return
         started_at = trio.current_time()
-        for batch in removal_batches(self._host.view, runs):
-            numbers.update((await self._host.propose(removal_command(batch, **self._host.stamp()))).result)
+        await self._pacer.wait_rested()
+        current_rules = self._policies()
+        runs = []
+        for head in expired:
+            run = self._host.view.run(head.no)
+            has_same_policy = current_rules.get(head.name) == rules.get(head.name)
+            if run is not None and run.generation == head.generation and has_same_policy:
+                runs.append(run)
+        await self._pacer.finish_batch(await self.remove(runs))
         self._removal_seconds += trio.current_time() - started_at
-        removed = [head for head in expired if head.no in numbers]
+
+    async def remove(self, runs: Sequence[Run], *, is_early: bool = False) -> set[int]:
+        """Remove the runs without notices, a running hook or a waiting flow. Return the numbers, including hooks."""
+        host = self._host
+        runs = [run for run in runs if not (run.notices or host.engine.state.is_awaited(run.no))]
+        numbers = set[int]()
+        for batch in removal_batches(host.view, runs):
+            command = replace(removal_command(batch, **host.stamp()), is_early=is_early and not batch[0].caller)
+            numbers.update((await host.propose(command)).result)
+        removed = [run for run in runs if run.no in numbers]
         self._retained -= len(numbers)
-        counts = ", ".join(f"{count} of {flow}" for flow, count in Counter(head.name for head in removed).most_common())
-        for observer in self._host.observers if removed else ():
-            observer.runs_removed(f"removed by retention: {counts} ({', '.join(head.id for head in removed)})", "")
+        counts = ", ".join(f"{count} of {flow}" for flow, count in Counter(run.name for run in removed).most_common())
+        cause = "removed early by retention" if is_early else "removed by retention"
+        for observer in host.observers if removed else ():
+            observer.runs_removed(f"{cause}: {counts} ({', '.join(run.id for run in removed)})", "")
+        return numbers

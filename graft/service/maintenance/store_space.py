@@ -38,6 +38,7 @@ from graft.engine.records import id_key
 from graft.errors import FREE_SPACE_HINT, NoRoom, StorageError
 from graft.interfaces import Usage
 from graft.service.maintenance.blob_collector import referenced_values
+from graft.service.maintenance.early_compaction import EarlyCompaction
 from graft.service.maintenance.retention import IDLE_FACTOR
 from graft.statuses import FINAL, STORE_FULL
 from graft.storage.batches import mebibytes
@@ -88,10 +89,10 @@ USAGE_TTL_SECONDS: Final = 0.02  # how long admission checks reuse a reading, wh
 REPORT_SECONDS: Final = 1.0  # before repeating an unchanged report
 REPORT_TTL_SECONDS: Final = 5.0  # after this, the sender is assumed to be down or healthy
 DEBOUNCE_SECONDS: Final = 30.0  # delay before logging an improvement, since compaction makes usage flap
-RETAINED_ENTRIES: Final = 64  # log entries retained while space is low
 
 RETENTION_HINT: Final = (
-    'to delete finished runs, set or shorten `App(retention={"age": "7d"})`, or use `graft prune --older-than 7d`'
+    'to delete finished runs, set or shorten `App(retention={"age": "7d"})`, or use `graft prune --older-than 7d`; '
+    "only without a policy are the runs of tasks removed early to make space"
 )
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -128,7 +129,8 @@ class SpaceMonitor:
         self._sent_level, self._sent_at = 0, 0.0  # the last report sent
         self._paused: set[int] = set()  # runs that this process paused
         self._polled, self._checked_at = trio.Event(), -math.inf
-        self._own = self._report(self._values.usage())
+        self._compaction = EarlyCompaction(host)
+        self._own = self._report(self.usage())
         host.admission_check = self.check_admission
         host.space_warning = self.warning_for_apps
         if rpc is not None:
@@ -138,7 +140,7 @@ class SpaceMonitor:
 
     def usage(self) -> Usage:
         """Return what counts toward the quota: the store and, on a member, its large values."""
-        return self._values.usage()
+        return self._compaction.without_held_log(self._values.usage())
 
     def _report(self, usage: Usage) -> SpaceReport:
         full = self._host.driver.full
@@ -158,12 +160,12 @@ class SpaceMonitor:
         if len(reports) == 1 and not self._own.level:
             return host.member, self._own
         voters = [member.id for member in host.driver.configuration.members if member.role == "voter"]
-        available = [voter for voter in voters if voter in reports or self._is_live(voter)] or [host.member]
+        available = [voter for voter in voters if voter in reports or self.is_live(voter)] or [host.member]
         available.sort(key=lambda voter: (reports.get(voter, _FREE).level, voter))
         member = available[: len(voters) // 2 + 1][-1]
         return member, reports.get(member, _FREE)
 
-    def _is_live(self, member: str) -> bool:
+    def is_live(self, member: str) -> bool:
         record = self._host.engine.state.members.get(member)
         return record is None or record.live  # a voter without a record is about to register
 
@@ -217,7 +219,7 @@ class SpaceMonitor:
             return None
         now = self._clock.monotonic()
         if now - self._checked_at >= USAGE_TTL_SECONDS:  # many runs may have started since the last poll
-            self._checked_at, self._own = now, self._report(self._values.usage())
+            self._checked_at, self._own = now, self._report(self.usage())
             self._log_change()  # compaction may hide the cause of a rejection from the next poll
         member, report = self._limiting()
         if report.level < threshold or self._is_existing_work(command):
@@ -253,11 +255,12 @@ class SpaceMonitor:
         applied = 0
         while True:
             usage = self._values.usage()
+            if self._report(usage).level >= Level.WARNING:
+                self._compaction.compact()
+            usage = self._compaction.without_held_log(usage)
             self._own = self._report(usage)
             self._log_change()
             self._update_withdrawal(usage)
-            if self._own.level >= Level.WARNING:
-                self._compact_log()
             if max(self._own.level, self._sent_level) >= Level.WARNING:  # includes one report after recovery
                 self._broadcast()
             self._polled.set()
@@ -292,11 +295,6 @@ class SpaceMonitor:
             host.orchestrator.is_withdrawn = is_withdrawn
             if host.member in host.engine.state.members:  # otherwise its first registration is yet to come
                 host.submitter.submit(host.registration())  # the lease repeats it if necessary
-
-    def _compact_log(self) -> None:
-        """Compact the log. Followers that lag further will need a snapshot."""
-        driver = self._host.driver
-        driver.compact(driver.applied - RETAINED_ENTRIES)
 
     def _broadcast(self) -> None:
         level, now = self._own.level, self._clock.monotonic()
@@ -346,7 +344,7 @@ class SpaceMonitor:
         candidates = [
             follower
             for follower in driver.status().followers
-            if follower.id in voters and self._is_live(follower.id) and not self.is_short(follower.id)
+            if follower.id in voters and self.is_live(follower.id) and not self.is_short(follower.id)
         ]
         if candidates:
             target = max(candidates, key=lambda follower: (follower.match, -follower.heard_seconds))

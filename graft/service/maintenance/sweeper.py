@@ -41,6 +41,7 @@ class Sweeper(MemberObserver):
         self._cleanup_needed = trio.Event()
         self._swept = trio.Event()
         self._candidate_plans: set[str] | None = None  # plans of removed runs; None if not all are known
+        self._plan_users: dict[str, int] = {}  # by plan: the newest run with it that the last scan found
         self._removals_until_scan = 0  # for logs that have no run
         host.observers.append(self)
 
@@ -160,10 +161,16 @@ class Sweeper(MemberObserver):
         candidates, self._candidate_plans = self._candidate_plans, set()
         next_run = host.engine.state.meta.next_run
         used = pinned_plans(host.engine.state)
+        # The oldest runs expire first, so without these, each batch would scan all runs of the later releases.
+        users = list(host.view.heads_of(self._plan_users.values()))
+        self._plan_users = {run.plan: run.no for run in users}
+        used.update(self._plan_users)
         flows = {*host.engine.state.deployments, *(schedule.flow for schedule in host.engine.state.schedules.values())}
         for number, run in enumerate(host.view.heads()):
             if number % CHECKPOINT_INTERVAL == 0:
                 await trio.lowlevel.checkpoint()
+            if candidates is not None and run.plan in candidates:
+                self._plan_users.setdefault(run.plan, run.no)
             used.add(run.plan)
             flows.add(run.name)
             if run.generation > 1 and (record := host.view.run(run.no)) is not None:

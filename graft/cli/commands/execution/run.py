@@ -511,6 +511,7 @@ def _with_options(start: Start, compiled: Compiled, selection: Selection | None,
         no_cache=options["no_cache"] or selection is not None,  # a selected node must actually run
         retention=None if options["deployed"] else compiled.retention,
         alias=options["alias"] or "",
+        is_id_generated=options["run_id"] is None,
         max_parallel=options["max_parallel"] or 0,
         keep_going=options["keep_going"],
     )
