@@ -11,6 +11,7 @@ import threading
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
+from contextvars import copy_context
 from typing import Any, Final, Self, TypeVar
 
 import trio
@@ -78,8 +79,12 @@ class TrioThread:
             self._token.run_sync_soon(scope.cancel)
 
     async def call(self, function: Callable[..., Awaitable[T]], *arguments: Any) -> T:
-        """Call a Trio function. If the caller is cancelled, cancel the function and wait for it to exit."""
+        """Call a Trio function. If the caller is cancelled, cancel the function and wait for it to exit.
+
+        It sees the caller's context variables, such as the current span of a trace.
+        """
         future, scope = Future[T](), trio.CancelScope()
+        context = copy_context()
 
         async def run() -> None:
             try:
@@ -93,7 +98,7 @@ class TrioThread:
 
         def start() -> None:
             try:
-                self._nursery.start_soon(run)
+                context.run(self._nursery.start_soon, run)
             except RuntimeError:
                 future.set_exception(RuntimeError(CLOSED))
 

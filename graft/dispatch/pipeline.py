@@ -48,7 +48,8 @@ class Tracing(Stage):
         self._traceparent = traceparent
 
     def prepare(self, attempt: Attempt) -> None:
-        if not attempt.assignment.traceparent:  # The trace of the run's caller takes precedence.
+        # In an app, the trace of the run's caller takes precedence.
+        if attempt.assignment.app is None or not attempt.assignment.traceparent:
             attempt.assignment = replace(attempt.assignment, traceparent=self._traceparent(attempt.assignment))
 
 

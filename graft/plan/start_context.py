@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from graft.errors import UsageError
+from graft.plan.traceparents import parse_traceparent
 
 CONTEXT_SINCE: Final = 14
 """The first cluster version that stores a context."""
@@ -46,7 +47,7 @@ def _is_storable(key: str, value: str) -> bool:
 
 def stored_context(context: Mapping[str, str]) -> StoredContext:
     """Return the sorted entries of a context, without oversized or malformed trace headers. Raises UsageError."""
-    entries = []
+    entries = {}
     size = 0
     for key, value in context.items():
         entry_size = _size(key, key) + _size(key, value)
@@ -55,13 +56,17 @@ def stored_context(context: Mapping[str, str]) -> StoredContext:
         elif not _is_storable(key, value):
             continue
         # A member of a string enum stands for its value.
-        entries.append((str.__str__(key), str.__str__(value)))
+        entries[str.__str__(key)] = str.__str__(value)
     if size > MAX_CUSTOM_BYTES:
         raise UsageError(
             f"the start's context has {size} bytes, but the limit is {MAX_CUSTOM_BYTES}",
             hint="return only ids from `on_start`, and pass larger values as arguments",
         )
-    return tuple(sorted(entries))
+    if caller := parse_traceparent(entries.pop(TRACEPARENT, "")):
+        entries[TRACEPARENT] = caller.header()
+    else:
+        entries.pop(TRACESTATE, None)
+    return tuple(sorted(entries.items()))
 
 
 def _size(key: object, text: object) -> int:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import inspect
-import sys
 from collections.abc import Callable, Mapping
 
 from graft.errors import UsageError
-from graft.plan.start_context import TASK_ORIGIN, TRACEPARENT, TRACESTATE, stored_context
+from graft.observability.current_trace import current_trace
+from graft.plan.start_context import TASK_ORIGIN, TRACESTATE, stored_context
 from graft.worker.python.current_step import running_step
 from graft.worker.python.sentry_scopes import sentry_trace
 from graft_dsl.python.app_tasks import TaskFlow
@@ -22,13 +22,9 @@ def capture_context(flow: object) -> dict[str, str]:
     """
     step = running_step()
     context = {} if step is None else dict(step.start_context)
-    if "opentelemetry.trace" in sys.modules:
-        from graft.worker.python.trace_context import current_trace
-
-        trace = current_trace()
-        if TRACEPARENT in trace:
-            context.pop(TRACESTATE, None)
-            context.update(trace)
+    if trace := current_trace():
+        context.pop(TRACESTATE, None)
+        context.update(trace)
     context.update(sentry_trace())
     app = getattr(flow, "app", None)
     for hook in () if app is None else app.start_hooks:

@@ -44,7 +44,7 @@ class Context:
         item: The current item of a mapped step, otherwise None.
         index: The item's index in a mapped step, the iteration number with `repeat`, otherwise None.
         undoes_key: In an undo, the idempotency key of the step being undone.
-        traceparent: The W3C trace context of the run's caller or else of the attempt. It is empty without tracing.
+        traceparent: The W3C trace context of the attempt or of the run's caller. It is empty without tracing.
         run_started_ms: The run's start, in Unix milliseconds. It distinguishes runs that have had the same id.
         start_context: In an app, the strings that the run's caller has passed on. See `App.on_start`.
     """

@@ -71,6 +71,12 @@ PORTABLE = """
         with open("notes", "a") as file:
             file.write(text)
 
+    @framework.task
+    def parent_span():
+        from opentelemetry.trace import get_current_span
+
+        return f"{get_current_span().get_span_context().span_id:x}"
+
     def plain():
         pass
 """
@@ -85,7 +91,7 @@ TESTS = """
     import graft
     from graft.errors import InvalidParams, UnknownRun, UsageError
     from jobs import app
-    from mail.portable import Bounced, bounce, flaky, framework, pair, plain
+    from mail.portable import Bounced, bounce, flaky, framework, pair, parent_span, plain
     from mail.tasks import echo, forward
 
     def finished(result):
@@ -100,6 +106,13 @@ TESTS = """
         def setUpClass(cls):
             super().setUpClass()
             cls.enterClassContext(app.testing())
+
+        def test_a_task_continues_the_trace_of_the_call(self):
+            from opentelemetry.sdk.trace import TracerProvider
+
+            with transaction.atomic(), TracerProvider().get_tracer("site").start_as_current_span("view") as view:
+                result = parent_span.enqueue()
+            self.assertEqual(finished(result).return_value, f"{view.context.span_id:x}")
 
         def test_a_run_starts_on_commit_with_the_arguments_of_the_call(self):
             value = [1]
@@ -259,7 +272,7 @@ def test_transactions_and_the_backend_under_the_test_runner(site, framework):
         pytest.skip("needs Django 6")
     site.write("mail/tests.py", TESTS)
     report = site.python(SET_UP + "        call_command('test')", **variables(FRAMEWORK=framework)).stderr
-    assert "Ran 14 tests" in report
+    assert "Ran 15 tests" in report
     assert not site.data.exists()
 
 

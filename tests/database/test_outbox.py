@@ -10,6 +10,7 @@ from functools import partial
 from typing import Annotated
 
 import pytest
+from opentelemetry.sdk.trace import TracerProvider
 
 import graft
 from graft.apps import relay
@@ -32,6 +33,11 @@ posted = []
 @app.task
 def echo(ctx, *args, **kwargs):
     return args, kwargs, ctx.start_context["teller"]
+
+
+@app.task
+def read_trace(ctx) -> str:
+    return ctx.traceparent
 
 
 @app.task
@@ -112,6 +118,18 @@ def test_async_connections(bank, db):
         return await run.result()
 
     assert asyncio.run(main()) == 2
+
+
+@on_sqlite
+def test_a_run_continues_the_trace_of_its_row_and_not_that_of_the_relay(db):
+    tracer = TracerProvider(shutdown_on_exit=False).get_tracer("bank")
+    with tracer.start_as_current_span("request") as request:
+        traced = read_trace.using(connection=db).enqueue()
+    untraced = read_trace.using(connection=db).enqueue()
+    with tracer.start_as_current_span("relay"):
+        assert app.relay_outbox(db) == 2
+    assert traced.result().startswith(f"00-{request.context.trace_id:032x}-{request.context.span_id:016x}-")
+    assert untraced.result() == ""
 
 
 @on_sqlite

@@ -11,7 +11,7 @@ import trio
 
 from graft.api.protocol import Service
 from graft.api.runs import RunSummary
-from graft.api.starts import TOKEN_PREFIX, Start
+from graft.api.starts import TOKEN_PREFIX, Start, without_current_trace
 from graft.errors import GraftError, UnknownRun
 from graft.usercode.start_warnings import describe_absorbed_row, describe_row_with_other_params
 
@@ -39,7 +39,7 @@ async def start_batch(
             try:
                 if blobs:
                     await service.send_values(blobs)
-                outcome = await service.submit_start(start)
+                outcome = await service.submit_start(without_current_trace(start))
                 if outcome.found_begun_task:
                     await warn(f"warning: {describe_absorbed_row(start.plan.name)}")
                 if outcome.found_other_params:

@@ -14,11 +14,12 @@ from graft.api.protocol import RunReader, Service
 from graft.api.resources import QueueView
 from graft.api.validation import validate_alias
 from graft.errors import UnknownFlow
+from graft.plan.start_context import TRACEPARENT, TRACESTATE
 from graft.use_cases.analysis.deployment_changes import FlowSource, VersionChange, read_source, version_changes
 from graft.use_cases.analysis.health import KnownFlow, flow_queues, known_flow, known_flows
 from graft.use_cases.file_diffs import FileDiff, diff_file
 from graft.web.records import Cursor, Limit, RunRow, StartedRun, paginate, run_row
-from graft.web.routing import Route
+from graft.web.routing import Call, Route
 
 Version = Annotated[int, Meta(ge=0, le=MAX_VERSION_NUMBER)]
 
@@ -160,11 +161,23 @@ async def get_run_params(reader: RunReader, run_id: str) -> RunParams:
     return reusable_params(await reader.get(run_id, brief=True, summarize=True))
 
 
-async def start_flow(service: Service, name: str, body: StartFlowRequest, request_id: str) -> StartedRun:
+def _trace_of(call: Call) -> dict[str, str]:
+    """Return the W3C trace headers of a request. The service ignores malformed ones."""
+    headers = call.request.headers
+    parents = headers.getlist(TRACEPARENT)
+    if len(parents) != 1:
+        return {}
+    context = {TRACEPARENT: parents[0]}
+    if state := ",".join(headers.getlist(TRACESTATE)):
+        context[TRACESTATE] = state
+    return context
+
+
+async def start_flow(call: Call, service: Service, name: str, body: StartFlowRequest, request_id: str) -> StartedRun:
     """Start a run of a deployed flow."""
     run_id = body.run_id or (f"{name}-{request_id}" if request_id else None)
     start = await deployed_start(service, name, body.params, run_id)
-    start = evolve(start, priority=body.priority, tenant=body.tenant, delay=body.delay)
+    start = evolve(start, priority=body.priority, tenant=body.tenant, delay=body.delay, context=_trace_of(call))
     if body.alias is not None:
         start = evolve(start, alias=validate_alias(body.alias, body.run_id))
     return StartedRun(await service.start_run(start))

@@ -23,13 +23,7 @@ def enter_trace(step: PythonStep, traceparent: str) -> None:
     """
     step.variables = [*step.variables, f"TRACEPARENT={traceparent}".encode()]
     if HAS_OPENTELEMETRY:
-        carrier = dict(step.start_context) | {"traceparent": traceparent}
+        carrier = dict(step.start_context)
+        if carrier.get("traceparent") != traceparent:  # The caller's `tracestate` is about another trace.
+            carrier = {"traceparent": traceparent}
         context.attach(TraceContextTextMapPropagator().extract(carrier))
-
-
-def current_trace() -> dict[str, str]:
-    """Return the W3C headers of the current span, if there is one."""
-    headers: dict[str, str] = {}
-    if HAS_OPENTELEMETRY:
-        TraceContextTextMapPropagator().inject(headers)
-    return headers

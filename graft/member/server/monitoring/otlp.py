@@ -11,9 +11,10 @@ from opentelemetry.sdk.resources import Resource
 from opentelemetry.sdk.trace import ReadableSpan
 from opentelemetry.sdk.trace.export import SpanExportResult
 from opentelemetry.sdk.util.instrumentation import InstrumentationScope
-from opentelemetry.trace import SpanContext, Status, StatusCode, TraceFlags
+from opentelemetry.trace import Link, SpanContext, Status, StatusCode, TraceFlags
 
 from graft.member.server.monitoring.spans import Span
+from graft.plan.traceparents import Traceparent
 from graft.version import __version__
 
 NANOSECONDS_PER_MS: Final = 1_000_000
@@ -41,11 +42,16 @@ class OtlpExporter:
             _context(span.trace, span.parent) if span.parent else None,
             self._resource,
             span.attributes,
+            links=() if span.link is None else (_link(span.link),),
             status=Status(StatusCode.ERROR, span.error) if span.error else Status(),
             start_time=span.start * NANOSECONDS_PER_MS,
             end_time=span.end * NANOSECONDS_PER_MS,
             instrumentation_scope=SCOPE,
         )
+
+
+def _link(caller: Traceparent) -> Link:
+    return Link(SpanContext(caller.trace, caller.span, is_remote=True, trace_flags=TraceFlags(caller.flags)))
 
 
 def _context(trace: int, span: int) -> SpanContext:

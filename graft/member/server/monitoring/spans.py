@@ -22,6 +22,8 @@ from graft.namespaces import namespace_of, unqualified
 from graft.plan import Node
 from graft.plan.calls import is_function
 from graft.plan.error_types import PREEMPTED
+from graft.plan.start_context import traceparent_of
+from graft.plan.traceparents import Traceparent, parse_traceparent
 from graft.statuses import BAD, FINAL, GAVE_UP, LOST_MEMBER, NOT_READY, STATUSES, UNCERTAIN_PREFIX
 
 ENDS_ATTEMPT: Final = frozenset(STATUSES) - {"running", "cancelling"}
@@ -69,7 +71,11 @@ def async_node(values: Values, run: int, event: HistoryEvent) -> Node | None:
 
 @define
 class Span:
-    """A run, step or attempt. Times are Unix ms, and a root has the parent 0."""
+    """A run, step or attempt. Times are Unix ms, and a root has the parent 0.
+
+    `link` is the span that started the run. It is not the parent, since a run outlasts its request, and its trace is
+    exported only when it finishes.
+    """
 
     trace: int
     id: int
@@ -79,6 +85,7 @@ class Span:
     start: int
     end: int = 0
     error: str = ""
+    link: Traceparent | None = None
 
 
 def trace_id(cluster: str, number: int, run_id: str) -> int:
@@ -124,6 +131,7 @@ class _SpanBuilder:
         name, parent = ("retry", span_id(trace, "run", 0)) if after else ("run", 0)
         name += f" {unqualified(run.name)}"
         self._root = Span(trace, span_id(trace, "run", after), parent, name, dict(self._attributes), start)
+        self._root.link = parse_traceparent(traceparent_of(run.context))
         self._steps: dict[Position, Span] = {}
         self._attempts: dict[Position, Span] = {}
 
