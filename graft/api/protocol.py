@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from graft.api.interaction import PublishedView, ReplyView, StreamPage
     from graft.api.logs import LogLine
     from graft.api.membership import MemberCapacity, MemberView
-    from graft.api.resources import CachedView, QueueView, QuotaView, ResourceView
+    from graft.api.resources import CachedView, NamedQueueView, QueueView, QuotaView, ResourceView
     from graft.api.run_query import RunPage, RunQuery
     from graft.api.runs import (
         ArtifactView,
@@ -110,6 +110,7 @@ class RunReader(Protocol):
         """Return what waits for a user, optionally in one run. An unknown id has no items."""
 
     async def queues(self) -> Sequence[QueueView]: ...
+    async def named_queues(self) -> Sequence[NamedQueueView]: ...
 
     async def resources(self) -> Sequence[ResourceView]: ...
 
@@ -178,6 +179,9 @@ class Service(RunReader, Protocol):
     async def pause_schedule(self, name: str, reason: str = "", *, undo: bool = False) -> None: ...
     async def backfill_schedule(self, name: str, times: Sequence[int], parallel: int = 1) -> Sequence[str]: ...
     async def trigger_schedule(self, name: str, run_id: str | None = None) -> str: ...
+
+    async def pause_queue(self, name: str, reason: str = "", *, app: str = "", force: bool = False) -> str: ...
+    async def resume_queue(self, name: str, reason: str = "", *, app: str = "") -> str: ...
 
 
 async def run_id_of(reader: RunReader, run: str, answer_id: str = "") -> str:

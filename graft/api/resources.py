@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final
 
-from attrs import field, frozen
+from attrs import evolve, field, frozen
+
+from graft.api.deployments import WorkerView
+from graft.plan.named_queues import serves
 
 QUEUES_SINCE: Final = 14
 """The cluster version whose members all report queues."""
@@ -53,6 +56,44 @@ class QueueView:
     def age_ms(self, now: int) -> int:
         """Return how long the oldest queued run has waited at `now`, or 0 if none is queued."""
         return 0 if self.oldest_queued_at is None else max(0, now - self.oldest_queued_at)
+
+
+@frozen
+class NamedQueueView:
+    """A named queue of an app. The tasks that name none are in `default`.
+
+    Attributes:
+        length: The steps that lack only a worker, a slot or a pool, or that a pause of the queue holds. An enqueued
+            task is one step.
+        running: The steps that workers have.
+        oldest_queued_at: When the longest of those waits began, as Unix time in milliseconds.
+        workers: The connected workers of any release that serve it, except those that are leaving.
+        paused_at: When it was paused. `pause_note` has the user and the reason.
+    """
+
+    app: str
+    name: str
+    length: int
+    running: int
+    oldest_queued_at: int | None
+    workers: int
+    paused: bool
+    paused_at: int | None
+    pause_note: str
+
+    def age_ms(self, now: int) -> int:
+        """Return how long its oldest step has waited at `now`, or 0 if none waits."""
+        return 0 if self.oldest_queued_at is None else max(0, now - self.oldest_queued_at)
+
+
+def with_workers(queues: Iterable[NamedQueueView], workers: Iterable[WorkerView]) -> list[NamedQueueView]:
+    """Set the `workers` of queues. They are not replicated, so each member knows only its own."""
+    staying = [worker for worker in workers if not worker.is_leaving]
+
+    def count(queue: NamedQueueView) -> int:
+        return sum(worker.app == queue.app and serves(worker.queues, queue.name) for worker in staying)
+
+    return [evolve(queue, workers=count(queue)) for queue in queues]
 
 
 @frozen

@@ -82,6 +82,10 @@ RPCS: Final = {
     "remove_deployment": Rpc("Workflows", "RemoveDeployment", since=commands.DeployFlow.since_version),
     "apps": Rpc("Workflows", "Apps", since=APPS_SINCE),
     "workers": Rpc("Workflows", "Workers", since=APPS_SINCE),
+    # Named queues
+    "named_queues": Rpc("Workflows", "NamedQueues", since=commands.PauseQueue.since_version),
+    "pause_queue": Rpc("Workflows", "PauseQueue", {"name": "queue"}, since=commands.PauseQueue.since_version),
+    "resume_queue": Rpc("Workflows", "ResumeQueue", {"name": "queue"}, since=commands.PauseQueue.since_version),
     # Access and accounting
     "tokens": Rpc("Workflows", "Tokens"),
     "create_token": Rpc("Workflows", "CreateToken"),

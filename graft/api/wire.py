@@ -35,7 +35,7 @@ from graft.api.membership import (
     RegionLoss,
     RegionReport,
 )
-from graft.api.resources import CachedView, QueueView, QuotaView, ResourceView
+from graft.api.resources import CachedView, NamedQueueView, QueueView, QuotaView, ResourceView
 from graft.api.runs import (
     AddedNodes,
     ArtifactView,
@@ -72,6 +72,7 @@ RECORDS: Final[tuple[type, ...]] = (
     *(RegionLoss, RegionReport),
     ResourceView,
     QueueView,
+    NamedQueueView,
     TokenView,
     Receipt,
     *inspection.RECORDS,

@@ -54,6 +54,7 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         "replay": "Replay a run, optionally with different step outcomes.",
         "schedule": "Manage schedules.",
         "backfill": "Run a flow for past times in its schedule.",
+        "queue": "List, pause and resume the queues of apps.",
         "resources": "Show the usage of pools and concurrency keys.",
         "cache": "List or clear cached results.",
         "rm": "Remove finished runs.",

@@ -9,17 +9,19 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from enum import StrEnum, auto
 from itertools import chain
 from typing import Final, NamedTuple
 
 from graft.engine.operations.releases import awaits_code
+from graft.engine.queue_census import QueueCensus, QueueSteps
 from graft.engine.records import Run, Step
 from graft.engine.state import State
 from graft.ids import StepKey
 from graft.plan.apps import AppRelease, release_of
 from graft.plan.calls import REQUEST_PREFIX
+from graft.plan.named_queues import AppQueue
 from graft.statuses import FINAL, INTERRUPTED, SIGNAL
 
 
@@ -100,16 +102,26 @@ class Census:
     def __init__(self) -> None:
         self._groups: dict[tuple[str, AppRelease | None, Topic], Group] = {}
         self._entries: dict[int, _Entry] = {}
+        self._queues = QueueCensus()
         self._epoch: int | None = None  # the `State.epoch` that it reflects, once it is built
 
     def groups(self, s: State, topics: tuple[Topic, ...]) -> list[Group]:
         """Return the groups with any of these topics. They are valid until the next entry is applied."""
+        self._refresh(s)
+        return [group for group in self._groups.values() if group.topic in topics]
+
+    def queues(self, s: State) -> Mapping[AppQueue, QueueSteps]:
+        """Return the steps of each named queue that has any. They are valid until the next entry is applied."""
+        self._refresh(s)
+        return self._queues.queues
+
+    def _refresh(self, s: State) -> None:
         if self._epoch is None:
             self._epoch = s.epoch
             for no in sorted(s.runs):
                 self._update_run(s, no)
+                self._queues.update_run(s, no)
         self.update(s)
-        return [group for group in self._groups.values() if group.topic in topics]
 
     def update(self, s: State) -> None:
         """Take in the changed records. Call this before a drain forgets them."""
@@ -119,8 +131,11 @@ class Census:
         for record in chain(s.previewed, s.dirty):
             if type(record) is Run:
                 self._update_run(s, record.no)
+                self._queues.update_run(s, record.no)
             elif type(record) is Step:
-                self._update_step(s, (record.run, record.scope, record.ordinal))
+                key = (record.run, record.scope, record.ordinal)
+                self._update_step(s, key)
+                self._queues.update_step(s, key)
 
     def _update_run(self, s: State, no: int) -> None:
         run = s.runs.get(no)

@@ -225,7 +225,7 @@ def _review(s: State, requirements: Requirements, step: Step) -> None:
     choice = s.placement.choice(requirements, s.members, s.meta.config)
     s.placement.discard(requirements, steps.key_of(step))
     if choice.is_placeable:
-        s.move(step, "queue", PLACEABLE)
+        s.move(step, "queue", "" if s.placement.pause_of(requirements) else PLACEABLE)
         s.enter_queue(step)
     elif _fatal_obstacle(s, step) or releases.may_follow(s, step):
         # It gives up or moves when it is dispatched, so not while its run is paused.

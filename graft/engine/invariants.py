@@ -193,6 +193,8 @@ def no_slot_idles(s: State) -> None:
     """Check that no step is queued while it could start."""
     min_version = 0 if s.meta.config is None else s.meta.config.min_version
     for line in s.queue.lines():
+        if s.placement.pause_of(line.requirements) is not None:
+            continue
         choice = choose(line.requirements, s.members.values(), min_version)
         if s.meta.is_behind and not choice.is_placeable:
             continue
@@ -334,6 +336,7 @@ def stranded_steps_are_unplaceable(s: State) -> None:
         return
     min_version = 0 if s.meta.config is None else s.meta.config.min_version
     for requirements, keys in expected.items():
+        assert s.placement.pause_of(requirements) is None, f"{requirements} is stranded in a paused queue"
         choice = choose(requirements, s.members.values(), min_version)
         assert not choice.is_placeable, f"{requirements} is stranded, and {choice} could run it"
         assert {s.steps[key].reason for key in keys} == {choice.reason}

@@ -158,6 +158,9 @@ REFUSED: Final = "refused"  # handle a step that the release of its app cannot c
 RESTART: Final = "again"
 """The `Step.ending` of a step that is being stopped in order to restart."""
 
+QUEUE_FIGURE_RULES: Final = 12
+"""The rules from which a retry records when it was queued, and a lane has the number and the age of its steps."""
+
 DOUBT_RULES: Final = 11
 """The rules from which a negative check waits for `check_delay`, and a finished `once` step can be resolved."""
 
@@ -460,6 +463,8 @@ def _join_queue(s: State, step: Step) -> None:
         return
     step.position = fairness.next_number(s)
     queue_timeout.start(s, step)
+    if step.release and s.meta.rules >= QUEUE_FIGURE_RULES and not is_function(s.node_of(step)):
+        step.requeued_wall = s.meta.clock
     affinity.bind(s, step)
     s.enter_queue(step)
     if s.meta.failovers and suspects.may_have_run(s, step):

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterable
-from typing import Final
+from typing import Final, NamedTuple
 
 from graft.errors import UsageError
 
@@ -27,7 +27,22 @@ QUEUE_SYNTAX: Final = "a name of up to 63 letters, digits, `.`, `_` or `-`, star
 SERVES_QUEUE: Final = "serves the queue "
 """The words before the name of a queue, in the reason of a step that has no worker."""
 
+QUEUE_PAUSED: Final = "its queue is paused: "
+"""The start of the reason of a step that a pause holds."""
+
 _GROUP_KIND: Final = re.compile(rf"([^#]+)#({QUEUE_NAME.pattern}(?:,{QUEUE_NAME.pattern})*)")
+
+
+class AppQueue(NamedTuple):
+    """The identity of a queue. `app` is the stored name."""
+
+    app: str
+    name: str
+
+
+def queue_key(stored_app: str, queue: str) -> str:
+    """Return the name of the record of a queue's pause."""
+    return f"{stored_app}#{queue}"
 
 
 def check_queue(name: object) -> None:
@@ -46,6 +61,11 @@ def parse_queues(queues: object) -> tuple[str, ...]:
     for name in queues:
         check_queue(name)
     return tuple(sorted(set(queues)))
+
+
+def serves(queues: Collection[str], queue: str) -> bool:
+    """Return whether a worker with these queues serves a queue."""
+    return not queues or queue in queues
 
 
 def group_kind(kind: str, queues: tuple[str, ...]) -> str:

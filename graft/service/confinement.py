@@ -30,6 +30,7 @@ QUALIFIED_FIELDS: Final = {
     "InboxItem": ("run_id", "name"),
     "ItemsSucceeded": ("run_id",),
     "MomentView": ("run_id",),
+    "NamedQueueView": ("app",),
     "QueueView": ("flow",),
     "ResourceView": ("name", "holders"),
     "RunCheck": ("run_id",),

@@ -533,11 +533,11 @@ class LocalService(StateReader):
 
     async def pause_queue(self, name: str, reason: str = "", *, app: str = "", force: bool = False) -> str:
         runs = await self._current_runs()
-        return await runs.queue_pauses(self.namespace, self._user).pause(name, reason, app=app, force=force)
+        return await runs.queue_pauses.pause(self.namespace, app, name, reason, force=force, by=self._user)
 
     async def resume_queue(self, name: str, reason: str = "", *, app: str = "") -> str:
         runs = await self._current_runs()
-        return await runs.queue_pauses(self.namespace, self._user).resume(name, reason, app=app)
+        return await runs.queue_pauses.resume(self.namespace, app, name, reason, by=self._user)
 
     async def backfill_schedule(self, name: str, times: Sequence[int], parallel: int = 1) -> Sequence[str]:
         runs = await self._current_runs()

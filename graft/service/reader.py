@@ -13,6 +13,7 @@ import msgspec
 from attrs import evolve
 
 from graft.api.interaction import MAX_WAIT_SECONDS, REACTION_SECONDS, PublishedView, ReplyView, StreamPage
+from graft.api.resources import with_workers
 from graft.api.run_query import RunPage, RunQuery
 from graft.api.runs import AWAITS_WORKER
 from graft.api.spilled_values import load_run, load_step, load_value
@@ -31,7 +32,7 @@ if TYPE_CHECKING:
     from graft.api.deployments import AppView, DeploymentSummary, DeploymentView, ScheduleView
     from graft.api.inspection import Inspection, ReplayOutline, TrialInput
     from graft.api.membership import MemberView
-    from graft.api.resources import CachedView, QueueView, ResourceView
+    from graft.api.resources import CachedView, NamedQueueView, QueueView, ResourceView
     from graft.api.runs import (
         ArtifactView,
         EventView,
@@ -265,6 +266,10 @@ class StateReader(ABC):
 
     async def queues(self) -> Sequence[QueueView]:
         return self._local(self._history.queues(self._now(), self.namespace))
+
+    async def named_queues(self) -> Sequence[NamedQueueView]:
+        queues = self._local(self._history.named_queues(self.namespace))
+        return with_workers(queues, await self.workers() if queues else ())
 
     async def resources(self) -> Sequence[ResourceView]:
         return self._local(self._history.resources(self.namespace))

@@ -77,10 +77,10 @@ from graft.service.queries.run_views import index_before
 from graft.service.queries.suspect_runs import confirmable_paths
 from graft.service.queries.unfinished import UnfinishedRuns
 from graft.service.queries.waits import WaitInspector
+from graft.service.queue_pauses import QueuePauses
 from graft.service.receipts import Receipts
 from graft.service.release_moves import check_move_approvals, check_move_replay, current_base
 from graft.service.resolution import DID, DID_NOT, REMAINING_STEPS, validate_resolution
-from graft.service.queue_pauses import QueuePauses
 from graft.service.schedules import ScheduleOperations
 from graft.service.starts import StartOperations
 from graft.service.upgrades import (
@@ -129,6 +129,7 @@ class Runs(RunReader):
         self._starts = StartOperations(host, self._plans, self._deliver)
         self._answers = AnswerValidator(host.values, host.paths)
         self.deployment_operations = DeploymentOperations(host, self._plans)
+        self.queue_pauses = QueuePauses(host)
         self.schedule_operations = ScheduleOperations(host, self._plans, self.start_run)
 
     @property
@@ -830,9 +831,6 @@ class Runs(RunReader):
         return tuple(
             StepProgress(self._paths.path(*key), heartbeat.text, heartbeat.at) for key, heartbeat in heartbeats
         )
-
-    def queue_pauses(self, namespace: str, user: str) -> QueuePauses:
-        return QueuePauses(self._host, namespace, user)
 
     def workers(self, namespace: str) -> list[WorkerView]:
         """List the workers of a namespace's apps that are connected to this member."""

@@ -39,6 +39,8 @@ HINTS: Final = (
     (r"`graft flows show ([^` ]+)`", r"`GET /flows/\1`"),
     (r"`graft (runs|flows|inbox)`", r"`GET /\1`"),
     (r"`graft schedule ls`", "`GET /schedules`"),
+    (r"`graft queue ls`", "`GET /named-queues`"),
+    (r"add `--force`", "set `force`"),
     (r"`graft (status|resources)`", "`GET /cluster`"),
 )
 

@@ -56,7 +56,7 @@ from graft.engine.commands import (
 )
 from graft.engine.records import CHANGES
 from graft.member.embedded.engine import Embedded, open_embedded
-from graft.plan import Block, Node, Plan
+from graft.plan import Block, Node, Plan, Retry
 from graft.plan.actions import PythonAction
 from graft.plan.apps import REPLAY, VACANCY_MS, WORKER_LEFT
 from graft.platform.system import SystemClock
@@ -64,7 +64,15 @@ from graft.statuses import MAY_STILL_RUN
 from graft_dsl import Compiled, compile_file, compile_text
 from tests.async_flows import test_children, test_entities, test_expiry, test_parking, test_predictions
 from tests.async_flows.sites import Site, probe
-from tests.engine import test_backlog, test_named_queues, test_peers, test_reclaims, test_releases, test_threads
+from tests.engine import (
+    test_backlog,
+    test_named_queues,
+    test_peers,
+    test_queue_pauses,
+    test_reclaims,
+    test_releases,
+    test_threads,
+)
 from tests.engine.test_deployments import DAILY, HOURLY, NEW, activate, deploy, revision
 from tests.engine.test_jobs import job, started
 from tests.engine.trigger_scenario import triggers
@@ -457,6 +465,23 @@ async def named_queues(base: Path) -> None:
     assert test_named_queues.running(shop) == {("send", group()): 1, ("send", group("mail")): 1}
 
 
+async def queue_pauses(base: Path) -> None:
+    """Pause two queues, retry a task in one, shelve parallel steps behind it, and resume the other."""
+    await trio.lowlevel.checkpoint()
+    shop = test_backlog.Shop(flow(task("send", queue="mail", retry=Retry(attempts=2))), slots=1)
+    shop.fill(1)
+    test_queue_pauses.set_paused(shop)
+    test_queue_pauses.set_paused(shop, "default")
+    shop.settle(next(iter(shop.attempts)), "failed")
+    shop.sleep(HOUR)
+    shop.fill(10, flow(task("first", queue="mail"), task("second", queue="mail")))
+    shop.fill(2, test_backlog.JOB)
+    test_queue_pauses.set_paused(shop, "default", paused=False)
+    shop.work()
+    assert len(shop.ended) == 2
+    assert any(lane.extra_steps for lane in shop.state.lanes.values())
+
+
 def task_plan(**options: Any) -> Plan:
     plan = flow(task("send", **options))
     outputs = ("dict", (("const", "result"), ("var", "send.out")))
@@ -580,6 +605,7 @@ TOGETHER: Final = {
     "reclaims": reclaims,
     "claims": claims,
     "named_queues": named_queues,
+    "queue_pauses": queue_pauses,
     "task_runs": task_runs,
     "peers": peers,
     "releases": releases,

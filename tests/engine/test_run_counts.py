@@ -13,10 +13,13 @@ MINUTE = 60_000
 
 
 class Rows:
-    """A store that can scan the rows of a harness."""
+    """A store that can read the rows of a harness."""
 
     def __init__(self, stored):
         self.stored = stored
+
+    def get(self, table, key):
+        return self.stored.get((table, key))
 
     def scan(self, table, start, stop, *, reverse, limit):
         rows = [(key, value) for (name, key), value in self.stored.items() if name == table and start <= key < stop]

@@ -25,6 +25,7 @@ SITUATIONS = {
     "late_effects",
     "confirmed",
     "unclaimed",
+    "held_by_pause",
 }
 
 

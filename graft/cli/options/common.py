@@ -31,14 +31,14 @@ class SingleUseOption(click.Option):
         return values[0] if values else None
 
 
-def reason_option() -> Callable[[F], F]:
+def reason_option(place: str = "the run's history") -> Callable[[F], F]:
     """Add `--reason`, passed to the command as `reason`."""
     return click.option(
         "--reason",
         default="",
         type=Utf8String(),
         metavar="TEXT",
-        help="A reason to record in the run's history, with your name.",
+        help=f"A reason to record in {place}, with your name.",
     )
 
 

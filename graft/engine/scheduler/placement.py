@@ -26,6 +26,7 @@ from graft.engine.records import (
     ClusterConfig,
     Constraint,
     Member,
+    QueuePause,
     Rules,
     Scope,
     Spread,
@@ -36,7 +37,14 @@ from graft.engine.scheduler.slot_ledger import MAX_JOBS, TOTAL, SlotLedger
 from graft.ids import ScopeKey, StepKey
 from graft.namespaces import unqualified
 from graft.plan.apps import APP_SLOT, RELEASE_NAME, AppRelease, missing_flow_slot, slot_kind, split_slot_kind
-from graft.plan.named_queues import DEFAULT_QUEUE, SERVES_QUEUE, serving_kinds, split_group_kind
+from graft.plan.named_queues import (
+    DEFAULT_QUEUE,
+    QUEUE_PAUSED,
+    SERVES_QUEUE,
+    queue_key,
+    serving_kinds,
+    split_group_kind,
+)
 from graft.plan.quantities import Amounts, render_amounts
 from graft.statuses import HOSTS_FAIL, NO_APP_WORKER, UNPLACEABLE
 
@@ -69,16 +77,24 @@ class Eligibility(msgspec.Struct, frozen=True):
 class Placement:
     """An index of eligible members and stranded steps, by requirements."""
 
-    def __init__(self, scopes: Mapping[ScopeKey, Scope]) -> None:
+    def __init__(self, scopes: Mapping[ScopeKey, Scope], pauses: Mapping[str, QueuePause]) -> None:
         self._scopes = scopes
+        self._pauses = pauses
         self.stranded: dict[Requirements, dict[StepKey, str]] = {}  # with their reasons
         # The same steps, in the order in which they return to the queue: by priority, and then the oldest run first.
         self.by_reason: dict[tuple[Requirements, str], Ordered[StepKey, None]] = {}
         self._choices: dict[Requirements, Eligibility] = {}
 
     def forget_choices(self) -> None:
-        """Clear the cache. Call this when a member or the minimum version changes."""
+        """Clear the cache. Call this when a member, the minimum version or the pause of a queue changes."""
         self._choices.clear()
+
+    def pause_of(self, requirements: Requirements) -> QueuePause | None:
+        """Return the pause that holds the steps with these requirements, if any. Flow functions are in no queue."""
+        release = split_slot_kind(requirements.kind) if self._pauses else None
+        if release is None or requirements.kind == slot_kind(*release, is_function=True):
+            return None
+        return self._pauses.get(queue_key(release.app, requirements.queue))
 
     def choice(
         self, requirements: Requirements, members: Mapping[str, Member], config: ClusterConfig | None
@@ -94,6 +110,8 @@ class Placement:
         self, requirements: Requirements, members: Mapping[str, Member], config: ClusterConfig | None
     ) -> Eligibility:
         """Return the eligible members without updating the cache."""
+        if (pause := self.pause_of(requirements)) is not None:
+            return Eligibility((), is_placeable=True, reason=describe_pause(pause))
         min_version = 0 if config is None else config.min_version
         choice = self._choices.get(requirements) or choose(requirements, members.values(), min_version)
         if not (requirements.spreads and choice.members):
@@ -164,6 +182,12 @@ def choose(requirements: Requirements, members: Collection[Member], min_version:
         is_placeable=False,
         reason=UNPLACEABLE + _describe_unmet(lacks) + _describe_largest(live, requirements.needs),
     )
+
+
+def describe_pause(pause: QueuePause) -> str:
+    """Return the reason of a step in a paused queue."""
+    remedy = f"graft queue resume {pause.queue} --app {unqualified(pause.app)}"
+    return f"{QUEUE_PAUSED}{pause.queue}, {pause.note}; continue it with `{remedy}`"
 
 
 def _choose_relays(

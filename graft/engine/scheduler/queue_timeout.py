@@ -68,6 +68,8 @@ def _describe_cause(s: State, step: Step) -> str:
     if s.meta.rules >= QUEUE_CAUSE_RULES and step.status == "queued":
         if step.concurrency_key and not step.holds_key:
             return "its concurrency key did not become free"
+        if (pause := s.placement.pause_of(s.line_of(step).requirements)) is not None:
+            return f"the paused queue {pause.queue} was not resumed"
         for name, count in s.line_of(step).uses:
             if not pools.has_capacity(s, name, count):
                 return f"pool `{name.rpartition('/')[2]}` had no room for it"

@@ -36,13 +36,15 @@ def _app_view(state: State, name: str, releases: list[ReleaseView]) -> AppView:
 
 
 def no_worker_reason(state: State, lane: Lane) -> str:
-    """Return why no worker of a lane's release, or of the current one, can run its steps, or else ""."""
+    """Return why no worker of a lane's release, or of the current one, can run its steps, unless they are paused."""
     if lane.kind != "slot":
         return ""
     own = AppRelease(lane.app, lane.release)
     reason = ""
     for release in (own, fallback(state, own, lane.queue, is_function=lane.is_function)):
         requirements = app_requirements(release, lane.flow, lane.queue, is_function=lane.is_function)
+        if state.placement.pause_of(requirements) is not None:
+            return ""
         choice = state.placement.peek(requirements, state.members, state.meta.config)
         record = state.releases.get(release_key(*release))
         if choice.is_placeable and record is not None and record.has_workers:

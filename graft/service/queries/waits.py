@@ -18,12 +18,15 @@ from graft.engine.records import NONE, Pool, Run, Step
 from graft.engine.scheduler.concurrency_keys import Owner, run_owner
 from graft.engine.scheduler.deadlocks import MAX_VISITED, MAX_VISITED_IN_LIST, Deadlock, find_deadlock
 from graft.engine.scheduler.key_limits import limit_of
+from graft.engine.scheduler.placement import describe_pause
 from graft.engine.scheduler.pool_ledger import wait_ms
 from graft.engine.scheduler.pools import declared, find_pool, is_as_declared, is_cluster_pool
 from graft.formatting import counted
 from graft.ids import StepKey
 from graft.namespaces import belongs_to, namespace_of, unqualified
 from graft.plan.apps import release_of, start_worker_hint
+from graft.plan.calls import is_function
+from graft.plan.named_queues import DEFAULT_QUEUE, queue_key
 from graft.plan.pools import render_rate
 from graft.service.queries.apps import no_worker_reason
 
@@ -61,6 +64,8 @@ class WaitInspector:
         if shelved is not None:
             return self._shelved_reason(shelved, step)
         line, reason, lines = s.line_of(step), "", set[int]()
+        if (pause := s.placement.pause_of(line.requirements)) is not None:
+            return describe_pause(pause)
         for name, count in line.uses:
             pool = find_pool(s, name)
             if pool is not None and (
@@ -93,6 +98,10 @@ class WaitInspector:
         if not lanes:
             return ""
         lane = lanes[0]
+        if s.queue_pauses and not is_function(node := self._paths.node_at(step.run, step.scope, step.ordinal)):
+            pause = s.queue_pauses.get(queue_key(lane.app, node.queue or DEFAULT_QUEUE))
+            if pause is not None:
+                return describe_pause(pause)
         for other in lanes:
             if reason := no_worker_reason(s, other):
                 subject = "" if len({lane.queue for lane in lanes}) == 1 else "its run is in a backlog, and "

@@ -159,6 +159,13 @@ APP_BUGS: Final[tuple[Bug, ...]] = (
         "step.orphan == marker and ",
         "step.orphan == marker and not step.member and ",
     ),
+    _bug(
+        "40",
+        "a queue's pause ends when the indexes are rebuilt",
+        "state:State.reindex",
+        "Placement(self.scopes, self.queue_pauses)",
+        "Placement(self.scopes, {})",
+    ),
 )
 """The bugs that only the trials of an app can find."""
 

@@ -17,6 +17,7 @@ from graft.engine.jobs import UNCONFIRMED
 from graft.plan.apps import FIX_RELEASE_HINT, start_worker_hint
 from graft.plan.calls import MAX_CAUSES, NEEDS_KEYS, choose_keys_hint, parked_by_exception_hint, sending_command
 from graft.plan.error_types import PREEMPTED
+from graft.plan.named_queues import QUEUE_PAUSED
 from graft.plan.undo_blocks import undone_path
 from graft.statuses import (
     APPROVAL,
@@ -62,6 +63,7 @@ CAUSE_CODES: Final = {
     "host": "waited for a private worker host, because other runs occupied them all",
     "pool": "waiting for capacity in a pool",
     "key": "waiting for its `concurrency` key",
+    "queue": "its named queue is paused",
     "member": "no live member can run it",
     "worker": "no worker of its app is connected",
     "release": "the release of its app cannot continue it",
@@ -173,13 +175,8 @@ def _pending(tree: RunTree, step: StepView) -> Iterator[Cause]:
 
 
 def _queued(tree: RunTree, step: StepView) -> Iterator[Cause]:
-    code = (
-        "pool"
-        if step.reason.startswith("waits for pool")
-        else "key"
-        if step.reason.startswith(KEY_WAIT_PREFIX)
-        else "slot"
-    )
+    codes = {"waits for pool": "pool", KEY_WAIT_PREFIX: "key", QUEUE_PAUSED: "queue"}
+    code = next((code for prefix, code in codes.items() if step.reason.startswith(prefix)), "slot")
     yield Cause(code, step.reason or "about to start")
     if step.due_at is not None:
         yield Cause("timeout", "times out unless it starts", until=step.due_at)

@@ -18,7 +18,7 @@ from graft.web.backend import Caller
 from graft.web.backends.connected import check_environment, list_members
 from graft.web.backends.overrides import with_overrides
 
-UNREPLICATED = ("logs", "log_slices", "progress", "workers")  # each member has only its own
+UNREPLICATED = ("logs", "log_slices", "progress", "workers", "named_queues")  # no member has all of these
 
 
 def peer_client(host: WebHost, namespace: str = DEFAULT_NAMESPACE) -> Client:

@@ -62,6 +62,7 @@ READS: dict[str, Callable[[Embedded, str], Any]] = {
     "live_runs": lambda graft, run: graft.live_runs(),
     "log_chunks": lambda graft, run: list(graft.log_chunks(run)),
     "map_items": lambda graft, run: graft.map_items(run, "pick"),
+    "named_queues": lambda graft, run: graft.named_queues(),
     "number_of": lambda graft, run: graft.number_of(run),
     "output": lambda graft, run: graft.output(run, "value"),
     "progress": lambda graft, run: graft.progress(run),

@@ -11,7 +11,7 @@ import click
 from graft.api import exit_codes
 from graft.api.json_records import member_record, status_record
 from graft.api.membership import RegionReport
-from graft.api.resources import QUEUES_SINCE, QueueView
+from graft.api.resources import QUEUES_SINCE, NamedQueueView, QueueView
 from graft.cli.options.cluster import call_cluster, print_change
 from graft.cli.options.location import location_options
 from graft.cli.options.stale import suggesting_stale, warn_stale
@@ -19,9 +19,11 @@ from graft.cli.options.timeouts import parse_timeout
 from graft.cli.read_session import read
 from graft.cli.render.activity import MEMBER_COLUMNS, member_row, print_regions
 from graft.cli.render.apps import app_records, print_apps
+from graft.cli.render.named_queues import named_queue_record, print_named_queues
 from graft.cli.render.queues import print_queues, queue_records
 from graft.cli.render.table import print_table
 from graft.cli.render.terminal import Paint, flush, note, out, out_json
+from graft.engine.commands import PauseQueue
 from graft.errors import Denied, GraftError, Unreachable
 from graft.plan.apps import APPS_SINCE
 from graft.plan.quantities import render_size
@@ -225,9 +227,11 @@ def status_command(as_json: bool, location: Location) -> int:
         regions = await _regions(client) if has_regions else None
         apps, workers = await _apps(client, status)
         queues = await _queues(client, status)
+        named_queues = await _named_queues(client, status) if apps else ()
         if as_json:
             record = status_record(status) | {"members": [member_record(member, stale=True) for member in members]}
             record |= {"regions": None if regions is None else attrs.asdict(regions)}
+            record |= {"named_queues": list(map(named_queue_record, named_queues))}
             out_json(record | app_records(apps, workers) | queue_records(queues))
         else:
             _print_status(status, members)
@@ -235,6 +239,7 @@ def status_command(as_json: bool, location: Location) -> int:
                 out()
                 print_regions(regions)
             print_queues(queues)
+            _print_named_queues(named_queues)
             if apps:
                 out()
                 print_apps(apps, workers)
@@ -269,18 +274,31 @@ async def _queues(client: Client, status: ClusterStatus) -> Sequence[QueueView]:
         return ()  # The apps need the same role, so the refusal has been reported.
 
 
+async def _named_queues(client: Client, status: ClusterStatus) -> Sequence[NamedQueueView]:
+    return await client.named_queues(stale=True) if status.cluster_version >= PauseQueue.since_version else ()
+
+
+def _print_named_queues(queues: Sequence[NamedQueueView]) -> None:
+    if queues:
+        out()
+        print_named_queues(queues)
+
+
 def _print_stored_apps(location: Location, *, as_json: bool) -> None:
     """Print the apps of a data directory without an owner, since that is its state whenever no worker is running."""
     try:
         apps = read(location, lambda reader: reader.apps())
         queues = [queue for queue in read(location, lambda reader: reader.queues()) if queue.period_ms]
+        named_queues = read(location, lambda reader: reader.named_queues())
     except GraftError:
         return  # The caller reports that no process is serving it.
     if apps and as_json:
-        out_json(app_records(apps, ()) | queue_records(queues))
+        record = {"named_queues": list(map(named_queue_record, named_queues))}
+        out_json(record | app_records(apps, ()) | queue_records(queues))
     elif apps:
         print_apps(apps, ())
         print_queues(queues)
+        _print_named_queues(named_queues)
     flush()  # The error follows on standard error.
 
 

@@ -118,6 +118,10 @@ class Paths:
             cached = self._prefixes.put(key, (prefix, record))
         return cached
 
+    def node_at(self, run: int, scope: int, ordinal: int) -> Node:
+        """Return the node of a step."""
+        return self.node(self._values.scope(run, scope), ordinal)
+
     def subject(self, run: int, scope: int, ordinal: int) -> StepKey:
         """Return the step that a step undoes or checks, or else the step itself."""
         record = self._values.scope(run, scope)

@@ -68,6 +68,7 @@ if TYPE_CHECKING:
     from graft.raft.driver.overlay import LazyValue, Overlay
 
 CACHED_PLANS: Final = 64
+CACHED_QUEUES: Final = 10_000
 FIRST_PAGE: Final = 16  # rows
 MAX_PAGE: Final = 4096
 
@@ -112,6 +113,7 @@ class StateView:
         self.store = store
         self._overlay = overlay
         self._plans = LruCache[str, PlanGraph](CACHED_PLANS)
+        self._queues = LruCache[str, frozenset[str]](CACHED_QUEUES)  # by plan
         self._added = LruCache[tuple[int, int], PlanGraph](CACHED_PLANS)
         self.journals = LruCache[tuple[int, int, int], Journal](CACHED_PLANS)  # by run, scope and epoch
 
@@ -440,6 +442,16 @@ class StateView:
         if graph is None and (data := self.get("plans", bytes.fromhex(hash))) is not None:
             graph = self._plans.put(hash, plan_graph(decode(data), hash))
         return graph
+
+    def queues_of(self, hash: str) -> frozenset[str]:
+        """Return the queues that the nodes of a release's plan name. An app may have more plans than `plan` caches."""
+        queues = self._queues.get(hash)
+        if queues is None:
+            graph = self.plan(hash)
+            assert graph is not None, "the plan of a release is never dropped"
+            names = frozenset(node.queue for block in graph.blocks for node in block.nodes if node.queue)
+            queues = self._queues.put(hash, names)
+        return queues
 
     def plan_of(self, run: Run, number: int | None = None) -> PlanGraph:
         """Return a run's current plan, or an earlier one (`Run.plan_at`). Raises StoreCorrupt if it is missing."""

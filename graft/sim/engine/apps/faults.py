@@ -7,11 +7,12 @@ from typing import Final
 
 from attrs import evolve
 
-from graft.engine.commands import MoveRun
+from graft.engine.commands import MoveRun, PauseQueue
 from graft.plan import Node
 from graft.plan.actions import PythonAction
 from graft.sim.engine import injectors
-from graft.sim.engine.apps.checks import is_parked_by_release
+from graft.sim.engine.apps.checks import APP, is_parked_by_release
+from graft.sim.engine.apps.queues import QUEUES, with_pauses
 from graft.sim.engine.apps.scripts import as_async
 from graft.sim.engine.apps.world import CANCELLED, FIRST_RELEASE, LEASE_MS, AppWorker, AppWorld
 from graft.sim.engine.plans import without_check_delays
@@ -51,7 +52,7 @@ def draw_app(seed: int) -> Trial:
     if rng.chance(750):
         blocks = (evolve(block, nodes=without_check_delays(block.nodes)) for block in plan.blocks)
         plan = evolve(plan, blocks=tuple(blocks))
-    return evolve(trial, plan=plan, faults=tuple(faults), is_flat=False, is_app=True)
+    return with_pauses(evolve(trial, plan=plan, faults=tuple(faults), is_flat=False, is_app=True), span_ms)
 
 
 def _with_once(node: Node, rng: SplitMix) -> Node:
@@ -75,6 +76,9 @@ def inject(world: AppWorld, fault: Fault) -> None:
     if fault.kind in INJECTORS:
         world.fired[fault.kind] += 1
         INJECTORS[fault.kind](world, fault.rng())
+    elif fault.kind == "pause_queue":
+        world.fired[fault.kind] += 1
+        pause_queue(world, fault.rng())
     elif fault.kind != "fire" or world.engine.state.schedules:
         injectors.inject(world, fault)
 
@@ -127,6 +131,15 @@ def start_run(world: AppWorld, rng: SplitMix) -> None:
     """Start a run with a new id, so that the faults do not meet an idle app."""
     plan = world.trial.plan
     injectors.start_run(world, plan, f"order-{len(world.log)}", key_of(plan.root.concurrency, rng))
+
+
+def pause_queue(world: AppWorld, rng: SplitMix) -> None:
+    """Pause a queue, and start a run. Unless the pause ends after a while, it lasts until the healing."""
+    queue = rng.choice(QUEUES)
+    world.submit(PauseQueue(APP, queue, paused=True, note="by ann"))
+    start_run(world, rng)
+    if rng.chance(700):
+        world.call_later(rng.below(1000), world.submit, PauseQueue(APP, queue, paused=False))
 
 
 # Releases
@@ -185,6 +198,8 @@ def heal(world: AppWorld) -> None:
     rng = stream(world.trial.seed, "heal")
     world.pending_faults.clear()
     world.pending_crashes.clear()
+    for queue in sorted(world.queue_model.paused):
+        world.submit(PauseQueue(APP, queue, paused=False))
     for member in sorted(world.incarnations):
         if world.engine.state.members[member].stopping:
             world.down(member)

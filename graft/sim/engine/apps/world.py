@@ -34,6 +34,7 @@ from graft.plan.calls import encode_activation, is_async, is_function
 from graft.plan.deployment import DeclaredSchedule, encode_schedule
 from graft.sim.engine.apps.checks import APP, BudgetModel, ReleaseModel
 from graft.sim.engine.apps.effects import WorkerEffects
+from graft.sim.engine.apps.queues import QueueModel
 from graft.sim.engine.apps.scripts import Report, activate, draw_script
 from graft.sim.engine.effects import ABSENT, LATE, role_of
 from graft.sim.engine.trial import Trial
@@ -93,6 +94,7 @@ class AppWorld(EngineWorld):
         self.effects = WorkerEffects()
         self.release_model = ReleaseModel(vacancy_ms(trial), self.fired)
         self.budgets = BudgetModel()
+        self.queue_model = QueueModel(self.fired)
         # The releases that have been built, oldest first.
         self.releases = [FIRST_RELEASE]
         # The releases that cannot run everything.
@@ -119,6 +121,7 @@ class AppWorld(EngineWorld):
         self.release_model.prepare(self.engine.state)
         applied = super().apply(command)
         self.release_model.observe(self.engine.state, command, applied, self.attempts)
+        self.queue_model.observe(self.engine, command, applied)
         for worker in self.workers:
             if worker.member and not self._is_live(worker.member, worker.incarnation):
                 self.disconnect(worker)
