@@ -269,9 +269,11 @@ def fuzz(session: nox.Session) -> None:
 
 @nox.session
 def simulate(session: nox.Session) -> None:
-    """Simulate Raft clusters with 20,000 seeds, or `-- --seeds A:B`."""
+    """Simulate Raft clusters with 20,000 seeds, and 2,000 with nearly full stores, or `-- --seeds A:B`."""
     _sync(session)
     session.run("python", "-m", "graft.sim", *(session.posargs or ["--seeds", "0:20000", "--jobs", "2"]))
+    if not session.posargs:
+        session.run("python", "-m", "graft.sim", "--nearly-full", "--seeds", "0:2000", "--jobs", "2")
 
 
 @nox.session

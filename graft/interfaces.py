@@ -168,11 +168,15 @@ class Store(Reader, Protocol):
 
 
 class Usage(msgspec.Struct, frozen=True):
-    """A store's disk usage. `free_bytes` is the free space on its file system, or None if it has none."""
+    """A store's disk usage. `free_bytes` is the free space on its file system, or None if it has none.
+
+    `log_bytes` is the part of `used_bytes` that the log occupies.
+    """
 
     used_bytes: int
     quota_bytes: int
     free_bytes: int | None = None
+    log_bytes: int = 0
 
 
 class Snapshots(Protocol):

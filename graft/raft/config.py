@@ -16,7 +16,7 @@ class Config:
     incarnation: int = 1
     election_timeout_seconds: float = 1.0
     heartbeat_seconds: float = 0.2
-    rpc_timeout_seconds: float = 0.5  # retransmission timeout for appends, chunks and repair requests
+    rpc_timeout_seconds: float = 0.5  # retransmission timeout for appends and repair requests; the first for chunks
     pre_vote: bool = True
     check_quorum: bool = True
 

@@ -153,6 +153,10 @@ class Raft:
             due = min(due, reads.next_follower_deadline(s) or due)
         return due
 
+    def compaction_limit(self, index: int) -> int:
+        """Return the highest index, up to `index`, that the followers allow a requested purge to reach."""
+        return retention.request_limit(self.state, index)
+
     def status(self) -> Status:
         s = self.state
         followers = tuple(

@@ -150,9 +150,13 @@ class CampaignRequested(RaftRecord):
 
 
 class CompactionRequested(RaftRecord):
-    """A request to purge the log up to `index` or the durable applied index, whichever is lower."""
+    """A request to purge the log up to `index` or the durable applied index, whichever is lower.
+
+    Entries that a responsive follower still needs are retained, unless `force` is set because the disk is short.
+    """
 
     index: int
+    force: bool = False
 
 
 class VersionRequested(RaftRecord):

@@ -30,7 +30,7 @@ def resend_overdue(s: RaftState) -> None:
     for p in s.lead.progress.values():
         if p.state == "snapshot" and p.snapshot is None:
             snapshots.provide(s, p)
-        elif not p.timed_out(s.now, s.config.rpc_timeout_seconds):
+        elif not p.timed_out(s.now, s.config.rpc_timeout_seconds * p.chunk_backoff):
             sender.send(s, p)
         elif p.state == "snapshot":
             resend_snapshot(s, p)
@@ -50,6 +50,7 @@ def resend_snapshot(s: RaftState, p: Progress) -> None:
             p.transition("abandoned", s.now)
             sender.send(s, p)
         else:
+            p.chunk_backoff = min(2 * p.chunk_backoff, snapshots.MAX_BACKOFF)
             snapshots.request_resume_offset(s, p, usable)
 
 

@@ -153,7 +153,7 @@ FORMATTERS: dict[type[Any], Callable[[Any], str]] = {
     ),
     ev.TransferRequested: lambda e: f"TransferRequested {e.request} {e.target}",
     ev.CampaignRequested: lambda e: "CampaignRequested",
-    ev.CompactionRequested: lambda e: f"CompactionRequested {e.index}",
+    ev.CompactionRequested: lambda e: f"CompactionRequested {e.index}{format_flags(force=e.force)}",
     ev.VersionRequested: lambda e: f"VersionRequested {e.request} {e.version}",
     ev.QuorumRecoveryRequested: lambda e: (
         f"QuorumRecoveryRequested {e.request} {format_configuration(e.configuration)}"

@@ -16,7 +16,7 @@ from pathlib import Path
 from graft.sim.engine import command
 from graft.sim.executors import command as executors_command
 from graft.sim.raft.bugbank import BUGS, BY_NAME, KINDS, Bug, planted, shipped
-from graft.sim.raft.faults import SimulationPlan, draw, loads
+from graft.sim.raft.faults import SimulationPlan, draw, draw_nearly_full, loads
 from graft.sim.raft.phases import Result, run
 from graft.sim.raft.region_plans import draw_regional
 from graft.sim.raft.shrink import shrink
@@ -25,6 +25,7 @@ from graft.sim.sweeps import BLOCK, add_budget_options, describe_seeds, limit_se
 
 RANGES = 9
 END = "<!-- end measured -->"
+VARIANTS: dict[str, Callable[[int], SimulationPlan]] = {"--regions": draw_regional, "--nearly-full": draw_nearly_full}
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -51,7 +52,9 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--only", metavar="NAMES", help="with --bugs: comma-separated bug names")
     parser.add_argument("--ranges", metavar="N", type=int, default=RANGES, help="with --bugs: number of seed ranges")
     parser.add_argument("--table", metavar="FILE", type=Path, help="with --bugs: write the table into this page")
-    parser.add_argument("--regions", action="store_true", help="draw plans with a region loss or a failover")
+    variants = parser.add_mutually_exclusive_group()
+    for flag, subject in (("--regions", "a region loss or a failover"), ("--nearly-full", "nearly full stores")):
+        variants.add_argument(flag, dest="variant", action="store_const", const=flag, help=f"draw plans with {subject}")
     parser.add_argument("--engine", action="store_true", help="simulate the workflow engine (see --engine --help)")
     parser.add_argument("--executors", action="store_true", help="simulate external jobs (see --executors --help)")
     return parser
@@ -65,9 +68,9 @@ def _sweep(options: argparse.Namespace) -> int:
     print(f"seeds {seeds.start}:{seeds.stop}", flush=True)
     on_progress = _progress(len(seeds)) if not options.quiet else lambda summary: None
     limited = limit_seeds(seeds, options.budget, options.at_least)
-    total = sweep(limited, options.jobs, on_progress, draw_regional if options.regions else draw)
+    total = sweep(limited, options.jobs, on_progress, VARIANTS.get(options.variant, draw))
     print(describe_seeds(seeds, total.seeds))
-    return _report(total, regions=options.regions)
+    return _report(total, options.variant)
 
 
 def _progress(count: int) -> Callable[[Summary], None]:
@@ -84,15 +87,15 @@ def _progress(count: int) -> Callable[[Summary], None]:
     return report
 
 
-def _report(total: Summary, *, regions: bool = False) -> int:
+def _report(total: Summary, variant: str | None = None) -> int:
     for name, count in sorted(total.fired.items()):
         print(f"  {name:34} {count:>10,}")
     rate = total.events / total.seconds if total.seconds else 0
     print(f"{total.seeds:,} seeds, {total.events:,} events, {rate:,.0f} events per second per core")
     for seed, rule, text in total.failures:
         print(f"\nseed {seed}: {rule}: {text.strip()[:2000]}")
-        print(f"  python -m graft.sim --shrink {seed}{' --regions' if regions else ''}")
-    missing = [] if regions else total.missing()
+        print(f"  python -m graft.sim --shrink {seed} {variant or ''}".rstrip())
+    missing = [] if variant else total.missing()
     if missing:
         print(f"not covered: {', '.join(missing)}")
     return 1 if total.failures or missing else 0
@@ -104,7 +107,7 @@ def _report(total: Summary, *, regions: bool = False) -> int:
 def _replay(options: argparse.Namespace) -> int:
     text = options.replay or options.shrink
     bug = BY_NAME[options.bug] if options.bug else None
-    draw_plan = draw_regional if options.regions else bug.draw if bug else draw
+    draw_plan = VARIANTS.get(options.variant, bug.draw if bug else draw)
     plan = loads(text) if text.startswith("{") else draw_plan(int(text))
     context: AbstractContextManager[None] = planted(bug) if bug else nullcontext()
     with context:

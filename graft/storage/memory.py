@@ -42,6 +42,7 @@ class MemoryStore:
         self._bounds = EMPTY
         self._corrupt: set[int] = set()
         self._used = 0
+        self._log_bytes = 0  # the part of `_used` that the log occupies
         self._closed = False
 
     @renamed_argument("turn", "batch")
@@ -78,12 +79,10 @@ class MemoryStore:
             for index in range(batch.truncate_from, self._bounds.last + 1):
                 self._cut_entry(index)
         for entry in batch.entries:
-            self._log[entry.index] = entry
-            self._used += len(entry.data)
+            self._add_entry(entry)
         for entry in batch.repaired:
             self._drop_entry(entry.index)
-            self._log[entry.index] = entry
-            self._used += len(entry.data)
+            self._add_entry(entry)
         if batch.hard_state is not None:
             self._hard = batch.hard_state
         for change in batch.changes:
@@ -106,8 +105,15 @@ class MemoryStore:
         """Remove an entry that a leader has overwritten."""
         self._drop_entry(index)
 
+    def _add_entry(self, entry: LogEntry) -> None:
+        self._log[entry.index] = entry
+        self._used += len(entry.data)
+        self._log_bytes += len(entry.data)
+
     def _drop_entry(self, index: int) -> None:
-        self._used -= len(self._log.pop(index).data)
+        size = len(self._log.pop(index).data)
+        self._used -= size
+        self._log_bytes -= size
         self._corrupt.discard(index)
 
     def _change(self, change: Change) -> None:
@@ -217,7 +223,7 @@ class MemoryStore:
         yield Dump(applied, ((table, key, rows[key]) for table, rows in tables.items() for key in sorted(rows)))
 
     def usage(self) -> Usage:
-        return Usage(self._used, self._quota.quota_bytes)
+        return Usage(self._used, self._quota.quota_bytes, log_bytes=self._log_bytes)
 
     def close(self) -> None:
         self._closed = True
@@ -237,6 +243,7 @@ class MemoryStore:
             other._spare = {table: dict(rows) for table, rows in self._spare.items()}
             other._corrupt = set(self._corrupt)
             other._hard, other._bounds, other._used = self._hard, self._bounds, self._used
+            other._log_bytes = self._log_bytes
             return other
 
     def _check_open(self) -> None:

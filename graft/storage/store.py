@@ -508,7 +508,9 @@ class DiskStore:
         return self._reads.dump()
 
     def usage(self) -> Usage:
-        return Usage(self._used(self._pages), self._quota.quota_bytes, free_bytes(self._layout.root))
+        log_bytes = self._log.used_bytes  # read once, since another thread may be purging
+        used_bytes = sum(self._pages.values()) * self._reads.page_bytes + log_bytes
+        return Usage(used_bytes, self._quota.quota_bytes, free_bytes(self._layout.root), log_bytes)
 
     def close(self) -> None:
         """Close after any running commit. The shutdown is clean if the store was verified and has not failed."""

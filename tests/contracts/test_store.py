@@ -310,6 +310,14 @@ def test_full_store_rejects_entries_then_changes_but_can_shrink(
     assert index > first + 30
 
 
+def test_usage_tells_the_log_from_the_state(store: Store) -> None:
+    store.commit(WriteBatch(changes=[("values", key(n), b"v" * 1000) for n in range(1000)]))
+    store.commit(WriteBatch(entries=[LogEntry(1, 1, b"e" * 300_000)], applied=1))
+    assert 300_000 <= store.usage().log_bytes < 310_000
+    store.commit(WriteBatch(purge_to=1))
+    assert store.usage().log_bytes < 10_000
+
+
 def test_usage_grows_and_shrinks(store: Store) -> None:
     empty = store.usage()
     store.commit(WriteBatch(changes=[("values", key(n), b"v" * 1000) for n in range(1000)]))

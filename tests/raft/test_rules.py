@@ -24,6 +24,7 @@ from graft.raft import (
 from graft.raft import effects as fx
 from graft.raft import events as ev
 from graft.raft import messages as ms
+from graft.raft.leader import handle_snapshot_reply, resend_overdue
 from graft.raft.log import Log
 from graft.raft.membership import recovery
 from graft.raft.pending import RepairSearch
@@ -192,6 +193,48 @@ def test_purge_is_limited_to_synced_state() -> None:
     retention.handle_compaction_request(s, ev.CompactionRequested(15))
     assert ordered(s) == [fx.PurgeLog(8)]
     assert s.log.first == 9
+
+
+IN_TRANSIT = {"state": "snapshot", "snapshot": SnapshotMeta("s", 12, 1, THREE, 0, 10)}
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [IN_TRANSIT, {"state": "snapshot"}, {"match": 12}, {"match": 12, "held_since": None}],
+    ids=["in transit", "being exported", "installed", "lagging"],
+)
+@pytest.mark.parametrize(
+    ("silence_seconds", "force", "purged"), [(29.0, False, 12), (31.0, False, 15), (0.0, True, 15)]
+)
+def test_requested_purge_leaves_what_a_responsive_follower_needs(
+    fields: dict[str, Any], silence_seconds: float, force: bool, purged: int
+) -> None:
+    s = leader(20, applied=20)
+    s.taking_snapshot = 12
+    needy(s, **fields)
+    s.now += silence_seconds
+    retention.handle_compaction_request(s, ev.CompactionRequested(15, force))
+    assert ordered(s) == [fx.PurgeLog(purged)]
+
+
+def test_slow_transfer_backs_off_until_it_ends() -> None:
+    s = leader(20, applied=20, snapshot_chunk_bytes=1)
+    p = needy(s, **IN_TRANSIT)
+
+    def seconds_until_resend() -> float:
+        started = p.waiting_since = s.now
+        while not any(isinstance(message, ms.InstallSnapshot) for message in sent(s)):
+            s.now += 0.25
+            resend_overdue(s)
+        return s.now - started
+
+    assert [seconds_until_resend() for _ in range(3)] == [0.5, 1, 2]
+    handle_snapshot_reply(s, ms.SnapshotReply("b", "a", 1, s.term, id="s", next_offset=1))
+    assert p.chunk_acked == 1
+    assert [seconds_until_resend() for _ in range(3)] == [4, 8, 8]
+    p.transition("abandoned", s.now)
+    needy(s, **IN_TRANSIT)
+    assert seconds_until_resend() == 0.5
 
 
 def test_purge_waits_for_minimum_batch() -> None:

@@ -25,7 +25,7 @@ RARE = ("3", "6", "9", "13", "14", "16", "16r", "18", "18m")
 SAMPLE = (
     *("budget1", "budget15", "gap1", "gap2", "gap7", "gap11", "ack8", "removed3"),
     *("version1", "learner3", "learner5", "prevote1", "prevote4", "prevote5", "transfer1", "transfer2"),
-    *("lease1", "lease7", "retain1", "retain8"),
+    *("lease1", "lease7", "retain1", "retain8", "retain18", "retain19", "retain20", "retain21"),
 )
 """A few quickly found bugs of each kind."""
 OFTEN = [bug for bug in shipped.BUGS if bug.name not in RARE] + [BY_NAME[name] for name in SAMPLE]

@@ -19,7 +19,7 @@ from graft.sim.network import Rates
 from graft.sim.raft.bugbank import BY_NAME, hunt, planted
 from graft.sim.raft.bugbank import regressions as found
 from graft.sim.raft.chaos import INJECTORS
-from graft.sim.raft.faults import GAPS, KINDS, SECOND, SimulationPlan, draw, loads, span
+from graft.sim.raft.faults import GAPS, KINDS, SECOND, SimulationPlan, draw, draw_nearly_full, loads, span
 from graft.sim.raft.phases import run
 from graft.sim.raft.shrink import shrink
 from graft.sim.raft.sweep import MIN_SEEDS_FOR_COVERAGE, MIN_SEEDS_FOR_RARE, RARE, REQUIRED, Summary, run_seeds, sweep
@@ -75,6 +75,21 @@ def test_invariants_hold_for_sample_seeds(first: int) -> None:
     summary = run_seeds(range(first, first + 20))
     assert summary.failures == []
     assert summary.events > 10_000
+
+
+@pytest.mark.slow
+@sizes("count", 6, 60)
+def test_invariants_hold_with_nearly_full_stores(count: int) -> None:
+    summary = run_seeds(range(count), draw_nearly_full)
+    assert summary.failures == []
+    assert summary.fired["disk.nearly_full"]
+    assert summary.fired["snapshot.installed"]
+
+
+def test_only_the_nearly_full_variant_has_nearly_full_stores() -> None:
+    """Saved seeds keep their plans."""
+    for seed in range(50):
+        assert draw(seed) == evolve(draw_nearly_full(seed), nearly_full=False)
 
 
 @pytest.mark.slow
@@ -234,6 +249,7 @@ _PLANS = st.builds(
     chunk_bytes=st.sampled_from([60, 256 * 1024]),
     held_bytes=st.sampled_from([0, 200, 512 * 1024 * 1024]),
     silence_seconds=st.sampled_from([0.0, 0.3, 30.0]),
+    nearly_full=st.booleans(),
 )
 
 

@@ -178,10 +178,14 @@ class ClusterOperators:
         return self._changed(f"the cluster's version is {self._member.host.driver.status().version}")
 
     async def take_snapshot(self) -> ChangeResult:
-        """Compact the applied log. Lagging members will receive a snapshot."""
+        """Compact the applied log, except the entries that responsive members still need."""
         driver = self._member.host.driver
-        driver.compact(driver.applied)
-        return self._changed(f"{self._member.id} compacted its log up to entry {driver.applied}")
+        index = driver.compaction_limit(driver.applied)
+        driver.compact(index)
+        text = f"{self._member.id} compacted its log up to entry {index}"
+        if index < driver.applied:
+            text += "; another member still needs the later entries"
+        return self._changed(text)
 
     async def key_status(self) -> KeyStatus:
         return await self._keys.status()

@@ -387,8 +387,13 @@ class RaftDriver:
     def campaign(self) -> None:
         self._post(ev.CampaignRequested())
 
-    def compact(self, index: int) -> None:
-        self._post(ev.CompactionRequested(index))
+    def compact(self, index: int, *, force: bool = False) -> None:
+        """Purge the log up to `index`, except what responsive followers still need. `force` purges that too."""
+        self._post(ev.CompactionRequested(index, force))
+
+    def compaction_limit(self, index: int) -> int:
+        """Return the highest index, up to `index`, that the followers allow `compact` to reach."""
+        return self._core.compaction_limit(index)
 
     def report_damage(self, index: int) -> None:
         """Report that the stored entry at `index` fails its checksum, so that it is repaired from a peer."""

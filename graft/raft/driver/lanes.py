@@ -9,7 +9,8 @@ stages incoming snapshots. The lanes are coupled in three ways:
 * A snapshot switch changes both, so it never overlaps a state batch.
 
 A batch that hits a full disk writes nothing. A cluster member retries until there is space; meanwhile it serves reads
-and accepts removal requests, but acknowledges nothing. An embedded engine exits with the error instead.
+and accepts removal requests, but acknowledges nothing. An embedded engine exits with the error instead. A purge
+overtakes entries that wait like this, since it may be what frees their space.
 """
 
 from __future__ import annotations
@@ -184,10 +185,22 @@ class LogLane(Lane):
         super().__init__(waits_for_space=waits_for_space)
         self._store, self._state, self._incarnation = store, state, incarnation
         self.writes = writes
+        self._overtaken: Transaction | None = None  # rejected entries that wait for a purge
 
     @property
     def is_due(self) -> bool:
-        return self.writes.is_due or self._retry is not None or self._switch_is_ready or self._purge_index is not None
+        is_retrying = self._retry is not None or self._overtaken is not None
+        return self.writes.is_due or is_retrying or self._switch_is_ready or self._purge_index is not None
+
+    def begin(self) -> Transaction | None:
+        rejected = self._retry
+        # A repair must not be overtaken, because the purge may remove its entry.
+        if rejected is not None and rejected.batch.entries and not (rejected.batch.repaired or self.writes.has_repairs):
+            purge_to = self._purge_index
+            if purge_to is not None:
+                self._overtaken = rejected
+                self._retry = Transaction(WriteBatch(purge_to=purge_to))
+        return super().begin()
 
     @property
     def _switch_is_ready(self) -> bool:
@@ -203,7 +216,10 @@ class LogLane(Lane):
         return index if index >= self._store.bounds().first else None
 
     def _next(self) -> Transaction | None:
-        """Return a ready snapshot switch, or else all writes queued before the next one."""
+        """Return overtaken entries, a ready snapshot switch, or else all writes queued before the next one."""
+        if (overtaken := self._overtaken) is not None:
+            self._overtaken = None
+            return overtaken
         if self._switch_is_ready:
             return self._switch()
         write, purge_to = self.writes.take(), self._purge_index

@@ -41,6 +41,11 @@ class WriteQueue:
         """True if a `Persist` is at the head of the queue."""
         return bool(self._queue) and isinstance(self._queue[0], fx.Persist)
 
+    @property
+    def has_repairs(self) -> bool:
+        """True if a queued write replaces a damaged entry."""
+        return any(isinstance(write, fx.Persist) and write.repaired for write in self._queue)
+
     def take(self) -> fx.Persist:
         """Dequeue and merge the writes that can share a transaction. The ticket is 0 if there are none."""
         writes: list[fx.Persist] = []

@@ -48,3 +48,4 @@ def _exclude(p: Progress) -> None:
     p.snapshot = p.held_since = None
     p.probed = p.caught_up = False
     p.reading = 0
+    p.chunk_backoff = 1

@@ -4,7 +4,8 @@
     replicate  pipeline appends, up to a window of messages and bytes
     snapshot   the next entry was purged; send snapshot chunks
 
-No state can block forever, because unacknowledged messages are resent after `rpc_timeout_seconds`.
+No state can block forever, because unacknowledged messages are resent after `rpc_timeout_seconds`. A snapshot
+transfer backs off from that (see `snapshots`).
 """
 
 from __future__ import annotations
@@ -36,6 +37,7 @@ class Progress:
     __slots__ = (
         "caught_up",
         "chunk_acked",
+        "chunk_backoff",
         "chunk_next",
         "chunk_rewound",
         "chunks",
@@ -95,6 +97,7 @@ class Progress:
         self.chunk_next = 0  # next byte to send
         self.chunks = 0  # chunks being read or in flight
         self.chunk_rewound = False  # already rewound to the current `chunk_acked`
+        self.chunk_backoff = 1  # the transfer's timeout, as a multiple of `rpc_timeout_seconds`
 
     def transition(self, cause: str, now: float) -> None:
         """Apply the state transition for `cause`. Raises KeyError if it is illegal."""
@@ -103,6 +106,7 @@ class Progress:
         self.inflight_bytes = 0
         self.probed = False
         self.snapshot = None
+        self.chunk_backoff = 1
         self.waiting_since = now
         if self.state == "probe":
             self.next = self.match + 1

@@ -6,6 +6,10 @@ follower could need one snapshot after another forever. etcd delays compaction f
 
 A hold lapses after `hold_silence_seconds` without a reply, or once the log has grown by `max_held_bytes`: a full disk
 would cost the cluster more than another snapshot.
+
+A *requested* purge, by an operator or a nearly full store, does not leave `retain_entries` behind. Even a healthy
+follower can lag by more than it leaves, so it stops at the first entry that any responsive follower needs, with or
+without a hold. Normal retention still bounds the log. Only a forced request ignores the followers.
 """
 
 from __future__ import annotations
@@ -31,15 +35,25 @@ def compact(s: RaftState) -> None:
 def purge_limit(s: RaftState, p: Progress, target: int) -> int:
     """Return the highest index, up to `target`, that this follower's hold allows to be purged."""
     assert p.held_since is not None
-    if s.now - p.last_reply_at > s.config.hold_silence_seconds:
+    if is_silent(s, p):
         return target
     if s.log.appended_bytes - p.held_since > s.config.max_held_bytes:
         return target
+    if p.state != "snapshot" and p.match >= target:
+        p.held_since = None  # normal retention covers it again
+    return last_unneeded(s, p, target)
+
+
+def is_silent(s: RaftState, p: Progress) -> bool:
+    """Return whether the follower has been unresponsive for too long to keep the log for it."""
+    return s.now - p.last_reply_at > s.config.hold_silence_seconds
+
+
+def last_unneeded(s: RaftState, p: Progress, target: int) -> int:
+    """Return the highest index, up to `target`, that the follower can catch up without."""
     if p.state == "snapshot":
         index = s.taking_snapshot if p.snapshot is None else p.snapshot.index
         return target if index is None else min(index, target)
-    if p.match >= target:
-        p.held_since = None  # normal retention covers it again
     return min(p.match, target) if p.match >= s.log.first - 1 else target
 
 
@@ -50,8 +64,19 @@ def drop_old_history(s: RaftState) -> None:
     versions.drop_before(s, floor)
 
 
+def request_limit(s: RaftState, target: int) -> int:
+    """Return the highest index, up to `target`, that the followers allow a requested purge to reach."""
+    if target < s.log.first:
+        return target
+    limits = [last_unneeded(s, p, target) for p in s.lead.progress.values() if not is_silent(s, p)]
+    return min([target, *limits])
+
+
 def handle_compaction_request(s: RaftState, event: CompactionRequested) -> None:
-    purge(s, min(event.index, s.applied_durable))
+    index = min(event.index, s.applied_durable)
+    if not event.force:
+        index = request_limit(s, index)
+    purge(s, index)
 
 
 def purge(s: RaftState, index: int) -> None:

@@ -5,11 +5,15 @@ followers: they are exported on demand, shared, and dropped when unused.
 
 A transfer starts by requesting the resume offset, which survives a follower's restart. The core checks each chunk's
 CRC-32 and the driver verifies the whole file. A lost chunk shows up as a repeated offset or a timeout.
+
+On a slow link or disk, a timeout resends chunks that are still on their way, which slows the transfer further. Each one
+therefore doubles the next timeout. Progress does not reset it, because the next chunk will be just as slow.
 """
 
 from __future__ import annotations
 
 import zlib
+from typing import Final
 
 from graft.raft import corruption
 from graft.raft.effects import DropSnapshot, ReadChunk, TakeSnapshot
@@ -20,6 +24,8 @@ from graft.raft.records import SnapshotMeta
 from graft.raft.replication import retention
 from graft.raft.replication.progress import Progress
 from graft.raft.state import RaftState
+
+MAX_BACKOFF: Final = 16  # the longest timeout of a transfer, as a multiple of `rpc_timeout_seconds`
 
 
 def start_transfer(s: RaftState, p: Progress) -> None:

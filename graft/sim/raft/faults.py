@@ -65,6 +65,7 @@ class SimulationPlan:
     window_bytes: int = 8 * 1024 * 1024
     held_bytes: int = 512 * 1024 * 1024  # log retained for a follower that is receiving a snapshot
     silence_seconds: float = 30.0  # that hold is released after this much silence
+    nearly_full: bool = False  # every member keeps requesting purges, as it does from 80% of its quota
 
     inflight_bytes: int = 4 * 1024 * 1024
     uncommitted_bytes: int = 32 * 1024 * 1024
@@ -250,6 +251,11 @@ def draw(seed: int, **fixed: Any) -> SimulationPlan:
     later = held | _budgets(defaults)
     plan = evolve(plan, **{name: value for name, value in later.items() if name not in fixed})
     return evolve(plan, faults=_in_order([*plan.faults, *_draw_extra_faults(plan)]))
+
+
+def draw_nearly_full(seed: int) -> SimulationPlan:
+    """Draw a seed's plan with nearly full stores. `draw` never does, so that saved seeds keep their plans."""
+    return draw(seed, nearly_full=True)
 
 
 def _budgets(defaults: SimulationPlan) -> dict[str, Any]:

@@ -20,6 +20,8 @@ from graft.sim.rng import SplitMix, stream
 
 SHORT_OUTAGES: Final = frozenset({"eio"})  # stop reasons that leave the disk usable
 REPAIR_US: Final = 200_000  # restart delay after a process stops by itself
+SPACE_POLL_US: Final = 200_000  # the time between the purges of a nearly full store
+NEARLY_FULL_ENTRIES: Final = 2  # the entries that it retains, which are few because simulated logs are short
 
 
 def leader_of(members: Iterable[SimulatedMember]) -> SimulatedMember | None:
@@ -101,6 +103,14 @@ class SimulatedMember:
         observation = ProcessObserver(self.process)
         self.oracles = observation.oracles
         self.process.start(observation)
+        if context.plan.nearly_full:
+            self.process.call_later(SPACE_POLL_US, self._compact_early)
+
+    def _compact_early(self) -> None:
+        """Request a purge at every poll, as a nearly full store does. Healing does not make room."""
+        self.context.fired["disk.nearly_full"] += 1
+        self.deliver(ev.CompactionRequested(self.process.replica.applied - NEARLY_FULL_ENTRIES))
+        self.process.call_later(SPACE_POLL_US, self._compact_early)
 
     def _buggify(self, point: str) -> bool:
         """Decide whether a `graft.raft.buggify` point takes its rare path."""

@@ -52,7 +52,7 @@ _EVENTS: dict[type[Any], Callable[[Any], Record]] = {
     ev.MembershipChangeRequested: lambda e: ("change", e.request, str(e.changes)),
     ev.TransferRequested: lambda e: ("transfer", e.request, e.target),
     ev.CampaignRequested: lambda e: ("campaign",),
-    ev.CompactionRequested: lambda e: ("compact", e.index),
+    ev.CompactionRequested: lambda e: ("compact" if e.force else "compact early", e.index),
     ev.VersionRequested: lambda e: ("version", e.request, e.version),
     ev.QuorumRecoveryRequested: lambda e: ("recover", e.request, str(e.configuration)),
 }

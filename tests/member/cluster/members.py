@@ -134,7 +134,7 @@ class Node:
         applied = driver.applied
 
         def is_cut() -> bool:
-            driver.compact(applied)
+            driver.compact(applied, force=True)
             return driver.status().first > applied
 
         await until(is_cut)

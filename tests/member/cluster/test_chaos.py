@@ -286,7 +286,7 @@ class Chaos:
 
     async def compact(self) -> None:
         driver = self.pick().member.host.driver
-        driver.compact(driver.applied)
+        driver.compact(driver.applied, force=True)
 
     async def stop_gracefully(self) -> None:
         """Run the shutdown sequence of `graft serve` without waiting for steps."""

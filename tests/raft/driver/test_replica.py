@@ -147,6 +147,31 @@ def test_full_disk_retries_batch_without_replying() -> None:
     assert b.replica.log_lane.begin() is refused
 
 
+@pytest.mark.parametrize("is_repairing", [False, True])
+def test_purge_overtakes_entries_that_wait_for_its_space(is_repairing: bool) -> None:
+    """It must not overtake a repair, whose entry it may remove."""
+    b = Pump("b")
+    b.poll_with(append(2))
+    (stored, _) = b.write().entries
+    lane = b.replica.log_lane
+    b.replica.state_lane.durable = 2
+    b.poll_with(
+        ev.MessageReceived(ms.AppendEntries("a", "b", 1, 1, 2, 1, (raft.Entry(3, 1, raft.EntryKind.NOOP, b""),), 0, 2))
+    )
+    refused = lane.begin()
+    lane.fail(StoreFull("full"))
+    lane.writes.purge_to = 2
+    if is_repairing:
+        lane.writes.enqueue(fx.Persist(99, repaired=(raft.Entry(stored.index, 1, raft.EntryKind.NOOP, b""),)))
+    else:
+        assert lane.begin().batch == WriteBatch(purge_to=2)
+        lane.fail(StoreFull("full"))
+        assert lane.begin().batch == WriteBatch(purge_to=2)
+        lane.finish()
+    assert lane.is_due
+    assert lane.begin() is refused
+
+
 def test_failed_sync_stops_member() -> None:
     b = Pump("b")
     b.poll_with(append(2))

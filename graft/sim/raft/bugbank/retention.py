@@ -10,11 +10,7 @@ BUGS: Final[tuple[Bug, ...]] = (
     synthetic(
         "retain1",
         "an unresponsive follower holds the log forever",
-        edit(
-            "raft.replication.retention:purge_limit",
-            "if s.now - p.last_reply_at > s.config.hold_silence_seconds:",
-            "if False:",
-        ),
+        edit("raft.replication.retention:purge_limit", "if is_silent(s, p):", "if False:"),
     ),
     synthetic(
         "retain2",
@@ -39,7 +35,7 @@ BUGS: Final[tuple[Bug, ...]] = (
         "retain5",
         "the log is purged past a snapshot being sent",
         edit(
-            "raft.replication.retention:purge_limit",
+            "raft.replication.retention:last_unneeded",
             "return target if index is None else min(index, target)",
             "return target",
         ),
@@ -129,5 +125,35 @@ BUGS: Final[tuple[Bug, ...]] = (
         "retain17",
         "appended bytes are not counted",
         edit("raft.log:Log.append", "self.appended_bytes += size", "pass"),
+    ),
+    synthetic(
+        "retain18",
+        "a nearly full store purges past a snapshot in transit",
+        edit(
+            "raft.replication.retention:request_limit",
+            "if not is_silent(s, p)]",
+            'if not is_silent(s, p) and p.state != "snapshot"]',
+        ),
+        also="process.outage",
+        nearly_full=True,
+    ),
+    synthetic(
+        "retain19",
+        "a nearly full store ignores its followers",
+        edit("raft.replication.retention:handle_compaction_request", "if not event.force:", "if False:"),
+        nearly_full=True,
+    ),
+    synthetic(
+        "retain20",
+        "a nearly full store keeps its log for a dead follower",
+        edit("raft.replication.retention:request_limit", " if not is_silent(s, p)]", "]"),
+        also="process.outage",
+        nearly_full=True,
+    ),
+    synthetic(
+        "retain21",
+        "a short disk keeps its log for followers",
+        edit("raft.replication.retention:handle_compaction_request", "if not event.force:", "if True:"),
+        also="membership.compact",
     ),
 )

@@ -107,12 +107,12 @@ def _campaign(world: World, fault: Fault, rng: SplitMix) -> None:
 
 
 def _compact(world: World, fault: Fault, rng: SplitMix) -> None:
-    """Compact logs so that lagging members need a snapshot."""
+    """Compact logs as on a short disk, so that lagging members need a snapshot."""
     for member in world.running():
         if rng.chance(700):
             world.fired["membership.compact"] += 1
             index = member.watch.commit if rng.chance(300) else member.image.applied  # sometimes too far
-            member.deliver(ev.CompactionRequested(index))
+            member.deliver(ev.CompactionRequested(index, force=True))
 
 
 def _compact_in_change(world: World, fault: Fault, rng: SplitMix) -> None:
@@ -121,7 +121,7 @@ def _compact_in_change(world: World, fault: Fault, rng: SplitMix) -> None:
     def compact() -> None:
         world.fired["membership.compact_in_change"] += 1
         for member in world.running():
-            member.deliver(ev.CompactionRequested(member.image.applied))
+            member.deliver(ev.CompactionRequested(member.image.applied, force=True))
 
     world.context.when_joint = compact
     _grow(world, fault, rng)

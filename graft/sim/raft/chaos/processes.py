@@ -50,7 +50,7 @@ def _crash_at_effect(world: World, fault: Fault, rng: SplitMix) -> None:
             effect = rng.choice(FUSES[3:])
             for member in world.running():
                 member.crash_before_effect(effect, fault.for_us)
-                member.deliver(ev.CompactionRequested(member.image.applied))
+                member.deliver(ev.CompactionRequested(member.image.applied, force=True))
 
 
 def _crash_at(world: World, fault: Fault, rng: SplitMix) -> None:

@@ -3,10 +3,13 @@
 * The last `retain` durably applied entries are retained, and purges happen in steps.
 * A follower that needs a snapshot holds the log after it until it has caught up.
 * A hold lapses while the follower is unresponsive, or once the log has outgrown the hold limit.
+* A requested purge leaves what any responsive follower needs, unless it is forced.
 * A snapshot file exists for as long as it is being sent.
 """
 
 from __future__ import annotations
+
+from collections.abc import Iterator
 
 from graft.raft import events as ev
 from graft.raft.effects import DropSnapshot, Persist, PurgeLog
@@ -41,6 +44,8 @@ class RetentionOracle:
         self._advanced = False
         if type(event) is ev.CompactionRequested:
             self._expected = min(event.index, self._applied)
+            if not event.force:
+                self._expected = min([self._expected, *self._resume_points()])
         elif type(event) is ev.Persisted and event.applied > self._applied:
             self._applied, self._advanced = event.applied, True
             self._expected = self._expected_purge()
@@ -95,6 +100,20 @@ class RetentionOracle:
             self._held.clear()
         if state.snapshots and not process.leading:
             raise Violation("S24", f"{process.identity} is not the leader but retains {state.snapshots}")
+
+    def _resume_points(self) -> Iterator[int]:
+        """Yield the index after which each responsive follower will continue from the log."""
+        state = self.process.raft.state
+        for follower in state.lead.progress.values():
+            if self.process.now - follower.last_reply_at > self.process.plan.silence_seconds:
+                continue
+            if follower.snapshot is not None:
+                yield follower.snapshot.index
+            elif follower.state == "snapshot":
+                if state.taking_snapshot is not None:
+                    yield state.taking_snapshot
+            elif follower.match >= self._first - 1:
+                yield follower.match
 
     def _expected_purge(self) -> int:
         """Return the index up to which the log should be purged now, or 0."""
