@@ -10,6 +10,7 @@ import click
 from attrs import asdict, fields_dict, frozen
 
 from graft.api.run_query import RunQuery
+from graft.cli.options.runs import Utf8String
 from graft.cli.options.times import parse_when
 from graft.errors import UsageError
 from graft.platform.wall_clock import now_ms
@@ -90,7 +91,12 @@ def reject_bulk_options(options: Mapping[str, object]) -> None:
 
 _FILTER_OPTIONS = (
     click.option("--queue", metavar="QUEUE", help="Only tasks that were enqueued in QUEUE."),
-    click.option("--error-type", metavar="TYPE", help="Only runs that failed with TYPE, such as python.KeyError."),
+    click.option(
+        "--error-type",
+        type=Utf8String(),
+        metavar="TYPE",
+        help="Only runs that failed with TYPE, such as python.KeyError.",
+    ),
     click.option(
         "--where",
         metavar="EXPR",

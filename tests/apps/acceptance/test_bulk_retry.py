@@ -14,7 +14,7 @@ import pytest
 import trio
 
 from graft.api.run_query import RunQuery
-from tests.chaos.fleet import open_fleet, poll
+from tests.chaos.fleet import cpu_seconds, open_fleet, poll
 from tests.support.backlogs import THIS_TREE, BacklogProject, backlog_size, enqueue
 from tests.support.waiting import pause
 
@@ -82,6 +82,7 @@ async def test_each_failed_task_is_retried_once_while_new_work_continues(tmp_pat
 
             project.write("fixed", "")
             latencies = []
+            cpu_before = cpu_seconds(fleet.pid(leader))
             command = (*THIS_TREE, "retry", "--queue=crm", "--error-type=python.KeyError", "--yes", "--json")
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(run_new_work, client, latencies)
@@ -91,6 +92,7 @@ async def test_each_failed_task_is_retried_once_while_new_work_continues(tmp_pat
                 nursery.cancel_scope.cancel()
             await project.wait_for_effects(2 * FAILED)
             await poll(only_the_backlog_is_left)
+            leader_ms = 1000 * (cpu_seconds(fleet.pid(leader)) - cpu_before) / FAILED
 
             assert output.count('"retried"') == FAILED
             assert project.effects() == {n: ["sync", "sync"] for n in range(FAILED)}
@@ -100,7 +102,8 @@ async def test_each_failed_task_is_retried_once_while_new_work_continues(tmp_pat
             assert (await poll(lambda: fleet.status(leader))).term == term
             print(
                 f"retried {FAILED} tasks beside {WAITING} waiting ones in {seconds:.1f} s; {len(latencies)} new tasks "
-                f"took {statistics.median(latencies):.2f} s (median) and at most {max(latencies):.2f} s"
+                f"took {statistics.median(latencies):.2f} s (median) and at most {max(latencies):.2f} s; "
+                f"the leader used {leader_ms:.1f} ms of CPU for each retry, including all other work"
             )
             # New work has not waited for the command to end.
             assert len(latencies) > FAILED // 1000
