@@ -976,7 +976,7 @@ class Client:
         """Return up to 500 entries of the audit log. Requires the cluster's operator role.
 
         Args:
-            chain: `changes`, `operations`, `traffic` (which has the starts) or `denials`.
+            chain: `changes`, `traffic` (which has the starts) or `denials`.
             start: The lowest sequence number to return.
         """
 

@@ -86,10 +86,9 @@ HOUR_MS: Final = 3_600_000
 # The audit chains (`graft.engine.registries.audit`).
 CHANGES: Final = "changes"
 DENIALS: Final = "denials"  # separate, so that a flood of them cannot expire the record of a change
-OPERATIONS: Final = "operations"  # on runs; see `graft.service.audit.chains`
-TRAFFIC: Final = "traffic"  # starts and other routine requests
+TRAFFIC: Final = "traffic"  # starts and other routine requests; see `graft.service.audit.chains`
 ORIGINAL_CHAINS: Final = (CHANGES, DENIALS)  # the only ones before `CHAINS_SINCE`
-CHAINS: Final = (*ORIGINAL_CHAINS, OPERATIONS, TRAFFIC)
+CHAINS: Final = (*ORIGINAL_CHAINS, TRAFFIC)
 CHAINS_SINCE: Final = 15
 
 

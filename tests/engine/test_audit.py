@@ -66,20 +66,27 @@ def test_every_edit_deletion_and_swap_is_detected(capacity):
 def test_a_start_leaves_the_chain_of_changes_only_if_every_member_supports_that(is_traffic, chain, version):
     harness = EngineHarness()
     harness.start(compile_text("graft = 1\nname = 'f'\nnodes.go.wait = 'signal'").plan)
-    start = StartRun("audited", harness.engine.state.runs[1].plan, b"{}", audit=(b"{}", 2), is_audit_traffic=is_traffic)
+    record = b'{"text":"Start"}'
+    start = StartRun(
+        "audited", harness.engine.state.runs[1].plan, b"{}", audit=(record, 2), is_audit_traffic=is_traffic
+    )
     harness.apply(start)
-    assert (list(harness.engine.state.audit_chains), needed_version(start)) == ([chain], version)
+    harness.reload()
+    entries = [json.loads(row) for (table, _), row in harness.stored.items() if table == "keys" and b'"chain"' in row]
+    assert [entry["chain"] for entry in entries if entry["text"] == "Start"] == [chain]
+    assert len(entries) == (2 if is_traffic else 1)
+    assert needed_version(start) == version
 
 
 def test_a_checkpoint_from_before_a_chain_existed_still_verifies():
     earlier = export(batch("ab"))
     lines = export(batch("abc"), AppendAudit(TRAFFIC, (b"{}", b"{}"), 100, "a", 2))
     assert problems(lines, earlier) == []
-    assert problems([*lines[:3], *lines[4:]], earlier) == ["traffic: entry 1 is missing"]
-    assert problems([*lines[:-1], export(batch("abc"))[-1]]) == [
-        "traffic: entry 2 is not the recorded end of the chain"
-    ]
-    assert problems(export(batch("abc")), lines) == ["traffic: entries 1 to 2 are missing"]
+    assert problems([*lines[:-3], *lines[-2:]], earlier) == ["traffic: entry 1 is missing"]
+    heads = parse_checkpoint(lines[-1])
+    without_traffic = canonical_json({"checkpoint": {chain: heads[chain] for chain in (CHANGES, DENIALS)}})
+    assert problems([*lines[:-1], without_traffic]) == ["traffic: entry 2 is not the recorded end of the chain"]
+    assert problems([*lines[:-3], without_traffic], lines) == ["traffic: entries 1 to 2 are missing"]
 
 
 def test_a_checkpoint_detects_truncation_and_rewriting():

@@ -111,10 +111,10 @@ async def test_a_request_is_rejected_unless_its_record_is_replicated(tmp_path, m
             for name, value in {"COMMIT_SECONDS": 0, "FLUSH_SECONDS": 0, "MAX_QUEUED": 4}.items():
                 patch.setattr(trail_module, name, value)
             with pytest.raises(NoQuorum):
-                await call("Cluster/Drain")
+                await call("Workflows/Remove")
             await call("Cluster/Join")
             with pytest.raises(Rejected, match="too many audit records"):
-                await call("Cluster/Drain")
+                await call("Workflows/Remove")
         has_quorum.set()
         await trail.flush()
         assert carried_out == ["Cluster/Join"]

@@ -207,7 +207,7 @@ async def test_a_server_upgrades_to_the_version_that_was_checked_and_audits_it(s
         return (await http.post(path, json=body)).raise_for_status()
 
     async def audited():
-        entries = map(json.loads, (await client.audit_page("operations")).entries)
+        entries = map(json.loads, (await client.audit_page("changes")).entries)
         return [entry for entry in entries if "upgrade version=2" in entry["text"]]
 
     (tmp_path / "src").mkdir()

@@ -18,6 +18,16 @@ from graft.engine.state import State
 MAX_SENDERS: Final = 128
 MAX_EXPIRED: Final = 16  # per appended entry, which bounds the work after the capacity is lowered
 
+# Earlier releases export only `CHANGES` and `DENIALS`, so this entry tells their readers what is missing. It has the
+# keys of every other record.
+_TRAFFIC_NOTICE: Final = {
+    "reason": "chain_started",
+    "text": "starts continue in `traffic`, a chain that Graft 0.5.0 and earlier do not list or export",
+    "outcome": "succeeded",
+    "roles": (),
+    **dict.fromkeys(("address", "identity", "method", "namespace", "target", "request"), ""),
+}
+
 _decode = msgspec.json.Decoder().decode
 
 
@@ -47,6 +57,9 @@ def append(s: State, name: str, record: bytes, capacity: int) -> None:
     entry = _decode(record) | {"chain": name, "seq": chain.last, "first": chain.first, "previous": chain.last_hash}
     chain.last_hash = entry["hash"] = entry_hash(entry)
     s.write("keys", entry_key(name, chain.last), canonical_json(entry))
+    if name == TRAFFIC and chain.last == 1:
+        notice = _TRAFFIC_NOTICE | {"at": entry.get("at"), "member": entry.get("member")}
+        append(s, CHANGES, canonical_json(notice), capacity)
 
 
 def _edit_chain(s: State, name: str) -> AuditChain:

@@ -10,6 +10,8 @@ import pytest
 from graft.engine.commands import CLUSTER_VERSION
 from graft.errors import UnknownRun
 from graft.member.server.process import open_member_process
+from graft.observability.audit import CALLED, AuditRecord
+from graft.service.audit.chains import chain_of
 from graft.use_cases.analysis.audit import Verifier, export_lines, latest_entries
 from graft.web.member import open_member_web
 from graft_dsl import compile_text
@@ -35,11 +37,9 @@ async def open_member(directory, **overrides):
             yield serving, client, api
 
 
-async def test_starts_and_bulk_operations_do_not_expire_the_record_of_a_token(tmp_path):
+async def test_starts_do_not_expire_the_record_of_a_token(tmp_path):
     async with open_member(tmp_path, **{"observability.audit_entries": CAPACITY}) as (serving, client, _):
         run_ids = [await client.start_flow("f") for _ in range(CAPACITY + 1)]
-        for run_id in run_ids:
-            await client.cancel(run_id)
         await serving.audit.flush()
         assert await latest_entries(client, lambda entry: entry["target"] == "contractor", 1)
         starts = await latest_entries(client, lambda entry: "Start" in entry["method"], 99)
@@ -55,12 +55,13 @@ async def test_starts_and_bulk_operations_do_not_expire_the_record_of_a_token(tm
 async def test_no_routine_request_takes_an_entry_from_operators(tmp_path):
     async with open_member(tmp_path) as (serving, client, api):
 
-        async def lengths():
+        async def count_changes():
             await until(lambda: not any(serving.audit._queues.values()))
-            return [(await client.audit_page(chain)).last for chain in ("changes", "operations")]
+            return (await client.audit_page("changes")).last
 
-        before = await lengths()
         plan = compile_text(FLOW).plan
+        await client.start(plan)  # The first entry of `traffic` is announced in `changes`.
+        before = await count_changes()
         for _ in range(3):
             await client.start(plan, alias="cart")
         await client.signal(await client.start(plan), "go")
@@ -73,7 +74,7 @@ async def test_no_routine_request_takes_an_entry_from_operators(tmp_path):
         await api.post(f"/runs/{run_id}/request", json={"name": "ask"})
         for observer in serving.member.host.observers:
             observer.runs_removed("removed by retention: 1 of f (old)", "")
-        assert await lengths() == before
+        assert await count_changes() == before
         texts = " ".join(json.loads(line)["text"] for line in (await client.audit_page("traffic")).entries)
         for expected in (
             "Start",
@@ -89,4 +90,19 @@ async def test_no_routine_request_takes_an_entry_from_operators(tmp_path):
 
         await client.pause(await client.start(plan))
         (await api.post("/bulk/cancel", json={"run_ids": [await client.start(plan)]})).raise_for_status()
-        assert await lengths() == [before[0], before[1] + 4]
+        assert await count_changes() == before + 4
+
+
+async def test_a_reader_of_changes_alone_learns_where_the_starts_are(tmp_path):
+    async with open_member(tmp_path) as (_, client, _):
+        for _ in range(2):
+            await client.start_flow("f")
+        (notice,) = await latest_entries(client, lambda entry: "`traffic`" in entry["text"], 9, ["changes"])
+        start = json.loads((await client.audit_page("traffic")).entries[0])
+        assert notice.keys() == start.keys()
+        assert (notice["reason"], notice["at"], notice["member"]) == ("chain_started", start["at"], "a")
+
+
+@pytest.mark.parametrize("method", ["Act", "Cancel", "Retry", "Resume", "Remove", "Attach"])
+def test_operations_on_runs_and_new_workers_are_changes(method):
+    assert chain_of(AuditRecord(CALLED, method, identity="ann", method=f"Workflows/{method}")) == "changes"
