@@ -217,3 +217,20 @@ def test_retention_is_not_part_of_the_plan(tmp_path: Path) -> None:
     compiled = compile_text(text, filename="f.toml", base=tmp_path)
     assert compiled.retention == RunRetention(100, 30 * DAY_MS)
     assert compiled.plan == compile_text(text.partition("\n")[2], filename="f.toml", base=tmp_path).plan
+
+
+async def test_removing_the_runs_of_an_old_plan_does_not_scan_the_newer_runs_each_time(tmp_path, monkeypatch):
+    async with open_embedded(tmp_path / "data") as engine:
+        for number in range(3):
+            await end(engine, plan(tmp_path), f"old{number}")
+        for number in range(5):
+            await end(engine, plan(tmp_path, step="value = 2"), f"new{number}")
+        await engine.remove(["old0"])
+        await until(lambda: engine._sweeper._plan_users)
+        view, scanned = engine.host.view, []
+        heads = view.heads
+        monkeypatch.setattr(view, "heads", lambda: (scanned.append(head.id) or head for head in heads()))
+        await engine.remove(["old1"])
+        assert "new0" not in scanned
+        await engine.remove(["old2"])
+        await until(lambda: len(view.scan("plans")) == 1)
