@@ -34,6 +34,7 @@ PAGES = {
     "versions": ["/flows/release/versions"],
     "source": ["/flows/sales-report/source"],
     "runs": ["/runs"],
+    "retry-all": ["/runs", "Retry all matching"],
     "run": ["/run/sales-2026-03-30/step/validate"],
     "steps": ["/run/parcel-1042", "Steps of the loop"],
     "parked": ["/run/invoice-7"],

@@ -6,7 +6,8 @@ import { useFlows, useQueues } from "../flows/queries";
 import { QueueStats, QueueTable } from "../flows/Queues";
 import { flowUrl } from "../lib/urls";
 import { AppStatus } from "./AppsPage";
-import { useApps } from "./queries";
+import { NamedQueues } from "./NamedQueues";
+import { useApps, useNamedQueues } from "./queries";
 import { Releases } from "./Releases";
 import { StrandedWork } from "./StrandedWork";
 import { Workers } from "./Workers";
@@ -56,6 +57,7 @@ export function AppPage() {
   const query = useApps();
   const app = query.data?.find((other) => other.name === name);
   const queues = useQueues()?.filter((queue) => queue.app === name) ?? [];
+  const namedQueues = useNamedQueues().filter((queue) => queue.app === name);
   return (
     <Page title={name} badge={app && <AppStatus app={app} />} subtitle={app && <Flows app={name} />}>
       <Async query={query}>
@@ -63,6 +65,7 @@ export function AppPage() {
           app ? (
             <div className="apps-page stack">
               <QueueStats queues={queues} />
+              <NamedQueues queues={namedQueues} />
               <StrandedWork app={app} />
               {queues.length > 1 && <QueueTable queues={queues} />}
               <Releases app={app} />

@@ -3,6 +3,7 @@ import { api, type Schemas, unwrap } from "../api/client";
 import { LIVE, queryClient } from "../api/queries";
 
 export type App = Schemas["AppView"];
+export type NamedQueue = Schemas["NamedQueueView"];
 export type Release = Schemas["ReleaseView"];
 
 const FIRST_APP_POLL_MS = 30_000;
@@ -32,6 +33,19 @@ export function useHasApps() {
     },
   });
   return query.data ?? false;
+}
+
+async function fetchNamedQueues(cursor?: string): Promise<NamedQueue[]> {
+  const page = await unwrap(api.GET("/api/v1/named-queues", { params: { query: { cursor } } }));
+  return page.next_cursor ? [...page.items, ...(await fetchNamedQueues(page.next_cursor))] : page.items;
+}
+
+/** Return the named queues of all apps, once they have loaded. A cluster that is too old for them has none. */
+export function useNamedQueues({ live = true } = {}) {
+  const enabled = useHasApps();
+  return (
+    useQuery({ ...(live && LIVE), enabled, queryKey: ["named-queues"], queryFn: () => fetchNamedQueues() }).data ?? []
+  );
 }
 
 export function useWorkers() {

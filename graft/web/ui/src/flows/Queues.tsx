@@ -63,13 +63,13 @@ export function QueueTable({ queues }: { queues: Queue[] }) {
   return (
     <Card
       flush
-      title="Queues"
+      title="Runs by flow"
       actions={
         period > 0 && <span className="muted small">Started, finished and failed in the {describePeriod(period)}</span>
       }
     >
       <Table
-        label="Queues"
+        label="Runs by flow"
         rows={queues.toSorted((one, other) => other.queued - one.queued)}
         rowKey={(queue) => queue.flow}
         columns={[

@@ -6,8 +6,8 @@ import { Button, Dialog, shownStatus, StatusIcon } from "../components";
 import { useFlows } from "../flows/queries";
 import { useDebounced } from "../lib/search";
 import { appUrl, flowUrl, runUrl } from "../lib/urls";
+import { Params } from "../runs/cells";
 import { useRuns } from "../runs/queries";
-import { Params } from "../runs/RunList";
 
 const MAX_MATCHES = 5; // of each kind
 const WORD = /[\p{L}\p{N}_]/u;

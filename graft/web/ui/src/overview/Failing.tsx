@@ -1,8 +1,11 @@
+import { useState } from "react";
 import { Link } from "react-router";
 import type { Schemas } from "../api/client";
-import { Badge, Card } from "../components";
+import { useCanWrite } from "../api/session";
+import { Badge, Button, Card } from "../components";
 import { formatCount, plural } from "../lib/format";
-import { runDetails } from "../runs/RunList";
+import { runDetails } from "../runs/cells";
+import { RetryMatchingDialog } from "../runs/retry/RetryMatchingDialog";
 import { DismissFlowButton, DismissRunButton } from "./Dismissal";
 import { EntryRow, runEntry, ViewAll } from "./Panel";
 
@@ -12,7 +15,14 @@ function failingUrl(isEstimated: boolean, name?: string) {
   return `/runs?${new URLSearchParams({ where, hooks: "true", ...(name && { name }) })}`;
 }
 
-function FlowFailures({ flow, isEstimated }: { flow: Schemas["FailingFlow"]; isEstimated: boolean }) {
+interface FlowProps {
+  flow: Schemas["FailingFlow"];
+  isEstimated: boolean;
+  onRetry: () => void;
+}
+
+function FlowFailures({ flow, isEstimated, onRetry }: FlowProps) {
+  const canActOnAll = useCanWrite() && !isEstimated && flow.failures > 1;
   const plus = flow.has_more ? "+" : "";
   return (
     <>
@@ -24,7 +34,12 @@ function FlowFailures({ flow, isEstimated }: { flow: Schemas["FailingFlow"]; isE
             {plus} failed
           </Badge>
         </div>
-        {!isEstimated && flow.failures > 1 && <DismissFlowButton flow={flow} />}
+        {canActOnAll && (
+          <Button small aria-label={`Retry all of ${flow.name}`} onClick={onRetry}>
+            Retry all
+          </Button>
+        )}
+        {canActOnAll && <DismissFlowButton flow={flow} />}
       </div>
       {flow.runs.map((run) => (
         <EntryRow
@@ -47,6 +62,8 @@ function FlowFailures({ flow, isEstimated }: { flow: Schemas["FailingFlow"]; isE
 
 export function Failing({ overview }: { overview: Schemas["Overview"] }) {
   const { failing, failing_count: total, is_failing_estimated: isEstimated } = overview;
+  // The dialog belongs to the card, because a flow leaves the list while its runs are retried.
+  const [retriedFlow, setRetriedFlow] = useState<string>();
   return (
     <Card flush title="Failing" actions={<ViewAll to={failingUrl(isEstimated)} />}>
       {isEstimated && (
@@ -56,10 +73,17 @@ export function Failing({ overview }: { overview: Schemas["Overview"] }) {
         </p>
       )}
       {failing.map((flow) => (
-        <FlowFailures key={flow.name} flow={flow} isEstimated={isEstimated} />
+        <FlowFailures key={flow.name} flow={flow} isEstimated={isEstimated} onRetry={() => setRetriedFlow(flow.name)} />
       ))}
       {total > failing.length && <p className="entry muted">and {plural(total - failing.length, "more flow")}</p>}
       {!failing.length && !isEstimated && <p className="card-body muted">No failed run needs attention.</p>}
+      {retriedFlow && (
+        <RetryMatchingDialog
+          title={`Retry the failed runs of ${retriedFlow}`}
+          filter={{ name: retriedFlow, hooks: true }}
+          onClose={() => setRetriedFlow(undefined)}
+        />
+      )}
     </Card>
   );
 }

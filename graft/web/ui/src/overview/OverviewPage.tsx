@@ -3,6 +3,8 @@ import { Workflow } from "lucide-react";
 import { Link } from "react-router";
 import { api, type Schemas, unwrap } from "../api/client";
 import { LIVE } from "../api/queries";
+import { NamedQueues } from "../apps/NamedQueues";
+import { useNamedQueues } from "../apps/queries";
 import { Async, Badge, Card, Empty, Notice, Page, Stats, Time } from "../components";
 import { useQueues } from "../flows/queries";
 import { queuedRunsUrl, QueueTable, total } from "../flows/Queues";
@@ -64,6 +66,9 @@ const scheduleEntry = (schedule: Schemas["ScheduleView"]): Entry => ({
 
 function Summary({ overview }: { overview: Schemas["Overview"] }) {
   const queues = useQueues()?.filter((queue) => queue.queued);
+  const namedQueues = useNamedQueues().filter((queue) => queue.length || queue.paused);
+  // A backlog appears once: by queue for an app, and otherwise by flow.
+  const flowQueues = queues?.filter(({ app }) => !namedQueues.some((queue) => queue.app === app)) ?? [];
   if (!overview.recent.length && !overview.upcoming.length && !overview.broken_triggers.length)
     return (
       <Card>
@@ -99,7 +104,8 @@ function Summary({ overview }: { overview: Schemas["Overview"] }) {
           { label: "Late", value: overview.late_count, tone: "warning" },
         ]}
       />
-      <QueueTable queues={queues ?? []} />
+      <NamedQueues queues={namedQueues} showApp />
+      <QueueTable queues={flowQueues} />
       <div className="columns">
         <Failing overview={overview} />
         <Panel

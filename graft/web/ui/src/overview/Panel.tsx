@@ -5,7 +5,7 @@ import { Badge, Card, Message, shownStatus, StatusIcon, Time } from "../componen
 import { formatCount, formatDuration } from "../lib/format";
 import { isFinal } from "../lib/statuses";
 import { runUrl } from "../lib/urls";
-import { runDetails } from "../runs/RunList";
+import { runDetails } from "../runs/cells";
 import "./overview.css";
 
 export interface Entry {

@@ -1,9 +1,11 @@
 import { ListFilter } from "lucide-react";
-import { useEffect, useRef } from "react";
+import { type ReactNode, useEffect, useRef } from "react";
+import { useNamedQueues } from "../apps/queries";
 import { SearchBox } from "../components";
 import { useFlows } from "../flows/queries";
 import { humanize } from "../lib/format";
 import { useQueryParam } from "../lib/search";
+import { useErrorTypes } from "./queries";
 import { TimeRange } from "./TimeRange";
 
 const STATUSES = [
@@ -25,13 +27,17 @@ function Choice({
   label,
   options,
   format = String,
+  isOptional = false,
 }: {
   param: string;
   label: string;
   options: string[];
   format?: (option: string) => string;
+  /** Hide the control while there is nothing to choose. */
+  isOptional?: boolean;
 }) {
   const [value, setValue] = useQueryParam(param);
+  if (isOptional && !options.length && !value) return null;
   return (
     <select aria-label={label} value={value} onChange={(event) => setValue(event.target.value)}>
       {[...new Set(["", ...options, value])].map((option) => (
@@ -45,6 +51,11 @@ function Choice({
 
 function FlowChoice() {
   return <Choice param="name" label="Flow" options={useFlows({ live: false }).data?.map((flow) => flow.name) ?? []} />;
+}
+
+function QueueChoice() {
+  const names = useNamedQueues({ live: false }).map((queue) => queue.name);
+  return <Choice isOptional param="queue" label="Queue" options={names.toSorted()} />;
 }
 
 function Order() {
@@ -81,21 +92,42 @@ function Expression() {
   );
 }
 
-export function Filters({ byFlow }: { byFlow: boolean }) {
+interface Props {
+  /** The flow whose page this is, if any. */
+  flow?: string;
+  /** The error types of the listed runs. */
+  errorTypes: string[];
+  action: ReactNode;
+}
+
+export function Filters({ flow, errorTypes, action }: Props) {
+  const failingTypes = useErrorTypes(flow);
   const [search, setSearch] = useQueryParam("search", { replace: true });
   return (
-    <div className="runs-filters row wrap" role="search">
-      <SearchBox
-        aria-label="Search runs"
-        placeholder="Search ids, aliases, params, labels and errors"
-        value={search}
-        onChange={(event) => setSearch(event.target.value)}
-      />
-      <Expression />
-      {byFlow && <FlowChoice />}
-      <Choice param="status" label="Status" options={STATUSES} format={humanize} />
-      <Order />
-      <TimeRange />
+    <div className="runs-filters stack" role="search">
+      <div className="row wrap">
+        <SearchBox
+          aria-label="Search runs"
+          placeholder="Search ids, aliases, params, labels and errors"
+          value={search}
+          onChange={(event) => setSearch(event.target.value)}
+        />
+        <Expression />
+        {action}
+      </div>
+      <div className="row wrap">
+        {!flow && <FlowChoice />}
+        {!flow && <QueueChoice />}
+        <Choice param="status" label="Status" options={STATUSES} format={humanize} />
+        <Choice
+          isOptional
+          param="error_type"
+          label="Error type"
+          options={[...errorTypes, ...failingTypes].filter(Boolean).toSorted()}
+        />
+        <Order />
+        <TimeRange />
+      </div>
     </div>
   );
 }

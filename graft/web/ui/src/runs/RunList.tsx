@@ -1,41 +1,22 @@
-import { ListChecks, SearchX } from "lucide-react";
-import { Fragment, useState } from "react";
-import { Link, useSearchParams } from "react-router";
+import { ListChecks, RotateCw, SearchX } from "lucide-react";
+import { useState } from "react";
+import { useSearchParams } from "react-router";
 import type { Schemas } from "../api/client";
 import { hasStatus } from "../api/errors";
 import { useCanWrite } from "../api/session";
 import { Async, Badge, Button, Card, Empty, Notice, shownStatus, StatusBadge, Table, Time } from "../components";
 import { formatCost, formatCount, formatDuration, plural } from "../lib/format";
 import { useDebounced } from "../lib/search";
-import { flowUrl, runUrl } from "../lib/urls";
-import { describeWaiting } from "../lib/waits";
+import { isRetryable } from "../lib/statuses";
 import { BulkActions } from "./BulkActions";
+import { Details, Params, RunName } from "./cells";
 import { Filters } from "./Filters";
-import { type RunFilter, statusFilter, useRuns } from "./queries";
+import { type RunFilter, startOfRange, statusFilter, useRuns } from "./queries";
+import type { RetryFilter } from "./retry/matching";
+import { RetryMatchingDialog } from "./retry/RetryMatchingDialog";
 import "./runs.css";
 
 type Run = Schemas["ListedRun"];
-
-export const runDetails = (run: Schemas["RunRow"]) =>
-  describeWaiting(run.waiting ?? "") ||
-  run.paused ||
-  (run.awaited_run && `run: ${run.awaited_run}`) ||
-  run.reason.replace(/^a step failed: /, "") ||
-  (run.is_queued ? "Waiting for a slot, pool or key" : "");
-
-export function Params({ params }: Pick<Run, "params">) {
-  const entries = Object.entries(params);
-  return (
-    <span className="runs-params truncate" title={entries.map((entry) => entry.join("=")).join("\n")}>
-      {entries.map(([name, value]) => (
-        <Fragment key={name}>
-          <span className="muted">{name}=</span>
-          {value}{" "}
-        </Fragment>
-      ))}
-    </span>
-  );
-}
 
 interface TableProps {
   runs: Run[];
@@ -79,9 +60,7 @@ function RunTable({ runs, selected, onSelect, showFlow }: TableProps) {
           className: "runs-run",
           cell: (run) => (
             <>
-              <Link className="name truncate" title={run.run_id} to={runUrl(run.run_id)}>
-                {run.run_id}
-              </Link>
+              <RunName run={run} showFlow={showFlow} />
               <Params params={run.params} />
             </>
           ),
@@ -95,21 +74,12 @@ function RunTable({ runs, selected, onSelect, showFlow }: TableProps) {
             </div>
           ),
         },
-        showFlow && {
-          title: "Flow",
-          className: "wide-only truncate",
-          cell: (run) => <Link to={flowUrl(run.name)}>{run.name}</Link>,
-        },
         runs.some((run) => Object.keys(run.params).length) && {
           title: "Params",
           className: "fill wide-only",
           cell: (run) => <Params params={run.params} />,
         },
-        {
-          title: "Details",
-          className: "fill truncate muted wide-only",
-          cell: (run) => <span title={runDetails(run)}>{runDetails(run)}</span>,
-        },
+        { title: "Details", className: "fill wide-only", cell: (run) => <Details run={run} /> },
         { title: "Started", className: "runs-started end muted", cell: (run) => <Time at={run.started_at} /> },
         { title: "Duration", className: "end numeric wide-only", cell: (run) => formatDuration(run.took_ms) },
         runs.some((run) => run.cost) && {
@@ -159,33 +129,47 @@ function Pager({ page }: { page: Schemas["RunList"] }) {
   );
 }
 
+/** Return the filter of the list for a JSON body, which does not convert the strings of the page's address. */
+const toRetryFilter = ({ since, until, hooks, ...filter }: RetryFilter, status: string | null): RetryFilter => ({
+  ...filter,
+  status: (status || undefined) as RetryFilter["status"],
+  since: since ? Number(since) : undefined,
+  until: until ? Number(until) : undefined,
+  hooks: String(hooks) === "true",
+});
+
 /** The searchable list of all runs, or of one flow's. */
 export function RunList({ flow }: { flow?: string }) {
   const [params] = useSearchParams();
-  const {
-    name,
-    where,
-    search = "",
-    since,
-    until,
-    sort,
-    cursor,
-    limit,
-    hooks,
-  } = Object.fromEntries(params) as RunFilter;
-  const byStatus = statusFilter(params.get("status"));
-  const query = useRuns(
-    { ...byStatus, name: flow ?? name, where, search: useDebounced(search), since, until, sort, cursor, limit, hooks },
-    params.get("range") ?? "",
+  const { name, queue, error_type, where, search, since, until, hooks, sort, cursor, limit } = Object.fromEntries(
+    params,
+  ) as RunFilter;
+  const status = params.get("status");
+  const range = params.get("range") ?? "";
+  const words = useDebounced(search ?? "");
+  const filter = { name: flow ?? name, queue, error_type, where, search: words, since, until, hooks };
+  const query = useRuns({ ...filter, ...statusFilter(status), sort, cursor, limit }, range);
+  const runs = (!query.error && query.data?.items) || [];
+  const canRetry = useCanWrite() && (!status || isRetryable(status));
+  // The filter is fixed when the dialog opens, and the dialog stays while the retried runs leave the list.
+  const [retryFilter, setRetryFilter] = useState<RetryFilter>();
+  const retryButton = canRetry && (
+    <Button
+      icon={RotateCw}
+      disabled={!runs.length || query.isPlaceholderData}
+      onClick={() => setRetryFilter(toRetryFilter({ ...filter, since: startOfRange(filter, range) }, status))}
+    >
+      Retry all matching
+    </Button>
   );
   const sortedAmong = query.data?.sorted_among;
   const [ids, setIds] = useState<string[]>([]);
   // Only visible runs count, so that an action never affects a run that a filter hides.
-  const selected = (!query.error && query.data?.items.filter((run) => ids.includes(run.run_id))) || [];
+  const selected = runs.filter((run) => ids.includes(run.run_id));
   const select = (runs: Run[]) => setIds(runs.map((run) => run.run_id));
   return (
     <>
-      <Filters byFlow={!flow} />
+      <Filters flow={flow} errorTypes={runs.map((run) => run.error_type)} action={retryButton} />
       {typeof sortedAmong === "number" && (
         <Notice tone="warning">
           Only the newest {plural(sortedAmong, "matching run")} were sorted. Narrow the time range to reach older ones.
@@ -210,6 +194,13 @@ export function RunList({ flow }: { flow?: string }) {
       )}
       {query.data && <Pager page={query.data} />}
       <BulkActions runs={selected} onClear={() => select([])} />
+      {retryFilter && (
+        <RetryMatchingDialog
+          title="Retry all matching runs"
+          filter={retryFilter}
+          onClose={() => setRetryFilter(undefined)}
+        />
+      )}
     </>
   );
 }

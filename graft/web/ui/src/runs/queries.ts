@@ -2,6 +2,7 @@ import { keepPreviousData, useQuery } from "@tanstack/react-query";
 import { api, unwrap } from "../api/client";
 import { LIVE } from "../api/queries";
 import type { paths } from "../api/schema";
+import { countPage } from "./retry/matching";
 
 export type RunFilter = NonNullable<paths["/api/v1/runs"]["get"]["parameters"]["query"]>;
 
@@ -32,6 +33,22 @@ async function fetchRuns(query: RunFilter, signal: AbortSignal) {
   }
 }
 
+/** Return the earliest start time that a filter allows. `range` names a period that ends now. */
+export function startOfRange(filter: RunFilter, range: string) {
+  const period = RANGES.get(range)?.ms;
+  return filter.since ?? (period && Date.now() - period);
+}
+
+/** Return the error types of the latest failing runs. It reads one page, and does not poll. */
+export function useErrorTypes(name?: string) {
+  const { data } = useQuery({
+    staleTime: 60_000,
+    queryKey: ["error-types", name],
+    queryFn: ({ signal }) => countPage({ name }, signal),
+  });
+  return data?.groups.map((group) => group.error_type) ?? [];
+}
+
 /** List runs. `range` names a period that ends at the time of each request. */
 export function useRuns(filter: RunFilter, range = "") {
   const period = RANGES.get(range)?.ms;
@@ -41,6 +58,8 @@ export function useRuns(filter: RunFilter, range = "") {
     filter.search ||
     filter.status ||
     filter.parked ||
+    filter.queue ||
+    filter.error_type ||
     filter.since ||
     filter.until ||
     filter.sort ||
@@ -50,6 +69,6 @@ export function useRuns(filter: RunFilter, range = "") {
     refetchInterval,
     queryKey: ["runs", filter, period],
     placeholderData: keepPreviousData,
-    queryFn: ({ signal }) => fetchRuns({ ...filter, since: filter.since ?? (period && Date.now() - period) }, signal),
+    queryFn: ({ signal }) => fetchRuns({ ...filter, since: startOfRange(filter, range) }, signal),
   });
 }
