@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from graft.api.deployments import AppView, DeploymentView, ScheduleView, WorkerView
     from graft.api.inspection import LogQuery, LogSlice
     from graft.api.logs import LogLine
+    from graft.api.resources import NamedQueueView
     from graft.api.runs import EventView, StepProgress
     from graft.client import Client
     from graft.service.queries.history import RunReader
@@ -64,6 +65,10 @@ class StoredRuns(StateReader):
         stopped_at = self._stopped_at()
         apps = await super().apps()
         return apps if stopped_at is None else [_without_workers(app, stopped_at) for app in apps]
+
+    async def named_queues(self) -> Sequence[NamedQueueView]:
+        queues = await super().named_queues()
+        return queues if self._stopped_at() is None else [evolve(queue, running=0) for queue in queues]
 
     async def workers(self) -> Sequence[WorkerView]:
         """Query the owner, because workers are not stored. Must not be called from an event loop."""

@@ -36,7 +36,19 @@ WITHOUT_QUORUM: Final = frozenset({"Cluster/TakeSnapshot", "Cluster/Join"})
 MAX_TARGETS: Final = 1000
 
 # The fields of requests and responses that are recorded.
-TARGETS: Final = ("run_id", "run_ids", "name", "schedule", "schedules", "member", "target", "ids", "node", "bundle", "queue")
+TARGETS: Final = (
+    "run_id",
+    "run_ids",
+    "name",
+    "schedule",
+    "schedules",
+    "member",
+    "target",
+    "ids",
+    "node",
+    "bundle",
+    "queue",
+)
 DETAILS: Final = (
     "act",
     "alias",

@@ -33,6 +33,7 @@ def test_all_expected_commands_are_registered() -> None:
         "lsp",
         "import",
         "prune",
+        "queue",
         "failover",
         "recover",
         "rm",
