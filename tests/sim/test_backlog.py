@@ -4,8 +4,10 @@ from collections import Counter
 
 import pytest
 
+from graft.engine import suspicion
 from graft.engine.scheduler.concurrency_keys import KeyIndex
 from graft.sim.engine.apps.backlog import draw_backlog
+from graft.sim.engine.apps.recoveries import RecoveryWorld
 from graft.sim.engine.apps.replicas import check_replicas
 from graft.sim.engine.runner import run_trial
 from tests.engine.test_backlog import KEYED, Shop
@@ -20,7 +22,14 @@ def test_shelving_changes_no_outcome(seeds):
         result = run_trial(draw_backlog(seed))
         assert not result.rule, f"python -m graft.sim --engine --backlog --shrink {seed}\n{result.text}"
         fired += result.fired
-    assert fired.keys() >= {"shelved_slot", "shelved_key", "shelved_message"}
+    assert fired.keys() >= {"shelved_slot", "shelved_key", "shelved_message", "left_on_disk"}
+
+
+@pytest.mark.slow
+def test_the_oracle_notices_a_run_that_wakes_without_suspicion(monkeypatch):
+    monkeypatch.setattr(RecoveryWorld, "_check_readers", lambda self: None)
+    monkeypatch.setattr(suspicion, "catch_up", lambda s, run: None)
+    assert "may repeat without a review" in run_trial(draw_backlog(6)).text
 
 
 def test_the_replicas_notice_an_index_that_misses_shelved_runs(monkeypatch):

@@ -8,7 +8,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable
 from typing import Final
 
-from attrs import Factory, frozen
+from attrs import Factory, evolve, frozen
 from msgspec.structs import replace
 
 from graft.engine import Applied, Engine, Happened, StartAttempt, items, records
@@ -18,8 +18,9 @@ from graft.ids import StepKey
 from graft.sim.engine import regions
 from graft.sim.engine.apps import faults as app_faults
 from graft.sim.engine.apps import streams
-from graft.sim.engine.apps.backlog import BacklogWorld
+from graft.sim.engine.apps.backlog import RECOVER, BacklogWorld
 from graft.sim.engine.apps.reclaims import ReclaimWorld
+from graft.sim.engine.apps.recoveries import RecoveryWorld
 from graft.sim.engine.apps.replicas import check_replicas
 from graft.sim.engine.apps.world import AppWorld, vacancy_ms
 from graft.sim.engine.harness import load, load_and_apply, store
@@ -131,6 +132,8 @@ class TrialResult:
 
 
 def _make_world(trial: Trial) -> EngineWorld:
+    if any(fault.kind == RECOVER for fault in trial.faults):
+        return RecoveryWorld(trial)
     if trial.has_backlog:
         return BacklogWorld(trial)
     if trial.has_reclaims:
@@ -151,7 +154,8 @@ def run_trial(trial: Trial) -> TrialResult:
             run_world(world)
             check_replay(world)
             if trial.has_backlog:
-                in_memory = AppWorld(trial)
+                faults = tuple(fault for fault in trial.faults if fault.kind != RECOVER)
+                in_memory = AppWorld(evolve(trial, faults=faults))
                 in_memory.check = False
                 run_world(in_memory)
                 check_replicas(in_memory.log, trial.seed)
@@ -177,6 +181,8 @@ def _start(world: EngineWorld) -> None:
         injector: Callable[..., None] = inject
         if fault.kind in streams.INJECTORS:
             injector = streams.inject
+        elif fault.kind == RECOVER:
+            injector = RecoveryWorld.recover
         elif trial.is_app:
             injector = app_faults.inject
         elif fault.kind in regions.INJECTORS:

@@ -18,14 +18,19 @@ from graft.sim.faults import Fault
 from graft.sim.rng import stream
 
 MAX_BURST: Final = 6
+RECOVER: Final = "recover"
+"""The fault of `graft.sim.engine.apps.recoveries`."""
 
 
 def draw_backlog(seed: int) -> Trial:
-    """Draw a seed's trial of an app, and add a burst of starts."""
+    """Draw a seed's trial of an app, and add a burst of starts. Half of the trials also have recoveries."""
     trial = draw_app(seed)
     rng = stream(seed, "burst")
     starts = [Fault("start_run", rng.below(100) * MS, seed=rng.u64() >> 32) for _ in range(rng.between(2, MAX_BURST))]
-    faults = sorted((*trial.faults, *starts), key=lambda fault: fault.delay_us)
+    rng = stream(seed, "recoveries")
+    count = rng.choice((0, 0, 1, 2))
+    recoveries = [Fault(RECOVER, rng.below(rng.choice((200, 1500))) * MS, seed=rng.u64() >> 32) for _ in range(count)]
+    faults = sorted((*trial.faults, *starts, *recoveries), key=lambda fault: fault.delay_us)
     return evolve(trial, faults=tuple(faults), has_backlog=True)
 
 
