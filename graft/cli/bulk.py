@@ -104,9 +104,9 @@ def _print_json(action: BulkAction, result: RunResult) -> None:
 
 
 def _print_preview(selection: RunSelection) -> None:
-    columns = ("FLOW", "STATUS", "RUNS", "ERROR")
-    if not any(error_type for _, _, error_type in selection.counts):
-        columns = columns[:-1]
+    columns = ["FLOW", "STATUS", "RUNS"]
+    if any(error_type for _, _, error_type in selection.counts):
+        columns.append("ERROR")
     rows = [
         [(text, "") for text in (flow, status, str(count), error_type)[: len(columns)]]
         for (flow, status, error_type), count in sorted(selection.counts.items())

@@ -29,7 +29,7 @@ from graft.statuses import FINAL, INTERRUPTED
 
 if TYPE_CHECKING:
     from graft.api.access import AuditPage, TokenView
-    from graft.api.deployments import AppView, DeploymentSummary, DeploymentView, ScheduleView
+    from graft.api.deployments import AppView, DeploymentSummary, DeploymentView, ScheduleView, WorkerView
     from graft.api.inspection import Inspection, ReplayOutline, TrialInput
     from graft.api.membership import MemberView
     from graft.api.resources import CachedView, NamedQueueView, QueueView, ResourceView
@@ -266,6 +266,10 @@ class StateReader(ABC):
 
     async def queues(self) -> Sequence[QueueView]:
         return self._local(self._history.queues(self._now(), self.namespace))
+
+    @abstractmethod
+    async def workers(self) -> Sequence[WorkerView]:
+        """List the connected workers of the apps."""
 
     async def named_queues(self) -> Sequence[NamedQueueView]:
         queues = self._local(self._history.named_queues(self.namespace))

@@ -791,7 +791,7 @@ class Runs(RunReader):
                 )
             self._check_is_not_awaited(run)
         for batch in batches:
-            await self._host.submitter.request(removal_command(batch, **self._host.stamp()))
+            await self._host.submitter.request(removal_command(batch, is_early=False, **self._host.stamp()))
             for run in batch:
                 self._check_is_not_awaited(run)
                 self._raise_if_rejected("it was reopened in the meantime", run, self._view.run(run.no) is None)

@@ -15,7 +15,6 @@ from functools import lru_cache
 from typing import Final
 
 import trio
-from msgspec.structs import replace
 
 from graft.engine.commands import RemoveRuns
 from graft.engine.driver.host import Host
@@ -53,9 +52,9 @@ def removal_batches(view: StateView, runs: Sequence[Run]) -> list[Sequence[Run]]
     ]
 
 
-def removal_command(runs: Sequence[Run], **stamp: int) -> RemoveRuns:
+def removal_command(runs: Sequence[Run], *, is_early: bool = False, **stamp: int) -> RemoveRuns:
     """Build a command that removes the runs unless they have since been reopened."""
-    return RemoveRuns(tuple((run.no, run.generation) for run in runs), **stamp)
+    return RemoveRuns(tuple((run.no, run.generation) for run in runs), is_early, **stamp)
 
 
 class Pruner(MemberObserver):
@@ -177,7 +176,7 @@ class Pruner(MemberObserver):
         runs = [run for run in runs if not (run.notices or host.engine.state.is_awaited(run.no))]
         numbers = set[int]()
         for batch in removal_batches(host.view, runs):
-            command = replace(removal_command(batch, **host.stamp()), is_early=is_early and not batch[0].caller)
+            command = removal_command(batch, is_early=is_early and not batch[0].caller, **host.stamp())
             numbers.update((await host.propose(command)).result)
         removed = [run for run in runs if run.no in numbers]
         self._retained -= len(numbers)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from functools import cache, partial
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
@@ -292,10 +292,12 @@ def _retry_matching(
             "and --waiting selects unfinished ones"
         )
     with TemporaryDirectory(prefix="graft-") as scratch:
+        files: dict[Service, VersionFiles] = {}  # A new connection is a new service.
 
-        @cache
         def find_stale(service: Service) -> FindStale:
-            return VersionFiles(service, Path(scratch), may_import=True, policy=policy).find_stale
+            if service not in files:
+                files[service] = VersionFiles(service, Path(scratch), may_import=True, policy=policy)
+            return files[service].find_stale
 
         action = retry_action(
             reason,
