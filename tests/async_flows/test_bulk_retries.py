@@ -151,7 +151,8 @@ async def test_an_awaited_child_is_retried_by_its_parent(local):
     assert await outcomes(service, only_child) == {"awaited": "left_to_starter"}
     selection = await select_runs(service, retry(), RunQuery())
     assert await outcomes(service, selection) == {"r": "done", "awaited": "left_to_starter", "detached": "done"}
-    for run_id in selection.runs:
+    # The child stays failed until its parent awaits it again, so the parent must be waited for first.
+    for run_id in ("r", "awaited", "detached"):
         await local.result(run_id)
     assert sorted(probe.calls) == ["awaited"] * 2 + ["detached"] * 2
 
