@@ -33,6 +33,7 @@ from graft.use_cases.bulk_operations import (
     select_runs,
 )
 from graft.use_cases.interrupts import Interrupts
+from graft.use_cases.unknown_filters import describe_unknown_filters
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader, Service
@@ -60,11 +61,17 @@ def act_on_matching(
     """
     query = selector.filters.query(hooks=selector.hooks, live=False)
 
-    async def select(reader: RunReader) -> RunSelection:
+    async def select(reader: RunReader) -> tuple[RunSelection, list[str]]:
         blocked = blocked_runs_filter(waiting_reasons(await reader.inbox())) if selector.waiting else None
-        return await select_runs(reader, action, evolve(query, where=combine_filters(blocked, query.where)))
+        selection = await select_runs(reader, action, evolve(query, where=combine_filters(blocked, query.where)))
+        if selection.runs:
+            return selection, []
+        filters = selector.filters
+        return selection, await describe_unknown_filters(reader, query.name, filters.queue, filters.error_type)
 
-    selection = read_or_stale(location, select, stale=False, quiet=True)
+    selection, unknown_filters = read_or_stale(location, select, stale=False, quiet=True)
+    for text in unknown_filters:
+        note(text)
     if not selection.runs:
         note(if_empty or f"no runs to {action.verb}")
         return exit_codes.SUCCEEDED
@@ -114,13 +121,22 @@ def _print_preview(selection: RunSelection) -> None:
     print_table(columns, rows, shrink_column=0)
     times = [run.started_at for run in selection.runs.values()]
     out(f"started from {timestamp(min(times))} to {timestamp(max(times))}: {join_names(list(selection.runs))}")
+    action = selection.action
+    if action.consequence:
+        out(f"once they are {action.participle}, {action.consequence}")
+    if action.preview_note:
+        out(action.preview_note)
     flush()
 
 
 def _confirm(selection: RunSelection) -> bool:
     if not (is_terminal(sys.stdin) and is_terminal(sys.stderr)):
         return False
-    note(f"{selection.action.verb.capitalize()} {counted(len(selection.runs), 'run')}? [y/N] ", end="")
+    action = selection.action
+    question = f"{action.verb.capitalize()} {counted(len(selection.runs), 'run')}"
+    if action.consequence:
+        question += f", so that {action.consequence}"
+    note(f"{question}? [y/N] ", end="")
     return sys.stdin.readline().strip().lower() in ("y", "yes")
 
 
@@ -166,7 +182,9 @@ def _apply(selection: RunSelection, location: Location, *, as_json: bool, is_dir
             raise
         finally:
             if not is_direct or counts[SKIPPED]:
-                note(_describe_counts(selection, counts, list(starters)))
+                note(_describe_counts(selection, counts, list(starters), is_minimum=operation.may_have_done_more))
+            if counts[REFUSED] and action.refusal_note:
+                note(action.refusal_note)
         code = exit_codes.SUCCEEDED
         if not service.is_remote:
             interrupts.note = f"`graft resume RUN{location.flags}` continues each of the unfinished runs"
@@ -191,8 +209,13 @@ def _report_local_runs(runs: Sequence[RunSummary], flags: str) -> int:
     return exit_codes.WAITING if blocked else exit_codes.SUCCEEDED
 
 
-def _describe_counts(selection: RunSelection, counts: Counter[str], starters: list[str]) -> str:
-    parts = [f"{selection.action.participle} {counts[DONE]} of {counted(len(selection.runs), 'run')}"]
+def _describe_counts(selection: RunSelection, counts: Counter[str], starters: list[str], *, is_minimum: bool) -> str:
+    action = selection.action
+    done = f"at least {counts[DONE]}" if is_minimum else str(counts[DONE])
+    summary = f"{action.participle} {done} of {counted(len(selection.runs), 'run')}"
+    if counts[DONE] and action.consequence:
+        summary += f", so {action.consequence}"
+    parts = [summary]
     if counts[SKIPPED]:
         parts.append(f"{counts[SKIPPED]} had changed or no longer matched")
     if counts[REFUSED]:

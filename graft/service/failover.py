@@ -13,6 +13,7 @@ from graft.engine.failover import paused_names
 from graft.formatting import counted
 from graft.namespaces import namespace_of
 from graft.service.queries.history import RunReader
+from graft.service.queries.named_queues import paused_queue_names
 
 MAX_COUNTED: Final = 5000  # inbox items, since a whole backlog may need a review
 DECISIONS: Final = {"paused": "paused run", "doubt": "uncertain step"}  # by `InboxItem.kind`
@@ -39,3 +40,5 @@ def _remaining(host: Host) -> Iterator[str]:
     for namespace, by_noun in sorted(counts.items()):
         remaining = ", ".join(counted(count, noun) for noun, count in sorted(by_noun.items()))
         yield f"still waiting in {namespace}: {prefix}{remaining}; see `graft inbox --namespace {namespace}`"
+    if queues := paused_queue_names(host.engine.state):
+        yield f"queues that stay paused until `graft queue resume NAME`: {', '.join(queues)}; see `graft queue ls`"

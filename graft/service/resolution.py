@@ -14,6 +14,7 @@ from graft.plan.types import problems, read_json, render_type
 DID: Final = "did"
 DID_NOT: Final = "did_not"
 ANSWERS: Final = (DID, DID_NOT)
+ADD_RESULT_HINT: Final = "add --result JSON"
 REMAINING_STEPS: Final = "*"  # as a path: the steps that are uncertain, or would be, only because of a forced failover
 
 

@@ -21,6 +21,7 @@ from graft.plan import Node
 from graft.plan.actions import PythonAction
 from graft.plan.apps import NO_WORKER
 from graft.plan.calls import is_function
+from graft.service.resolution import ADD_RESULT_HINT
 
 CONVERTER: Final = "graft.worker.python.resolutions:convert_resolution"
 TIMEOUT_MS: Final = 120_000  # The worker may have to import the task first.
@@ -70,7 +71,7 @@ async def convert_result(host: Host, step: Step, node: Node, value: bytes | None
             conversion = Conversion(warning=error.message)
 
     if conversion.problem and value is None:
-        raise UsageError(f"the step returns `{conversion.returns}`, so a result is required", hint="add --result JSON")
+        raise UsageError(f"the step returns `{conversion.returns}`, so a result is required", hint=ADD_RESULT_HINT)
     if conversion.problem:
         hint = f"the step returns `{conversion.returns}`"
         raise UsageError(f"the result does not match the return type: {conversion.problem}", hint=hint)

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from shlex import quote
 from typing import TYPE_CHECKING, Final
 
 from graft.api.operations import Cancel, Dismiss, Pause, Resolve, Resume, Retry, Unpause
 from graft.api.run_query import FAILING, IS_PAUSED, IS_SUSPECT, comparison
 from graft.engine.suspects import MAY_BE_UNDONE
-from graft.errors import RunConflict, UnknownRun
-from graft.service.resolution import DID, DID_NOT, REMAINING_STEPS
+from graft.errors import RunConflict, UnknownRun, UsageError
+from graft.service.resolution import ADD_RESULT_HINT, DID, DID_NOT, REMAINING_STEPS
 from graft.statuses import BAD, FINAL, MANUAL
 from graft.use_cases.analysis.retry_preview import check_retry, read_for_retry, read_retry_effect
 from graft.use_cases.analysis.stale_steps import retry_warnings
@@ -116,22 +117,43 @@ def dismiss_action(reason: str, *, live: bool) -> BulkAction:
     )
 
 
-def resolve_action(reason: str, *, had_effect: bool) -> BulkAction:
+def resolve_action(reason: str, *, had_effect: bool, flags: str = "") -> BulkAction:
     """Return the action that resolves the steps of suspect runs that are not known to have started."""
 
     async def accepts(reader: RunReader, run: RunSummary) -> bool:
         return run.status not in FINAL
 
     async def apply(service: Service, run: RunSummary) -> RunResult:
-        if had_effect and not (await service.get(run.run_id, brief=True)).plan.root.is_task:
-            # A repeat of the command would give the same answer for the flow's next step, which nobody has checked.
-            message = f"run {run.run_id} is a flow, so --did must name the step that took effect"
-            raise RunConflict(message, hint=f"use `graft resolve {run.run_id} STEP --did`")
-        if run.is_interrupted and run.paused != MANUAL:
-            await service.submit(Resume(run.run_id))
-        await service.submit(Resolve(run.run_id, REMAINING_STEPS, DID if had_effect else DID_NOT, reason=reason))
+        await (confirm(service, run) if had_effect else submit(service, run, DID_NOT))
         return RunResult(run.run_id, DONE)
 
+    async def confirm(service: Service, run: RunSummary) -> None:
+        root = (await service.get(run.run_id, brief=True)).plan.root
+        command = f"graft resolve {quote(run.run_id)}"
+        if not root.is_task:
+            # A repeat of the command would give the same answer for the flow's next step, which nobody has checked.
+            message = f"run {run.run_id} is a flow, so --did must name the step that took effect"
+            raise RunConflict(message, hint=f"use `{command} STEP --did{flags}`")
+        try:
+            await submit(service, run, DID)
+        except UsageError as error:
+            if error.hint != ADD_RESULT_HINT:
+                raise
+            hint = f"use `{command} {quote(root.nodes[0].name)} --did --result JSON{flags}`"
+            raise UsageError(error.message, hint=hint) from error
+
+    async def submit(service: Service, run: RunSummary, answer: str) -> None:
+        if run.is_interrupted and run.paused != MANUAL:
+            await service.submit(Resume(run.run_id))
+        await service.submit(Resolve(run.run_id, REMAINING_STEPS, answer, reason=reason))
+
+    consequence = "their steps will run"
+    preview_note = ""
+    refusal_note = "the refused runs stay suspect"
+    if had_effect:
+        consequence = "their steps will count as succeeded without running"
+        preview_note = "flows, and tasks that must return a value, will be refused: resolve those one at a time"
+        refusal_note += ", so a later `graft resolve --all --did-not` would run their steps; resolve each of them first"
     return BulkAction(
         verb="resolve",
         progressive="resolving",
@@ -140,6 +162,9 @@ def resolve_action(reason: str, *, had_effect: bool) -> BulkAction:
         accepts=accepts,
         condition=IS_SUSPECT,
         continues_runs=True,
+        consequence=consequence,
+        preview_note=preview_note,
+        refusal_note=refusal_note,
     )
 
 

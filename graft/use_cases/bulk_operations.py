@@ -66,6 +66,9 @@ class BulkAction:
             end as a failure, and might replace it. False reverses both orders, so that runs keep their turns.
         continues_runs: True if the runs have steps to execute afterwards.
         needs_process: True if it is useless unless another process is running the runs.
+        consequence: What it means for the runs, if the verb leaves that open.
+        preview_note: A remark on the runs in a preview that it may refuse.
+        refusal_note: What becomes of the runs that it has refused.
     """
 
     verb: str
@@ -79,6 +82,9 @@ class BulkAction:
     winds_down: bool = False
     continues_runs: bool = False
     needs_process: bool = False
+    consequence: str = ""
+    preview_note: str = ""
+    refusal_note: str = ""
 
 
 class SelectedRun(NamedTuple):
@@ -162,6 +168,13 @@ class BulkOperation:
         self._local_runs: list[str] = []
         self._has_acted = False
         self._rest_seconds = 0.0
+        # The runs whose request got no response, because of an interruption or a lost connection.
+        self._unconfirmed: set[str] = set()
+
+    @property
+    def may_have_done_more(self) -> bool:
+        """True if it may have acted on runs that it has not reported as done."""
+        return bool(self._unconfirmed)
 
     async def apply(self, service: Service, report: Callable[[RunResult], None], *, was_stopped: bool = False) -> None:
         """Act on the runs, and report each once. Raises only errors that would repeat for every run.
@@ -253,7 +266,11 @@ class BulkOperation:
                     self._has_acted = True
                     if result.outcome == DONE and not run.app:
                         self._local_runs.append(run.run_id)
+                    if result.outcome == DONE:
+                        self._unconfirmed.discard(run.run_id)
                     settle(result)
+                elif run.run_id not in denials:
+                    self._unconfirmed.add(run.run_id)
         if errors:
             # The caller reconnects after `Unreachable`, which it would not recognize in a group.
             raise errors[0]

@@ -78,6 +78,10 @@ def sync(n: int):
 def charge(n: int):
     with open("ledger", "a") as ledger:
         ledger.write(f"{n}\\n")
+
+@app.task(effect="once", queue="billing")
+def invoice() -> int:
+    return 1
 """
 
 
@@ -97,6 +101,10 @@ def test_one_command_retries_the_failed_tasks_and_others_pause_the_waiting_ones(
     project.worker("shop:app", "--queue", "crm")
     project.python("import shop\nfor n in range(3): shop.sync.enqueue(n), shop.charge.enqueue(n)")
     until_sync(lambda: statuses(project, "--queue", "crm") == ["failed"] * 3)
+    assert len(statuses(project, "--queue", "crm", "--queue", "payments")) == 6
+    misspelled = succeed(project, "retry --queue cmr --error-type KeyError --yes")
+    assert "`cmr`; did you mean `crm`?" in misspelled
+    assert "`KeyError`; did you mean `python.KeyError`?" in misspelled
     project.write("fixed", "")
     assert "retried 3 of 3 runs" in succeed(project, "retry --flow sync --error-type python.KeyError --yes")
     until_sync(lambda: statuses(project, "--queue", "crm") == ["succeeded"] * 3)
@@ -120,9 +128,34 @@ def test_one_command_resolves_the_tasks_that_were_queued_at_a_restore(project):
     project.worker("shop:app")
     until_sync(lambda: statuses(project, "--waiting") == ["waiting"] * 3)
 
-    assert "nothing was resolved" in succeed(project, "resolve --flow charge --did-not")
-    assert "resolved 1 of 1 run" in succeed(project, "resolve --where params.n==0 --did --yes")
-    assert "resolved 2 of 2 runs" in succeed(project, "resolve --flow charge --did-not --yes")
+    preview = succeed(project, "resolve --flow charge --did-not")
+    assert "nothing was resolved" in preview
+    assert "their steps will run" in preview
+    confirmed = succeed(project, "resolve --where params.n==0 --did --yes")
+    assert "resolved 1 of 1 run, so their steps will count as succeeded without running" in confirmed
+    assert "resolved 2 of 2 runs, so their steps will run" in succeed(project, "resolve --flow charge --did-not --yes")
     until_sync(lambda: statuses(project) == ["succeeded"] * 3)
     assert sorted(project.read("ledger").split()) == ["1", "2"]
     assert "no suspect runs" in succeed(project, "resolve --all --did-not --yes")
+
+
+@pytest.mark.slow
+def test_a_review_names_the_paused_queues_and_the_command_for_a_task_that_needs_a_result(project):
+    project.write("shop.py", SHOP)
+    project.worker("shop:app", "--queue", "crm")
+    project.python("import shop\nshop.invoice.enqueue()")
+    succeed(project, "queue pause crm")
+    succeed(project, "backup all.backup")
+    project.close()
+    project.data.rename(project.directory / "old")
+    assert "resumed since: crm of shop in default" in succeed(project, "restore all.backup .graft")
+    assert "crm" in succeed(project, "queue ls")
+    project.worker("shop:app")
+    assert "crm of shop in default; see `graft queue ls`" in succeed(project, "failover --resume")
+    until_sync(lambda: statuses(project, "--waiting") == ["waiting"])
+
+    code, _, err = project.graft("resolve", "--queue", "billing", "--did", "--yes")
+    assert code == 1
+    assert "stay suspect, so a later `graft resolve --all --did-not` would run" in err
+    succeed(project, err.partition("use `graft ")[2].partition("`")[0].replace("JSON", "7"))
+    assert statuses(project) == ["succeeded"]

@@ -12,6 +12,7 @@ from attrs import asdict, fields_dict, frozen
 from graft.api.run_query import RunQuery
 from graft.cli.options.runs import Utf8String
 from graft.cli.options.times import parse_when
+from graft.cli.render.terminal import warn
 from graft.errors import UsageError
 from graft.platform.wall_clock import now_ms
 from graft.use_cases.analysis.run_filter import (
@@ -28,11 +29,11 @@ Callback = Callable[..., Any]
 
 @frozen
 class Filters:
-    """The filters of a command line, named after their options. Those that are not given are None."""
+    """The filters of a command line, named after their options. Those that are not given are None or empty."""
 
     flow: str | None = None
-    queue: str | None = None
-    error_type: str | None = None
+    queue: tuple[str, ...] = ()
+    error_type: tuple[str, ...] = ()
     where: str | None = None
     search: str | None = None
     since: str | None = None
@@ -40,9 +41,13 @@ class Filters:
     ended_before: str | None = None
 
     @property
-    def given(self) -> dict[str, str]:
+    def given(self) -> dict[str, Sequence[str]]:
         """The values by option."""
-        return {f"--{name.replace('_', '-')}": text for name, text in asdict(self).items() if text is not None}
+        given: dict[str, Sequence[str]] = {}
+        for name, value in asdict(self).items():
+            if values := (value,) if isinstance(value, str) else value:
+                given[f"--{name.replace('_', '-')}"] = values
+        return given
 
     def query(self, *, hooks: bool, live: bool) -> RunQuery:
         """Convert the filters to a query. Raises UsageError."""
@@ -89,31 +94,47 @@ def reject_bulk_options(options: Mapping[str, object]) -> None:
             raise UsageError(f"{option} applies only to runs that are selected with filters", hint="omit it")
 
 
+def _last_value(ctx: click.Context, param: click.Parameter, values: tuple[str, ...]) -> str | None:
+    if not values:
+        return None
+    dropped = [value for value in dict.fromkeys(values) if value != values[-1]]
+    if dropped and not ctx.resilient_parsing:
+        ignored = ", ".join(f"`{value}`" for value in dropped)
+        warn(f"{param.opts[0]} takes one value, so it uses `{values[-1]}` and ignores {ignored}")
+    return values[-1]
+
+
+def _single_filter(name: str, *, metavar: str, help: str) -> Callable[[Callback], Callback]:
+    """Add a filter that takes one value. If it is repeated, the last one counts, with a warning."""
+    return click.option(name, metavar=metavar, help=help, multiple=True, callback=_last_value)
+
+
 _FILTER_OPTIONS = (
-    click.option("--queue", metavar="QUEUE", help="Only tasks that were enqueued in QUEUE."),
+    click.option("--queue", multiple=True, metavar="QUEUE", help="Only tasks that were enqueued in QUEUE. Repeatable."),
     click.option(
         "--error-type",
+        multiple=True,
         type=Utf8String(),
         metavar="TYPE",
-        help="Only runs that failed with TYPE, such as python.KeyError.",
+        help="Only runs that failed with TYPE, such as python.KeyError. Repeatable.",
     ),
-    click.option(
+    _single_filter(
         "--where",
         metavar="EXPR",
         help="Only runs for which EXPR is true: \"status == 'waiting' and params.env == 'prod'\".",
     ),
-    click.option(
+    _single_filter(
         "--search",
         metavar="TEXT",
         help="Only runs whose id, flow name, parameters, labels or errors contain every word of TEXT.",
     ),
-    click.option(
+    _single_filter(
         "--since", metavar="WHEN", help="Only runs that started since a duration ago (12h) or a timestamp (2026-01-31)."
     ),
-    click.option("--until", metavar="WHEN", help="Only runs that started before WHEN."),
+    _single_filter("--until", metavar="WHEN", help="Only runs that started before WHEN."),
 )
 
-ended_before_option = click.option("--ended-before", metavar="WHEN", help="Only runs that finished before WHEN.")
+ended_before_option = _single_filter("--ended-before", metavar="WHEN", help="Only runs that finished before WHEN.")
 json_option = click.option("--json", "as_json", is_flag=True, help="With filters: print each run as a JSON line.")
 
 
@@ -124,7 +145,7 @@ def _with_options(command: Callback, options: Sequence[Callable[[Callback], Call
 
 
 def _pop_filters(values: dict[str, Any]) -> Filters:
-    return Filters(**{name: values.pop(name, None) for name in fields_dict(Filters)})
+    return Filters(**{name: values.pop(name) for name in fields_dict(Filters) if name in values})
 
 
 def filter_options(command: Callback) -> Callback:
@@ -141,7 +162,7 @@ def filter_options(command: Callback) -> Callback:
 def selector_options(subject: str) -> Callable[[Callback], Callback]:
     """Add the options that are passed as `selector`. `subject` describes a run that the command can select."""
     options = (
-        click.option("--flow", metavar="FLOW", help="Only runs of FLOW (a name or a file)."),
+        _single_filter("--flow", metavar="FLOW", help="Only runs of FLOW (a name or a file)."),
         *_FILTER_OPTIONS,
         click.option("--waiting", is_flag=True, help="Only unfinished runs that need attention."),
         click.option("--hooks", is_flag=True, help="Include hook runs."),
@@ -155,9 +176,9 @@ def selector_options(subject: str) -> Callable[[Callback], Callback]:
         @wraps(command)
         def callback(*, waiting: bool, hooks: bool, is_all: bool, yes: bool, **values: Any) -> Any:
             filters = _pop_filters(values)
-            for option, text in filters.given.items():
+            for option, texts in filters.given.items():
                 # An unset shell variable must not widen the selection.
-                if not text.strip():
+                if not all(text.strip() for text in texts):
                     raise UsageError(f"{option} is empty", hint="give it a value, or omit it")
             if waiting and filters.ended_before:
                 raise UsageError("--waiting selects unfinished runs, so it excludes --ended-before")

@@ -14,6 +14,7 @@ from graft.engine.failover import paused_names
 from graft.engine.state import State
 from graft.engine.suspects import MAY_BE_UNDONE, is_suspect
 from graft.errors import UsageError
+from graft.service.queries.named_queues import paused_queue_names
 from graft.service.queries.queues import count_unfinished
 
 Progress = Callable[[str], None]
@@ -42,6 +43,7 @@ class Protection:
     Attributes:
         async_runs: The runs that will pause for a choice of idempotency keys if they get a message.
         delayed_runs: The unfinished runs that are not suspect, because their delay ends after the old cluster stopped.
+        paused_queues: The queues that were paused already. Their resumption may be among the lost writes.
     """
 
     live_runs: int
@@ -50,6 +52,7 @@ class Protection:
     paused_triggers: int
     async_runs: int = 0
     delayed_runs: int = 0
+    paused_queues: tuple[str, ...] = ()
 
     @classmethod
     def of(cls, state: State, view: StateView, progress: Progress) -> Protection:
@@ -66,4 +69,5 @@ class Protection:
             async_runs += run.key_choice is not None
             delayed_runs += bool(run.due_wall) and not is_suspect(state, run)
         schedules, triggers = paused_names(state)
-        return cls(total, paused_runs, len(schedules), len(triggers), async_runs, delayed_runs)
+        queues = paused_queue_names(state)
+        return cls(total, paused_runs, len(schedules), len(triggers), async_runs, delayed_runs, queues)

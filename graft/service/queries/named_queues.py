@@ -11,7 +11,7 @@ from graft.engine.backlog import rows
 from graft.engine.driver.state.view import StateView
 from graft.engine.records import Lane
 from graft.engine.state import State
-from graft.namespaces import belongs_to
+from graft.namespaces import belongs_to, namespace_of, unqualified
 from graft.plan.apps import release_key, split_slot_kind
 from graft.plan.named_queues import DEFAULT_QUEUE, AppQueue, queue_key, split_group_kind
 
@@ -52,6 +52,12 @@ def named_queue_views(engine: Engine, view: StateView, namespace: str | None = N
             )
         )
     return views
+
+
+def paused_queue_names(state: State) -> tuple[str, ...]:
+    """Name the paused queues of all namespaces, for the review after a recovery."""
+    pauses = state.queue_pauses.values()
+    return tuple(sorted(f"{pause.queue} of {unqualified(pause.app)} in {namespace_of(pause.app)}" for pause in pauses))
 
 
 def _earliest_waits(state: State, lane: Lane) -> Iterator[int]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 from graft.api.run_query import FIELDS, comparison
@@ -50,16 +50,24 @@ def ended_before_filter(timestamp: int | None) -> Any:
     return ("and", comparison("ended_at", "!=", ""), comparison("ended_at", "<", iso(timestamp) or ""))
 
 
-def queue_and_error_filter(queue: str | None, error_type: str | None) -> Any:
-    """Return a filter for the tasks of a queue and the runs with a type of error. Raises UsageError."""
-    in_queue = None
-    if queue is not None:
+def queue_and_error_filter(queues: Sequence[str], error_types: Sequence[str]) -> Any:
+    """Return a filter for the runs in any of the queues that have any of the types of error. Raises UsageError."""
+    for queue in queues:
         check_queue(queue)
-        in_queue = comparison("queue", "==", queue)
-    if error_type is None:
-        return in_queue
-    has_error = ("compare", ("attr", ("var", "error"), "type"), (("==", ("const", error_type)),))
+    in_queue = _any_of(("var", "queue"), queues)
+    has_error = _any_of(("attr", ("var", "error"), "type"), error_types)
     return combine_filters(in_queue, has_error)
+
+
+def _any_of(field: Any, values: Sequence[str]) -> Any:
+    """Return a filter for a field that has one of the values, or None if there are none."""
+    constants = [("const", value) for value in values]
+    if not constants:
+        return None
+    if len(constants) == 1:
+        # Only an equality can use the search index.
+        return ("compare", field, (("==", constants[0]),))
+    return ("compare", field, (("in", ("list", *constants)),))
 
 
 def parse_filter(text: str) -> Any:

@@ -91,7 +91,9 @@ class RunFilters:
     def query(self) -> RunQuery:
         """Convert the filters to a query. Raises UsageError."""
         condition = time_range_filter(self.since, self.until)
-        condition = combine_filters(condition, queue_and_error_filter(self.queue, self.error_type))
+        queues = () if self.queue is None else (self.queue,)
+        error_types = () if self.error_type is None else (self.error_type,)
+        condition = combine_filters(condition, queue_and_error_filter(queues, error_types))
         if self.where.strip():
             condition = combine_filters(condition, parse_filter(self.where))
         if self.status is not None:

@@ -1,9 +1,13 @@
 """`graft retry`, `graft dismiss` and `graft resolve` with filters, on a data directory without a server."""
 
 import json
+import signal
 from pathlib import Path
 
 import pytest
+import trio
+
+from graft.use_cases.bulk_operations import BulkOperation
 
 FLOW = """
 graft = 1
@@ -34,6 +38,39 @@ def test_the_command_runs_the_retries_and_its_hint_spares_those_that_fail_again(
     assert "dismissed 1 of 1 run" in graft("dismiss", "--all", "--yes").err
 
 
+def test_repeated_filters_match_any_value_or_warn_and_unknown_values_are_named(graft, write):
+    write("job.toml", FLOW)
+    write("other.toml", 'graft = 1\nname = "other"\nnodes.a = { run = "exit 7" }')
+    graft("run", "job.toml", "--n", "0")
+    graft("run", "other.toml")
+    assert "to retry 2 runs" in graft("retry", "--error-type", "exit.1", "--error-type", "exit.7").err
+    repeated = graft("retry", "--flow", "job", "--flow", "other")
+    assert "--flow takes one value, so it uses `other` and ignores `job`" in repeated.err
+    assert "to retry 1 run" in repeated.err
+    assert "--queue is empty" in graft("retry", "--queue", "", "--queue", "mail").err
+
+    misspelled = graft("retry", "--flow", "jbo", "--yes")
+    assert misspelled.code == 0
+    assert "no run has the flow `jbo`; did you mean `job`?" in misspelled.err
+    assert "no app has the queue `mail`\n" in graft("retry", "--queue", "mail").err
+    assert "the error type `exit.2`\n" in graft("retry", "--error-type", "exit.2").err
+    assert graft("retry", "--flow", "job", "--error-type", "exit.7").err.startswith("no failing runs")
+
+
+def test_the_count_after_an_interruption_is_a_minimum(graft, write, monkeypatch):
+    write("job.toml", FLOW)
+    graft("run", "job.toml", "--n", "0")
+    apply_to = BulkOperation._apply_to
+
+    async def interrupt(self, service, run):
+        await apply_to(self, service, run)
+        signal.raise_signal(signal.SIGINT)
+        await trio.sleep_forever()
+
+    monkeypatch.setattr(BulkOperation, "_apply_to", interrupt)
+    assert "dismissed at least 0 of 1 run" in graft("dismiss", "--all", "--yes").err
+
+
 @pytest.mark.parametrize(
     ("command", "message"),
     [
@@ -43,6 +80,9 @@ def test_the_command_runs_the_retries_and_its_hint_spares_those_that_fail_again(
         ("retry --waiting --ended-before 1h", "excludes --ended-before"),
         ("resolve --all --did --result 1", "--result applies to a single run"),
         ("resolve --all", "whether the step took effect"),
+        ("resolve --all --did --did-not", "mutually exclusive"),
+        ("resolve r a --did-not --did", "mutually exclusive"),
+        ("queue unpause mail", "did you mean `graft queue resume`?"),
         ("pause r --json", "--json applies only"),
     ],
 )

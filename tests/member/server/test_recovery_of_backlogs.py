@@ -132,6 +132,10 @@ def test_a_restored_backlog_is_listed_before_any_run_wakes(graft, tmp_path, monk
         *[(f"order{n}", "paused") for n in range(2)],
         *[(f"queued{n}", "doubt") for n in range(3)],
     ]
+    entries, _, hint = graft("inbox", "--data", "new").out.partition("5 runs await the review")
+    assert entries.count("\n  it may have started before the restore or forced failover\n") == 3
+    assert "graft unpause --reviewed --data new" in hint
+    assert "graft resolve --all --did-not --data new" in hint
     assert len(records("runs", "--where", "suspect")) == 5
     assert len(records("runs", "--live", "--where", "paused != ''")) == 2
     assert "may have started before the restore" in graft("show", "queued0", "--data", "new").out

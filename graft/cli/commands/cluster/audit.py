@@ -38,7 +38,7 @@ def command() -> None:
 
 @command.command("ls")
 @click.option("--user", metavar="NAME", help="Only entries with this identity.")
-@click.option("--target", metavar="NAME", help="Only entries about this run, flow, schedule or member.")
+@click.option("--target", metavar="NAME", help="Only entries about this run, flow, schedule, queue or member.")
 @click.option("--outcome", type=click.Choice(OUTCOMES), help="Only entries with this outcome.")
 @click.option("--chain", type=click.Choice(CHAINS), help="Only entries of this chain. Starts are in `traffic`.")
 @click.option("-n", "--limit", type=click.IntRange(1), default=50, show_default=True, help="How many entries to list.")

@@ -179,7 +179,7 @@ def _print_restored(restored: RestoreResult, directory: str) -> None:
         print_protection(restored.protection, flags)
 
 
-def protection_fields(protection: Protection | None) -> dict[str, int]:
+def protection_fields(protection: Protection | None) -> dict[str, object]:
     return {"protected": protection is not None} | ({} if protection is None else attrs.asdict(protection))
 
 
@@ -201,6 +201,9 @@ def print_protection(protection: Protection, flags: str) -> None:
         schedules = counted(protection.paused_schedules, "schedule")
         triggers = counted(protection.paused_triggers, "trigger")
         note(f"  paused {schedules} and {triggers} until `graft failover --resume{flags}`")
+    if protection.paused_queues:
+        note(f"  paused queues, which may have been resumed since: {', '.join(protection.paused_queues)}")
+        note(f"  `graft queue ls{flags}` shows them, and `graft queue resume NAME{flags}` resumes one")
     note(f"  `graft inbox{flags}` lists what needs a decision; check every namespace")
 
 

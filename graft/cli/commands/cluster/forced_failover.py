@@ -119,6 +119,7 @@ def _force(settings: Settings, regions: tuple[str, ...], is_confirmed: bool, sto
     note("  start it with `graft serve`, and remove the old primary's addresses from clients")
     note(f"  run `graft failover {' '.join(regions)} --rejoin` on each other member once it is fenced")
     note("  in each namespace, review the paused runs and resolve the uncertain steps in `graft inbox`")
+    note("  check `graft queue ls`, since pauses and resumptions of queues may have been lost")
     note("  run `graft failover --resume`")
 
 

@@ -72,7 +72,7 @@ def pause(runs: tuple[str, ...], selector: Selector, reason: str, as_json: bool,
     from graft.cli.bulk import act_on_matching
     from graft.use_cases.bulk_actions import pause_action
 
-    if queue := selector.filters.queue:
+    for queue in selector.filters.queue:
         check_queue(queue)
         note(
             f"this pauses only existing tasks; to hold later ones too, use `graft queue pause {queue}{location.flags}`"
@@ -117,9 +117,10 @@ def unpause(
     if is_reviewed:
         selector = evolve(selector, hooks=True)
         if_empty = "no run is paused for review" if is_direct else "no matching run is paused for review"
-    elif queue := selector.filters.queue:
-        check_queue(queue)
-        note(f"this unpauses only single tasks; a paused queue needs `graft queue resume {queue}{location.flags}`")
+    else:
+        for queue in selector.filters.queue:
+            check_queue(queue)
+            note(f"this unpauses only single tasks; a paused queue needs `graft queue resume {queue}{location.flags}`")
     action = unpause_action(reason, reviewed=is_reviewed)
     return act_on_matching(action, selector, location, as_json=as_json, is_direct=is_direct, if_empty=if_empty)
 

@@ -335,7 +335,8 @@ def _warn_of_kept(retry: PreparedRetry, changes: Sequence[FileChange], flags: st
 @click.command("resolve")
 @run_argument(required=False)
 @click.argument("step_name", metavar="[STEP]", required=False, type=StepName())
-@click.option("--did/--did-not", "did", default=None, help="Whether the step took effect.")
+@click.option("--did", is_flag=True, help="The step took effect, so it counts as succeeded without running.")
+@click.option("--did-not", is_flag=True, help="The step did not take effect, so it runs.")
 @click.option("--result", metavar="JSON", help="With --did: the result to pass to dependent steps.")
 @click.option(
     "--remaining",
@@ -350,7 +351,8 @@ def _warn_of_kept(retry: PreparedRetry, changes: Sequence[FileChange], flags: st
 def resolve(
     run: str | None,
     step_name: str | None,
-    did: bool | None,
+    did: bool,
+    did_not: bool,
     result: str | None,
     remaining: bool,
     selector: Selector,
@@ -370,9 +372,12 @@ def resolve(
     If the inbox lists a finished step that may have taken effect, this records the answer for `graft retry` to follow.
 
     After a restore or a forced failover, select many suspect runs instead of RUN, as in `graft cancel`. That covers
-    only the steps that are not known to have started, and takes no --result. --did then applies only to enqueued tasks.
+    only the steps that are not known to have started, and takes no --result. --did then applies only to enqueued tasks
+    that need no result. The runs that it refuses stay suspect, so a later --did-not would run them.
     """
-    if did is None:
+    if did and did_not:
+        raise UsageError("--did and --did-not are mutually exclusive", hint="--did skips the step; --did-not runs it")
+    if not (did or did_not):
         raise UsageError("specify whether the step took effect", hint="--did or --did-not")
     if remaining and (did or result or step_name):
         raise UsageError("--remaining requires --did-not, and takes no STEP or --result")
@@ -381,7 +386,7 @@ def resolve(
         from graft.use_cases.bulk_actions import resolve_action
 
         _reject_single_run_options({"--result": result, "--no-wait": no_wait})
-        action = resolve_action(reason, had_effect=did)
+        action = resolve_action(reason, had_effect=did, flags=location.flags)
         if_empty = (
             f"no suspect runs to resolve; `graft inbox{location.flags}` lists steps that are known to have started"
         )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from shlex import quote
 from typing import TYPE_CHECKING
 
@@ -20,6 +20,7 @@ from graft.cli.render.styles import Span, print_lines
 from graft.cli.render.summary import parked_commands
 from graft.cli.render.terminal import note, out_json
 from graft.engine.driver.state.reasons import display_reason
+from graft.engine.suspects import MAY_BE_UNDONE, MAY_HAVE_RUN
 from graft.plan.app_problems import BLOCKED_SLOTS, REFUSED_ROWS
 from graft.plan.calls import KEY_CHOICES, NEEDS_KEYS
 from graft.plan.types import parse_type
@@ -54,6 +55,29 @@ def command(stale: bool, as_json: bool, location: Location) -> None:
     now = now_ms()
     for item in items:
         print_lines(lines(item, now, location))
+    print_lines(_review_lines(items, location))
+
+
+def _review_lines(items: Sequence[InboxItem], location: Location) -> Iterator[list[Span]]:
+    """Yield the commands that act on many runs, if several await the review after a recovery."""
+    paused = [item for item in items if item.kind == "paused"]
+    without_keys = {item.run_id for item in paused if display_reason(NEEDS_KEYS) in item.ask}
+    maybe_undone = {item.run_id for item in paused if display_reason(MAY_BE_UNDONE) in item.ask}
+    uncertain = {item.run_id for item in items if item.kind == "doubt" and item.ask.endswith(MAY_HAVE_RUN.title)}
+    count = len(without_keys | maybe_undone | uncertain)
+    if count < 2:
+        return
+    commands = {}
+    if without_keys:
+        commands["choose-keys old --all"] = "if the lost messages are being repeated in their order; or else `new`"
+    if maybe_undone:
+        commands["unpause --reviewed"] = "needs a server; first cancel the runs whose steps were undone"
+    if uncertain:
+        commands["resolve --flow FLOW --did"] = "tasks that took effect and need no result: they will not run"
+        commands["resolve --all --did-not"] = "last, if none of the others took effect: their steps will run"
+    yield [(f"{count} runs await the review after a recovery. To decide for many at once:", "bold")]
+    for text, purpose in commands.items():
+        yield [(f"  graft {text}{location.flags}", ""), (f"    {purpose}", "dim")]
 
 
 def lines(item: InboxItem, now: int, location: Location) -> Iterator[list[Span]]:

@@ -14,6 +14,7 @@ from graft.cli.options.stale import stale_option
 from graft.cli.read_session import read_or_stale
 from graft.cli.render.named_queues import named_queue_record, print_named_queues
 from graft.cli.render.terminal import note, out_json
+from graft.errors import UsageError
 from graft.use_cases.interrupts import Interrupts
 from graft.use_cases.location import Location
 
@@ -24,7 +25,18 @@ name_argument = click.argument("name", metavar="NAME")
 app_option = click.option("--app", default="", metavar="APP", help="The queue's app, if several have this queue.")
 
 
-@click.group("queue")
+class QueueGroup(click.Group):
+    """A group that answers `unpause` itself, because Click would suggest its opposite, `pause`."""
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        if args[0] == "unpause" and not ctx.resilient_parsing:
+            raise UsageError("unknown command `queue unpause`", hint="did you mean `graft queue resume`?")
+        return super().resolve_command(ctx, args)
+
+
+@click.group("queue", cls=QueueGroup)
 def command() -> None:
     """List, pause and resume the queues of apps.
 

@@ -32,6 +32,9 @@ DISPLAY_PHRASES: Final = {
     "another need was faster": "lost the race",
     "taken from an earlier run": "reused from an earlier run",
     "it may have happened: it never started": "its job never started",
+    "it may have happened: failover: the old primary may have started it": (
+        "it may have started before the restore or forced failover"
+    ),
     "it may have happened: ": "it may have had its effect: ",
     "its check says that it happened": "its check confirmed the effect",
     "its check says that it did not happen": "its check found no effect",
