@@ -16,10 +16,11 @@ from graft.usercode.importer import did_you_mean
 
 
 def load_app(target: str) -> App:
-    """Import the app `module:attribute` or `file.py:attribute` into this process. Raises UsageError."""
+    """Import the app `module:attribute` or `file.py:attribute`, with all that a worker loads. Raises UsageError."""
     app = load_object(target)
     if not isinstance(app, App):
         raise UsageError(f"{target} is not a `graft.App`", hint='name the variable in `app = graft.App("shop")`')
+    app.presence.load_modules()
     return app
 
 

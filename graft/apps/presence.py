@@ -3,12 +3,14 @@
 As in the library, the code is written once, as coroutines that take a `Waiter`.
 
 A test is an outer entry with a private location. If the code under test enters the app too, as a web framework's
-lifespan does, the test's worker is replaced by one on that code's event loop until it leaves.
+lifespan does, the test's worker is replaced by one on that code's event loop until it leaves. A test that only
+records its starts has no directory, engine or worker.
 """
 
 from __future__ import annotations
 
 import os
+import secrets
 import tempfile
 import threading
 from typing import TYPE_CHECKING, Final
@@ -19,6 +21,7 @@ from attrs import evolve
 from graft.apps.worker_thread import Declarations, Loop, WorkerThread, current_loop
 from graft.errors import UsageError
 from graft.namespaces import validate_namespace
+from graft.programs.start_up import import_urlconf
 from graft.sdk.apps import EnteredApp, entered_apps
 from graft.sdk.arguments import resolve_location
 from graft.sdk.calls import session_at
@@ -42,6 +45,7 @@ class Presence:
         self.parent: ParentLink | None = None  # set in each of its children
         self._app = app
         self._lock = threading.Lock()
+        self._loading_threads: set[int] = set()  # those in `load_modules`
         self._entry: EnteredApp | None = None  # set while the app is entered or under test
         self._worker: WorkerThread | None = None
         self._is_in_block = False  # inside `with app`, as opposed to only `with app.testing()`
@@ -81,10 +85,28 @@ class Presence:
             return self.location_override.data == DEFAULT_DATA_DIRECTORY
         return self._app.location_arguments.data is None and not os.environ.get("GRAFT_DATA")
 
+    def load_modules(self) -> None:
+        """Import what a worker needs besides the app's module. Raises UsageError.
+
+        These modules may declare tasks, which changes the release. So every way to become a worker calls this first.
+        """
+        # Discovery comes first, because an error in a module of tasks must be more than a warning.
+        _ = self._app.flows
+        self._loading_threads.add(threading.get_ident())
+        try:
+            import_urlconf()
+        finally:
+            self._loading_threads.discard(threading.get_ident())
+
+    def _ignores_entering(self) -> bool:
+        """Return whether the caller is a simulated lifespan, or a URLconf that enters the app for the web server."""
+        return bool(lifespans) or threading.get_ident() in self._loading_threads
+
     async def enter(self, waiter: Waiter) -> None:
         """Start a worker, and wait until its release is registered."""
-        if lifespans:
+        if self._ignores_entering():
             return
+        self.load_modules()
         with self._lock:
             if self._is_in_block:
                 hint = "enter it once per process, for example in the lifespan of the web application"
@@ -106,7 +128,7 @@ class Presence:
 
     async def leave(self, waiter: Waiter) -> None:
         """Drain the worker, and wait for it to stop even if the caller is cancelled."""
-        if lifespans:
+        if self._ignores_entering():
             return
         if not self._is_in_block or self._entry is None:
             return  # This is a fork of the process that entered.
@@ -125,15 +147,19 @@ class Presence:
         if (worker := self._worker) is not None:
             worker.request_stop(0)
 
-    async def start_test(self, waiter: Waiter) -> None:
-        """Enter the app in a new temporary directory, which the library's engine process owns."""
+    async def start_test(self, waiter: Waiter, *, is_recording: bool) -> None:
+        """Enter the app in a new temporary directory, which the library's engine process owns, or in none."""
+        self.load_modules()
         with self._lock:
             if self._entry is not None:
                 hint = "enter `app.testing()` first, and only once at a time; the app can be entered inside it"
                 raise UsageError(f"the app {self._app.name} is already entered", hint=hint)
             namespace = validate_namespace(self._app.location_arguments.namespace or current_namespace())
-            location = Location(tempfile.mkdtemp(prefix="graft-test-"), namespace=namespace, is_temporary=True)
+            data = f"graft-test-{secrets.token_hex(8)}" if is_recording else tempfile.mkdtemp(prefix="graft-test-")
+            location = Location(data, namespace=namespace, is_temporary=True, is_recording=is_recording)
             self._register(location)
+        if is_recording:
+            return
         self._test_loop = _loop_for(waiter)
         try:
             await session_at(location, None, is_app=True).ping()  # The engine starts while the worker does.
@@ -151,7 +177,8 @@ class Presence:
             await self._stop_worker(waiter, 0)
         finally:
             self._unregister()
-            engines.discard(location.data)
+            if not location.is_recording:
+                engines.discard(location.data)
 
     def _register(self, location: Location) -> None:
         self._entry = EnteredApp(self._app.name, location, self._app.flows, self._is_on_loop)
@@ -187,7 +214,7 @@ class Presence:
                 self._worker = None
 
     async def _replace_worker(self, waiter: Waiter, loop: Loop) -> None:
-        if self._worker is not None and self._worker.loop is loop:
+        if self.location().is_recording or (self._worker is not None and self._worker.loop is loop):
             return
         try:
             await self._stop_worker(waiter, self._app.drain_seconds)

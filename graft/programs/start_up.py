@@ -4,16 +4,26 @@ from __future__ import annotations
 
 import importlib.util
 import inspect
+import logging
 import os
+import sys
 import traceback
-from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
 from typing import Final
 
 from graft.errors import UsageError
 
 DJANGO_SETTINGS_VARIABLE: Final = "DJANGO_SETTINGS_MODULE"
+URLCONF_SETTING: Final = "GRAFT_IMPORT_URLCONF"
+BROKEN_URLCONF: Final = (
+    "warning: %s. Tasks run without the signal receivers and other declarations that it would have loaded. "
+    f"If they need none, set `{URLCONF_SETTING} = False` in Django's settings."
+)
 
 Lifespan = AbstractContextManager[object] | AbstractAsyncContextManager[object]
+
+_broken_urlconfs: Final[set[str]] = set()
 
 
 def names_django_project() -> bool:
@@ -34,6 +44,34 @@ def set_up_django() -> None:
             importlib.import_module("django").setup()
     except (Exception, SystemExit) as error:
         raise import_error(f"the Django project {settings} ({DJANGO_SETTINGS_VARIABLE})", error) from None
+
+
+def import_urlconf(confine: Callable[[str], AbstractContextManager[object]] = nullcontext) -> None:
+    """Import the URLconf inside `confine`, if Django is set up. A failure is only a warning, and is not retried.
+
+    Requests, management commands, Django's test runner and Celery's workers all load it, so projects rely on the
+    signal receivers that their views import. Raises UsageError if the setting to opt out is invalid.
+    """
+    registry = getattr(sys.modules.get("django.apps"), "apps", None)
+    if registry is None or not registry.ready:
+        return
+    settings = sys.modules["django.conf"].settings
+    is_enabled = getattr(settings, URLCONF_SETTING, True)
+    if not isinstance(is_enabled, bool):
+        raise UsageError(f"the Django setting {URLCONF_SETTING} must be True or False, not {is_enabled!r:.80}")
+    name = getattr(settings, "ROOT_URLCONF", None)
+    if not (is_enabled and name and isinstance(name, str)) or name in _broken_urlconfs:
+        return
+    if name in sys.modules and confine is not nullcontext:
+        return  # Confinement is expensive, and a simulation calls this for each run.
+    try:
+        with confine(name):
+            importlib.import_module(name)
+    except (Exception, SystemExit) as error:
+        _broken_urlconfs.add(name)
+        problem = import_error(f"the URLconf {name}", error)
+        detail = f"{problem.message} ({problem.hint})" if problem.hint else problem.message
+        logging.getLogger("graft.app").warning(BROKEN_URLCONF, detail)
 
 
 def import_error(module: str, error: BaseException) -> UsageError:

@@ -12,7 +12,13 @@ from typing import TYPE_CHECKING, Protocol
 
 from graft.errors import UsageError
 from graft.plan.sim_settings import Simulation
-from graft.programs.start_up import DJANGO_SETTINGS_VARIABLE, Lifespan, names_django_project, set_up_django
+from graft.programs.start_up import (
+    DJANGO_SETTINGS_VARIABLE,
+    Lifespan,
+    import_urlconf,
+    names_django_project,
+    set_up_django,
+)
 from graft.sim.active_lifespans import lifespans
 
 if TYPE_CHECKING:
@@ -32,8 +38,17 @@ class SimulatedApp(Protocol):
 
 def load_django_project() -> None:
     """Set up the Django project that the environment names, if any, confined like an import. Raises `UsageError`."""
-    if not names_django_project() or ("django.apps" in sys.modules and sys.modules["django.apps"].apps.ready):
+    if not names_django_project():
         return
+    from graft.sim.full.imports import importing
+
+    if not ("django.apps" in sys.modules and sys.modules["django.apps"].apps.ready):
+        _set_up_confined()
+    with _without_workers("the URLconf"):
+        import_urlconf(importing)
+
+
+def _set_up_confined() -> None:
     from graft.sim.full.imports import importing
 
     directory = os.getcwd()

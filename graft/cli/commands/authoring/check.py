@@ -94,16 +94,12 @@ def _load(target: str, no_python: bool, allow_outside: bool) -> Compiled | App:
         # The other process does not set up Django, so it cannot import a module that uses models.
         if not (names_django_project() if codes == [RAISED] else _names_app(named)):
             raise
-        try:
-            with redirect_stdout(sys.stderr):
-                subject = load_object(target)
-        except UsageError:
-            if codes == [RAISED]:
+        with redirect_stdout(sys.stderr):
+            subject = load_object(target)
+            if not isinstance(subject, App):
                 raise
-            subject = None
-        if isinstance(subject, App):
-            return subject
-        raise
+            subject.presence.load_modules()
+        return subject
 
 
 def _check_tasks(base: Path, module: str) -> list[Diagnostic]:
@@ -161,6 +157,7 @@ def _check_runs(target: str, subject: Compiled | App | None, location: Location)
 
 def _check_app_runs(app: App, location: Location) -> list[RunCheck]:
     """Replay an app's unfinished runs in this process. A data directory is only read, so it needs no owner."""
+    from graft.apps.outbox_check import with_rows
     from graft.apps.replay_check import check_app_runs
     from graft.cli.read_session import FLUSH_TIMEOUT_SECONDS, run_async, stored_runs
 
@@ -172,7 +169,22 @@ def _check_app_runs(app: App, location: Location) -> list[RunCheck]:
         with stored_runs(location.data, FLUSH_TIMEOUT_SECONDS, namespace=location.namespace) as reader:
             return await check_app_runs(guest, reader, location.namespace)
 
-    return run_async(main)
+    rows = _check_outbox(app, location)
+    return with_rows(run_async(main), rows)
+
+
+def _check_outbox(app: App, location: Location) -> list[RunCheck]:
+    """Check the starts in an app's outbox, or warn that this process cannot read them."""
+    from graft.apps.outbox_check import check_outbox
+    from graft.sdk.outbox.table import recipient_at
+
+    if app.outbox is None:
+        return []
+    try:
+        return check_outbox(app.outbox, recipient_at(app.name, location), app.flows)
+    except Exception as error:  # The app's function and its database driver can raise anything.
+        warn(f"the starts in the outbox were not checked, because it cannot be read: {type(error).__name__}: {error}")
+        return []
 
 
 def _check_flow_runs(target: str, compiled: Compiled | None, location: Location) -> list[RunCheck]:
