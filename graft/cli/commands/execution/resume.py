@@ -335,8 +335,7 @@ def _warn_of_kept(retry: PreparedRetry, changes: Sequence[FileChange], flags: st
 @click.command("resolve")
 @run_argument(required=False)
 @click.argument("step_name", metavar="[STEP]", required=False, type=StepName())
-@click.option("--did", is_flag=True, help="The step took effect, so it counts as succeeded without running.")
-@click.option("--did-not", is_flag=True, help="The step did not take effect, so it runs.")
+@click.option("--did/--did-not", "answers", multiple=True, default=(), help="Whether the step took effect.")
 @click.option("--result", metavar="JSON", help="With --did: the result to pass to dependent steps.")
 @click.option(
     "--remaining",
@@ -351,8 +350,7 @@ def _warn_of_kept(retry: PreparedRetry, changes: Sequence[FileChange], flags: st
 def resolve(
     run: str | None,
     step_name: str | None,
-    did: bool,
-    did_not: bool,
+    answers: tuple[bool, ...],
     result: str | None,
     remaining: bool,
     selector: Selector,
@@ -375,10 +373,15 @@ def resolve(
     only the steps that are not known to have started, and takes no --result. --did then applies only to enqueued tasks
     that need no result. The runs that it refuses stay suspect, so a later --did-not would run them.
     """
-    if did and did_not:
-        raise UsageError("--did and --did-not are mutually exclusive", hint="--did skips the step; --did-not runs it")
-    if not (did or did_not):
+    if not answers:
         raise UsageError("specify whether the step took effect", hint="--did or --did-not")
+    did = answers[-1]
+    if len(set(answers)) > 1:
+        problem = "--did and --did-not are mutually exclusive"
+        if run is None:
+            raise UsageError(problem, hint="--did skips the step; --did-not runs it")
+        # Released scripts may rely on the last one winning.
+        warn(f"{problem}; using the last, {'--did' if did else '--did-not'}")
     if remaining and (did or result or step_name):
         raise UsageError("--remaining requires --did-not, and takes no STEP or --result")
     if selector.is_bulk(has_runs=run is not None):
