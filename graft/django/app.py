@@ -26,20 +26,26 @@ from django.utils.connection import ConnectionProxy
 
 from graft.apps import app as generic
 from graft.apps import logger
+from graft.apps.cancelling import read_token
+from graft.django.checks import declare_outbox, sqlite_warning
 from graft.django.discovery import declare_backends, import_modules, parse_discover
-from graft.django.transactions import open_transactions, start_on_commit
+from graft.django.other_databases import DependentStart, decide_starts
+from graft.django.task_modules import TaskModules
+from graft.django.transactions import commit_starts_in_test_case, open_transactions, start_on_commit
 from graft.errors import UsageError
 from graft.sdk.app_tests import ActiveTest, active_tests
 from graft.sdk.database_drivers import adapt
-from graft.sdk.outbox.table import create_table
+from graft.sdk.outbox.table import create_table, delete_token, recipient_at
 from graft.sdk.simulations import is_played
 from graft.sdk.waiters import BLOCKING, Waiter, complete
+from graft.usercode.start_warnings import call_site
 from graft.worker.python.current_step import calling_run
 
 if TYPE_CHECKING:
     from graft.apps.attachment import ReleaseOffer
     from graft.apps.relay import Relay
     from graft.sdk.handles import AsyncRun
+    from graft.sdk.recorded_starts import EnqueuedCall
     from graft.use_cases.location import Location
     from graft.worker.python.invocation import AroundStep
     from graft_dsl.python.steps import FlowFunction
@@ -81,10 +87,12 @@ class App(generic.App):
         database = _parse_outbox(outbox)
         super().__init__(name, outbox=None if database is None else lambda: connections[database], **options)
         self.outbox_database = database
+        declare_outbox(database)
         self._modules = parse_discover(discover)
         self._has_discovered = False
         self._backend_tasks: dict[str, Any] = {}
         self._backend_lock = threading.Lock()
+        self._task_modules: TaskModules | None = None
         self._test = _TestConnections(())
         self.around_step(lambda _: _StepScope(self._test))
         self.around_step(lambda _: self._async_orm_thread(self._test))
@@ -116,6 +124,16 @@ class App(generic.App):
                 self._directory = directory
             return self._backend_tasks[name]
 
+    def cover_task_modules(self, app_module: str) -> None:
+        """Make the default release depend on the modules in which a backend's tasks are expected."""
+        if self._release is None and self._task_modules is None:
+            self._task_modules = TaskModules(app_module, self._modules)
+            self._source_digests |= self._task_modules.digests
+
+    def release_covers(self, task_path: str) -> bool:
+        """Return whether an edit of a Django task makes a new release. A named release covers everything."""
+        return self._task_modules is None or self._task_modules.covers(task_path)
+
     @property
     def flows(self) -> Mapping[str, FlowFunction]:
         """The app's flows and tasks by name, including those that it discovers."""
@@ -137,7 +155,7 @@ class App(generic.App):
         connection = options.pop("connection", None)
         if connection is not None:
             self._check_connection(connection)
-        start = partial(self._start_in_transaction, flow, params, options, needs_outbox=connection is not None)
+        start = partial(self._start_in_transaction, flow, params, options, call_site(), connection is not None)
         if waiter is not BLOCKING and _is_on_asyncio():
             # The transaction of async code belongs to the thread in which the ORM runs its queries.
             handle = await sync_to_async(start)()
@@ -149,25 +167,35 @@ class App(generic.App):
         return handle
 
     def _start_in_transaction(
-        self, flow: FlowFunction, params: dict[str, Any], options: Mapping[str, Any], needs_outbox: bool
+        self, flow: FlowFunction, params: dict[str, Any], options: Mapping[str, Any], site: str, needs_outbox: bool
     ) -> AsyncRun | None:
         """Use the outbox or wait for the commit. Return None if the run can start now."""
         self._discover()
         location = self.location
+        if location.is_recording:
+            commit_starts_in_test_case(location)  # They precede this one.
         wrappers = open_transactions(is_tested=location.is_temporary or is_played(location))
         with_outbox = [wrapper for wrapper in wrappers if wrapper.alias == self.outbox_database]
-        if (test := active_tests.get(location.data)) is not None:
-            if test.is_eager and all(map(_is_in_test_case, wrappers)):
-                return None  # A `TestCase` never commits, and steps see its rows.
-            if with_outbox:
-                return self._write_in_test(test, with_outbox[0], flow, params, options)
-        if with_outbox or needs_outbox:
-            is_relayed = not (location.is_temporary or is_played(location) or any(map(_is_in_test_case, wrappers)))
-            if is_relayed:
-                options = {**options, "connection": connections[self.outbox_database]}
-                return complete(super().start_enqueued(BLOCKING, flow, params, options))
-            wrappers = with_outbox
-        return start_on_commit(wrappers, location, flow, params, options) if wrappers else None
+        test = active_tests.get(location.data)
+        if test is not None and test.is_eager and all(map(_is_in_test_case, wrappers)):
+            return None  # A `TestCase` never commits, and steps see its rows.
+        if not (with_outbox or needs_outbox):
+            return start_on_commit(wrappers, location, flow, params, options) if wrappers else None
+
+        outbox = connections[self.outbox_database]
+        others = [wrapper for wrapper in open_transactions(is_tested=True) if wrapper is not outbox]
+        dependent = DependentStart(others, site, str(flow.options().get("name") or flow.function.__name__))
+        if test is not None and with_outbox:
+            handle = self._write_in_test(test, outbox, flow, params, options)
+        elif not (location.is_temporary or is_played(location) or any(map(_is_in_test_case, wrappers))):
+            handle = complete(super().start_enqueued(BLOCKING, flow, params, {**options, "connection": outbox}))
+        elif with_outbox:  # Nothing would relay a row.
+            dependent.watch(outbox)
+            return start_on_commit(with_outbox, location, flow, params, options, lambda: dependent.is_withdrawn)
+        else:
+            return None
+        dependent.watch(outbox, partial(_delete_row, outbox, handle._outbox_token))
+        return handle
 
     def _write_in_test(
         self,
@@ -201,12 +229,24 @@ class App(generic.App):
         with self._test.exclusive_use():
             if wrapper not in open_transactions(is_tested=True):
                 _create_outbox(wrapper)
+                decide_starts(wrapper)  # A block without a savepoint ends unnoticed in a `TestCase`.
                 self.relay_outbox(wrapper)
 
     @property
     def _may_have_outbox_rows(self) -> bool:
         """False if the app has no outbox, or is in a test that has not used it."""
         return self.outbox_database is not None and (self._test.has_used_outbox or not self.location.is_temporary)
+
+    async def _find_outbox_token(self, waiter: Waiter, run_id: str) -> str:
+        """Read through the caller's connection, which also sees the rows of its open transaction."""
+        if not self._may_have_outbox_rows:
+            return ""
+
+        def read() -> str:
+            with self._test.exclusive_use():
+                return read_token(connections[self.outbox_database], recipient_at(self.name, self.location), run_id)
+
+        return await sync_to_async(read)() if waiter is not BLOCKING and _is_on_asyncio() else read()
 
     def _check_connection(self, connection: object) -> None:
         is_django = isinstance(connection, (BaseDatabaseWrapper, ConnectionProxy))
@@ -250,7 +290,7 @@ class App(generic.App):
             test.stop_sharing()
 
     def offer(self) -> ReleaseOffer:
-        """Describe this release like any app, and warn about the connection pools that its steps can exhaust."""
+        """Describe this release like any app, and warn about the settings of databases that do not suit it."""
         if self._modules and not apps.ready:
             hint = "set DJANGO_SETTINGS_MODULE for a command, or enter the app after `django.setup()` has returned"
             raise UsageError(f"the app {self.name} cannot discover its tasks, since Django is not set up", hint=hint)
@@ -258,12 +298,29 @@ class App(generic.App):
         for alias, size in _pool_sizes():
             if size < self.max_steps:
                 logger.warning(SMALL_POOL, alias, size, self.name, self.max_steps)
+        if self.outbox_database is not None and apps.ready and not self.location.is_temporary:
+            warning = sqlite_warning(self.outbox_database)
+            if warning is not None and not warning.is_silenced():
+                logger.warning("%s %s", warning.msg, warning.hint)
         return super().offer()
 
-    def testing(self, *, eager: bool = False) -> generic.AppTest:
-        """Enter the app on a private, temporary engine, with the databases of the current Django test."""
+    def testing(self, *, eager: bool = False, record: bool = False) -> generic.AppTest:
+        """Enter the app like `graft.App.testing`, with the databases of the current Django test."""
         self._declare_backends()  # The test may have overridden `TASKS`.
-        return _DjangoTest(self, is_eager=eager)
+        return _DjangoTest(self, is_eager=eager, is_recording=record)
+
+    async def _enqueued(self, method: str, waiter: Waiter) -> list[EnqueuedCall]:
+        location = self.location
+        if location.is_recording and waiter is not BLOCKING and _is_on_asyncio():
+            await sync_to_async(commit_starts_in_test_case)(location)
+        elif location.is_recording:
+            commit_starts_in_test_case(location)
+        calls = await super()._enqueued(method, waiter)
+        if not self._backend_tasks:
+            return calls
+        from graft.django.recorded_calls import describe_django_call  # lazy: it needs a tasks framework
+
+        return [describe_django_call(call) if call.name in self._backend_tasks else call for call in calls]
 
 
 class _TestConnections:
@@ -390,6 +447,10 @@ def _parse_outbox(outbox: object) -> str | None:
 def _create_outbox(wrapper: BaseDatabaseWrapper) -> None:
     """Create the table, as a real worker would, in a test database that was set up without migrations."""
     create_table(adapt(wrapper, is_async=False, async_hint=""))
+
+
+def _delete_row(wrapper: BaseDatabaseWrapper, token: str) -> None:
+    delete_token(adapt(wrapper, is_async=False, async_hint=""), token)
 
 
 def _pool_sizes() -> Iterator[tuple[str, int]]:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextvars import Context, copy_context
 from copy import deepcopy
+from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -15,9 +16,11 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 
 from graft.api.starts import new_run_id
 from graft.api.validation import validate_params, validate_run_id
+from graft.django.other_databases import decide_starts
 from graft.errors import UsageError
-from graft.plan.queueing import parse_queueing
+from graft.plan.queueing import queueing_in
 from graft.platform.wall_clock import now_ms
+from graft.sdk.app_tests import active_tests
 from graft.sdk.arguments import GeneratedId, run_name
 from graft.sdk.enqueueing import start_enqueued
 from graft.sdk.handles import AsyncRun
@@ -56,7 +59,7 @@ class _DeferredRun(AsyncRun[Any]):
 
     @property
     def _session(self) -> CallerSession:
-        if not self.has_started:
+        if not (self.has_started or self._location.is_recording):
             raise UsageError(
                 f"run {self.id} has not started: it was enqueued in a transaction, and starts only when that commits",
                 hint="use its handle after the `atomic` block; in a `TestCase`, also put that block inside "
@@ -71,6 +74,7 @@ def start_on_commit(
     flow: FlowFunction,
     params: dict[str, Any],
     options: Mapping[str, Any],
+    is_withdrawn: Callable[[], bool] = lambda: False,
 ) -> AsyncRun:
     """Start a run once all `wrappers` have committed. Invalid arguments raise now, while they can still roll back."""
     # An empty context is outside the sandbox of a simulated task.
@@ -80,7 +84,7 @@ def start_on_commit(
     if submission.error is not None:
         raise submission.error
     validate_params(plan, {name: value for name, value in submission.params.items() if name in params})
-    parse_queueing(options.get("priority"), options.get("tenant"), options.get("delay"))
+    queueing_in(options)
     name = run_name(options.get("id"), options.get("alias"), options.get("coalesce"))
     # With `coalesce`, this only stands in for the id until the commit.
     address = new_run_id(plan.name, now_ms(), secrets.randbits(20)) + secrets.token_hex(4)
@@ -100,8 +104,11 @@ def start_on_commit(
     uncommitted = {wrapper.alias for wrapper in wrappers}
 
     def record_commit(alias: str) -> None:
+        if alias not in uncommitted:
+            return  # A recording test has called this already.
+        _check_test_has_not_ended(location, plan.name)
         uncommitted.discard(alias)
-        if not uncommitted:
+        if not uncommitted and not is_withdrawn():
             started = variables.run(complete, start_enqueued(BLOCKING, flow, params, options))
             handle.id = started.id
             handle.created = name.is_generated or started.created
@@ -109,5 +116,38 @@ def start_on_commit(
             handle.has_started = True
 
     for wrapper in wrappers:
-        wrapper.on_commit(partial(record_commit, wrapper.alias))
+        wrapper.on_commit(_CommitCallback(location, partial(record_commit, wrapper.alias)))
     return handle
+
+
+@dataclass(frozen=True)
+class _CommitCallback:
+    """The `on_commit` callback of a start in `location`. Calling it again has no effect."""
+
+    location: Location
+    function: Callable[[], None]
+
+    def __call__(self) -> None:
+        self.function()
+
+
+def commit_starts_in_test_case(location: Location) -> None:
+    """Make the starts that wait only for the transaction of a `TestCase`, which never commits.
+
+    Django has dropped the callbacks of the blocks that have rolled back. Those of the project are left to the test.
+    """
+    for wrapper in connections.all(initialized_only=True) if settings.configured else ():
+        if wrapper.run_on_commit and not _is_in_transaction(wrapper, is_tested=True):
+            decide_starts(wrapper)
+            for _, callback, _ in list(wrapper.run_on_commit):
+                if isinstance(callback, _CommitCallback) and callback.location == location:
+                    callback()
+
+
+def _check_test_has_not_ended(location: Location, flow: str) -> None:
+    """Raise UsageError for the start of a test that has ended, since it would go to the app's real store."""
+    if location.is_temporary and location.data not in active_tests:
+        raise UsageError(
+            f"`{flow}` was enqueued inside `app.testing()`, which has ended before the transaction has committed",
+            hint="enter `app.testing()` first, and `atomic` or `captureOnCommitCallbacks` inside it",
+        )

@@ -98,7 +98,10 @@ async def start_simulated(
         handle = SimulatedHandle(outcome.run_id, location, None, waiter)
         handle.created = outcome.created
         return handle
-    return SimulatedHandle(await _insert(start, flow, connection, waiter), location, None, waiter)
+    row = await _insert(start, flow, connection, waiter)
+    handle = SimulatedHandle(row.run_id, location, None, waiter)
+    handle._outbox_token = row.token
+    return handle
 
 
 def get_simulated(waiter: Waiter, name: RunName, given: LocationArguments, location: Location) -> AsyncRun:
@@ -135,8 +138,8 @@ def _crash_point(effect: str) -> None:
         call.before(effect)
 
 
-async def _insert(start: TaskStart, flow: Any, connection: object, waiter: Waiter) -> str:
-    """Mark the caller's transaction with a row, and return the id of the run that starts if that commits."""
+async def _insert(start: TaskStart, flow: Any, connection: object, waiter: Waiter) -> table.Row:
+    """Mark the caller's transaction with a row, and return it. Its run starts if that commits."""
     driver = outbox_driver(flow, connection, waiter)
     simulation = simulations[-1]
     call = current_call()
@@ -151,8 +154,9 @@ async def _insert(start: TaskStart, flow: Any, connection: object, waiter: Waite
     await table.create_in_transaction(driver)
     take_row = partial(_take_row, flow.app.outbox, token)
     simulation.outbox.add(token, UncommittedStart(partial(simulation.relay, start), may_commit, take_row))
-    await table.insert(driver, _RECIPIENT, table.Row(token, start.plan.name, start.run_id, ""))
-    return start.run_id
+    row = table.Row(token, start.plan.name, start.run_id, "")
+    await table.insert(driver, _RECIPIENT, row)
+    return row
 
 
 def _take_row(connect: Callable[[], object], token: str) -> bool:

@@ -59,6 +59,16 @@ def warn_of_repeated_start(flow: str, run_id: str) -> None:
     _warn_once("repeated", call_site(), flow, text)
 
 
+def warn_of_outer_transaction(site: str, flow: str, database: str) -> None:
+    """Warn about a row of a Django outbox that commits whatever becomes of another database's transaction."""
+    text = (
+        f"this start of `{flow}` commits with the outbox's database, so it may run before the transaction of "
+        f"{database!r} commits, and even if that rolls back. Put the `atomic` block of {database!r} inside that of "
+        "the outbox's database. With ATOMIC_REQUESTS on both, list the outbox's database last in DATABASES"
+    )
+    _warn_once("outer transaction", site, flow, text)
+
+
 def _warn_once(kind: str, site: str, flow: str, text: str) -> None:
     if (kind, site, flow) not in _warned:
         _warned.add((kind, site, flow))

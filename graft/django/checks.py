@@ -1,0 +1,50 @@
+"""The system check of the setting that the outbox's relay needs on SQLite.
+
+The relay deletes rows while the project's transactions run. By default, one of those takes the write lock only when it
+first writes, and if it has read by then, SQLite fails it at once instead of letting it wait.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from django.conf import settings
+from django.core import checks
+from django.db import DEFAULT_DB_ALIAS, connections
+from django.urls import get_resolver
+
+_LOCKING_MODES: Final = ("IMMEDIATE", "EXCLUSIVE")
+
+_declared_outboxes: Final[set[str | None]] = set()  # the alias of each imported app's outbox, if it has one
+
+
+def declare_outbox(alias: str | None) -> None:
+    """Record an app's choice, and register the check even if `graft.django` is not installed."""
+    _declared_outboxes.add(alias)
+    checks.register(check_outboxes)
+
+
+def check_outboxes(**options: Any) -> list[checks.CheckMessage]:
+    """Return a warning for each outbox whose relay would make the project's transactions fail."""
+    if getattr(settings, "ROOT_URLCONF", None):
+        # This usually imports the apps. Django's own checks do it too, but run in any order.
+        _ = get_resolver().urlconf_module
+    aliases = {alias for alias in _declared_outboxes if alias is not None}
+    # The project has installed the outbox's table, but the app that names its database may not have been imported.
+    if not _declared_outboxes and all(map(sqlite_warning, connections)):
+        aliases = {DEFAULT_DB_ALIAS}
+    return [warning for alias in sorted(aliases) if (warning := sqlite_warning(alias)) is not None]
+
+
+def sqlite_warning(alias: str) -> checks.CheckMessage | None:
+    """Return the warning for an outbox in a database, or None if that suits the relay. This does not connect."""
+    if alias not in connections or connections[alias].vendor != "sqlite":
+        return None
+    if str(connections[alias].settings_dict["OPTIONS"].get("transaction_mode")).upper() in _LOCKING_MODES:
+        return None
+    return checks.Warning(
+        f"Graft's outbox is in the SQLite database {alias!r}, whose transactions can fail with "
+        '"database is locked" while a worker relays it.',
+        hint=f'Add "OPTIONS": {{"transaction_mode": "IMMEDIATE"}} to DATABASES[{alias!r}], so that they wait instead.',
+        id="graft.W001",
+    )

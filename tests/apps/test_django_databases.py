@@ -1,0 +1,270 @@
+"""The outbox of a Django project that has several databases, and the setting that its relay needs on SQLite."""
+
+import json
+
+import pytest
+
+from tests.support.postgresql import postgresql  # noqa: F401
+
+pytestmark = pytest.mark.slow
+
+SETTINGS = """
+    import json, os
+
+    SECRET_KEY = "test"
+    INSTALLED_APPS = ["graft.django"]
+    SQLITE = {"ENGINE": "django.db.backends.sqlite3", "OPTIONS": {"transaction_mode": "IMMEDIATE", "timeout": 600}}
+    DATABASES = {alias: SQLITE | {"NAME": f"{alias}.db"} for alias in ("default", "orders", "stock")}
+    globals().update(json.loads(os.environ["OVERRIDES"]))
+"""
+JOBS = """
+    import graft.django
+    from django.conf import settings
+
+    app = graft.django.App("site", outbox=getattr(settings, "OUTBOX", True))
+
+    @app.task
+    def echo(value):
+        return value
+"""
+SET_UP = """
+    import django
+    django.setup()
+    from contextlib import suppress
+    from django.core.management import call_command
+    from django.db import connection, connections, transaction
+    from django.db.transaction import atomic
+"""
+# This tries every nesting of three blocks on three databases and four on two, with every set of them rolling back. The
+# oracle is a row that each database gets next to the `enqueue`, read just after the outbox's transaction has ended.
+NESTINGS = """
+    import itertools
+    from jobs import echo
+
+    def query(alias, statement, *values):
+        with connections[alias].cursor() as cursor:
+            cursor.execute(statement, values)
+            return cursor.description and cursor.fetchall()
+
+    def nest(id, blocks, expected):
+        if not blocks:
+            for alias in connections:
+                query(alias, "INSERT INTO marks VALUES (%s)", id)
+            echo.using(id=id).enqueue(1)
+            return
+        (alias, fails), *inner = blocks
+        with suppress(KeyError), atomic(alias):
+            nest(id, inner, expected)
+            if fails:
+                raise KeyError
+        if alias == "default" and not connection.in_atomic_block:
+            expected.append(all(query(other, "SELECT 1 FROM marks WHERE id = %s", id) for other in connections))
+
+    call_command("migrate", verbosity=0)
+    for alias in connections:
+        query(alias, "CREATE TABLE marks (id TEXT)")
+    choices = list(itertools.product(connections, (False, True)))
+    nestings = [blocks for depth in range(1, 5) for blocks in itertools.product(choices, repeat=depth)]
+    for number, blocks in enumerate(nestings):
+        if "default" in dict(blocks) and (len(blocks) < 4 or "stock" not in dict(blocks)):
+            expected = []
+            nest(f"run-{number}", blocks, expected)
+            rows = query("default", "SELECT 1 FROM graft_outbox WHERE run_id = %s", f"run-{number}")
+            assert [bool(rows)] == expected, blocks
+"""
+EDGE_CASES = """
+    from asgiref.sync import async_to_sync
+    from jobs import echo
+
+    def enqueue(id):
+        return echo.using(id=id).enqueue(1)
+
+    call_command("migrate", verbosity=0)
+    with atomic():
+        enqueue("before")
+        with suppress(ZeroDivisionError), atomic("orders"):
+            transaction.on_commit(lambda: 1 / 0, "orders")
+            enqueue("after-a-failing-callback")
+        with atomic("orders"):
+            savepoint = transaction.savepoint()
+            enqueue("manual-savepoint")
+            transaction.savepoint_rollback(savepoint)
+        with atomic("orders"):
+            enqueue("closed")
+            connections["orders"].close()
+        with suppress(KeyError), atomic("orders"):
+            async def aenqueue():
+                await echo.using(alias="async").aenqueue(1)
+            async_to_sync(aenqueue)()
+            echo.using(id="before", connection=connection).enqueue(1)
+            raise KeyError
+    assert "commit" not in vars(connection)
+
+    transaction.set_autocommit(False)
+    for id in ("manual-commit", "manual-rollback"):
+        with atomic("orders"):
+            enqueue(id)
+            transaction.set_rollback(id == "manual-rollback", "orders")
+    transaction.commit()
+    transaction.set_autocommit(True)
+    print(*(id for id, in connection.cursor().execute("SELECT run_id FROM graft_outbox ORDER BY id")))
+"""
+OUTSIDE = """
+    from jobs import echo
+
+    call_command("migrate", verbosity=0)
+    for _ in range(2):
+        with atomic("orders"), atomic():
+            echo.enqueue(1)
+        with atomic("orders"):
+            echo.using(connection=connection).enqueue(1)
+        with atomic("orders"), suppress(KeyError), atomic():
+            echo.enqueue("rolled back")
+            raise KeyError
+    transaction.set_autocommit(False, "stock")
+    with atomic():
+        echo.enqueue(1)
+"""
+TESTS = """
+    from contextlib import suppress
+    from django.db.transaction import atomic, set_rollback
+    from django.test import TestCase, TransactionTestCase
+    from graft.errors import UsageError
+    from jobs import app, echo
+
+    class Tests:
+        databases = "__all__"
+
+        def test_a_rollback_inside_the_transaction(self):
+            with app.testing():
+                with atomic():
+                    with suppress(KeyError), atomic("orders"):
+                        dropped = echo.enqueue("rolled back")
+                        raise KeyError
+                    with atomic("orders"):
+                        kept = echo.enqueue("committed")
+                self.assertEqual(kept.result(), "committed")
+                self.assertEqual([run.run_id for run in app.runs()], [kept.id])
+                self.assertRaises(UsageError, dropped.result)
+
+        def test_a_rollback_outside_it_is_too_late_as_in_production(self):
+            with app.testing():
+                with suppress(KeyError), atomic("orders"):
+                    with atomic():
+                        run = echo.enqueue(1)
+                    raise KeyError
+                self.assertEqual(run.result(), 1)
+
+        def test_recording(self):
+            with app.testing(record=True):
+                with atomic():
+                    for id in ("rolled-back", "committed"):
+                        with atomic("orders"):
+                            echo.using(id=id).enqueue(1)
+                            set_rollback(id == "rolled-back", "orders")
+                self.assertEqual([call.id for call in app.enqueued()], ["committed"])
+
+    class InTransaction(Tests, TestCase):
+        pass
+
+    class Committing(Tests, TransactionTestCase):
+        pass
+"""
+SIMULATED = """
+    from contextlib import suppress
+    from django.db.transaction import atomic
+
+    @app.task
+    def forbidden() -> None:
+        raise AssertionError("it was rolled back")
+
+    @app.task
+    def order() -> None:
+        with atomic():
+            with suppress(KeyError), atomic("orders"):
+                forbidden.using(id="forbidden").enqueue()
+                raise KeyError
+            with atomic("orders"):
+                echo.using(id="confirmed").enqueue(1)
+"""
+PLAIN = {"ENGINE": "django.db.backends.sqlite3", "NAME": "plain.db"}
+EXCLUSIVE = PLAIN | {"OPTIONS": {"transaction_mode": "exclusive"}}
+
+
+@pytest.fixture
+def site(project):
+    project.write("conf.py", SETTINGS)
+    project.write("jobs.py", JOBS)
+    return project
+
+
+def variables(**settings):
+    return {"DJANGO_SETTINGS_MODULE": "conf", "OVERRIDES": json.dumps(settings)}
+
+
+@pytest.mark.parametrize("vendor", ["sqlite", pytest.param("postgresql", marks=pytest.mark.release)])
+def test_a_row_commits_unless_a_block_around_it_has_rolled_back(site, vendor, request):
+    databases = dict.fromkeys(("default", "orders", "stock"), EXCLUSIVE | {"NAME": ":memory:"})
+    if vendor == "postgresql":
+        database = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": "graft", "PORT": 5432}
+        databases["default"] = database | {"HOST": request.getfixturevalue("postgresql")}
+    site.python(SET_UP + NESTINGS, **variables(DATABASES=databases))
+
+
+def test_other_ways_to_end_a_transaction(site):
+    done = site.python(SET_UP + EDGE_CASES, **variables())
+    assert (done.stdout, done.stderr) == ("before after-a-failing-callback manual-commit\n", "")
+
+
+def test_a_transaction_that_outlasts_the_outboxs_warns_once_for_each_call_site(site):
+    warnings = site.python(SET_UP + OUTSIDE, **variables()).stderr.splitlines()
+    assert len(warnings) == 3
+    assert all(warning.startswith("<string>:") and "`echo`" in warning for warning in warnings)
+    assert ["'orders'" in warning for warning in warnings] == [True, True, False]
+
+
+def test_under_the_test_runner(site):
+    site.write("tests_of_site.py", TESTS)
+    report = site.python(SET_UP + "    call_command('test', 'tests_of_site')", **variables()).stderr
+    assert "Ran 6 tests" in report
+    assert report.count("even if that rolls back") == 1
+
+
+def test_in_a_simulation(site):
+    site.write("jobs.py", JOBS + SIMULATED)
+    code, out, err = site.graft("sim", "jobs:app.order", "--real", "--seeds", "1", **variables())
+    assert code == 0, out + err
+
+
+def test_when_played(site):
+    site.write("jobs.py", JOBS + SIMULATED)
+    program = "    from graft.testing import play\n    from jobs import order\n    print(play(order, real=True).others)"
+    output = site.python(SET_UP + program, **variables()).stdout
+    assert "confirmed" in output
+    assert "forbidden" not in output
+
+
+@pytest.mark.parametrize(
+    ("settings", "alias"),
+    [
+        ({"DATABASES": {"default": PLAIN}}, "default"),
+        ({"DATABASES": {"default": EXCLUSIVE, "jobs": PLAIN}, "ROOT_URLCONF": "urls", "OUTBOX": "jobs"}, "jobs"),
+        ({"DATABASES": {"default": EXCLUSIVE, "other": PLAIN}, "ROOT_URLCONF": "urls"}, None),
+        ({"DATABASES": {"default": PLAIN, "jobs": EXCLUSIVE}, "OUTBOX": "jobs"}, None),
+        ({"DATABASES": {"default": PLAIN}, "ROOT_URLCONF": "urls", "OUTBOX": False}, None),
+    ],
+)
+def test_a_system_check_names_the_setting_for_sqlite(site, settings, alias):
+    site.write("urls.py", "import jobs\nurlpatterns = []")
+    report = site.python(SET_UP + "    call_command('check')", **variables(**settings)).stderr
+    if alias is None:
+        assert report == ""
+    else:
+        assert report.count("graft.W001") == 1
+        assert f'"transaction_mode": "IMMEDIATE"}} to DATABASES[{alias!r}]' in report
+
+
+def test_a_worker_names_that_setting_too(site):
+    assert site.worker("jobs:app", **variables(DATABASES={"default": PLAIN})).err.count("transaction_mode") == 1
+    silenced = variables(DATABASES={"default": PLAIN}, SILENCED_SYSTEM_CHECKS=["graft.W001"])
+    assert "transaction_mode" not in site.graft("check", "jobs:app", **silenced)[2]
