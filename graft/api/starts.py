@@ -98,6 +98,7 @@ class Start:
         default_digests: The digests of a task's defaults, by param, for the comparison with a run that this finds.
         is_id_generated: `run_id` is random, and only serves to resend this start. A nearly full store may then remove
             a task's successful run early, as it may without a `run_id`.
+        queue: For an app's task, the queue in which it runs instead of its own.
     """
 
     plan: Plan
@@ -126,6 +127,7 @@ class Start:
     nonce: int = field(default=0, kw_only=True)
     default_digests: Mapping[str, str] = field(factory=dict, kw_only=True)
     is_id_generated: bool = field(default=False, kw_only=True)
+    queue: str | None = field(default=None, kw_only=True)
 
 
 @frozen
@@ -152,8 +154,8 @@ def nonce_of(token: str) -> int:
 
 
 def queueing_of(start: Start) -> Queueing:
-    """Return the validated `priority`, `tenant` and `delay` of a start. Raises UsageError."""
-    return parse_queueing(start.priority, start.tenant, start.delay)
+    """Return the validated `priority`, `tenant`, `delay` and `queue` of a start. Raises UsageError."""
+    return parse_queueing(start.priority, start.tenant, start.delay, start.queue)
 
 
 def without_current_trace(start: Start) -> Start:
@@ -162,10 +164,12 @@ def without_current_trace(start: Start) -> Start:
 
 
 def with_queueing(start: Start, queueing: Queueing) -> Start:
-    """Return a start with the given `priority`, `tenant` and `delay`."""
+    """Return a start with the given `priority`, `tenant`, `delay` and `queue`."""
     if queueing == queueing_of(start):
         return start
-    return evolve(start, priority=queueing.priority, tenant=queueing.tenant, delay=queueing.delay)
+    return evolve(
+        start, priority=queueing.priority, tenant=queueing.tenant, delay=queueing.delay, queue=queueing.queue or None
+    )
 
 
 def check_carried_records(start: Start) -> None:

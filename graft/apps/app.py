@@ -14,6 +14,7 @@ from datetime import timedelta
 from pathlib import Path
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
+from uuid import UUID
 
 from graft.apps.presence import Presence
 from graft.apps.releases import default_release, source_digest
@@ -24,8 +25,9 @@ from graft.plan.durations import Duration, to_seconds
 from graft.plan.named_queues import parse_queues
 from graft.plan.quantities import MAX_DURATION_MS, duration_ms
 from graft.plan.types import parse_duration
-from graft.sdk.app_tests import ActiveTest, active_tests
+from graft.sdk.app_tests import ActiveTest, active_tests, recorder_at
 from graft.sdk.arguments import Data, Server, location_arguments
+from graft.sdk.recorded_starts import EnqueuedCall, Recorder
 from graft.sdk.start_context import StartHook, check_start_hook
 from graft.sdk.waiters import BLOCKING, EVENT_LOOP, Waiter, complete
 from graft.use_cases.location import Location
@@ -195,6 +197,7 @@ class App:
         """Register a function that takes a step's `ctx`, and returns a context manager to enter around its task.
 
         It is entered where the task runs, so it can manage thread-local state. The first one is the outermost.
+        `ctx` has the task's `function_name`, `args` and `kwargs` and, once it has returned, its `result`.
 
         Example::
 
@@ -257,6 +260,43 @@ class App:
     def location(self) -> Location:
         """The data directory or cluster of the app's runs. It does not change while the app is entered."""
         return self.presence.location()
+
+    # Runs
+
+    def cancel(self, id: str | int | UUID, reason: str = "", *, missing_ok: bool = False) -> None:
+        """Request cancellation of the run with an id, like `Run.cancel`.
+
+        If its start is still in the outbox, this first waits for the relay.
+
+        Args:
+            id: The `id` of the handle that `enqueue` has returned.
+            reason: A note for the run's history.
+            missing_ok: Do nothing if the run has finished or is unknown, instead of raising.
+        """
+        complete(self._cancel(BLOCKING, id, reason, missing_ok))
+
+    async def acancel(self, id: str | int | UUID, reason: str = "", *, missing_ok: bool = False) -> None:
+        """Request cancellation like `cancel`, under asyncio or Trio."""
+        await self._cancel(EVENT_LOOP, id, reason, missing_ok)
+
+    async def _cancel(self, waiter: Waiter, id: object, reason: str, missing_ok: bool) -> None:
+        from graft.apps.cancelling import handle_by_id
+
+        handle = await handle_by_id(waiter, id, self.location, self.location_arguments, self._find_outbox_token)
+        if self.location.is_temporary:
+            handle._relay = self._relay_in_test
+        await handle.cancel(reason, missing_ok=missing_ok)
+
+    async def _find_outbox_token(self, waiter: Waiter, run_id: str) -> str:
+        """Return the token of a run's start if that is in the outbox, or else an empty string."""
+        from graft.apps.cancelling import read_committed_token
+        from graft.sdk.outbox.table import recipient_at
+
+        if (connect := self.outbox) is None:
+            return ""
+        return await waiter.compute(
+            lambda: read_committed_token(connect, recipient_at(self.name, self.location), run_id)
+        )
 
     # The interface to the worker and to commands
 
@@ -355,7 +395,7 @@ class App:
 
     # Tests
 
-    def testing(self, *, eager: bool = False) -> AppTest:
+    def testing(self, *, eager: bool = False, record: bool = False) -> AppTest:
         """Return a context manager, for `with` or `async with`, that enters the app on a private, temporary engine.
 
         Inside it, the library's functions use that engine for the app's runs, whatever `data` and `GRAFT_SERVER` are.
@@ -364,13 +404,15 @@ class App:
         Args:
             eager: Make each start outside a task `settle` before it returns, like Celery's eager mode. It also skips up
                 to 100 delays, sleeps and backoffs, but never a timeout.
+            record: Run nothing, and use no engine. Each start is validated, and `enqueued` lists it. Calls that need an
+                engine, such as `result` of a handle, raise `UsageError`.
 
         Example::
 
             with app.testing(), mock.patch("shop.payments.client"):
                 assert graft.run(order, {"cart": cart}) == "paid"
         """
-        return AppTest(self, is_eager=eager)
+        return AppTest(self, is_eager=eager, is_recording=record)
 
     def settle(self) -> None:
         """Under `testing`, relay the outbox and wait until no run can proceed without a message or the passing of time.
@@ -412,14 +454,40 @@ class App:
         """List the runs like `runs`, under asyncio or Trio."""
         return await self._active_test("aruns").runs(EVENT_LOOP)
 
-    def _active_test(self, method: str) -> ActiveTest:
+    def enqueued(self) -> list[EnqueuedCall]:
+        """Under `testing(record=True)`, return the starts of the app's tasks and flows, oldest first.
+
+        A start in a transaction is listed once that has committed.
+
+        Raises:
+            RunConflict: If a start in the outbox has the id, alias or `coalesce` key of one with other arguments.
+
+        Example::
+
+            with app.testing(record=True):
+                send.using(delay="1h").enqueue(7)
+                [call] = app.enqueued()
+                assert (call.name, call.params, call.delay) == ("send", {"user_id": 7}, timedelta(hours=1))
+        """
+        return complete(self._enqueued("enqueued", BLOCKING))
+
+    async def aenqueued(self) -> list[EnqueuedCall]:
+        """List the starts like `enqueued`, under asyncio or Trio."""
+        return await self._enqueued("aenqueued", EVENT_LOOP)
+
+    async def _enqueued(self, method: str, waiter: Waiter) -> list[EnqueuedCall]:
+        return await self._active_test(method, "record=True").enqueued(waiter)
+
+    def _active_test(self, method: str, mode: str = "") -> ActiveTest:
         test = active_tests.get(self.location.data)
         if test is None:
-            raise UsageError(f"`{method}` is only for tests", hint="call it inside `with app.testing():`")
+            raise UsageError(f"`{method}` is only for tests", hint=f"call it inside `with app.testing({mode}):`")
         return test
 
     async def _relay_in_test(self, waiter: Waiter) -> None:
         """Start the runs in the outbox now, instead of at the worker's next poll."""
+        if (recorder := recorder_at(self.location)) is not None and not recorder.has_held_starts:
+            return  # The test may have no database.
         if (connect := self.outbox) is not None:
             from graft.apps.relay import Outbox
 
@@ -430,11 +498,16 @@ class App:
 class AppTest:
     """The context manager that `App.testing` returns."""
 
-    def __init__(self, app: App, *, is_eager: bool = False) -> None:
-        if type(is_eager) is not bool:
-            raise UsageError(f"`eager` must be True or False, not {is_eager!r:.80}")
+    def __init__(self, app: App, *, is_eager: bool = False, is_recording: bool = False) -> None:
+        for option, value in (("eager", is_eager), ("record", is_recording)):
+            if type(value) is not bool:
+                raise UsageError(f"`{option}` must be True or False, not {value!r:.80}")
+        if is_eager and is_recording:
+            hint = "`eager` runs each task at once, and `record` runs none"
+            raise UsageError("`eager` and `record` are mutually exclusive", hint=hint)
         self._app = app
         self._is_eager = is_eager
+        self._is_recording = is_recording
         self._directory = ""
 
     def __enter__(self) -> App:
@@ -452,10 +525,12 @@ class AppTest:
         await self._end(EVENT_LOOP)  # noqa: ASYNC102 - it shields itself
 
     async def _start(self, waiter: Waiter) -> None:
-        await self._app.presence.start_test(waiter)
+        await self._app.presence.start_test(waiter, is_recording=self._is_recording)
         location = self._app.location
         self._directory = location.data
-        active_tests[location.data] = ActiveTest(location, self._app._relay_in_test, is_eager=self._is_eager)
+        recorder = Recorder(self._app.name) if self._is_recording else None
+        relay = self._app._relay_in_test
+        active_tests[location.data] = ActiveTest(location, relay, is_eager=self._is_eager, recorder=recorder)
 
     async def _end(self, waiter: Waiter) -> None:
         try:

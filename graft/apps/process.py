@@ -31,7 +31,8 @@ from graft.plan.apps import REPLAY
 from graft.plan.task_runs import APP_MODULE
 from graft.plan.validators import is_validator
 from graft.statuses import LOST_MEMBER
-from graft.usercode import Context, PythonFunction, TargetProblem
+from graft.usercode import ArgumentProblem, Context, PythonFunction, TargetProblem
+from graft.usercode.forwarders import forwarding_check
 from graft.values import CodecError
 from graft.values.classes import prefer_imported_modules
 from graft.worker.assignment import Outcome
@@ -51,7 +52,7 @@ from graft.worker.python.closures import plain_closure_function
 from graft.worker.python.connection_guards import guard_connections
 from graft.worker.python.current_step import PythonStep, StepRun, current
 from graft.worker.python.exceptions import classify_exception
-from graft.worker.python.invocation import AroundStep, Invocation
+from graft.worker.python.invocation import AroundStep, Invocation, Wrappers
 from graft.worker.python.loop_calls import CLOSED_POLL_SECONDS, AsyncioLoop, Call, EventLoop, TrioLoop
 from graft.worker.python.sentry_scopes import isolate_scopes
 from graft.worker.python.thread_slots import ThreadSlot
@@ -183,17 +184,18 @@ class GuestProcess:
             bound, context = await bind_arguments(attempt, action, function)
             if action.role == "call" and (problems := function.call_problems(bound)):
                 raise StepFailure(_BINDING_ERROR, problems[0], "\n".join(problems[1:]))
-            managers = []
+            await _check_forwarding(function, bound)
+            wrappers = None
             if self._guest.around_step and not is_validator(attempt.assignment.node.name):
-                context = context or await make_context(attempt)
-                managers = [partial(around, context) for around in self._guest.around_step]
+                context = context or await make_context(attempt, function, bound)
+                wrappers = Wrappers(self._guest.around_step, context)
             await prepare_call(attempt, function, bound, context if function.context else None)
             if not function.is_async:
                 step.slot = step.slot or ThreadSlot(attempt.resources.thread_slots)
                 await step.slot.acquire_on_behalf_of(None)
             await trio.lowlevel.checkpoint_if_cancelled()
             call = partial(_call, attempt, function, bound, context)
-            invocation = Invocation(call, managers, self._loop_for(action), is_async=function.is_async)
+            invocation = Invocation(call, wrappers, self._loop_for(action), is_async=function.is_async)
             complete = partial(_complete, attempt, function, invocation.call)
             await self._wait(attempt, step, invocation, complete)
         finally:
@@ -280,6 +282,17 @@ class GuestProcess:
 def _base_in(directory: Path, base: Path) -> Path:
     """Return a flow's directory in this process. Attempts share the object, which caches its hash and its string."""
     return directory / base
+
+
+async def _check_forwarding(function: PythonFunction, bound: dict[str, Any]) -> None:
+    """Raise a StepFailure that parks the run if a task forwards its call to a function that cannot take it."""
+    if (check := forwarding_check(function.function)) is None:
+        return
+    try:
+        # It may import a module, which must not delay the worker's heartbeats.
+        await trio.to_thread.run_sync(check, bound, abandon_on_cancel=True)
+    except ArgumentProblem as problem:
+        raise StepFailure(REPLAY, problem.args[0], "\n".join(problem.args[1:])) from None
 
 
 def _call(attempt: RunningAttempt, function: PythonFunction, bound: dict[str, Any], context: Context | None) -> Any:

@@ -27,7 +27,7 @@ from graft.errors import GraftError, RunConflict, UnknownFlow
 from graft.plan.queueing import Queueing
 from graft.programs.task_defaults import default_digests
 from graft.safe_text import plain_text
-from graft.sdk.app_tests import active_tests
+from graft.sdk.app_tests import active_tests, recorder_at
 from graft.sdk.calls import session_at
 from graft.sdk.database_drivers import Driver, TransactionError, adapt
 from graft.sdk.loading import already_loaded, load_flow
@@ -39,6 +39,7 @@ from graft.sdk.waiters import BLOCKING, complete
 if TYPE_CHECKING:
     from graft.programs.records import Program
     from graft.sdk.outbox.session import RelayedStart
+    from graft.sdk.recorded_starts import Recorder
     from graft.use_cases.location import Location
     from graft_dsl.python.steps import FlowFunction
 
@@ -66,6 +67,8 @@ class Outbox:
     def relay_all(self, connection: object, *, may_commit: bool = False) -> int:
         """Relay the due rows that a connection sees, and return how many Graft has accepted."""
         driver = adapt(connection, is_async=False, async_hint=_SYNC_HINT)
+        if self._location.is_recording and not table.has_table(driver):
+            return 0
         total = 0
         while True:
             accepted, has_more = self.relay_batch(driver, may_commit=may_commit)
@@ -77,7 +80,9 @@ class Outbox:
         """Relay the due rows through a new connection."""
         driver = adapt(connect(), is_async=False, async_hint=_SYNC_HINT)
         with closing(driver.connection):
-            table.create_table(driver)
+            # In a recording test, the first start creates the table, and its transaction may still be open.
+            if not self._location.is_recording:
+                table.create_table(driver)
             self.relay_all(driver.connection, may_commit=True)
             driver.connection.commit()
 
@@ -94,7 +99,8 @@ class Outbox:
         # not delete the rows after any other commit. `atomic` leaves it open on a connection without autocommit.
         if may_commit and not driver.is_postgresql:
             driver.connection.commit()
-        refusals = self._start(rows)
+        recorder = recorder_at(self._location)
+        refusals = self._start(rows) if recorder is None else _record(recorder, rows)
         if (test := active_tests.get(self._location.data)) is not None:
             for row in rows:
                 test.record_relay(row.token, row.flow, refusals.get(row.token))
@@ -141,6 +147,17 @@ class Outbox:
             )
 
 
+def _record(recorder: Recorder, rows: Sequence[table.Row]) -> dict[str, GraftError]:
+    """List the starts of rows in a recording test, and return the refusals by token."""
+    refusals: dict[str, GraftError] = {}
+    for row in rows:
+        try:
+            recorder.release(row.token)
+        except RunConflict as error:
+            refusals[row.token] = error
+    return refusals
+
+
 def _start_of(row: table.Row, program: Program, flow: FlowFunction) -> RelayedStart:
     payload = decode_payload(row.payload)
     start = Start(
@@ -157,7 +174,8 @@ def _start_of(row: table.Row, program: Program, flow: FlowFunction) -> RelayedSt
         default_digests=default_digests(flow),
         is_id_generated=has_generated_id(row.token, row.run_id),
     )
-    return with_queueing(start, Queueing(payload.priority, payload.tenant, due_wall=payload.due_wall)), payload.blobs
+    queueing = Queueing(payload.priority, payload.tenant, due_wall=payload.due_wall, queue=payload.queue)
+    return with_queueing(start, queueing), payload.blobs
 
 
 class _Poller:

@@ -42,6 +42,7 @@ from graft.api.access import (
     token_id,
 )
 from graft.api.bundle_contents import BundleContents, SentBundle
+from graft.api.cancellation import submit_cancel
 from graft.api.deployed_flows import CompiledFlow, deployed_start, package_flow, with_bundle
 from graft.api.deployments import AppView, Deploy, DeploymentSummary, DeploymentView, ScheduleView, WorkerView
 from graft.api.inspection import Inspection, LogQuery, LogSlice, ReplayOutline, RunCheck, TrialInput
@@ -730,13 +731,15 @@ class Client:
         """
         await submit(self._call, await with_run_id(self, operation))
 
-    async def cancel(self, run_id: str, path: str | None = None, reason: str = "") -> None:
+    async def cancel(self, run_id: str, path: str | None = None, reason: str = "", *, missing_ok: bool = False) -> None:
         """Request cancellation of a run or one of its steps. `finally` steps still run.
+
+        With `missing_ok`, this does nothing if the run has finished or is unknown.
 
         Raises:
             RunConflict: If it has already finished.
         """
-        await self.submit(operations.Cancel(run_id, path, reason))
+        await submit_cancel(operations.Cancel(run_id, path, reason), self.submit, self.summary, missing_ok=missing_ok)
 
     async def pause(self, run_id: str, reason: str = "") -> None:
         """Stop starting new steps in a run. Running steps finish normally.

@@ -44,7 +44,7 @@ from graft.plan.calls import ASYNC_FLOWS_SINCE
 from graft.plan.codec import hash_of_encoded
 from graft.plan.deployment import RunRetention
 from graft.plan.peers import PEERS_SINCE
-from graft.plan.queueing import QUEUEING_SINCE
+from graft.plan.queueing import CHOSEN_QUEUE_SINCE, QUEUEING_SINCE
 from graft.plan.run_settings import RUN_SETTINGS_SINCE, check_max_parallel
 from graft.plan.start_context import CONTEXT_SINCE, TRACEPARENT, has_custom_keys, stored_context
 from graft.transport.channel import Channel
@@ -338,6 +338,8 @@ class StartRequests:
             since = FOOTPRINTS_SINCE
         if start.coalesce:
             since = COALESCE_SINCE
+        if start.queue:
+            since = CHOSEN_QUEUE_SINCE
         if self._version < since:
             self._version = (await calls("Cluster", "Status", pb.StatusRequest())).cluster_version
         if self._version < since:

@@ -21,7 +21,6 @@ from graft.errors import PlanError
 from graft.ids import KeyParts, StepKey
 from graft.plan import DeclaredPool, ErrorRecord, codec
 from graft.plan.computed_limits import LimitValues
-from graft.plan.queueing import Queueing
 from graft.plan.start_context import StoredContext
 
 VERSION: Final = 1  # of the encoding
@@ -174,6 +173,7 @@ class StartRun(Command):
     follows: Annotated[int, Since(15)] = 0  # the run with that key whose params the proposer has compared
     is_id_generated: Annotated[bool, Since(15)] = False  # see `Run.has_generated_id`
     is_audit_traffic: Annotated[bool, Since(15)] = False  # `audit` goes to the chain of traffic, not that of changes
+    queue: Annotated[str, Since(15)] = ""  # see `Run.queue`
 
 
 class PeerStart(NamedTuple):
@@ -188,6 +188,15 @@ class PeerStart(NamedTuple):
     is_embedded: bool
     # The most unfinished runs that may descend from the same outside start.
     max_descendants: int
+
+
+class PeerQueueing(NamedTuple):
+    """The fields of `Queueing` that cluster version 14 has. Its members could not decode a longer tuple."""
+
+    priority: int = 0
+    tenant: str = ""
+    delay_ms: int = 0
+    due_wall: int = 0
 
 
 class PeerRetry(NamedTuple):
@@ -224,11 +233,12 @@ class CallPeer(Command):
     error: ErrorRecord | None = None
     follows_alias: bool = False
     retry: Annotated[PeerRetry | None, Since(14)] = None
-    queueing: Annotated[Queueing | None, Since(14)] = None  # of the run that it starts
+    queueing: Annotated[PeerQueueing | None, Since(14)] = None  # of the run that it starts
     coalesce: Annotated[str, Since(15)] = ""  # this and the next are as in `StartRun`
     follows: Annotated[int, Since(15)] = 0
     found_other_params: Annotated[bool, Since(15)] = False  # see `graft.plan.peers.FOUND_OTHER_PARAMS`
     is_id_generated: Annotated[bool, Since(15)] = False  # as in `StartRun`
+    queue: Annotated[str, Since(15)] = ""  # as in `StartRun`
 
 
 class PassMessages(Command):

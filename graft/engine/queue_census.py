@@ -68,7 +68,7 @@ class QueueCensus:
         node = s.node_of(step)
         if is_function(node):
             return
-        queue = AppQueue(entry.app, node.queue or DEFAULT_QUEUE)
+        queue = AppQueue(entry.app, s.queue_of(step, node) or DEFAULT_QUEUE)
         entry.steps[key] = queue
         if queue not in self.queues:
             self.queues[queue] = QueueSteps()

@@ -404,6 +404,8 @@ class Run(Record):
     seen_failovers: int = 0  # while it is shelved, how many `Meta.backlog_failovers` preceded that
     # It is a task's, and its starter has declared that Graft generated its id. False also stands for unknown.
     has_generated_id: bool = False
+    # The queue that the start of a task has chosen, or empty. Unlike the plan, it stays through a change of release.
+    queue: str = ""
 
     def has_left_unread(self, id: str) -> bool:
         """Return whether the run has finished without reading or passing on the message with this id."""

@@ -80,7 +80,7 @@ from graft.plan.actions import GroupAction
 from graft.plan.apps import SCHEME, WHOLE_RELEASE_RULES, AppRelease, release_of, slot_kind, split_app_base
 from graft.plan.calls import is_function
 from graft.plan.hooks import flow_of
-from graft.plan.named_queues import group_kind
+from graft.plan.named_queues import group_kind, queue_of_node
 from graft.statuses import FINAL, SIGNAL, UNPLACEABLE
 
 _pack = msgspec.msgpack.Encoder().encode
@@ -454,6 +454,13 @@ class State:
         scope = self.scopes[step.run, step.scope]
         return 0 if scope.node == NONE else level_in(scope, self.node_of(step))
 
+    def queue_of(self, step: Step, node: Node) -> str:
+        """Return the named queue of a step with this node. It is empty for the default one."""
+        chosen = self.runs[step.run].queue
+        if not chosen:
+            return node.queue
+        return queue_of_node(node, self.plan_in(self.scope_of(step)).plan.root, chosen)
+
     def line_of(self, step: Step) -> QueueLine:
         scope = self.scopes[step.run, step.scope]
         line = self.graph_of(scope).lines[step.ordinal if scope.node == NONE else scope.node]
@@ -465,7 +472,7 @@ class State:
             # The member only relays the attempt, so its labels, resources and location are irrelevant.
             release = AppRelease(own.app, step.release) if step.member else own
             node = self.node_of(step)
-            requirements = app_requirements(release, run.name, node.queue, is_function=is_function(node))
+            requirements = app_requirements(release, run.name, self.queue_of(step, node), is_function=is_function(node))
             if step.member and step.worker_queues:
                 requirements = requirements._replace(kind=group_kind(requirements.kind, step.worker_queues))
             if self.meta.rules < WHOLE_RELEASE_RULES:

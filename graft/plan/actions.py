@@ -327,6 +327,7 @@ class PeerAction(Action):
     cancel_with_parent: bool | None = None  # see `graft.arun`
     has_queueing: bool = False  # its arguments include fields of `Queueing`, which an older leader would ignore
     has_coalesce: bool = False  # the same for the argument `coalesce`
+    has_queue: bool = False  # the same for the argument `queue`
 
     @property
     def starts(self) -> bool:

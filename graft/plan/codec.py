@@ -75,7 +75,7 @@ ADDED_FIELDS: dict[type[Any], dict[str, int]] = {
     RunAction: {"shell": 1, "skip_on": 1, "services": 14},
     ExecAction: {"skip_on": 1},
     PythonAction: {"event_loop": 11, "pickle": 11, "role": 12},
-    PeerAction: {"cancel_with_parent": 14, "has_queueing": 14, "has_coalesce": 15},
+    PeerAction: {"cancel_with_parent": 14, "has_queueing": 14, "has_coalesce": 15, "has_queue": 15},
     Plan: {
         "hooks": 4,
         "executor": 11,

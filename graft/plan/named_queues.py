@@ -12,9 +12,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterable
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from graft.errors import UsageError
+
+if TYPE_CHECKING:
+    from graft.plan.records import Block, Node
 
 NAMED_QUEUES_SINCE: Final = 14
 """The first cluster version whose workers can choose queues."""
@@ -43,6 +46,16 @@ class AppQueue(NamedTuple):
 def queue_key(stored_app: str, queue: str) -> str:
     """Return the name of the record of a queue's pause."""
     return f"{stored_app}#{queue}"
+
+
+def queue_of_node(node: Node, root: Block, chosen: str) -> str:
+    """Return the queue of a node, as in `Node.queue`, in a run whose start has `chosen` one or has left that empty.
+
+    The choice replaces the queue of an enqueued task, and that of its check and its undo if they are in the same.
+    """
+    if not chosen or not root.is_task or node.queue != root.nodes[0].queue:
+        return node.queue
+    return "" if chosen == DEFAULT_QUEUE else chosen
 
 
 def check_queue(name: object) -> None:

@@ -25,7 +25,8 @@ START is an action with `plan` or `flow`, optionally `id` or `alias`, and an arg
 given param. MESSAGE is `name`, `data`, and optionally `message_id`. Params and data are JSON in stored form, and a
 param may also be spilled. With `poll`, the step fails with `PENDING` instead of waiting. With `flow`, it fails
 unless the run belongs to the flow of that name. START may also have fields of `graft.plan.queueing.Queueing`. Without
-`priority` or `tenant`, the new run gets that of its starter. A `start` may have `coalesce` instead of an id or alias.
+`priority` or `tenant`, the new run gets that of its starter, but never its `queue`. A `start` may have `coalesce`
+instead of an id or alias.
 
 A step that fails has one of the error types below, with the hint as its detail. Its `PageEntry.value` is a
 `PeerFailure`.

@@ -1,16 +1,21 @@
-"""The options of a start that decide when its run gets its turn: `priority`, `tenant` and `delay`."""
+"""The options of a start that decide when its run gets its turn: `priority`, `tenant`, `delay` and `queue`."""
 
 import math
+from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Final, NamedTuple
 from uuid import UUID
 
 from graft.errors import UsageError
+from graft.plan.named_queues import check_queue
 from graft.plan.quantities import MAX_DURATION_MS
 from graft.plan.types import parse_duration
 
 QUEUEING_SINCE: Final = 14
-"""The first cluster version that supports these options."""
+"""The first cluster version that supports these options, apart from `queue`."""
+
+CHOSEN_QUEUE_SINCE: Final = 15
+"""The first cluster version in which the start of a task can choose its `queue`."""
 
 MAX_PRIORITY: Final = 100
 MAX_TENANT_BYTES: Final = 200
@@ -32,6 +37,7 @@ class Queueing(NamedTuple):
     tenant: str = ""
     delay_ms: int = 0
     due_wall: int = 0
+    queue: str = ""  # see `Run.queue`
 
     @property
     def delay(self) -> Delay | None:
@@ -44,11 +50,13 @@ class Queueing(NamedTuple):
 DEFAULT_QUEUEING: Final = Queueing()
 
 
-def parse_queueing(priority: object = None, tenant: object = None, delay: object = None) -> Queueing:
+def parse_queueing(
+    priority: object = None, tenant: object = None, delay: object = None, queue: object = None
+) -> Queueing:
     """Validate a caller's options, where None stands for the default. Raises UsageError."""
-    if priority is None and tenant is None and delay is None:
+    if priority is None and tenant is None and delay is None and queue is None:
         return DEFAULT_QUEUEING
-    queueing = Queueing(_parse_priority(priority), _parse_tenant(tenant))
+    queueing = Queueing(_parse_priority(priority), _parse_tenant(tenant), queue=_parse_queue(queue))
     if delay is None:
         return queueing
     if isinstance(delay, str):
@@ -56,6 +64,20 @@ def parse_queueing(priority: object = None, tenant: object = None, delay: object
     if isinstance(delay, datetime):
         return queueing._replace(due_wall=_unix_ms(delay))
     return queueing._replace(delay_ms=_duration_ms(delay))
+
+
+def queueing_in(options: Mapping[str, object]) -> Queueing:
+    """Validate those among the options of an `enqueue`. Raises UsageError."""
+    return parse_queueing(options.get("priority"), options.get("tenant"), options.get("delay"), options.get("queue"))
+
+
+def _parse_queue(queue: object) -> str:
+    if queue is None:
+        return ""
+    check_queue(queue)
+    assert isinstance(queue, str)
+    # A member of a string enum stands for its value.
+    return str.__str__(queue)
 
 
 def _parse_priority(priority: object) -> int:

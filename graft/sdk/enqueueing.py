@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Mapping
 from typing import Any
 
 from graft.errors import UsageError
-from graft.plan.queueing import parse_queueing
+from graft.plan.queueing import queueing_in
 from graft.sdk.arguments import run_name
 from graft.sdk.functions import _start
 from graft.sdk.handles import AsyncRun, Run
@@ -39,10 +39,11 @@ def aenqueue(
         raise UsageError("a flow cannot pass `connection`", hint="enqueue in the task that has the transaction")
     from graft.async_flows.peers.api import enqueue_step  # lazy: most programs run no flow in their own process
 
+    queue = options.pop("queue", None)
     coalesce = options.pop("coalesce", None)
     if coalesce is not None:
         coalesce = run_name(options.get("id"), options.get("alias"), coalesce).coalesce
-    step: Awaitable[AsyncRun] = enqueue_step(flow, params, coalesce, options)
+    step: Awaitable[AsyncRun] = enqueue_step(flow, params, coalesce, queue, options)
     return step
 
 
@@ -51,7 +52,7 @@ async def start_enqueued(
 ) -> AsyncRun:
     """Start a run for any `enqueue` outside the function of a flow."""
     name = run_name(options.get("id"), options.get("alias"), options.get("coalesce"))
-    queueing = parse_queueing(options.get("priority"), options.get("tenant"), options.get("delay"))
+    queueing = queueing_in(options)
     given = LocationArguments(None, None, None)
     return await _start(waiter, flow, params, name, given, None, queueing, connection=options.get("connection"))
 

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, cast, overload
 from uuid import UUID
 
 from graft.api import operations
+from graft.api.cancellation import submit_cancel
 from graft.api.handles import AsyncHandle
 from graft.api.interaction import PublishedState, ReplyView, StreamItem, StreamPage, check_after, to_state
 from graft.api.starts import nonce_of
@@ -188,10 +189,13 @@ class AsyncRun(AsyncHandle[R]):
 
         return _Events(fetch)
 
-    async def cancel(self, reason: str = "") -> None:
+    async def cancel(self, reason: str = "", *, missing_ok: bool = False) -> None:
         """Request cancellation. See `Run.cancel`."""
+        # A start that is still in the outbox is not missing: its run is yet to come.
         await self._wait_for_relay()
-        await self._session.submit(operations.Cancel(self.id, reason=reason))
+        session = self._session
+        cancel = operations.Cancel(self.id, reason=reason)
+        await submit_cancel(cancel, session.submit, session.summary, missing_ok=missing_ok)
 
     async def retry(self, step: str | None = None, *, force: bool = False) -> None:
         """Run failed steps again. See `Run.retry`."""
@@ -402,9 +406,18 @@ class Run(Generic[R]):
             while True:
                 yield complete(anext(events))
 
-    def cancel(self, reason: str = "") -> None:
-        """Request cancellation. Undo and `finally` steps still run. Raises RunConflict if the run has finished."""
-        complete(self._run.cancel(reason))
+    def cancel(self, reason: str = "", *, missing_ok: bool = False) -> None:
+        """Request cancellation. Undo and `finally` steps still run.
+
+        Args:
+            reason: A note for the run's history.
+            missing_ok: Do nothing if the run has finished or been removed, instead of raising.
+
+        Raises:
+            RunConflict: If the run has finished.
+            UnknownRun: If it has been removed.
+        """
+        complete(self._run.cancel(reason, missing_ok=missing_ok))
 
     def retry(self, step: str | None = None, *, force: bool = False) -> None:
         """Run `step` again, or by default the steps that did not succeed.

@@ -199,7 +199,8 @@ class _StartHandlers:
             given_updates=read_json(request.given_updates, "`given_updates`") if request.given_updates else {},
             wait_seconds=min(MAX_WAIT_SECONDS, max(0.0, request.wait_seconds)),
         )
-        start = with_queueing(start, Queueing(request.priority, request.tenant, request.delay_ms, request.due_wall))
+        queueing = Queueing(request.priority, request.tenant, request.delay_ms, request.due_wall, request.queue)
+        start = with_queueing(start, queueing)
         outcome = await service.submit_start(start, None if has_validators(start.plan) else request.plan_hash or None)
         reply = pb.StartReply(
             run_id=outcome.run_id,

@@ -29,6 +29,7 @@ from graft.api.starts import (
     new_run_id,
     queueing_of,
 )
+from graft.api.validation import check_app_executors
 from graft.engine.commands import AppendAudit, FirstSignal, StartRun
 from graft.engine.driver.host import Host
 from graft.engine.driver.state.answers import encode_message, request_id, signal_name
@@ -51,8 +52,7 @@ from graft.plan.apps import APPS_SINCE, split_app_base
 from graft.plan.calls import is_async, is_function
 from graft.plan.corrections import without_corrections
 from graft.plan.peers import ALIAS_PREFIX
-from graft.plan.placement import external_executors
-from graft.plan.queueing import QUEUEING_SINCE
+from graft.plan.queueing import CHOSEN_QUEUE_SINCE, QUEUEING_SINCE
 from graft.plan.run_settings import RUN_SETTINGS_SINCE, check_max_parallel
 from graft.plan.start_context import CONTEXT_SINCE, has_custom_keys, stored_context
 from graft.plan.validators import has_validators, without_validators
@@ -104,6 +104,8 @@ class StartOperations:
     ) -> StartOutcome:
         """Start a run, or find the one that makes this unnecessary. See `Runs.start_run`."""
         self._check_app_start(start)
+        if start.queue:
+            self._check_chosen_queue(start)
         if any(queueing_of(start)) and self._host.driver.version < QUEUEING_SINCE:
             raise too_old(self._host.driver.version, QUEUEING_SINCE)
         if self._host.driver.version < CONTEXT_SINCE and has_custom_keys(start.context):
@@ -189,6 +191,16 @@ class StartOperations:
             raise RunConflict(f"the run was not started: {plain_reason(applied.refused)}", hint=hint)
         return command, applied
 
+    def _check_chosen_queue(self, start: Start) -> None:
+        """Raise UsageError if the run would ignore its `queue`, or Rejected if the cluster is too old for that."""
+        if not start.plan.root.is_task or split_app_base(str(start.base)) is None:
+            raise UsageError(
+                f"{start.plan.name} is not a task of an app, so its start cannot choose a `queue`",
+                hint="set the `queue` of its steps instead",
+            )
+        if self._host.driver.version < CHOSEN_QUEUE_SINCE:
+            raise too_old(self._host.driver.version, CHOSEN_QUEUE_SINCE)
+
     def _check_run_settings(self, start: Start) -> None:
         """Raise UsageError if a setting of the run is invalid, or Rejected if the cluster is too old for it."""
         check_max_parallel(start.max_parallel)
@@ -206,12 +218,7 @@ class StartOperations:
             return
         if self._host.driver.version < APPS_SINCE:
             raise too_old(self._host.driver.version, APPS_SINCE)
-        if executors := external_executors(start.plan):
-            raise UsageError(
-                f"the flow {start.plan.name} belongs to the app {release.app}, so it cannot use the executor "
-                f"`{min(executors)}`",
-                hint="the workers of an app run all its steps; to use an executor, deploy the flow with `graft deploy`",
-            )
+        check_app_executors(start.plan, release.app)
 
     def _first_signal(self, start: Start, message: Message, by: str) -> FirstSignal:
         name = signal_name(start.plan, message.name, message.data, is_request=message.is_request)

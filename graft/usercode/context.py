@@ -13,6 +13,7 @@ from typing import Any, TypedDict
 from attrs import Factory, field, frozen
 
 from graft.import_aliases import keep_released_names
+from graft.usercode.function_calls import FunctionCall
 
 
 class KeptFile(TypedDict):
@@ -69,6 +70,28 @@ class Context:
     _last_heartbeat: Callable[[], Any] = lambda: None
     _record_commit: Callable[[], None] = lambda: None  # for `graft.database`
     start_context: Mapping[str, str] = field(factory=dict, kw_only=True)
+    _call: FunctionCall = field(factory=FunctionCall, kw_only=True)
+
+    @property
+    def function_name(self) -> str:
+        """The dotted name of the function that the step calls, such as `accounts.tasks.send`."""
+        return self._call.description.name
+
+    @property
+    def args(self) -> tuple[Any, ...]:
+        """The arguments that the function gets by position. Graft passes them by name wherever it can."""
+        return self._call.description.args
+
+    @property
+    def kwargs(self) -> dict[str, Any]:
+        """The arguments that the function gets by name, without its `Context` and its defaults."""
+        return dict(self._call.description.kwargs)
+
+    @property
+    def result(self) -> Any:
+        """For `App.around_step`: what the function has returned. It is None until then, and if the function raises."""
+        result = self._call.result
+        return None if result is None else self._call.description.read_result(result)
 
     @property
     def scratch(self) -> Path:

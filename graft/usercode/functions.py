@@ -16,6 +16,7 @@ from attrs import field, frozen
 
 from graft.plan.tags import has_tags
 from graft.usercode.context import Context
+from graft.usercode.function_calls import FunctionCall
 from graft.usercode.importer import TargetProblem, did_you_mean, import_target
 from graft.usercode.node_classes import NodeClass, config_fields, inspect_class
 from graft.usercode.param_validators import ParamValidator
@@ -164,6 +165,10 @@ class PythonFunction:
             positional = [bound.pop(name) for name in self._positional if name in bound]
             return self.function(*positional, **bound)
         return self.function(**bound)
+
+    def describe_call(self, bound: Mapping[str, Any]) -> FunctionCall:
+        """Return the record of a `call` with these arguments."""
+        return FunctionCall(self.function, self.target, bound, self._positional)
 
     def call_problems(self, bound: dict[str, Any]) -> list[str]:
         """Return why `call` would reject arguments that have not been through `bind`, if the signature tells."""

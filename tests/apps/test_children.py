@@ -14,6 +14,9 @@ from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.slow
 
+FRESH = {"GRAFT_PRELOAD": "0"}
+PRELOADED = {"GRAFT_PRELOAD": "1"}
+
 JOBS = """
 import asyncio, contextlib, ctypes, logging, os, pathlib, resource, signal, subprocess, threading, time
 import graft
@@ -48,6 +51,17 @@ def exclusive():
 def around(ctx):
     state.step = ctx.step
     yield
+    if ctx.function_name.endswith(".double"):
+        pathlib.Path(f"{ctx.run_id}.seen").write_text(repr((ctx.kwargs, ctx.result)))
+
+@task
+def double(number: int) -> int:
+    return 2 * number
+
+@app.flow
+async def doubled() -> list:
+    await double(21)
+    return await graft.step("read", lambda path=f"{graft.info().run_id}.seen": [pathlib.Path(path).read_text()])
 
 @task
 def hold(ctx) -> int:
@@ -190,13 +204,15 @@ def outlast(ctx) -> int:
 
 
 class Site(Project):
-    def __init__(self, directory):
+    def __init__(self, directory, mode=FRESH):
         super().__init__(directory)
+        self.mode = mode
         self.write("jobs.py", JOBS)
         self.token = secrets.token_hex(8)  # It also marks the worker's processes.
 
     def work(self, *options):
-        self.parent = self.worker("jobs:app", "--lifespan", "jobs:lifespan", *options, JOBS_TOKEN=self.token)
+        arguments = ("jobs:app", "--lifespan", "jobs:lifespan", *options)
+        self.parent = self.worker(*arguments, JOBS_TOKEN=self.token, **self.mode)
 
     def submit(self, flow, **params):
         return graft.start(flow, params, data=self.data)
@@ -219,9 +235,14 @@ class Site(Project):
         return self.processes() & {*self.pids(run.id), *self.pids(f"{run.id}.daemon")}
 
 
+@pytest.fixture(scope="module", params=[FRESH, PRELOADED], ids=["fresh", "preloaded"])
+def mode(request):
+    return request.param
+
+
 @pytest.fixture(scope="module")
-def shared(tmp_path_factory):
-    site = Site(tmp_path_factory.mktemp("children"))
+def shared(tmp_path_factory, mode):
+    site = Site(tmp_path_factory.mktemp("children"), mode)
     try:
         site.work("--processes", "2")
         yield site
@@ -230,7 +251,14 @@ def shared(tmp_path_factory):
 
 
 @pytest.fixture
-def site(tmp_path):
+def site(tmp_path, mode):
+    site = Site(tmp_path, mode)
+    yield site
+    site.close()
+
+
+@pytest.fixture
+def fresh(tmp_path):
     site = Site(tmp_path)
     yield site
     site.close()
@@ -253,6 +281,10 @@ def test_tasks_run_in_reused_children_inside_the_lifespan_and_around_step(shared
     status = shared.output("status")
     assert f":{inline}" in status
     assert not any(f":{pid}" in status for pid in tasks)
+
+
+def test_around_step_sees_the_call_in_a_child(shared):
+    assert shared.submit("doubled").result() == ["({'number': 21}, 42)"]
 
 
 def test_logs_chunks_and_heartbeats_pass_through_the_parent(shared):
@@ -389,7 +421,8 @@ def test_children_die_with_their_parent(site):
 
 
 @pytest.mark.release
-def test_a_worker_exits_rather_than_start_a_child_with_other_code(site):
+def test_a_worker_exits_rather_than_start_a_child_with_other_code(fresh):
+    site = fresh
     site.work("--processes", "1")
     site.write("jobs.py", JOBS + "EDITED = True")
     os.kill(site.pids("set-up")[-1], signal.SIGKILL)
@@ -400,7 +433,7 @@ def test_a_worker_exits_rather_than_start_a_child_with_other_code(site):
 
 @pytest.mark.release
 def test_a_worker_does_not_attach_if_a_child_cannot_enter_the_lifespan(site):
-    code, _, err = site.graft("worker", "jobs:app", "--processes", "1", "--lifespan", "jobs:exclusive")
+    code, _, err = site.graft("worker", "jobs:app", "--processes", "1", "--lifespan", "jobs:exclusive", **site.mode)
     assert code == 1
     assert "FileExistsError" in err
     assert "a new process for tasks exited with 1" in err
@@ -408,7 +441,8 @@ def test_a_worker_does_not_attach_if_a_child_cannot_enter_the_lifespan(site):
 
 
 @pytest.mark.release
-def test_without_processes_the_inbox_lists_the_steps_that_were_lost_together(site):
+def test_without_processes_the_inbox_lists_the_steps_that_were_lost_together(fresh):
+    site = fresh
     site.work()
     first = site.submit_and_wait_for_task("bad", how="hang")
     second = site.submit_and_wait_for_task("bad", how="hang")
@@ -422,7 +456,8 @@ def test_without_processes_the_inbox_lists_the_steps_that_were_lost_together(sit
         kill_marked(site.token)
 
 
-def test_max_tasks_needs_processes(project):
-    code, _, err = project.graft("worker", "jobs:app", "--max-tasks", "1")
+@pytest.mark.parametrize("option", ["--max-tasks=1", "--preload"])
+def test_the_options_of_children_need_processes(project, option):
+    code, _, err = project.graft("worker", "jobs:app", option)
     assert code == 2
     assert "add --processes" in err

@@ -81,7 +81,10 @@ PORTABLE = """
         pass
 """
 TESTS = """
+    import trio
+    from contextlib import contextmanager
     from datetime import timedelta
+    from pathlib import Path
     from asgiref.sync import async_to_sync
     from django.core.exceptions import ImproperlyConfigured
     from django.db import connections, transaction
@@ -89,10 +92,29 @@ TESTS = """
     from django.utils import timezone
 
     import graft
+    from graft.api.run_query import RunQuery, comparison
+    from graft.client import Client
     from graft.errors import InvalidParams, UnknownRun, UsageError
+    from graft.member.embedded.socket import short_path
     from jobs import app
     from mail.portable import Bounced, bounce, flaky, framework, pair, parent_span, plain
     from mail.tasks import echo, forward
+
+    calls = {}
+
+    @app.around_step
+    @contextmanager
+    def record_call(ctx):
+        yield
+        calls[ctx.run_id] = (ctx.function_name, ctx.args, ctx.kwargs, ctx.result)
+
+    def runs_in_queue(queue):
+        async def find():
+            with short_path(Path(app.location.data)) as path:
+                async with Client(f"unix:{path}") as client:
+                    return await client.find_page(RunQuery(where=comparison("queue", "==", queue)), 100)
+
+        return [run.run_id for run in trio.run(find).runs]
 
     def finished(result):
         list(graft.get_run(result.id).events(follow=True))
@@ -128,6 +150,18 @@ TESTS = """
             self.assertEqual([handle.status() for handle in shared], ["queued"] * 2)
             self.assertEqual([handle.created for handle in (run, *shared)], [True, True, False])
             self.assertEqual(graft.get_run(aliased.id).result(), 2)
+
+        def test_a_start_in_a_transaction_keeps_its_queue(self):
+            for alias in connections:
+                with transaction.atomic(alias):
+                    run = echo.using(queue="slow").enqueue(1)
+                    self.assertRaisesRegex(UsageError, "queue", echo.using(queue="a b").enqueue, 1)
+                run.result()
+                self.assertIn(run.id, runs_in_queue("slow"))
+
+        def test_around_step_sees_the_django_task(self):
+            result = finished(pair.enqueue("first", ctx=2))
+            self.assertEqual(calls[result.id], ("mail.portable.pair", ("first",), {"ctx": 2}, ["first", 2]))
 
         def test_a_savepoint_that_rolls_back_starts_nothing(self):
             async def enqueue():
@@ -220,6 +254,15 @@ TESTS = """
                     run = echo.enqueue(2)
                 self.assertEqual(run.result(), 2)
 
+        def test_cancelling_by_id_finds_a_start_in_the_outbox(self):
+            with app.testing():
+                with transaction.atomic():
+                    run_id = echo.using(delay="1h").enqueue(1).id
+                    self.assertRaisesRegex(UsageError, "only when that commits", app.cancel, run_id, missing_ok=True)
+                async_to_sync(app.acancel)(run_id, missing_ok=True)
+                app.cancel("unknown", missing_ok=True)
+                self.assertEqual([run.status for run in app.runs()], ["cancelled"])
+
         def test_settling_relays_the_outbox_through_the_test_connection(self):
             with app.testing():
                 with transaction.atomic():
@@ -272,7 +315,7 @@ def test_transactions_and_the_backend_under_the_test_runner(site, framework):
         pytest.skip("needs Django 6")
     site.write("mail/tests.py", TESTS)
     report = site.python(SET_UP + "        call_command('test')", **variables(FRAMEWORK=framework)).stderr
-    assert "Ran 15 tests" in report
+    assert "Ran 18 tests" in report
     assert not site.data.exists()
 
 

@@ -92,6 +92,6 @@ async def test_the_previous_release_is_not_sent_what_it_would_ignore(previous, t
         async with fleet.client() as client:
             with pytest.raises(GraftError, match="has no all_blocks, targets"):
                 await client.start(with_targets, base=tmp_path)
-            for settings in ({"max_parallel": 1}, {"keep_going": True}, {"coalesce": "a"}):
+            for settings in ({"max_parallel": 1}, {"keep_going": True}, {"coalesce": "a"}, {"queue": "a"}):
                 with pytest.raises(Rejected, match="15"):
                     await client.start_run(Start(plain, base=tmp_path, **settings))

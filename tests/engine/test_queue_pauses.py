@@ -1,6 +1,7 @@
 """The figures and the pauses of named queues."""
 
 import pytest
+from attrs import evolve
 
 from graft.engine import invariants, steps
 from graft.engine.backlog.policy import STALL_MS
@@ -63,6 +64,30 @@ def test_a_pause_outlasts_a_release_on_which_its_tasks_then_run():
     set_paused(shop, paused=False)
     assert {shop.state.steps[key].release for key in shop.attempts} == {"B"}
     shop.assert_drains(20)
+
+
+@pytest.mark.parametrize("chosen", ["slow", "default"])
+def test_a_chosen_queue_outlasts_shelving_a_restart_and_a_release_that_changes_the_tasks_own(chosen):
+    def enqueued(queue):
+        plan = flow(task("send", queue=queue))
+        return evolve(plan, blocks=(evolve(plan.root, is_task=True),))
+
+    shop = Shop(enqueued("mail"))
+    shop.fill(20, queue=chosen)
+    plain = shop.fill(10)
+    shop.reload()
+    assert {lane.queue or "default" for lane in shop.state.lanes.values()} == {chosen, "mail"}
+    assert (figures(shop, chosen).length, figures(shop).length) == (20, 10)
+
+    set_paused(shop, chosen)
+    shop.plan = shop.add_plan(enqueued("letters"))
+    shop.connect(1, "B")
+    shop.work()
+    assert shop.started == plain
+    shop.assert_on_disk("slot", 20)
+    assert figures(shop, chosen).length == 20
+    set_paused(shop, chosen, paused=False)
+    shop.assert_drains(30)
 
 
 @pytest.mark.parametrize("is_paused_first", [False, True])

@@ -35,6 +35,7 @@ class WorkerLife:
 
     ledger: Ledger
     name: str
+    queues: tuple[str, ...] = ()  # empty if it serves all
     gives_up_at: float = math.inf  # when it was killed, or its drain and the grace period of its threads end
     is_gone: bool = False
     heard_at: list[float] = Factory(list)  # the times at which it sent the heartbeats that were echoed
@@ -135,6 +136,14 @@ class Ledger:
                 raise Violation("dropped", f"{run_id} was cancelled, though no operator asked for that")
             if statuses[run_id] in ("failed", "timed_out") and not (executions or self.cancellations[run_id]):
                 raise Violation("dropped", f"{run_id} has failed without ever running")
+
+    def check_queues(self) -> None:
+        """Check that each run has executed only on workers of the queue that its creator has chosen."""
+        for start in self.starts:
+            queue = start.options.get("queue") if start.created else None
+            for execution in self.executions[start.run_id] if queue else ():
+                if execution.worker.queues and queue not in execution.worker.queues:
+                    raise Violation("wrong queue", f"{execution.receipt} of {queue} ran on {execution.worker.name}")
 
     def check_repeats(self) -> None:
         """Check that each execution that has a predecessor was allowed."""

@@ -30,6 +30,7 @@ PAUSE_SECONDS = (0.0, 0.0, 0.001, 0.06, 0.5, 2.0, 6.0)
 DRAIN_SECONDS = (0.0, 2.0, 10.0, 20.0)
 ENDINGS = ("value",) * 6 + ("error", "unstorable")
 QUEUES = ((), (), (), (), ("default",), ("mail",))
+CHOSEN_QUEUES = ("default", "mail", "slow")  # Only a worker that serves all has the last.
 ACTIONS = 20
 RESEND_SECONDS = 2.0
 CALM_POLL_SECONDS = 10.0
@@ -39,8 +40,9 @@ MAX_CALM_SECONDS = 3000.0  # more than all tasks and their retries need, one aft
 class History:
     """The generator of a seed's actions. Each acts on the world as it is by then."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: World, *, chooses_queues: bool = False) -> None:
         self._world = world
+        self._chooses_queues = chooses_queues
         self._ledger = world.ledger
         self._rng = world.rng
         self._release = 1
@@ -109,6 +111,8 @@ class History:
             options["delay"] = rng.choice(("1s", "12s"))
         if rng.random() < 0.2:
             options["priority"] = rng.randint(-2, 2)
+        if self._chooses_queues and rng.random() < 0.5:
+            options["queue"] = rng.choice(CHOSEN_QUEUES)
         await self._send_start(task, params, options | {"nonce": self._count})
 
     async def _send_start(self, task: str, params: dict[str, Any], options: dict[str, Any]) -> None:
@@ -240,6 +244,7 @@ async def check_when_calm(world: World) -> None:
     succeeded = [run_id for run_id, status in statuses.items() if status == "succeeded"]
     results = {run_id: (await service.get(run_id)).outputs["result"] for run_id in succeeded}
     ledger.check_repeats()
+    ledger.check_queues()
     ledger.check_starts(statuses, results, listed)
 
 
@@ -275,7 +280,7 @@ def check_scenario(
 def check_seed(seed: int, directory: Path) -> Ledger:
     """Run a seed in the empty `directory`. Raises Violation."""
     try:
-        return check_scenario(seed, directory, lambda world: History(world).run())
+        return check_scenario(seed, directory, lambda world: History(world, chooses_queues=seed % 3 == 0).run())
     except Exception as error:
         error.add_note(f"To replay it: python -m tests.promises --seed {seed}")
         raise

@@ -165,7 +165,7 @@ class AppProcess:
     address = ADDRESS
 
     def __init__(self, world: World, release: str, queues: tuple[str, ...], max_steps: int) -> None:
-        self.life = WorkerLife(world.ledger, f"w{len(world.workers) + 1}")
+        self.life = WorkerLife(world.ledger, f"w{len(world.workers) + 1}", queues)
         self.release = release
         self.queues = queues
         self.blocked: tuple[str, ...] = ()  # the directions in which it is cut off: "up" and "down"

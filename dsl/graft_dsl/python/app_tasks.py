@@ -39,6 +39,7 @@ class AppTask(Task[P, R]):
 
     flow: TaskFlow
     is_enqueueable = True
+    is_app_task = True
 
     def enqueue(self, /, *args: Any, **kwargs: Any) -> Any:
         """Start a run of the task with these arguments, and return its `Run` as soon as the start is durable."""

@@ -71,7 +71,10 @@ class StepOptions(TypedDict, total=False):
 
 
 class RunOptions(StepOptions, total=False):
-    """The keywords of `using` for an app's task or flow. The further ones, and `priority`, apply to `enqueue`."""
+    """The keywords of `using` for an app's task or flow.
+
+    The further ones apply to `enqueue`, and so do `priority` and a task's `queue`.
+    """
 
     alias: str | None
     coalesce: str | None
@@ -82,7 +85,7 @@ class RunOptions(StepOptions, total=False):
 
 
 _START_ONLY: Final = RunOptions.__optional_keys__ - StepOptions.__optional_keys__
-_START_OPTIONS: Final = _START_ONLY | {"priority"}
+_START_OPTIONS: Final = _START_ONLY | {"priority", "queue"}
 _START_HINT: Final = f"a start takes {', '.join(sorted(_START_OPTIONS))}"
 
 
@@ -129,6 +132,9 @@ class Configured:
         if unused := self._options.keys() - _START_OPTIONS:
             hint = f"a run takes that from the decorator; {_START_HINT}"
             _refuse(f"`{min(unused)}` is an option of a step, not of a start", hint)
+        if self._options.get("queue") is not None and not self.target.is_app_task:
+            hint = 'use `send.using(queue=…)(…)` in the flow, or `@app.flow(defaults={"queue": …})`'
+            _refuse("the start of a flow cannot choose a `queue`, since each of its steps has its own", hint)
         return self._options
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:

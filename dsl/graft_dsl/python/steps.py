@@ -543,6 +543,7 @@ class FlowFunction:
     """A function decorated with `flow`. Calling it runs it, or declares a sub-flow inside another flow."""
 
     app: FlowOwner | None = None  # set by `@app.flow`
+    is_app_task = False
 
     def __init__(self, function: Callable[..., Any], keys: dict[str, Argument]) -> None:
         if inspect.isasyncgenfunction(function) or inspect.isgeneratorfunction(function):

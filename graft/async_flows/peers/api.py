@@ -44,14 +44,14 @@ _INSTEAD: Final = {
 
 def astart(flow: object, params: Params = None, *, id: object = None, alias: object = None, **options: Any) -> Any:
     """Return the step that starts a run."""
-    return enqueue_step(flow, params, None, {"id": id, "alias": alias, **options})
+    return enqueue_step(flow, params, None, None, {"id": id, "alias": alias, **options})
 
 
-def enqueue_step(flow: object, params: Params, coalesce: str | None, options: dict[str, Any]) -> Any:
-    """Return the step of `astart`, or that of `aenqueue`, which may also have a valid `coalesce` key."""
+def enqueue_step(flow: object, params: Params, coalesce: str | None, queue: object, options: dict[str, Any]) -> Any:
+    """Return the step of `astart`, or that of `aenqueue`, which may also have a valid `coalesce` key and a `queue`."""
     loop = calling_loop("graft.astart")
     address = _address(options.pop("id", None), options.pop("alias", None))
-    target, arguments = _describe_start("start", flow, params, address, options)
+    target, arguments = _describe_start("start", flow, params, address, options, queue)
     target = target._replace(coalesce=coalesce or "")
     site = call_site() if address else ""
     is_app_alias = "alias" in address and getattr(target.flow, "app", None) is not None
@@ -187,10 +187,17 @@ def close_signal(name: str | UUID) -> Awaitable[None]:
 
 
 def _describe_start(
-    operation: PeerOperation, flow: object, params: Params, address: dict[str, str], options: dict[str, Any]
+    operation: PeerOperation,
+    flow: object,
+    params: Params,
+    address: dict[str, str],
+    options: dict[str, Any],
+    queue: object = None,
 ) -> tuple[PeerCall, dict[str, Any]]:
     """Return the target and the arguments of an operation that may start a run. Raises UsageError or TypeError."""
-    queueing = _queueing_fields(options.pop("priority", None), options.pop("tenant", None), options.pop("delay", None))
+    queueing = _queueing_fields(
+        options.pop("priority", None), options.pop("tenant", None), options.pop("delay", None), queue
+    )
     _refuse_options(options)
     started = _check_flow(flow)
     check_awaited(params)
@@ -205,11 +212,13 @@ def _describe_start(
     return PeerCall(operation, started, _name_of(started), queueing=queueing), arguments
 
 
-def _queueing_fields(priority: object, tenant: object, delay: object) -> tuple[tuple[str, int | str], ...]:
+def _queueing_fields(
+    priority: object, tenant: object, delay: object, queue: object
+) -> tuple[tuple[str, int | str], ...]:
     """Return the fields of `Queueing` for the options that are given. Raises UsageError."""
-    given = {"priority": priority, "tenant": tenant, "delay_ms": delay, "due_wall": delay}
+    given = {"priority": priority, "tenant": tenant, "delay_ms": delay, "due_wall": delay, "queue": queue}
     check_awaited(given)
-    fields = parse_queueing(priority, tenant, delay)._asdict()
+    fields = parse_queueing(priority, tenant, delay, queue)._asdict()
     return tuple((name, value) for name, value in fields.items() if given[name] is not None)
 
 

@@ -12,7 +12,7 @@ from graft.api.interaction import check_after
 from graft.async_flows.interaction import calling_loop
 from graft.async_flows.peers.steps import PeerStep, check_returns, message_arguments
 from graft.async_flows.specs import PeerCall, StartableFlow
-from graft.errors import UsageError
+from graft.errors import RunConflict, UnknownRun, UsageError
 from graft.plan.durations import Duration
 from graft.values import CodecError, register_codec
 
@@ -101,13 +101,15 @@ class RunHandle(AsyncHandle[Any]):
         target = PeerCall("state", returns=returns)
         return PeerStep(loop, "run.state", f"state_{self._flow_name}", target, arguments, timeout=timeout)
 
-    def cancel(self, reason: str = "") -> Awaitable[None]:
+    def cancel(self, reason: str = "", *, missing_ok: bool = False) -> Awaitable[None]:
         """Request cancellation. See `Run.cancel`."""
         loop = calling_loop("run.cancel")
         arguments = {"id": self.id}
         if reason:
             arguments["reason"] = str(reason)
-        return PeerStep(loop, "run.cancel", f"cancel_{self._flow_name}", PeerCall("cancel"), arguments)
+        # The engine refuses a flow's cancellation only if the run is unknown or has finished.
+        ignored = (UnknownRun, RunConflict) if missing_ok else ()
+        return PeerStep(loop, "run.cancel", f"cancel_{self._flow_name}", PeerCall("cancel"), arguments, ignored=ignored)
 
 
 def _refuse_storing(*_: object) -> NoReturn:

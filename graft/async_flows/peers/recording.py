@@ -69,6 +69,7 @@ def _action_of(call: StepCall, target: PeerCall, services: Services) -> tuple[Ac
         _table(trees),
         has_queueing=bool(target.queueing),
         has_coalesce=bool(target.coalesce),
+        has_queue="queue" in dict(target.queueing),
         cancel_with_parent=target.cancel_with_parent,
     )
     if started is None:

@@ -34,6 +34,7 @@ class PeerStep(FlowAwaitable):
         message: The result of `message_arguments`, if the operation sends one.
         timeout: How long to wait before raising TimeoutError.
         wrap: Builds the value that the flow receives from the step's result.
+        ignored: The exceptions instead of which the flow receives None.
     """
 
     def __init__(
@@ -47,11 +48,13 @@ class PeerStep(FlowAwaitable):
         message: Mapping[str, Any] | None = None,
         timeout: Duration | None = None,
         wrap: Callable[[Any], object] = lambda result: result,
+        ignored: tuple[type[Exception], ...] = (),
     ) -> None:
         # `__del__` needs these, also if the arguments are refused.
         self._loop = loop
         self._number = 0
         self._wrap = wrap
+        self._ignored = ignored
         self._seconds = check_timeout(timeout)
         spec = StepSpec(sanitize_name(name), target, {})
         spec.add_arguments(dict(arguments))
@@ -74,6 +77,12 @@ class PeerStep(FlowAwaitable):
         self._loop.refuse(f"`{self._name}` cannot have an undo", "use `try` and `except` to cancel or notify the run")
 
     async def _run(self) -> Any:
+        try:
+            return await self._await_result()
+        except self._ignored:
+            return None
+
+    async def _await_result(self) -> Any:
         if self._seconds is None:
             return self._wrap(await await_call(self._loop, self._call))
         try:

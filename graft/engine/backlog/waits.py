@@ -102,7 +102,7 @@ def line_of(s: State, step: Step) -> Line | None:
         return Line("key")
     if step.status == "queued" or s.is_stranded(step):
         node = s.node_of(step)
-        return Line("slot", is_function(node), s.line_of(step).uses, node.queue)
+        return Line("slot", is_function(node), s.line_of(step).uses, s.queue_of(step, node))
     if step.status == "backing_off":
         return Line("retry")
     if step.awaits_thread:

@@ -17,7 +17,7 @@ from attrs import asdict, evolve
 from graft.api.interaction import REACTION_SECONDS
 from graft.api.validation import validate_coalesce, validate_params, validate_run_id
 from graft.engine import Decide, Engine
-from graft.engine.commands import CallPeer, FirstSignal, PeerRetry, PeerStart
+from graft.engine.commands import CallPeer, FirstSignal, PeerQueueing, PeerRetry, PeerStart
 from graft.engine.driver.engine_time import EngineTime
 from graft.engine.driver.state.answers import check_data, encode_message, request_id, signal_name
 from graft.engine.driver.state.evaluation import Decider, concurrency_key
@@ -283,20 +283,25 @@ class _Call:
             value=value,
             seen=self._seen,
             queueing=self._queueing(),
+            queue=self._chosen_queue(),
             coalesce=coalesce,
             follows=follows,
             is_id_generated=records_origin and not explicit_id,
         )
 
-    def _queueing(self) -> Queueing | None:
+    def _queueing(self) -> PeerQueueing | None:
         """Return the options of a new run, or None if it has the defaults. A worker's values are checked again."""
         fields = {"priority": self._caller.priority, "tenant": self._caller.tenant} | self._arguments
         try:
-            given = msgspec.convert([fields.get(name, 0) for name in Queueing._fields], Queueing)
+            given = msgspec.convert([fields.get(name, 0) for name in PeerQueueing._fields], Queueing)
         except msgspec.ValidationError as error:
             raise UsageError(f"the start has an invalid `priority`, `tenant` or `delay`: {error}") from None
-        queueing = parse_queueing(given.priority, given.tenant, given.delay)
-        return queueing if any(queueing) else None
+        valid = parse_queueing(given.priority, given.tenant, given.delay)
+        return PeerQueueing(valid.priority, valid.tenant, valid.delay_ms, valid.due_wall) if any(valid) else None
+
+    def _chosen_queue(self) -> str:
+        """Return the `queue` of a new run, which it does not inherit from its starter."""
+        return parse_queueing(queue=self._text("queue")).queue if self._action.has_queue else ""
 
     def _flow(self) -> tuple[PlanGraph, str, bool]:
         """Return the plan and the base to start, and whether the plan is the action's own."""

@@ -143,6 +143,7 @@ def pass_messages(
         alias=run.alias,
         priority=run.priority,
         tenant=run.tenant,
+        queue=run.queue,
         context=run.context,
     )
     if problem := command.problem or start(request, None, suspects.is_suspect(s, run)):

@@ -18,7 +18,7 @@ from attrs import evolve
 
 from graft.engine import errors, steps, suspects
 from graft.engine.backlog import moves
-from graft.engine.commands import AnswerWait, CallPeer, CancelRun, PeerStart, RetryRun, StartRun
+from graft.engine.commands import AnswerWait, CallPeer, CancelRun, PeerQueueing, PeerStart, RetryRun, StartRun
 from graft.engine.graph import PlanGraph, plan_graph
 from graft.engine.operations import answers, joint_retries, removal
 from graft.engine.records import (
@@ -52,7 +52,6 @@ from graft.plan.peers import (
     FOUND_OWN,
     PeerFailure,
 )
-from graft.plan.queueing import DEFAULT_QUEUEING
 from graft.plan.start_context import StoredContext
 from graft.statuses import FINAL, PEER
 
@@ -102,7 +101,8 @@ def start_command(peer: PeerRun, command: CallPeer, context: StoredContext = ())
         coalesce=command.coalesce,
         follows=command.follows,
         is_id_generated=command.is_id_generated,
-        **(command.queueing or DEFAULT_QUEUEING)._asdict(),
+        queue=command.queue,
+        **(command.queueing or PeerQueueing())._asdict(),
     )
 
 

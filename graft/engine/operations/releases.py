@@ -43,7 +43,7 @@ def may_follow(s: State, step: Step) -> bool:
     run = s.run_of(step)
     own = release_of(run.name, run.base)
     node = s.node_of(step)
-    return own is not None and fallback(s, own, node.queue, is_function=is_function(node)) != own
+    return own is not None and fallback(s, own, s.queue_of(step, node), is_function=is_function(node)) != own
 
 
 def fallback(s: State, own: AppRelease, queue: str, *, is_function: bool) -> AppRelease:

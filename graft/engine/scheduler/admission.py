@@ -59,6 +59,7 @@ def start(s: State, run: Run, command: StartRun, overlap: Concurrency | None) ->
         run.concurrency_key = flow_key(run.name, command.key)
     run.priority = command.priority
     run.tenant = command.tenant
+    run.queue = command.queue
     run.context = command.context
     run.max_parallel = command.max_parallel
     run.keep_going = command.keep_going

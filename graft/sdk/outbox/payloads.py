@@ -26,6 +26,7 @@ class Payload(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     due_wall: int = 0
     context: dict[str, str] = {}
     coalesce: str = ""
+    queue: str = ""
 
 
 def encode_payload(payload: Payload) -> str:

@@ -13,6 +13,7 @@ import zlib
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from graft.api.starts import TOKEN_PREFIX
 from graft.ids import OUTBOX_TABLE
 from graft.plan.app_problems import MAX_REFUSED_ROWS
 from graft.sdk.database_drivers import LOCK_CREATION, Driver, TransactionError, is_error, resolve, run_sync
@@ -41,10 +42,11 @@ _INSERT: Final = (
     f"INSERT INTO {TABLE} (app, namespace, token, flow, run_id, payload, created_at) "
     "VALUES (:app, :namespace, :token, :flow, :run_id, :payload, :now)"
 )
-_SELECT_DUE: Final = (
-    f"SELECT token, flow, run_id, payload, id, refusals, error FROM {TABLE} "
-    f"WHERE app = :app AND namespace = :namespace AND retry_at <= :now ORDER BY retry_at, id LIMIT {BATCH_SIZE}"
+_SELECT_ROWS: Final = (
+    f"SELECT token, flow, run_id, payload, id, refusals, error FROM {TABLE} WHERE app = :app AND namespace = :namespace"
 )
+_SELECT_DUE: Final = f"{_SELECT_ROWS} AND retry_at <= :now ORDER BY retry_at, id LIMIT {BATCH_SIZE}"
+_SELECT_AFTER: Final = f"{_SELECT_ROWS} AND id > :id ORDER BY id LIMIT {BATCH_SIZE}"
 # With `OR`, the database would scan a backlog of new rows instead of using the index.
 _SELECT_TIMES: Final = f"SELECT created_at FROM {TABLE} WHERE app = :app AND namespace = :namespace"
 _COUNT_REFUSED: Final = (
@@ -86,15 +88,18 @@ def recipient_at(app: str, location: Location) -> Recipient:
 
 def create_table(driver: Driver) -> None:
     """Create the table if it is missing. A role that may not create tables can use an existing one."""
+    if not has_table(driver):
+        with driver.atomic():
+            run_sync(_create(driver))
+
+
+def has_table(driver: Driver) -> bool:
     with driver.atomic():
-        if run_sync(_has_table(driver)):
-            return
-    with driver.atomic():
-        run_sync(_create(driver))
+        return run_sync(_has_table(driver))
 
 
 async def create_in_transaction(driver: Driver) -> None:
-    """Create a missing table in a caller's transaction. This is for simulations, which have no worker to do it."""
+    """Create a missing table in a caller's transaction. Simulations and recording tests have no worker to do it."""
     if not await _has_table(driver):
         await _create(driver)
 
@@ -143,8 +148,17 @@ def try_lock(driver: Driver, recipient: Recipient) -> bool:
 
 def due_rows(driver: Driver, recipient: Recipient) -> list[Row]:
     """Return the next batch of rows to relay."""
+    return _read_rows(_execute(driver, _SELECT_DUE, **recipient._asdict(), now=int(time.time())))
+
+
+def rows_after(driver: Driver, recipient: Recipient, last_id: int) -> list[Row]:
+    """Return a batch of rows in the order of their ids, whether or not they are due."""
+    return _read_rows(_execute(driver, _SELECT_AFTER, **recipient._asdict(), id=last_id))
+
+
+def _read_rows(cursor: Any) -> list[Row]:
     rows = []
-    for found in _execute(driver, _SELECT_DUE, **recipient._asdict(), now=int(time.time())).fetchall():
+    for found in cursor.fetchall():
         columns: list[Any] = [column.decode() if isinstance(column, bytes) else column for column in found]
         rows.append(Row(*columns))
     return rows
@@ -161,6 +175,14 @@ def find_payload(driver: Driver, recipient: Recipient, run_id: str) -> tuple[str
     select = f"SELECT flow, payload FROM {TABLE} WHERE run_id = :run_id AND app = :app AND namespace = :namespace"
     rows = _execute(driver, select, **recipient._asdict(), run_id=run_id).fetchall()
     return tuple(rows[0]) if rows else None
+
+
+def find_token(driver: Driver, recipient: Recipient, run_id: str) -> str:
+    """Return the token of a start that has yet to be relayed, given the `id` of its handle, or an empty string."""
+    column = "token" if run_id.startswith(TOKEN_PREFIX) else "run_id"
+    select = f"SELECT token FROM {TABLE} WHERE {column} = :value AND app = :app AND namespace = :namespace ORDER BY id"
+    rows = _execute(driver, select, **recipient._asdict(), value=run_id.removeprefix(TOKEN_PREFIX)).fetchall()
+    return str(rows[0][0]) if rows else ""
 
 
 def delete(driver: Driver, rows: Sequence[Row]) -> None:

@@ -14,9 +14,10 @@ from graft.plan.spilled import is_spilled
 from graft.sdk.app_tests import active_tests
 from graft.sdk.database_drivers import Driver, adapt
 from graft.sdk.outbox.payloads import Payload, encode_payload
-from graft.sdk.outbox.table import Row, insert, recipient_at
+from graft.sdk.outbox.table import Row, create_in_transaction, insert, recipient_at
 from graft.sdk.outbox.tokens import new_token
 from graft.sdk.params import prepare_params, prepare_plain_params
+from graft.sdk.recorded_starts import PreparedStart
 from graft.sdk.waiters import BLOCKING, Waiter
 
 if TYPE_CHECKING:
@@ -64,12 +65,18 @@ async def write_start(
         coalesce=run_name.coalesce or "",
         priority=queueing.priority,
         tenant=queueing.tenant,
+        queue=queueing.queue,
         due_wall=now_ms + queueing.delay_ms if queueing.delay_ms else queueing.due_wall,
         context=context,
     )
 
     token = new_token(handle.id, is_id_chosen=run_name.is_id_chosen)
     row = Row(token, program.plan.name, handle.id, encode_payload(payload))
+    if test is not None and test.recorder is not None:
+        namespace = handle._location.namespace
+        start = PreparedStart(flow, program, namespace, handle.id, run_name, queueing, params, values, blobs)
+        test.recorder.hold(token, start)
+        await create_in_transaction(driver)
     await insert(driver, recipient_at(app.name, handle._location), row)
     handle._outbox_token = row.token
     if run_name.alias or run_name.coalesce:  # Only the relay finds out whether the start joins another run.

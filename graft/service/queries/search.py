@@ -100,7 +100,7 @@ def run_details(view: StateView, run: Run) -> RunDetails:
     leaves = [] if run.error is None else list(run.error.leaves())
     text = "; ".join(f"{leaf.title} {leaf.detail}".strip() for leaf in leaves)
     # The queue has no index term, since the indexes of earlier releases would lack it.
-    queue = (plan.root.nodes[0].queue or DEFAULT_QUEUE) if plan.root.is_task else ""
+    queue = (run.queue or plan.root.nodes[0].queue or DEFAULT_QUEUE) if plan.root.is_task else ""
     return RunDetails(public, dict(plan.labels), error_type(run.error), text, queue)
 
 

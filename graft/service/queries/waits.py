@@ -99,7 +99,9 @@ class WaitInspector:
             return ""
         lane = lanes[0]
         if s.queue_pauses and not is_function(node := self._paths.node_at(step.run, step.scope, step.ordinal)):
-            pause = s.queue_pauses.get(queue_key(lane.app, node.queue or DEFAULT_QUEUE))
+            # Only the run of a task has chosen a queue, and it has a single lane.
+            queue = lane.queue if run.queue else node.queue
+            pause = s.queue_pauses.get(queue_key(lane.app, queue or DEFAULT_QUEUE))
             if pause is not None:
                 return describe_pause(pause)
         for other in lanes:

@@ -12,7 +12,7 @@ import signal
 import subprocess
 import sys
 import tempfile
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -50,7 +50,7 @@ from graft.worker.kinds.functions import bind_arguments, make_context, resolve_t
 from graft.worker.processes.supervisor_client import OutputCallback
 from graft.worker.python.asyncio_loop import AsyncioCall
 from graft.worker.python.exceptions import unwrap_group
-from graft.worker.python.invocation import WrappedFunction
+from graft.worker.python.invocation import WrappedFunction, Wrappers
 from graft.worker.python.loop_calls import AsyncioLoop
 from graft.worker.workspace import Workspace
 
@@ -61,6 +61,23 @@ class TaskCrashed(Exception):
     """Raised for an attempt whose process has crashed."""
 
 
+class _StepCode:
+    """A context manager around the parts of an attempt that run the user's code, or may fail on the user's values."""
+
+    def __init__(self) -> None:
+        # The error itself would keep its frames alive, and with them the task's files and connections.
+        self._error_id: int | None = None
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        self._error_id = None if error is None else id(error)
+
+    def has_raised(self, error: BaseException) -> bool:
+        return id(error) == self._error_id
+
+
 async def run_step(
     attempt: RunningAttempt,
     action: PythonAction | RunAction | ExecAction,
@@ -69,14 +86,35 @@ async def run_step(
     is_host_alive: Callable[[], bool],
     closure: PythonFunction | None,
 ) -> Any:
-    """Run a step's code in the sandbox. Raises `TaskCrashed`, `StepFailure` or the code's own exception."""
+    """Run a step's code in the sandbox. Raises `TaskCrashed`, `StepFailure` or the code's own exception.
+
+    Any other error is the simulator's, and aborts the simulation. As a failure of the step, a retry would hide it.
+    """
+    step_code = _StepCode()
+    try:
+        return await _run_step(attempt, action, environment, member, is_host_alive, closure, step_code)
+    except Exception as error:
+        if not (isinstance(error, TaskCrashed) or step_code.has_raised(error)):
+            environment.sandbox.violation = environment.sandbox.violation or error
+        raise
+
+
+async def _run_step(
+    attempt: RunningAttempt,
+    action: PythonAction | RunAction | ExecAction,
+    environment: RunEnvironment,
+    member: str,
+    is_host_alive: Callable[[], bool],
+    closure: PythonFunction | None,
+    step_code: _StepCode,
+) -> Any:
     sandbox = environment.sandbox
     imported = environment.start_up.view
     wrappers = () if is_validator(attempt.assignment.node.name) else environment.start_up.wrappers
     in_step.set(attempt.assignment.path)  # for the rest of the attempt's task
     emit = environment.world.steps.streams.emitter(attempt.assignment)
     attempt.open_stream = lambda: emit  # type: ignore[method-assign]
-    with sandbox.original_directory():
+    with sandbox.original_directory(), step_code:
         attempt.assignment = replace(attempt.assignment, base=attempt.assignment.base.resolve())
         if isinstance(action, PythonAction):
             with importing(attempt.assignment.path) as imported:
@@ -96,38 +134,39 @@ async def run_step(
             await environment.services.adopt(call)
         if not isinstance(action, PythonAction):
             attempt.assignment = replace(attempt.assignment, base=view.locate(attempt.assignment.base))
-            return await _observe(environment, call, partial(run_command, attempt, action, partial(_run_program, call)))
-        with unconfined():
+            command = partial(run_command, attempt, action, partial(_run_program, call))
+            return await _observe(environment, call, command, step_code)
+        with unconfined(), step_code:
             # The params of an inline step are for its flow.
             bound = evolve(action, with_=("dict",)) if closure else action
             resolve_task = partial(_background_task, attempt, environment) if takes_all_params(action) else None
             arguments = await bind_arguments(attempt, bound, function, resolve_task)
-            context = (arguments[1] or await make_context(attempt)) if wrappers else None
+            context = (arguments[1] or await make_context(attempt, function, arguments[0])) if wrappers else None
         invoke: Callable[[], Any] = partial(function.call, *arguments)
         thread = None if function.is_async else TaskThread(call, environment.paused)
         if context is not None:
             call.is_in_wrapper = True
             invoke = partial(_call_inside_wrappers, call, invoke)
-            invoke = _wrap(invoke, [partial(around, context) for around in wrappers], thread, sandbox)
+            invoke = _wrap(invoke, Wrappers(wrappers, context), thread, sandbox)
         if not closure and (code := getattr(inspect.unwrap(function.function), "__code__", None)):
             call.definition = f" in the function at {os.path.basename(code.co_filename)}:{code.co_firstlineno}"
         if on_asyncio:
             invoke = partial(AsyncioCall(virtual_loop().enter(sandbox), attempt, function).run, invoke)
         elif thread is not None:
             invoke = partial(thread.run, invoke)
-        result = await _observe(environment, call, invoke, is_async=function.is_async)
-        with unconfined():
+        result = await _observe(environment, call, invoke, step_code, is_async=function.is_async)
+        with unconfined(), step_code:
             return await unpack_result(attempt, function, result, resolve_task)
 
 
 def _wrap(
-    function: Callable[[], Any], managers: Sequence[Callable[[], object]], thread: TaskThread | None, sandbox: Sandbox
+    function: Callable[[], Any], wrappers: Wrappers, thread: TaskThread | None, sandbox: Sandbox
 ) -> Callable[[], Any]:
     """Put a function inside the managers of `around_step`. It has a thread unless it is async."""
     loop = AsyncioLoop(virtual_loop().enter(sandbox))
     if thread is None:
-        return WrappedFunction(function, managers, loop).run_on_loop
-    return WrappedFunction(function, managers, loop, thread.block).run_in_thread
+        return WrappedFunction(function, wrappers, loop).run_on_loop
+    return WrappedFunction(function, wrappers, loop, thread.block).run_in_thread
 
 
 def _call_inside_wrappers(call: TaskCall, function: Callable[[], Any]) -> Any:
@@ -182,7 +221,12 @@ def _relocate(attempt: RunningAttempt, view: ScratchView) -> None:
 
 
 async def _observe(
-    environment: RunEnvironment, call: TaskCall, invoke: Callable[[], Awaitable[Any]], *, is_async: bool = False
+    environment: RunEnvironment,
+    call: TaskCall,
+    invoke: Callable[[], Awaitable[Any]],
+    step_code: _StepCode,
+    *,
+    is_async: bool = False,
 ) -> Any:
     """Await the step's code, and record how it ends."""
     tracer, on_strike = sys.gettrace(), call.on_strike
@@ -217,7 +261,8 @@ async def _observe(
         details = error.detail.splitlines()[-1:] if isinstance(error, StepFailure) else []
         title = error.title if isinstance(error, StepFailure) else f"{type(error).__name__}: {error}"
         environment.note_error(call, error, ": ".join([title, *details]))
-    return result.unwrap()
+    with step_code:
+        return result.unwrap()
 
 
 async def _run_program(

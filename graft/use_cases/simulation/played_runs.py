@@ -74,7 +74,7 @@ from graft.worker.assignment import Assignment, Outcome
 from graft.worker.failures import StepFailure
 from graft.worker.kinds.functions import bind_arguments, make_context, unpack_result
 from graft.worker.python.exceptions import classify_exception, unwrap_group
-from graft.worker.python.invocation import WrappedFunction
+from graft.worker.python.invocation import WrappedFunction, Wrappers
 from graft.worker.results import encode_result
 from graft.worker.workspace import Workspace
 from graft_dsl.python.app_tasks import TaskFlow, as_flow
@@ -309,7 +309,8 @@ class PlayedWorld(CaseWorld):
         if mocked.error:
             return None
         if is_real and self._app.is_needed and not is_validator(node.name):
-            value = self._call_in_app(function, action, bound, context or run_inline(make_context(attempt)), base)
+            context = context or run_inline(make_context(attempt, function, bound))
+            value = self._call_in_app(function, action, bound, context, base)
         elif is_real:
             value = _complete(function.call(bound, context), lambda: uses_asyncio(function, base, action.event_loop))
         elif callable(mock):
@@ -334,8 +335,7 @@ class PlayedWorld(CaseWorld):
             self.failure = self.failure or error
             raise
         with self._app.wrappers() as wrappers:
-            managers = [partial(around, context) for around in wrappers]
-            wrapped = WrappedFunction(partial(function.call, bound, context), managers, loop)
+            wrapped = WrappedFunction(partial(function.call, bound, context), Wrappers(wrappers, context), loop)
             if not function.is_async:
                 return copy_context().run(wrapped.run_in_thread)
             if not uses_asyncio(function, base, action.event_loop, is_in_app=True, is_wrapped=True):

@@ -304,7 +304,7 @@ async def bind_arguments(
     except ArgumentProblem as problem:
         first, *others = map(str, problem.args)
         raise StepFailure("python.TypeError", first, "\n".join(others)) from None
-    return bound, await make_context(attempt) if function.context is not None else None
+    return bound, await make_context(attempt, function, bound) if function.context is not None else None
 
 
 def _marked_arguments(attempt: RunningAttempt, action: PythonAction) -> Any:
@@ -516,7 +516,7 @@ def resolve_target(attempt: RunningAttempt, target: str) -> PythonFunction:
     return function
 
 
-async def make_context(attempt: RunningAttempt) -> Context:
+async def make_context(attempt: RunningAttempt, function: PythonFunction, bound: dict[str, Any]) -> Context:
     assignment = attempt.assignment
     for_each = assignment.node.for_each
     item = None if for_each is None else attempt.lookup(for_each.name)
@@ -551,4 +551,5 @@ async def make_context(attempt: RunningAttempt) -> Context:
         last_heartbeat=attempt.last_heartbeat,
         record_commit=attempt.record_commit,
         start_context={key: value for key, value in assignment.start_context if key != TASK_ORIGIN},
+        call=function.describe_call(bound),
     )

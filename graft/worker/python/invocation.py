@@ -23,7 +23,7 @@ from contextlib import (
 from contextvars import Context as Variables
 from contextvars import copy_context
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 import outcome
 
@@ -34,13 +34,20 @@ AroundStep = Callable[[Context], AbstractContextManager[object] | AbstractAsyncC
 Block = Callable[[Call, Future[Any] | None], None]
 
 
+class Wrappers(NamedTuple):
+    """The `around_step` functions of a step, the outermost first, and the context that they get."""
+
+    functions: Sequence[AroundStep]
+    context: Context
+
+
 class Invocation:
     """A step's function, which starts at once: on `loop` if it is async, and otherwise in a thread."""
 
     def __init__(
-        self, function: Callable[[], Any], managers: Sequence[Callable[[], object]], loop: EventLoop, *, is_async: bool
+        self, function: Callable[[], Any], wrappers: Wrappers | None, loop: EventLoop, *, is_async: bool
     ) -> None:
-        wrapped = WrappedFunction(function, managers, loop)
+        wrapped = WrappedFunction(function, wrappers, loop)
         self._wrapped = wrapped
         self._is_async = is_async
         self.call = loop.start(wrapped.run_on_loop) if is_async else start_in_thread(wrapped.run_in_thread)
@@ -68,12 +75,12 @@ class WrappedFunction:
     def __init__(
         self,
         function: Callable[[], Any],
-        managers: Sequence[Callable[[], object]],
+        wrappers: Wrappers | None,
         loop: EventLoop,
         block: Block = Call.block,
     ) -> None:
         self._function = function
-        self._managers = managers
+        self._wrappers = wrappers
         self._loop = loop
         self._block = block
         self.is_cancelled = False
@@ -81,25 +88,35 @@ class WrappedFunction:
 
     async def run_on_loop(self) -> Any:
         async with AsyncExitStack() as stack:
-            for create in self._managers:
-                manager = create()
+            for manager in self._create_managers():
                 if isinstance(manager, AbstractAsyncContextManager):
                     await manager.__aenter__()
                     stack.push_async_exit(partial(_exit_async, manager))
                 else:
                     _enter(stack, manager)
             result = self._function()
-            return await result if inspect.isawaitable(result) else result
+            return self._show(await result if inspect.isawaitable(result) else result)
 
     def run_in_thread(self) -> Any:
         with ExitStack() as stack:
-            for create in self._managers:
-                manager = create()
+            for manager in self._create_managers():
                 if isinstance(manager, AbstractAsyncContextManager) and not isinstance(manager, AbstractContextManager):
                     manager = held_on_loop(manager, self._loop, self._block)
                 _enter(stack, manager)
             result = self._function()
-            return self._await_from_thread(result) if inspect.isawaitable(result) else result
+            return self._show(self._await_from_thread(result) if inspect.isawaitable(result) else result)
+
+    def _create_managers(self) -> Iterator[object]:
+        """Yield the managers. Each is created only once the previous one has been entered."""
+        if self._wrappers is not None:
+            for wrapper in self._wrappers.functions:
+                yield wrapper(self._wrappers.context)
+
+    def _show(self, result: Any) -> Any:
+        """Make the function's result visible to the managers before they exit, and return it."""
+        if self._wrappers is not None:
+            self._wrappers.context._call.result = result
+        return result
 
     def _await_from_thread(self, awaitable: Awaitable[Any]) -> Any:
         call = self._loop.start(lambda: awaitable)
