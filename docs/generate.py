@@ -472,6 +472,7 @@ PYTHON_API = {
     ),
     "testing": (
         ("Unit tests", "graft.testing", "play PlayedRun Signal Request Approval OtherRun Reply StepCall"),
+        ("Tests of apps", "graft.testing", "EnqueuedCall"),
         (
             "Simulation",
             "graft.testing",

@@ -20,6 +20,7 @@ from graft.plan.apps import split_app_base
 from graft.plan.deployment import DeclaredSchedule, DeclaredTrigger, check_names
 from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
 from graft.plan.params import limit_problems
+from graft.plan.placement import external_executors
 from graft.plan.spilled import decode_stored, is_spilled
 from graft.plan.types import convert, render_type
 
@@ -94,6 +95,15 @@ def refuse_app_base(base: Path | str) -> None:
         raise UsageError(
             f"the flows and schedules of the app {release.app} cannot be deployed or declared directly",
             hint="start a worker of the app, which registers them",
+        )
+
+
+def check_app_executors(plan: Plan, app: str) -> None:
+    """Raise UsageError if an app's flow names an executor, since its workers could not run it."""
+    if executors := external_executors(plan):
+        raise UsageError(
+            f"the flow {plan.name} belongs to the app {app}, so it cannot use the executor `{min(executors)}`",
+            hint="the workers of an app run all its steps; to use an executor, deploy the flow with `graft deploy`",
         )
 
 

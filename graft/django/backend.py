@@ -9,11 +9,10 @@ from __future__ import annotations
 import json
 import re
 import secrets
-import traceback
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
-from functools import cached_property
+from functools import cache, cached_property
 from typing import Any, Final
 
 import msgspec
@@ -25,24 +24,30 @@ from django.utils import timezone
 from django.utils.module_loading import import_string
 
 from graft.api.django_calls import DjangoCall
-from graft.api.runs import EventView, RunView
+from graft.api.runs import RunView
+from graft.apps import logger
 from graft.django.app import App
 from graft.django.frameworks import FRAMEWORKS, Framework, framework_of
-from graft.errors import UnknownRun
+from graft.django.task_errors import Failure, History, describe_exception
+from graft.django.task_targets import check_call, describe_call, import_task
+from graft.errors import GraftError, UnknownRun
 from graft.ids import RUN_ID
-from graft.plan import ErrorRecord
 from graft.sdk.arguments import GeneratedId
 from graft.sdk.calls import session_at
 from graft.sdk.database_drivers import adapt
 from graft.sdk.outbox.payloads import decode_payload
 from graft.sdk.outbox.table import find_payload, recipient_at
+from graft.sdk.simulations import is_simulated
 from graft.sdk.waiters import BLOCKING, complete
 from graft.statuses import FINAL
+from graft.use_cases.location import Location
 from graft.usercode import Context
+from graft.usercode.forwarders import forwarder
+from graft.worker.python.current_step import running_step
 
 TASK_OPTIONS: Final = ("retry", "timeout", "retention")
 MAX_ID_PREFIX: Final = 30  # Django promises ids of fewer than 64 characters.
-ENGINE_ERROR: Final = "graft.RunFailed"  # the class of a failure without an exception, such as a timeout
+UNREAD_ERRORS: Final = "The task of run %s will not see the errors of its earlier attempts: %s"
 
 
 class Backend(FRAMEWORKS[0].base_backend):  # type: ignore[misc]
@@ -87,6 +92,11 @@ class Backend(FRAMEWORKS[0].base_backend):  # type: ignore[misc]
             raise self._misconfigured(f"{path} is not a `graft.django.App`")
         return app
 
+    @property
+    def app_module(self) -> str:
+        """The name of the module that has the app."""
+        return str(self.options["app"]).replace(":", ".").rpartition(".")[0]
+
     def _misconfigured(self, problem: str) -> Any:
         return ImproperlyConfigured(f"TASKS[{self.alias!r}]: {problem}")
 
@@ -107,9 +117,7 @@ class Backend(FRAMEWORKS[0].base_backend):  # type: ignore[misc]
         }
 
     def _task_name(self, queue: str) -> str:
-        """Return an identifier that no other queue has, such as `django_default_mail`."""
-        parts = (re.sub(r"[^A-Za-z0-9]", lambda match: f"__{ord(match[0]):x}", part) for part in (self.alias, queue))
-        return "_".join(("django", *parts))
+        return _queue_task_name(self.alias, queue)
 
     def validate_task(self, task: Any) -> None:
         framework_of(task).base_backend.validate_task(self, task)
@@ -119,7 +127,7 @@ class Backend(FRAMEWORKS[0].base_backend):  # type: ignore[misc]
         self.validate_task(task)
         framework = framework_of(task)
         try:
-            _import_task(task.module_path)
+            import_task(task.module_path)
         except (ImportError, TypeError) as error:
             problem = f"workers could not import the task {task.module_path}: put `@task` above its `def`"
             raise framework.invalid_task(problem) from error
@@ -156,8 +164,7 @@ class Backend(FRAMEWORKS[0].base_backend):  # type: ignore[misc]
             run = self._find_run(result_id)
         if run is None:
             raise missing
-        events = complete(session_at(self.app.location, BLOCKING, is_app=True).events(result_id, 0, False))
-        return _with_progress(_restore_result(result_id, **run.params), run, events)
+        return _with_progress(_restore_result(result_id, **run.params), run, History(self.app.location, result_id))
 
     def _find_run(self, run_id: str) -> RunView | None:
         try:
@@ -179,12 +186,16 @@ class Backend(FRAMEWORKS[0].base_backend):  # type: ignore[misc]
         return decode_payload(found[1]).params
 
 
+@forwarder(check_call, describe_call)
 def run_django_task(ctx: Context, task: str, call: dict[str, Any]) -> str:
     """Call a task of Django's tasks framework, and return its result as JSON."""
     result = _restore_result(ctx.run_id, task, call)
     framework = framework_of(result.task)
     statuses = framework.base.TaskResultStatus
-    sender = type(result.task.get_backend())
+    backend = result.task.get_backend()
+    sender = type(backend)
+    earlier = _earlier_failures(backend.app.location, ctx.run_id)
+    result = _with_errors(result, earlier or [])
     now = timezone.now()
     worker_ids = _worker_ids(ctx.attempt)
     result = replace(result, status=statuses.RUNNING, started_at=now, last_attempted_at=now, worker_ids=worker_ids)
@@ -193,9 +204,11 @@ def run_django_task(ctx: Context, task: str, call: dict[str, Any]) -> str:
         framework.signals.task_started.send(sender, task_result=result)
         returned = json.dumps(framework.normalize_json(result.task.call(*context, *result.args, **result.kwargs)))
     except BaseException as error:
-        class_path = f"{type(error).__module__}.{type(error).__qualname__}"
-        errors = [framework.base.TaskError(exception_class_path=class_path, traceback=traceback.format_exc())]
-        result = replace(result, status=statuses.FAILED, finished_at=timezone.now(), errors=errors)
+        raised = describe_exception(error, len(earlier or []))
+        if earlier is not None:
+            ctx.emit(msgspec.to_builtins(raised))
+        result = _with_errors(result, [*(earlier or []), Failure(raised.exception_class_path, raised.traceback)])
+        result = replace(result, status=statuses.FAILED, finished_at=timezone.now())
         framework.signals.task_finished.send_robust(sender, task_result=result)
         raise
     # A receiver's error must not fail, and so repeat, a task that has succeeded.
@@ -204,23 +217,38 @@ def run_django_task(ctx: Context, task: str, call: dict[str, Any]) -> str:
     return returned
 
 
-def _import_task(path: str) -> Any:
-    """Return the task with a dotted path. Raises TypeError for anything else, so params cannot name any function."""
-    task = import_string(path)
-    framework_of(task)
-    return task
+def _earlier_failures(location: Location, run_id: str) -> list[Failure] | None:
+    """Return the errors of the current step's earlier executions, or None if they cannot be read."""
+    if is_simulated(location):
+        return None
+    step = running_step()
+    if step is None or not step.is_repeat:
+        return []
+    try:
+        return History(location, run_id).failures()
+    except GraftError as error:
+        # Failing here would use up an attempt without calling the task.
+        logger.warning(UNREAD_ERRORS, run_id, error)
+        return None
 
 
 def _restore_result(run_id: str, task: str, call: dict[str, Any]) -> Any:
     """Return the `TaskResult` that `enqueue` has returned, given the params of its run."""
     stored = msgspec.convert(call, DjangoCall)
-    configured = _import_task(task).using(
+    configured = import_task(task).using(
         backend=stored.backend,
         queue_name=stored.queue,
         priority=stored.priority,
         run_after=None if stored.run_after is None else _datetime(stored.run_after),
     )
     return _ready_result(run_id, configured, stored)
+
+
+@cache
+def _queue_task_name(alias: str, queue: str) -> str:
+    """Return an identifier that no other queue has, such as `django_default_mail`. Each enqueue needs all of them."""
+    parts = (re.sub(r"[^A-Za-z0-9]", lambda match: f"__{ord(match[0]):x}", part) for part in (alias, queue))
+    return "_".join(("django", *parts))
 
 
 def _ready_result(run_id: str, task: Any, call: DjangoCall) -> Any:
@@ -242,10 +270,11 @@ def _ready_result(run_id: str, task: Any, call: DjangoCall) -> Any:
     )
 
 
-def _with_progress(result: Any, run: RunView, events: Sequence[EventView]) -> Any:
+def _with_progress(result: Any, run: RunView, history: History) -> Any:
     """Add a run's attempts and its outcome to the result that it had when it was enqueued."""
     base = framework_of(result.task).base
-    if attempts := [event for event in events if event.path and event.what == "running"]:
+    result = _with_errors(result, history.failures(run))
+    if attempts := history.starts():
         result = replace(
             result,
             started_at=_datetime(attempts[0].at / 1000),
@@ -259,10 +288,12 @@ def _with_progress(result: Any, run: RunView, events: Sequence[EventView]) -> An
     if run.status == "succeeded":
         (returned,) = run.outputs.values()
         return _with_return_value(result, returned)
-    error = run.error.representative() if run.error else ErrorRecord(run.status, f"{run.status} {run.reason}")
-    class_path = error.classes[0].removeprefix("python.").replace(":", ".") if error.classes else ENGINE_ERROR
-    errors = [base.TaskError(exception_class_path=class_path, traceback=f"{error.title}\n{error.detail}".strip())]
-    return replace(result, status=base.TaskResultStatus.FAILED, errors=errors)
+    return replace(result, status=base.TaskResultStatus.FAILED)
+
+
+def _with_errors(result: Any, failures: Sequence[Failure]) -> Any:
+    base = framework_of(result.task).base
+    return replace(result, errors=[base.TaskError(**failure._asdict()) for failure in failures])
 
 
 def _with_return_value(result: Any, returned: str) -> Any:

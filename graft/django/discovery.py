@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cache
 from importlib import import_module
 from typing import Any, Final
 
@@ -14,6 +15,7 @@ from django.utils.module_loading import import_string, module_has_submodule
 from graft.errors import InvalidFlow, UsageError
 from graft.programs.start_up import import_error
 from graft.use_cases.flows.flow_objects import compile_object
+from graft_dsl.python.steps import FlowFunction
 
 DEFAULT_MODULES: Final = ("tasks", "flows")
 
@@ -50,9 +52,10 @@ def declare_backends(app: object) -> None:
             backend_class = import_string(params["BACKEND"])
             # The package imports our backend lazily, so there may be no class to compare with.
             if getattr(backend_class, "runs_on_graft", False) and (backend := backend_class(alias, params)).app is app:
+                backend.app.cover_task_modules(backend.app_module)
                 # Compiling here blames an invalid option on the setting, instead of on a line of Graft.
                 for task in backend.declare_queues().values():
-                    compile_object(task.flow)
+                    _compile_once(task.flow)
         except InvalidFlow as error:
             problem: Any = error.diagnostics[0]
             raise UsageError(f"TASKS[{alias!r}]: {problem.message}", hint=problem.suggestion) from None
@@ -60,6 +63,12 @@ def declare_backends(app: object) -> None:
             raise UsageError(f"TASKS[{alias!r}]: {error}") from None
         except ImproperlyConfigured as error:
             raise UsageError(str(error)) from None
+
+
+@cache
+def _compile_once(flow: FlowFunction) -> None:
+    """Compile the task of a queue, whose options never change. Every test declares the backends again."""
+    compile_object(flow)
 
 
 def _task_settings() -> dict[str, Any]:

@@ -20,6 +20,7 @@ from graft.worker.python.current_step import calling_run
 
 if TYPE_CHECKING:
     from graft.api.runs import RunView
+    from graft.sdk.recorded_starts import EnqueuedCall, Recorder
     from graft.sdk.session import CallerSession
     from graft.use_cases.location import Location
 
@@ -28,10 +29,21 @@ MAX_EAGER_SKIPS: Final = 100
 
 
 class ActiveTest:
-    """One `app.testing()` block. `relay` starts the runs that are in the app's outbox."""
+    """One `app.testing()` block. `relay` starts the runs that are in the app's outbox.
 
-    def __init__(self, location: Location, relay: Callable[[Waiter], Awaitable[None]], *, is_eager: bool) -> None:
+    It has a `recorder` if it has no engine.
+    """
+
+    def __init__(
+        self,
+        location: Location,
+        relay: Callable[[Waiter], Awaitable[None]],
+        *,
+        is_eager: bool,
+        recorder: Recorder | None = None,
+    ) -> None:
         self.is_eager = is_eager
+        self.recorder = recorder
         # How far the engine's clock is ahead of the system's.
         self.skipped_ms = 0
         self._location = location
@@ -79,6 +91,14 @@ class ActiveTest:
         await self._relay(waiter)
         return await self._session(waiter).all_runs()
 
+    async def enqueued(self, waiter: Waiter) -> list[EnqueuedCall]:
+        if self.recorder is None:
+            hint = "use `app.testing(record=True)`, or list the runs of this engine with `app.runs()`"
+            raise UsageError("this test runs its tasks, so it records no calls", hint=hint)
+        await self._relay(waiter)
+        self._raise_refusal()
+        return self.recorder.calls()
+
     def _session(self, waiter: Waiter) -> CallerSession:
         return session_at(self._location, waiter, is_app=True)
 
@@ -117,11 +137,14 @@ class ActiveTest:
                 return
             before = after
 
-    async def _raise_failure(self, waiter: Waiter) -> None:
+    def _raise_refusal(self) -> None:
         for token, refusal in self._refusals.copy().items():
             if refusal is not None:
                 self._refusals[token] = None
                 raise refusal
+
+    async def _raise_failure(self, waiter: Waiter) -> None:
+        self._raise_refusal()
         failure = await self._session(waiter).take_failure()
         if failure is not None:
             handle: AsyncRun = AsyncRun(failure.error.run_id, self._location, None, waiter, is_app=True)
@@ -132,3 +155,9 @@ active_tests: Final[dict[str, ActiveTest]] = {}
 """The tests in progress, by the `Location.data` of their engines."""
 
 os.register_at_fork(after_in_child=active_tests.clear)
+
+
+def recorder_at(location: Location) -> Recorder | None:
+    """Return the recorder that takes the place of a location's engine, if there is one."""
+    test = active_tests.get(location.data)
+    return None if test is None else test.recorder

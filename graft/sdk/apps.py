@@ -100,6 +100,21 @@ def check_may_block(location: Location) -> None:
             )
 
 
+def check_has_engine(location: Location) -> None:
+    """Raise UsageError for a call to a test that has no engine, or from such a test to any real store."""
+    if location.is_recording:
+        raise UsageError(
+            "this call needs an engine, and `app.testing(record=True)` has none: it only records starts",
+            hint="assert on `app.enqueued()`, or leave `record` out to run the tasks",
+        )
+    if not location.is_temporary and any(app.location.is_recording for app in entered_apps):
+        raise UsageError(
+            f"this call would reach {describe_location(location)} from inside `app.testing(record=True)`",
+            hint="a recording test can only start the tasks and flows of the apps under test, without `data` or "
+            "`server`; for another app, enter its `testing()` too",
+        )
+
+
 def describe_location(location: Location) -> str:
     return f"{','.join(location.servers) or location.data} (namespace {location.namespace})"
 

@@ -19,6 +19,7 @@ from attrs import frozen
 
 from graft.errors import GraftError, UsageError
 from graft.platform.interpreter import can_run_trio_thread
+from graft.sdk.apps import check_has_engine
 from graft.sdk.client_threads import Endpoint, client_threads, find_endpoint
 from graft.sdk.messages import Call, NoResponse
 from graft.sdk.processes import EngineProcess, engines, notify
@@ -107,6 +108,7 @@ class _SessionProxy:
         """Call a method. If its session is lost, repeat the call with the current state of its arguments."""
         location = self._location
         check_not_simulated(location)
+        check_has_engine(location)
         _check_test_has_not_ended()
         call = Call(method, arguments, keywords, location.connect_timeout_seconds, seconds_left())
         endpoint = self._direct_endpoint()

@@ -22,9 +22,10 @@ from graft.plan.queueing import Delay, Queueing, Tenant, parse_queueing
 from graft.platform.wall_clock import now_ms
 from graft.programs.records import Program
 from graft.programs.task_defaults import default_digests
-from graft.sdk.app_tests import active_tests
+from graft.sdk.app_tests import active_tests, recorder_at
 from graft.sdk.apps import (
     apps_at,
+    check_has_engine,
     declared_location,
     describe_location,
     find_entered_flow,
@@ -44,6 +45,7 @@ from graft.sdk.loading import Flow, LoadedFlow, already_loaded, load_flow
 from graft.sdk.messages import AliasStart
 from graft.sdk.params import prepare_params, prepare_plain_params
 from graft.sdk.processes import engines
+from graft.sdk.recorded_starts import PreparedStart
 from graft.sdk.simulations import check_not_simulated, is_simulated
 from graft.sdk.start_context import capture_context
 from graft.sdk.transfers import transfer_space
@@ -519,6 +521,9 @@ async def _prepare(
         raise UsageError(f"the id {run_id!r} is reserved for the newest run", hint="choose another id")
     flow = _resolve_name(flow, given)
     program, loaded, location = await _load(waiter, flow, given, run_id, is_awaited=is_awaited)
+    recorder = recorder_at(location)
+    if recorder is None or is_awaited or message is not None:
+        check_has_engine(location)
     if not program.is_app or not apps_at(location):
         warn_if_test_database_is_active(is_app=program.is_app)
     if not program.is_app:
@@ -549,14 +554,20 @@ async def _prepare(
             sent = prepare_plain_params(program, flow, params)
             if sent is None:
                 sent = await waiter.compute(lambda: prepare_params(program, flow, params, uploads))
-            if sent.error is not None and (is_new or not await _exists(session, run_id)):
+            if sent.error is not None and (is_new or recorder is not None or not await _exists(session, run_id)):
                 raise sent.error
             values = sent.params
             if program.is_app or name.alias:
                 # The service compares only these with an existing run, and adds the defaults.
                 values = {param: value for param, value in values.items() if param in (params or ())}
             digests = {} if name.is_generated else default_digests(flow)
-            if name.alias:
+            if recorder is not None:
+                outcome = recorder.record(
+                    PreparedStart(
+                        flow, program, location.namespace, run_id, name, queueing, params or {}, values, uploads
+                    )
+                )
+            elif name.alias:
                 start = AliasStart(name.alias, run_id, values, uploads, message, queueing, context, digests)
                 outcome = await _start_by_alias(session, program, start)
             else:

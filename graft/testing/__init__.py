@@ -4,6 +4,7 @@
 runs it on a simulated cluster with fault injection, and `fault_plans` lets Hypothesis choose the faults. `StepEffect`
 and `Declined` support models of external services, and `plan_text` supports snapshot tests. The pytest plugin collects
 `*.flowtest.toml` files. `ExecutorContract` tests executor plug-ins, and `TransportContract` custom transports.
+`EnqueuedCall` is what `App.enqueued` lists.
 
 Names are loaded lazily, because pytest imports this package wherever Graft is installed.
 """
@@ -16,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 import graft.testing.inherited  # noqa: F401 - under pytest, this copies the environment before `conftest.py` runs
 
 if TYPE_CHECKING:
+    from graft.sdk.recorded_starts import EnqueuedCall
     from graft.sim.flow.cooperation.interaction import Reply
     from graft.sim.flow.models import Declined, StepEffect
     from graft.sim.flow.runs import RunReport
@@ -33,6 +35,7 @@ if TYPE_CHECKING:
 _MODULES = {
     "Approval": "graft.use_cases.simulation.scripted_answers",
     "Declined": "graft.sim.flow.models",
+    "EnqueuedCall": "graft.sdk.recorded_starts",
     "ExecutorContract": "graft.testing.executor_contract",
     "FaultPlan": "graft.testing.plans",
     "FlowResult": "graft.sim.flow.world",
@@ -54,6 +57,7 @@ _MODULES = {
 __all__ = [
     "Approval",
     "Declined",
+    "EnqueuedCall",
     "ExecutorContract",
     "FaultPlan",
     "FlowResult",

@@ -31,4 +31,7 @@ async def use() -> None:
         assert_type(await graft.arun(order, {"count": 1}), str)
     with app.testing():
         assert_type(graft.run(refund, {"count": 1}), int)
+    async with app.testing(record=True):
+        assert_type(app.enqueued()[0].name, str)
+        assert_type((await app.aenqueued())[0].queue, str | None)
     graft.App("shop", max_steps="many")  # type: ignore[arg-type]
