@@ -160,9 +160,9 @@ TESTS = """
                 with atomic():
                     for id in ("rolled-back", "committed"):
                         with atomic("orders"):
-                            echo.using(id=id).enqueue(1)
+                            echo.enqueue(id)
                             set_rollback(id == "rolled-back", "orders")
-                self.assertEqual([call.id for call in app.enqueued()], ["committed"])
+                self.assertEqual([call.params for call in app.enqueued()], [{"value": "committed"}])
 
     class InTransaction(Tests, TestCase):
         pass
