@@ -9,11 +9,11 @@ from __future__ import annotations
 
 import itertools
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 import trio
@@ -35,6 +35,7 @@ from graft.storage.blobs import BlobDirectory
 from graft.use_cases.flows.values import download_blob
 from graft.use_cases.live_checks import check_runs, unfinished_app_runs
 from graft.usercode import ArgumentProblem, PythonFunction, TargetProblem
+from graft.usercode.forwarders import forwarding_check
 from graft.usercode.task_params import task_params
 from graft.worker.assignment import Assignment, Outcome
 from graft.worker.page_requests import follow_pages
@@ -154,12 +155,19 @@ def _argument_problems(action: PythonAction, function: PythonFunction) -> Sequen
         return ()
     texts = {name[1]: text[1] for name, text in action.with_[2:]}
     known = {name: msgspec.json.decode(text) for name, text in texts.items() if text is not None}
-    params = task_params(function.function)
+    return task_problems(function.function, texts.keys(), known)
+
+
+def task_problems(function: Callable[..., Any], names: Collection[str], known: Mapping[str, Any]) -> Sequence[str]:
+    """Return why an app's task would reject params, given all their names and the values that are not in blobs."""
+    params = task_params(function)
     try:
         for name, value in known.items():
             params.check_type(name, value)
-        if {STAR_ARGS, STAR_KWARGS}.isdisjoint(texts.keys() - known.keys()):
-            params.to_call(texts | known)
+        if {STAR_ARGS, STAR_KWARGS}.isdisjoint(set(names) - known.keys()):
+            params.to_call({**dict.fromkeys(names), **known})
+        if (check := forwarding_check(function)) is not None:
+            check(known)
     except ArgumentProblem as problem:
         return problem.args
     return ()

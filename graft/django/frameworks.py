@@ -18,24 +18,26 @@ NEEDS_FRAMEWORK: Final = "graft.django.Backend needs Django 6, or the package dj
 class Framework:
     """The names that a backend needs from one implementation."""
 
-    def __init__(self, package: str, *, invalid_task: str, json_module: str) -> None:
+    def __init__(self, package: str, *, json_module: str) -> None:
         if not hasattr(import_module(package), "TaskResultStatus"):
             raise ImportError(f"{NEEDS_FRAMEWORK}: upgrade django-tasks")
         self.base: Any = import_module(f"{package}.base")
         self.signals: Any = import_module(f"{package}.signals")
         self.backends = import_string(f"{package}.task_backends")
         self.base_backend = import_string(f"{package}.backends.base.BaseTaskBackend")
-        self.invalid_task = import_string(f"{package}.exceptions.{invalid_task}")
-        self.missing_result = import_string(f"{package}.exceptions.TaskResultDoesNotExist")
+        exceptions: Any = import_module(f"{package}.exceptions")
+        # The latter is its name in django-tasks 0.12.
+        self.invalid_task = getattr(exceptions, "InvalidTask", None) or exceptions.InvalidTaskError
+        self.missing_result = exceptions.TaskResultDoesNotExist
         self.normalize_json = import_string(f"{json_module}.normalize_json")
 
 
 def _find_frameworks() -> list[Framework]:
     frameworks = []
     if find_spec("django.tasks"):
-        frameworks.append(Framework("django.tasks", invalid_task="InvalidTask", json_module="django.utils.json"))
+        frameworks.append(Framework("django.tasks", json_module="django.utils.json"))
     if find_spec("django_tasks"):
-        frameworks.append(Framework("django_tasks", invalid_task="InvalidTaskError", json_module="django_tasks.utils"))
+        frameworks.append(Framework("django_tasks", json_module="django_tasks.utils"))
     if not frameworks:
         raise ImportError(f"{NEEDS_FRAMEWORK}: pip install django-tasks")
     return frameworks

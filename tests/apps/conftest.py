@@ -39,3 +39,12 @@ def project(tmp_path):
 def older_cluster(monkeypatch):
     """Make the cluster's version too low for reclaims, so that an attempt ends with its stream."""
     monkeypatch.setattr(ReclaimAttempt, "since_version", CLUSTER_VERSION + 1)
+
+
+@pytest.fixture(params=["app.task", "django_tasks", "django.tasks"])
+def interface(request, monkeypatch):
+    """Each way to declare a background task."""
+    from tests.apps.interfaces import open_interface
+
+    with open_interface(request.param, monkeypatch) as opened:
+        yield opened

@@ -1,24 +1,32 @@
-"""The runs of `@app.task` through releases, crashes and retention, and their starts by name."""
+"""The runs of background tasks through releases, crashes and retention, and their starts by name.
 
+The tests with the fixture `interface` run through `@app.task` and through Django's tasks framework.
+"""
+
+import json
+import re
 import signal
-from contextlib import asynccontextmanager
+import sqlite3
+from contextlib import closing, nullcontext
 from datetime import date
+from functools import partial, wraps
 from uuid import UUID
 
 import httpx
 import pytest
-import trio
 from msgspec.structs import replace
 
 import graft
 from graft import Retry
-from graft.apps.replay_check import check_app_runs
-from graft.engine import invariants
+from graft.apps.outbox_check import check_outbox
 from graft.engine.backlog import policy
 from graft.errors import InvalidParams
+from graft.sdk.database_drivers import adapt, run_sync
+from graft.sdk.outbox import table
 from graft.service.maintenance.retention import Pruner
-from tests.apps.attached import Workers, finished, open_standalone, result_of, step_of
+from tests.apps.attached import finished, result_of, step_of
 from tests.apps.harness import kill_owner
+from tests.apps.interfaces import AppTasks, DjangoTasks, open_cluster
 from tests.support.waiting import until, until_sync
 from tests.support.web_auth import bearer
 from tests.support.web_cluster import web_cluster
@@ -26,53 +34,15 @@ from tests.support.web_cluster import web_cluster
 DAY_MS = 86_400_000
 
 
-def app_with(function, **options):
-    app = graft.App("mail")
-    app.task(**{"name": "send", **options})(function)
-    return app
-
-
-class Cluster:
-    """A member, and the workers of several releases."""
-
-    def __init__(self, member, directory, nursery):
-        self.client = member.client
-        self.host = member.engine.host
-        self._member = member
-        self._directory = directory
-        self._nursery = nursery
-
-    async def work(self, release, app, **options):
-        workers = Workers(app, self._directory, self._nursery)
-        return await workers.start(self._member.connect(), release=release, **options)
-
-    async def register(self, release, app):
-        await (await self.work(release, app)).leave(1)
-
-    async def send(self, **params):
-        return await self.client.start_flow("send", params)
-
-    async def check(self, app):
-        """Return the errors that `graft check --live` finds."""
-        checks = await check_app_runs(app.guest(None), self.client, "default")
-        return [check.error.title for check in checks if check.error]
-
-
-@asynccontextmanager
-async def open_cluster(directory):
-    async with open_standalone(directory) as member, trio.open_nursery() as nursery:
-        yield Cluster(member, directory, nursery)
-        for invariant in invariants.INVARIANTS:
-            invariant(member.engine.host.engine.state)
-        nursery.cancel_scope.cancel()
+app_with = AppTasks().app_with
 
 
 async def original(to: int, subject: str = "old"):
     return subject
 
 
-async def fails_once(ctx, to: int, subject: str = "new"):
-    if ctx.attempt == 1:
+async def fails_once(context: graft.Context, to: int, subject: str = "new"):
+    if context.attempt == 1:
         raise ValueError(subject)
     return subject
 
@@ -104,15 +74,28 @@ async def test_a_backlog_gets_the_function_defaults_and_options_of_the_next_rele
         assert [await result_of(cluster.client, run) for run in runs] == ["new"] * 3
 
 
-async def test_a_manual_retry_gets_the_options_of_the_current_release(tmp_path):
-    async with open_cluster(tmp_path) as cluster:
-        await cluster.work("r1", app_with(fails_once))
+@pytest.mark.parametrize("window", [0, 128])
+async def test_a_backlog_gets_the_defaults_and_retries_of_the_next_release(tmp_path, monkeypatch, interface, window):
+    monkeypatch.setattr(policy, "WINDOW", window)
+    async with open_cluster(tmp_path, interface) as cluster:
+        await cluster.register("r1", interface.app_with(original))
+        runs = [await cluster.send(to=to) for to in range(3)]
+        await until(lambda: window or cluster.host.engine.state.lanes)
+        fixed = interface.app_with(fails_once, retry=RETRY)
+        assert await cluster.check(fixed) == []
+        await cluster.work("r2", fixed)
+        assert [await cluster.result(run) for run in runs] == ["new"] * 3
+
+
+async def test_a_manual_retry_gets_the_options_of_the_current_release(tmp_path, interface):
+    async with open_cluster(tmp_path, interface) as cluster:
+        await cluster.work("r1", interface.app_with(fails_once))
         run = await cluster.send(to=1)
         assert (await until(lambda: finished(cluster.client, run))).status == "failed"
-        await cluster.work("r2", app_with(fails_once, retry=RETRY))
+        await cluster.work("r2", interface.app_with(fails_once, retry=RETRY))
         cluster.host.engine.state.evict_plans()
         await cluster.client.retry(run)
-        assert await result_of(cluster.client, run) == "new"
+        assert await cluster.result(run) == "new"
 
 
 async def renamed(to: int, title: str = ""):
@@ -123,26 +106,107 @@ async def retyped(to: list[int], subject: str):
     pass
 
 
+async def extended(to: int, subject: str, sender: str):
+    pass
+
+
 @pytest.mark.parametrize(
     ("function", "name", "problem"),
     [
         (renamed, "send", "unexpected keyword argument 'subject'"),
+        (extended, "send", "missing a required argument: 'sender'"),
         (retyped, "send", "the parameter `to` of `retyped` has another type"),
-        (original, "deliver", "this release has no task `send`"),
+        (original, "deliver", "this release (has no task `send`|cannot import the task `mail_release.send`)"),
     ],
 )
-async def test_a_release_that_cannot_take_a_run_parks_it_for_the_next(tmp_path, function, name, problem):
-    flawed = app_with(function, name=name)
-    async with open_cluster(tmp_path) as cluster:
-        await cluster.register("r1", app_with(original))
+async def test_a_release_that_cannot_take_a_run_parks_it_for_the_next(tmp_path, interface, function, name, problem):
+    if function is retyped and isinstance(interface, DjangoTasks):
+        pytest.skip("Django passes JSON as it is, whatever the annotation")
+    entered = []
+    async with open_cluster(tmp_path, interface) as cluster:
+        await cluster.register("r1", interface.app_with(original))
         run = await cluster.send(to=1, subject="given")
+        flawed = interface.app_with(function, name=name)
         (predicted,) = await cluster.check(flawed)
-        assert problem in predicted
-        await cluster.work("r2", flawed)
+        assert re.search(problem, predicted)
+        await cluster.work("r2", flawed, around_step=[lambda ctx: nullcontext(entered.append(ctx))])
         await until(cluster.client.inbox)
-        assert (await step_of(cluster.client, run, "send")).error.title == predicted
-        await cluster.work("r3", app_with(fails_once, retry=RETRY))
-        assert await result_of(cluster.client, run) == "given"
+        assert (await step_of(cluster.client, run, interface.step)).error.title == predicted
+        assert entered == []
+        await cluster.work("r3", interface.app_with(fails_once, retry=RETRY))
+        assert await cluster.result(run) == "given"
+
+
+async def test_a_rollback_parks_only_the_runs_that_need_the_withdrawn_release(tmp_path, interface):
+    async with open_cluster(tmp_path, interface) as cluster:
+        old = interface.app_with(renamed)
+        new = interface.app_with(original)
+        await cluster.register("r2", new)
+        plain = await cluster.send(to=1)
+        needy = await cluster.send(to=1, subject="given")
+        assert len(await cluster.check(old)) == 1
+        worker = await cluster.work("r1", old)
+        assert await cluster.result(plain) is None
+        assert [item.run_id for item in await until(cluster.client.inbox)] == [needy]
+        await worker.leave(1)
+        await cluster.work("r2", new)
+        assert await cluster.result(needy) == "given"
+
+
+def imports_wrongly(to: int):
+    from json import missing  # noqa: F401
+
+
+def calls_wrongly(to: int):
+    imports_wrongly(to, subject="unknown")
+
+
+@pytest.mark.parametrize(("function", "error"), [(imports_wrongly, "ImportError"), (calls_wrongly, "TypeError")])
+async def test_the_same_errors_from_the_body_of_a_task_fail_its_run(tmp_path, interface, function, error):
+    async with open_cluster(tmp_path, interface) as cluster:
+        await cluster.work("r1", interface.app_with(function))
+        run = await cluster.send(to=1)
+        view = await until(lambda: finished(cluster.client, run))
+        assert (view.status, view.error.type) == ("failed", f"python.{error}")
+
+
+def supply_sender(function):
+    return wraps(function)(lambda *args, **kwargs: function(*args, sender="shop", **kwargs))
+
+
+@supply_sender
+def decorated(to: int, sender: str):
+    return sender
+
+
+async def test_a_decorator_may_supply_an_argument(tmp_path, interface):
+    async with open_cluster(tmp_path, interface) as cluster:
+        await cluster.work("r1", interface.app_with(decorated))
+        assert await cluster.result(await cluster.send(to=1)) == "shop"
+
+
+@pytest.mark.parametrize(
+    ("function", "name", "expected"),
+    [(original, "send", 0), (renamed, "send", 1), (original, "deliver", table.BATCH_SIZE + 1)],
+)
+def test_the_check_covers_every_row_of_the_outbox(tmp_path, interface, function, name, expected):
+    connect = partial(sqlite3.connect, tmp_path / "shop.db")
+    recipient = table.Recipient("mail", "default")
+    starts = [(recipient, {"to": 1})] * table.BATCH_SIZE
+    starts += [(recipient, {"to": 1, "subject": "given"}), (table.Recipient("mail", "other"), {})]
+    with closing(connect()) as connection:
+        driver = adapt(connection, is_async=False, async_hint="")
+        table.create_table(driver)
+        for number, (owner, arguments) in enumerate(starts):
+            payload = json.dumps({"params": interface.params(arguments)})
+            run_sync(table.insert(driver, owner, table.Row(f"t{number}", interface.step, str(number), payload)))
+        connection.execute("UPDATE graft_outbox SET retry_at = NULL WHERE id % 2")
+        connection.commit()
+    checks = check_outbox(connect, recipient, interface.app_with(function, name=name).flows)
+    assert [int(check.run_id) for check in checks] == list(range(table.BATCH_SIZE + 1))
+    assert [check.verdict for check in checks] == ["no_history"] * (len(checks) - expected) + [
+        "incompatible"
+    ] * expected
 
 
 async def report(day: date, *rest, key: UUID | None = None, **further):
