@@ -63,7 +63,7 @@ class ProcessTree:
     def close(self) -> None:
         """Kill whatever is left of the tree. Stop this process's other new children first."""
         if self._status is None or os.WIFSIGNALED(self._status):
-            _kill_children(spared=self._earlier_children)
+            kill_children(spared=self._earlier_children)
 
     def _forward(self, number: int, frame: object) -> None:
         if self._status is None:
@@ -135,14 +135,14 @@ def _reap(parent: int, child: int, on_parent_death: Callable[[], None]) -> NoRet
             while status is None and (ended := os.waitpid(-1, os.WNOHANG))[0]:
                 if ended[0] == child:
                     status = ended[1]
-        _kill_children()
+        kill_children()
         if os.getppid() != parent:
             on_parent_death()
     finally:
         exit_like(signal.SIGKILL if status is None else status)
 
 
-def _kill_children(spared: Collection[int] = ()) -> None:
+def kill_children(spared: Collection[int] = ()) -> None:
     """Kill all descendants of a subreaper, which inherits the children of each process that it kills."""
     while children := _children().difference(spared):
         for pid in children:

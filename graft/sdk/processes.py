@@ -254,6 +254,10 @@ class EngineProcess:
         self._process.kill()
         self._process.wait()
 
+    def descriptors(self) -> tuple[int, int]:
+        """Return the descriptors that stay open between calls."""
+        return self.control.fileno(), self._output.fileno()
+
     def release(self) -> None:
         """Close this process's descriptors without affecting the child."""
         self.last_output()
@@ -348,6 +352,12 @@ class EnginePool:
                     engine.kill()
             shutil.rmtree(directory, ignore_errors=True)
             self._reap()
+
+    def descriptors(self) -> set[int]:
+        """Return the descriptors of idle engines, which a fork closes."""
+        with self._lock:
+            all_engines = (*self._engines.values(), *self._exiting, *self._spares)
+            return {number for engine in all_engines for number in engine.descriptors()}
 
     def release(self) -> None:
         """Forget all engines without stopping them."""

@@ -12,6 +12,8 @@ PAGE = (ROOT / "docs" / "internals" / "patches.md").read_text()
 ATTRIBUTES = [
     "asyncio:SelectorEventLoop._make_self_pipe",
     "asyncio:SelectorEventLoop._write_to_self",
+    "atexit:_clear",
+    "atexit:_run_exitfuncs",
     "attr._make:_frozen_setattrs",
     "hypercorn.protocol.h11:H11Protocol._check_protocol",
     "hypercorn.protocol.h11:H11Protocol._create_stream",
@@ -19,6 +21,7 @@ ATTRIBUTES = [
     "importlib._bootstrap:_find_spec",
     "multiprocessing.pool:Pool._guarded_task_generation",
     "subprocess:_fork_exec",
+    "threading:_shutdown",
     "typing:SupportsInt._is_protocol",
     "unittest.mock:_patch",
     "unittest.mock:_patch_dict",

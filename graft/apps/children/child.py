@@ -11,6 +11,7 @@ from typing import Final
 import trio
 
 from graft.apps.children.messages import FROM_CHILD, READ_BYTES, ChildMessage, RunWait, StartFailed, TimerStarted
+from graft.apps.children.preload.template import ForkedProcess
 from graft.platform.processes import signal_name
 from graft.worker.assignment import Assignment, Outcome, Timer
 from graft.worker.hosts import app_wire, wire
@@ -60,7 +61,7 @@ class ChildAttempt(SentAttempt):
 class Child(AttemptSender[ChildAttempt, ChildMessage]):
     """A process that runs one attempt at a time. `channel` is non-blocking."""
 
-    def __init__(self, channel: socket.socket, process: SupervisedProcess) -> None:
+    def __init__(self, channel: socket.socket, process: SupervisedProcess | ForkedProcess) -> None:
         super().__init__(wire.FrameReader(FROM_CHILD))
         self.on_waiting = ChildAttempt.pause_timers
         self.process = process

@@ -3,8 +3,8 @@
 A child runs a whole attempt, from the cache lookup to the logging of its failure, with the same code as any other
 worker. The parent makes up an outcome only if the child has died without one.
 
-Children are new interpreters. A fork would start faster, but would inherit the locks of the parent's threads and the
-connections of its lifespan.
+Children are new interpreters, or with `--preload` forks of a `Template`. A fork of the running worker would inherit the
+locks of its threads and the connections of its lifespan.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from msgspec.structs import replace
 from graft.apps import logger
 from graft.apps.children.child import EXIT_SECONDS, Child, ChildAttempt
 from graft.apps.children.messages import KeepResult, Setup
+from graft.apps.children.preload.template import Template
 from graft.apps.logs import log_failure
 from graft.errors import GraftError
 from graft.plan import Node
@@ -57,6 +58,7 @@ class PoolOptions:
     environment: Mapping[bytes, bytes]
     directory: Path
     on_failure: Callable[[GraftError], None]  # A child cannot be replaced, so the worker should stop.
+    template: Template | None = None
 
 
 class ChildPool:
@@ -132,16 +134,20 @@ class ChildPool:
         return child
 
     async def _spawn(self, supervisor: SupervisorClient) -> Child:
+        options = self._options
         ours, theirs = socket.socketpair()
         with ExitStack() as on_failure, theirs:
             on_failure.enter_context(ours)
             ours.setblocking(False)
             theirs.setblocking(True)  # The app may have set a default timeout.
-            files = (theirs.fileno(), *OUTPUT_DESCRIPTORS)
-            command = python_command(*ARGUMENTS)
-            process = await supervisor.spawn(command, self._options.environment, self._options.directory, files)
+            if options.template is None:
+                files = (theirs.fileno(), *OUTPUT_DESCRIPTORS)
+                command = python_command(*ARGUMENTS)
+                child = Child(ours, await supervisor.spawn(command, options.environment, options.directory, files))
+            else:
+                child = Child(ours, options.template.fork(theirs))
             on_failure.pop_all()
-        return Child(ours, process)
+        return child
 
     async def _acquire(self) -> Child:
         await trio.lowlevel.checkpoint_if_cancelled()

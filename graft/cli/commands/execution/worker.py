@@ -7,15 +7,17 @@ import gc
 import os
 import signal
 import sys
-from contextlib import ExitStack
+from contextlib import ExitStack, closing, nullcontext
 from pathlib import Path
 
 import click
+from click.core import ParameterSource
 
 from graft.api import exit_codes
 from graft.cli.options.location import location_options, with_app_location
 from graft.cli.render.terminal import note
 from graft.errors import GraftError, UsageError
+from graft.platform import LINUX
 from graft.platform.system import tune_memory
 from graft.use_cases.interrupts import Interrupts
 from graft.use_cases.location import Location
@@ -42,6 +44,13 @@ from graft.use_cases.location import Location
 @click.option(
     "--max-tasks", type=click.IntRange(min=1), metavar="N", help="Replace a child process after it has run N tasks."
 )
+@click.option(
+    "--preload",
+    is_flag=True,
+    envvar="GRAFT_PRELOAD",
+    show_envvar=True,
+    help="Fork the child processes after importing the app, so that they share its memory.",
+)
 @click.option("--drain", metavar="DURATION", help="How long to wait for running steps on exit (default: the app's).")
 @click.option(
     "--lifespan",
@@ -58,6 +67,7 @@ def command(
     max_steps: int | None,
     processes: int | None,
     max_tasks: int | None,
+    preload: bool,
     drain: str | None,
     lifespan: str | None,
     probes: str | None,
@@ -80,6 +90,13 @@ def command(
 
     if max_tasks is not None and processes is None:
         raise UsageError("--max-tasks applies only to child processes", hint="add --processes N")
+    # The variable may be set for all of a project's workers, including those without children.
+    if preload and processes is None and ctx.get_parameter_source("preload") is ParameterSource.COMMANDLINE:
+        raise UsageError("--preload applies only to child processes", hint="add --processes N")
+    is_forking = preload and processes is not None
+    if is_forking and not LINUX:
+        note("warning: --preload has no effect, because forking is safe only on Linux; each child imports the app")
+        is_forking = False
     drain_seconds = None if drain is None else parse_drain(drain)
     queues = parse_queues([name for names in queue_lists for name in names.split(",")] or None)
     tune_memory()
@@ -97,7 +114,13 @@ def command(
             os.kill(os.getpid(), signal.SIGTERM)
 
     with Interrupts() as interrupts, ExitStack() as stack:
-        app = load_app(target)
+        preloader = None
+        if is_forking:
+            from graft.apps.children.preload.start import Preloader
+
+            preloader = Preloader()
+        with nullcontext() if preloader is None else preloader.watching():
+            app = load_app(target)
         app.presence.location_override = with_app_location(ctx, location, app.location_arguments)
         if app.presence.is_entered and (queues or processes):
             option = "--queue" if queues else "--processes"
@@ -111,8 +134,12 @@ def command(
             from graft.apps.children.messages import Setup
             from graft.apps.children.pool import PoolOptions
 
+            template = None
+            if preloader is not None:
+                template = stack.enter_context(closing(preloader.fork_template(app, target, lifespan)))
             setup = Setup(target, lifespan, import_path, app.location, app.release, app._code_digest())
-            app.presence.children = PoolOptions(processes, max_tasks, setup, environment, directory, stop_with)
+            options = PoolOptions(processes, max_tasks, setup, environment, directory, stop_with, template)
+            app.presence.children = options
         if probes is not None:
             from graft.apps.probes import serve_probes
 
