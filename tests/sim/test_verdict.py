@@ -82,7 +82,6 @@ def failure_of(source, *, real=False):
             ("await profile(); await greet()", {}, {"real": 1, "of": 2}, False),
             ("await profile()", {"mock": {"profile": {"real": False}}}, {"real": 0, "of": 1}, False),
             ("await profile(); await greet()", {"mock": {"greet": {"real": False}}}, {"real": 0, "of": 2}, True),
-            ("await graft.sleep(1)", {}, {"real": 0, "of": 0}, False),
         ],
         in_ci=(0,),
     ),
@@ -91,6 +90,47 @@ def test_real_fails_only_if_it_had_to_mock_and_ran_nothing(needs_server, body, s
     report, missing = assess(needs_server(body, sim), real=True)
     assert report.tasks == tasks
     assert missing == ["--real had to mock every task that it reached: `profile`"] * fails
+
+
+@pytest.mark.parametrize(
+    ("body", "reason"),
+    [
+        ("(await profile()) if graft.now().year < 2000 else None", "no run led to `profile`"),
+        ("await graft.sleep(1)", "the flow called no Python task or command"),
+    ],
+)
+def test_a_real_sweep_that_reaches_no_task_fails_and_says_why(needs_server, body, reason):
+    (failure,) = assess(needs_server(body), real=True)[1]
+    assert failure.startswith(f"--real reached no task: {reason}")
+    assert assess(needs_server(body))[1] == []
+
+
+@pytest.mark.release
+def test_the_verdict_of_a_sweep_that_reaches_no_task_is_a_failure(needs_server):
+    flow = write(needs_server("(await profile()) if graft.now().year < 2000 else None"))
+    code, out, err = graft_process("sim", flow, "--real", "--seeds=1", cwd=Path.cwd())
+    assert code == 1, err
+    assert out.splitlines()[-1].startswith("failed, because --real could not run the tasks")
+    assert graft_process("sim", flow, "--real", "--seed=0", cwd=Path.cwd())[0] == 0
+
+
+@pytest.mark.parametrize(
+    "broken",
+    [
+        "environment.RunEnvironment._examine_imports",
+        "environment.RunEnvironment.start_call",
+        "environment.snapshot_files",
+        "real_tasks._relocate",
+        "effects.EffectObserver.stamp",
+    ],
+)
+def test_an_error_in_the_simulator_is_not_blamed_on_the_task(needs_server, monkeypatch, broken):
+    def fail(*arguments):
+        raise TypeError("planted")
+
+    monkeypatch.setattr(f"graft.sim.full.{broken}", fail)
+    with pytest.raises(AssertionError, match=r"internal error in Graft: TypeError in fail, .*: planted"):
+        simulate(write(needs_server("await greet()")), seeds=2, members=1, real=True).play()
 
 
 @pytest.mark.release

@@ -64,7 +64,7 @@ from graft.sim.flow.task_faults import (
 from graft.sim.flow.vacuity import invariant_gaps
 from graft.sim.flow.variant_search import SLOW_ERRORS, Variants
 from graft.sim.flow.verdict.invented import explain_failure
-from graft.sim.flow.verdict.tasks import nothing_real, nothing_returned, task_steps, unreached_tasks
+from graft.sim.flow.verdict.tasks import nothing_reached, nothing_real, nothing_returned, task_steps, unreached_tasks
 from graft.sim.flow.world import FlowResult, FlowTrial, Scenario, mocked_failure, run_trial
 from graft.sim.shrinking import Shrinker
 
@@ -336,8 +336,8 @@ class FlowSimulator:
     def check_results(self) -> None:
         """Raise `UsageError` if the baseline fails, which its invented values may explain."""
         baseline = self.baseline
-        if any(finding.rule == MISSING_RUN for finding in baseline.findings):
-            return  # That finding has the better hint.
+        if any(finding.rule in (MISSING_RUN, "internal") for finding in baseline.findings):
+            return  # That finding has the real cause.
         if baseline.status != "failed" or baseline.error.partition(":")[0] in SLOW_ERRORS:
             return
         raise explain_failure(self.scenario, baseline)
@@ -352,6 +352,7 @@ class FlowSimulator:
         ]
         gaps += (f"no step is named `{name}`" for name in self._unknown_steps(sweeps))
         gaps += self.untested_code(*sweeps)
+        gaps += self.unreached_code(*sweeps)
         if simulation.runs_all:
             covered = _merged_coverage(sweeps)
             covered.merge(self.baseline.coverage)
@@ -365,6 +366,15 @@ class FlowSimulator:
     def untested_code(self, *sweeps: FlowSweep) -> list[str]:
         """Describe the failure of `--real` to run any task, if it did fail."""
         return list(nothing_real(_merged_coverage(sweeps)))
+
+    def unreached_code(self, *sweeps: FlowSweep) -> list[str]:
+        """Describe the failure of a sweep with `--real` to reach any task. A single run need not reach one."""
+        if not self.scenario.simulation.runs_all:
+            return []
+        covered = _merged_coverage(sweeps)
+        covered.merge(self.baseline.coverage)
+        nodes = covered.calls | {name: step.node for name, step in self.scenario.planned.items()}
+        return list(nothing_reached(self.scenario, nodes, covered))
 
     def _has_final_invariants(self) -> bool:
         return any(invariant.kind in ("at_end", "eventually") for invariant in self.scenario.simulation.invariants)

@@ -454,9 +454,11 @@ class RunEnvironment:
         """Return the current state, without the parts that `ignore` names. If it `is_early`, the run is not over."""
         if (view := self.sandbox.view) is None:
             return {}
+        with unconfined():
+            files = snapshot_files(view, self._is_ignored)
+            databases = {} if self.services is None else self.services.snapshot()
         with self._user_code("snapshot"), unconfined():
-            snapshot = snapshot_files(view, self._is_ignored) | self.router.snapshot()
-            snapshot |= {} if self.services is None else self.services.snapshot()
+            snapshot = files | self.router.snapshot() | databases
             snapshot |= snapshot_value("world", self.world.steps.world.facts(), depth=2)
         if self._snapshot is not None:
             state = (self._early_snapshot() or {}) if is_early else self._user_state()

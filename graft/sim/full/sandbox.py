@@ -193,7 +193,7 @@ class Sandbox(ExitStack):
     """The confinement of one simulated run, set up when its first real task starts.
 
     Attributes:
-        violation: The first blocked operation, which is raised on exit.
+        violation: The first blocked operation or error of the simulator itself, which is raised on exit.
         may_start_programs: Whether the kernel, or the user, answers for what subprocesses do.
         observe: Called with each operation that is allowed, and the call that performs it.
         relocations: The directories whose SQLite databases are opened in another one instead.
@@ -206,7 +206,7 @@ class Sandbox(ExitStack):
         self.relocations: dict[Path, Path] = {}
         self.connections = WeakSet[sqlite3.Connection]()
         self.view: ScratchView | None = None
-        self.violation: UsageError | None = None
+        self.violation: Exception | None = None
         self.threads: list[threading.Thread] = []
         self.futures: list[Future[Any]] = []
         self.lock = threading.RLock()  # for changes to the view

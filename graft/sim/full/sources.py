@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from typing import Final
 
@@ -12,6 +13,7 @@ from graft.sim.rng import SplitMix
 
 MAX_SLEEPS: Final = 20_000  # of one call, after which it counts as endless
 MIN_PAUSE_SECONDS: Final = 0.01  # a shorter sleep only advances the clock
+TICK_SECONDS: Final = 1e-6  # between two readings by the start-up code, which may take very many
 
 
 class Endless(BaseException):
@@ -27,6 +29,25 @@ class TaskClock:
 
     def now(self) -> float:
         return self.flow_seconds() + self.ahead_seconds
+
+
+@define
+class StartUpSources:
+    """The `TaskSources` of `migrate` or the lifespan, whose clock starts where that of every run does."""
+
+    _seconds: float
+    _rng: SplitMix
+
+    def now(self) -> float:
+        self._seconds += TICK_SECONDS
+        return self._seconds
+
+    def seed(self) -> int:
+        return self._rng.u64()
+
+    def sleep(self, seconds: float) -> None:
+        time.sleep(seconds)  # The code may be waiting for a thread, such as that of a pool.
+        self._seconds += seconds
 
 
 @define

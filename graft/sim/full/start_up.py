@@ -2,6 +2,7 @@
 
 The two hooks run once in each process, confined like an import, so what they write is part of every run. Entering the
 lifespan for each run would break those that close a module's client or pool, which often cannot be opened again.
+A process may copy the result of `migrate` from another one instead: see `migrations`.
 
 A test runner's own process does not confine imports. There, the hooks run in the sandbox of each run instead.
 """
@@ -12,6 +13,7 @@ import gc
 import os
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, redirect_stdout
+from functools import partial
 from inspect import isasyncgen, isawaitable, isgenerator
 from io import StringIO
 from multiprocessing import parent_process
@@ -24,12 +26,18 @@ from graft.errors import UsageError
 from graft.plan.sim_settings import Simulation
 from graft.programs.start_up import make_lifespan
 from graft.sim.apps import enter_lifespan, load_app, load_django_project
+from graft.sim.flow.cluster import EPOCH_MS
 from graft.sim.full.asyncio_loop import virtual_loop
 from graft.sim.full.guards import is_user_frame
 from graft.sim.full.imports import import_callable, import_object, importing, shutdown
+from graft.sim.full.migrations import migrate_once
 from graft.sim.full.protection import SERVICES_HINT, Refusals, scratch_root
-from graft.sim.full.sandbox import current_sandbox
+from graft.sim.full.sandbox import current_sandbox, project_modules
 from graft.sim.full.scratch import ScratchView
+from graft.sim.full.sources import StartUpSources
+from graft.sim.in_process.nondeterminism import imported_sources, reading_in_tasks, task_sources
+from graft.sim.patches import patched
+from graft.sim.rng import stream
 from graft.worker.python.exceptions import unwrap_group
 from graft.worker.python.invocation import AroundStep
 
@@ -51,6 +59,7 @@ class StartUp:
         base = Path(simulation.base)
         load_django_project()
         self._settings = settings
+        self._base = base.resolve()
         self._app = load_app(simulation)
         self._migrate = import_callable(settings.migrate, base) if settings.migrate else None
         self._lifespan = import_object(settings.lifespan, base) if settings.lifespan else None
@@ -66,7 +75,9 @@ class StartUp:
             shutdown.callback(self._stop_process, stack)
             if parent_process() is not None:  # This is a worker of `--jobs`, which skips `atexit`.
                 Finalize(None, shutdown.close, exitpriority=0)
-            self._run_hooks(stack, self._like_import)
+            if target := self._settings.migrate:
+                self.view = migrate_once(target, self._base, partial(self._run_migrate, self._like_import))
+            self._enter_lifespan(stack, self._like_import)
             _started[key] = self.view
         self.view = _started.get(key)
         if self._app is not None:  # The lifespan may have added wrappers.
@@ -76,9 +87,10 @@ class StartUp:
     def start_run(self, cleanup: ExitStack, confine: Confine) -> None:
         """Run the hooks for one run, if they could not run for the whole process."""
         if scratch_root() is None:
-            self._run_hooks(cleanup, confine)
+            self._run_migrate(confine)
+            self._enter_lifespan(cleanup, confine)
 
-    def _run_hooks(self, cleanup: ExitStack, confine: Confine) -> None:
+    def _run_migrate(self, confine: Confine) -> None:
         if self._migrate is not None:
             with confine(self._settings.migrate):
                 result = self._migrate()
@@ -86,6 +98,8 @@ class StartUp:
                     virtual_loop().enter(current_sandbox()).complete(result)
                 elif isgenerator(result) or isasyncgen(result):
                     raise TypeError("`migrate` must not yield")
+
+    def _enter_lifespan(self, cleanup: ExitStack, confine: Confine) -> None:
         if target := self._settings.lifespan:
             with confine(target):
                 lifespan = make_lifespan(target, self._lifespan, self._app)
@@ -103,7 +117,8 @@ class StartUp:
         with redirect_stdout(StringIO()), importing(target) as self.view:
             sandbox = current_sandbox()
             try:
-                yield
+                with self._virtual_time(target):
+                    yield
             except Exception as error:
                 raise hook_error(target, error, refusals) from error
         if sandbox.open_connections():
@@ -113,6 +128,20 @@ class StartUp:
                 f"`{target}` keeps a SQLite connection open, but each run has its own copy of the database",
                 hint="open the connection in [sim] setup, which runs before each run and may be a context manager",
             )
+
+    @contextmanager
+    def _virtual_time(self, target: str) -> Iterator[None]:
+        """Give a hook the clock of the tasks, to which its rows would otherwise seem weeks old, or not yet created.
+
+        The threads that it starts keep the real clock, because they go on between runs.
+        """
+        imported = imported_sources(project_modules(self._base))
+        token = task_sources.set(StartUpSources(EPOCH_MS / 1000, stream(0, "start-up", target)))
+        try:
+            with reading_in_tasks(), patched(imported):
+                yield
+        finally:
+            task_sources.reset(token)
 
 
 def hook_error(target: str, error: Exception, refusals: Refusals) -> UsageError:

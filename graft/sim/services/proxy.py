@@ -74,6 +74,12 @@ class Proxy(ExitStack):
             while is_ready(self._listeners) or not all(link.is_settled for link in self.traffic.links):
                 self.traffic.changed.wait(RECHECK_SECONDS)
 
+    def connected_variables(self, kind: str) -> list[str]:
+        """Return the variables of one kind of service to which a client is connected."""
+        with self.traffic.changed:
+            self.settle()
+            return sorted({link.variable for link in self.traffic.links if self._kinds[link.variable] == kind})
+
     def release(self, links: Iterable[Link]) -> None:
         """End the transactions of some links, and release their locks."""
         with self.traffic.changed:

@@ -27,6 +27,15 @@ class Database(Protocol):
     def reset(self) -> None:
         """Return to the marked state without closing any connection. No client may be in a transaction."""
 
+    def describe(self) -> object:
+        """Return a value whose `repr` is the same for databases that have the same state and can share copies."""
+
+    def save_copy(self) -> bytes:
+        """Copy the present state for other processes. PostgreSQL's clients must have disconnected."""
+
+    def load_copy(self, copy: bytes) -> None:
+        """Replace the state with what `save_copy` has returned. PostgreSQL's clients must have disconnected."""
+
     def tables(self) -> dict[str, Table]:
         """Return the committed state, by names such as `DATABASE_URL:orders`."""
 

@@ -10,9 +10,11 @@ import json
 import os
 import subprocess
 import sys
-from collections.abc import Mapping
-from contextlib import ExitStack, redirect_stdout, suppress
+import tempfile
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager, redirect_stdout, suppress
 from functools import partial
+from pathlib import Path
 from typing import Any, Final
 
 from attrs import frozen
@@ -130,6 +132,21 @@ def split_app_flow(flow: str) -> tuple[AppTarget, str] | None:
         return None
     app = AppTarget.parse(f"{module}:{variable}")
     return None if app is None else (app, name)
+
+
+@contextmanager
+def shared_start_up(target: str) -> Iterator[None]:
+    """Let the sweeps of an app's real tasks that start in the block migrate only once. Raises UsageError."""
+    from graft.sim.full.migrations import sharing_migrations
+    from graft.sim.services.postgresql.server import lend_server
+
+    app = AppTarget.parse(target)
+    assert app is not None, "it has been listed"
+    with ExitStack() as stack:
+        if "postgresql" in dict(app.services()).values():
+            stack.enter_context(lend_server(Path(tempfile.gettempdir())))
+        stack.enter_context(sharing_migrations())
+        yield
 
 
 def list_app(target: str, *, is_real: bool) -> dict[str, str] | None:

@@ -11,7 +11,7 @@ import os
 import sys
 import time
 from collections.abc import Generator, Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, nullcontext
 from functools import partial
 from itertools import chain
 from pathlib import Path
@@ -141,6 +141,16 @@ class TierRuns:
     def has_real_tasks(self) -> bool:
         return self.options.tier == FULL and self.simulator.scenario.simulation.has_real_steps
 
+    def take_notes(self) -> list[str]:
+        """Return the notes about the start-up code that have not been reported yet."""
+        if not self.has_real_tasks:
+            return []
+        from graft.sim.full.migrations import notes
+
+        taken = notes.copy()
+        notes.clear()
+        return taken
+
     @property
     def protection(self) -> Protection | None:
         """The protection that applies to the real tasks, if there are any."""
@@ -221,11 +231,15 @@ def simulate(flow: str, options: SimulationOptions, reporter: Reporter) -> int:
     if is_command_line() and not os.environb.get(_HASH_SEED, b"").isdigit():
         _restart_for_real_tasks()
     from graft.sim.full.imports import confined_imports
+    from graft.sim.full.migrations import sharing_migrations
     from graft.use_cases.simulation.database_urls import working_urls
 
     in_app = split_app_flow(flow)
     services = declared_services(flow, may_import=True) if in_app is None else in_app[0].services()
-    with confined_imports(owns_process=is_command_line(), services=services):
+    with (
+        confined_imports(owns_process=is_command_line(), services=services),
+        sharing_migrations() if options.jobs > 1 else nullcontext(),
+    ):
         if options.real:
             require_confinement()
         if in_app is not None:  # An app has always been given the driver's name.

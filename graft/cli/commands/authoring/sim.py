@@ -211,7 +211,7 @@ class SimulationReport:
         self._shown_at = 0.0
 
     def tier_ready(self, tier: TierRuns) -> None:
-        for text in protection_notes(tier.protection):
+        for text in (*protection_notes(tier.protection), *tier.take_notes()):
             note(f"note: {text}")
         if (recorded := self._unreported_mocks) is not None:
             self._unreported_mocks = None
@@ -255,6 +255,8 @@ class SimulationReport:
         coverage = tier.simulator.coverage_report(tier.sweep) if summary is None else summary.coverage
         finding_count = sum(run.finding is not None for run in runs)
         untested = tier.simulator.untested_code(tier.sweep)
+        if summary is not None and summary.missing:
+            untested += tier.simulator.unreached_code(tier.sweep)
         assessment = Assessment(
             coverage, finding_count, summary, options.strict, tier.run_warnings, tier.protection, untested
         )

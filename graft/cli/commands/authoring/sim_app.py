@@ -11,6 +11,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Mapping
+from contextlib import nullcontext
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
@@ -21,6 +22,7 @@ from graft.cli.render.terminal import note, out, out_json
 from graft.errors import UsageError
 from graft.platform.launcher import start_python
 from graft.use_cases.simulation.app_settings import FILE, table_header
+from graft.use_cases.simulation.app_targets import shared_start_up
 from graft.use_cases.simulation.driver import SEEDS, SimulationOptions, command_variables
 
 _STATUSES: Final = {exit_codes.SUCCEEDED: "passed", exit_codes.FAILED: "failed"}
@@ -38,8 +40,12 @@ def simulate_app(app: str, flows: Mapping[str, str], options: SimulationOptions)
 
     statuses = dict.fromkeys(flows, "skipped")
     remarks = dict(flows)
+    misconfigured: list[str] = []
     started = time.monotonic()
-    with TemporaryDirectory(prefix="graft-sim-reports-") as directory:
+    with (
+        TemporaryDirectory(prefix="graft-sim-reports-") as directory,
+        shared_start_up(app) if options.real else nullcontext(),
+    ):
         reports = {name: Path(directory, f"{name}.xml") for name in flows}
         for number, name in enumerate(pending):
             arguments = [f"{app}.{name}", *_flags(options, name), f"--junit={reports[name]}"]
@@ -53,6 +59,10 @@ def simulate_app(app: str, flows: Mapping[str, str], options: SimulationOptions)
             statuses[name] = _STATUSES.get(code, "error") if reports[name].exists() else "error"
             if statuses[name] == "passed":
                 remarks[name] = read_verdict(reports[name])
+            elif code == exit_codes.USAGE:
+                misconfigured.append(name)
+            elif statuses[name] == "error":
+                remarks[name] = "the simulator itself has failed; see its error above"
         if options.junit is not None:
             for name, report in reports.items():
                 if statuses[name] in ("error", "skipped"):
@@ -65,11 +75,12 @@ def simulate_app(app: str, flows: Mapping[str, str], options: SimulationOptions)
         out(f"== {app}")
         for name, status in statuses.items():
             out(f"{status:<8} {name}: {remarks[name]}".removesuffix(": "))
-    if errors := [name for name, status in statuses.items() if status == "error"]:
-        note(f"note: [sim] settings such as `params`, or `skip = true`, go in {FILE} under {table_header(errors[0])}")
+    if misconfigured:
+        header = table_header(misconfigured[0])
+        note(f"note: [sim] settings such as `params`, or `skip = true`, go in {FILE} under {header}")
     if "failed" in statuses.values():
         return exit_codes.FAILED
-    return exit_codes.USAGE if errors else exit_codes.SUCCEEDED
+    return exit_codes.USAGE if "error" in statuses.values() else exit_codes.SUCCEEDED
 
 
 def _flags(options: SimulationOptions, name: str) -> list[str]:

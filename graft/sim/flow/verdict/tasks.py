@@ -60,6 +60,24 @@ def nothing_real(covered: FlowCoverage) -> Iterator[str]:
         yield f"--real had to mock every task that it reached: {join_names(names)}"
 
 
+def nothing_reached(scenario: Scenario, nodes: Mapping[str, Node], covered: FlowCoverage) -> Iterator[str]:
+    """Yield a failure if no run of a sweep with `--real` has come to a task, whether a real or a mocked one."""
+    tasks = task_steps(nodes)
+    if covered.unrunnable or any(map(_is_task_name, covered.real)) or covered.ran.intersection(tasks):
+        return
+    tasks += (gap.subject for gap in unreached_tasks(scenario, nodes, covered))
+    if tasks:
+        names = [f"`{name}`" for name in tasks]
+        yield f"--real reached no task: no run led to {join_names(names)}; see what a run does with --seed 0"
+    else:
+        remedy = "simulate it without --real" + (", or give it `skip = true`" if scenario.simulation.app else "")
+        yield f"--real reached no task: the flow called no Python task or command; {remedy}"
+
+
+def _is_task_name(name: str) -> bool:
+    return not is_validator(name.rpartition("/")[2])
+
+
 def nothing_returned(covered: FlowCoverage) -> Iterator[str]:
     """Yield a failure if every real task of a sweep has only raised, as tasks do that lack their start-up code."""
     if covered.real and covered.real <= covered.raised - covered.returned:

@@ -27,6 +27,7 @@ class Server(msgspec.Struct, frozen=True):
         owner: The name of the simulation. It is the `application_name` of Graft's connections, and the prefix of the
             names of its databases.
         is_private: Whether the server itself is discarded with the simulation.
+        lender: The name of the sweep of a whole app that has provided the server, if any.
     """
 
     host: str
@@ -36,9 +37,15 @@ class Server(msgspec.Struct, frozen=True):
     database: str
     owner: str
     is_private: bool = False
+    lender: str = ""
 
     def __repr__(self) -> str:
         return f"<PostgreSQL at {self.address}>"  # without the password
+
+    @property
+    def template_owner(self) -> str:
+        """The prefix of the names of the databases that processes copy, which must outlast them all."""
+        return self.lender or self.owner
 
     @property
     def address(self) -> Address:

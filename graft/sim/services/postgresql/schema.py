@@ -18,7 +18,7 @@ from graft.errors import UsageError
 from graft.sim.services.postgresql.connections import quote
 
 if TYPE_CHECKING:
-    from psycopg import Connection
+    from psycopg import Connection, Cursor
 
 USER_RELATION: Final = """
     c.oid >= 16384 and c.relpersistence <> 't'
@@ -160,12 +160,12 @@ def _dump_data(connection: Connection[Any]) -> str:
             query = (
                 f"select format('select setval(%%L, %%s, %%L)', %s::text, last_value, is_called) from {_escape(name)}"
             )
-            others += next(connection.execute(query, [name]))
+            others.append(_fetch_value(connection.execute(query, [name])))
         elif kind == "m":
             others.append(f"refresh materialized view {name}")
         else:
             tables.append(f"only {name}")
-            (rows,) = next(connection.execute(f"select quote_literal(array_agg((t.*)::text)) from only {name} t"))
+            rows = _fetch_value(connection.execute(f"select quote_literal(array_agg((t.*)::text)) from only {name} t"))
             if rows is not None:
                 listed = ", ".join(columns)
                 source = f"select {listed} from unnest({rows}::{name}[])"
@@ -183,6 +183,12 @@ def _dump_data(connection: Connection[Any]) -> str:
     for table, trigger, is_always in triggers:
         statements.append(f"alter table {table} enable {'always' if is_always else ''} trigger {trigger}")
     return ";".join([*statements, *others])
+
+
+def _fetch_value(cursor: Cursor[Any]) -> Any:
+    """Return the only value of a result. A cursor is an iterator only from psycopg 3.3."""
+    ((value,),) = cursor.fetchall()
+    return value
 
 
 def _escape(name: str) -> str:

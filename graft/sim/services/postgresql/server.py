@@ -3,6 +3,9 @@
 On a test server, a simulation creates databases whose names start with its random name, and drops them at its end. It
 keeps a session open under that name. A database of such a name without such a session was left by a killed simulation,
 and the next one drops it.
+
+The sweep of a whole app *lends* one server to the simulations of its tasks, so that they can copy a migrated database.
+Each of them treats it like a test server.
 """
 
 from __future__ import annotations
@@ -28,6 +31,7 @@ from graft.sim.services.private_servers import is_public, private_directory, run
 from graft.sim.services.servers import replaced_variable
 
 TEST_SERVER: Final = "GRAFT_SIM_POSTGRESQL"
+_LENT_SERVER: Final = "_GRAFT_SIM_LENT_POSTGRESQL"
 MIN_VERSION: Final = 13  # for DROP DATABASE … WITH (FORCE)
 DEBIAN_VERSIONS: Final = Path("/usr/lib/postgresql")
 PORT: Final = 5432  # only a part of the name of a private server's socket
@@ -68,6 +72,8 @@ _DATABASES: Final = """
     select datname, exists (select from pg_stat_activity where application_name = substring(datname from %(name)s))
     from pg_database where datname ~ %(name)s and pg_get_userbyid(datdba) = current_user
 """
+# OIDs grow, so these roles are younger than every remaining database, and were not created by a shared migration.
+_LATER_ROLES: Final = "select rolname from pg_roles where oid >= 16384 and oid > (select max(oid) from pg_database)"
 _DATABASE_NAME: Final = "^(graft_sim_[0-9a-f]{16})_[0-9a-f]{16}$"
 
 
@@ -79,14 +85,46 @@ def provide_server(parent: Path) -> Iterator[str]:
     with ExitStack() as stack:
         for variable in REDIRECTING_VARIABLES:
             stack.enter_context(replaced_variable(variable, None))
-        url = os.environ.get(TEST_SERVER)
-        server = stack.enter_context(_test_server(url, owner) if url else _private_server(parent, owner))
+        if lent := os.environ.get(_LENT_SERVER):
+            server = stack.enter_context(_borrowed_server(msgspec.json.decode(lent, type=Server), owner))
+        elif url := os.environ.get(TEST_SERVER):
+            server = _locate(url, owner)
+            stack.enter_context(_session(server, f"connect to the server in {TEST_SERVER} without TLS"))
+        else:
+            server = stack.enter_context(_private_server(parent, owner))
         yield msgspec.json.encode(server).decode()
 
 
-def new_database_name(server: Server) -> str:
-    """Return a name that marks a database as this simulation's."""
-    return f"{server.owner}_{secrets.token_hex(8)}"
+@contextmanager
+def lend_server(parent: Path) -> Iterator[None]:
+    """Provide one server to the simulations that this process starts, one at a time. Raises `UsageError`."""
+    with provide_server(parent) as server, replaced_variable(_LENT_SERVER, server):
+        yield
+
+
+def new_database_name(owner: str) -> str:
+    """Return a name that marks a database as that of a simulation."""
+    return f"{owner}_{secrets.token_hex(8)}"
+
+
+@contextmanager
+def _borrowed_server(lent: Server, owner: str) -> Iterator[Server]:
+    server = msgspec.structs.replace(lent, owner=owner, lender=lent.owner)
+    try:
+        with _session(server, "connect to the PostgreSQL server of the sweep"):
+            yield server
+    finally:
+        if server.is_private:
+            _drop_later_roles(server)
+
+
+def _drop_later_roles(server: Server) -> None:
+    """Drop the roles that a simulation has created, so that the next one can create them again."""
+    psycopg = import_psycopg()
+    with suppress(psycopg.Error), server.connect(server.database) as connection:
+        for (role,) in connection.execute(_LATER_ROLES).fetchall():
+            with suppress(psycopg.Error):
+                connection.execute(f"drop role {quote(role)}")
 
 
 # A private server
@@ -144,14 +182,14 @@ def _is_ready(directory: Path) -> bool:
 
 
 @contextmanager
-def _test_server(url: str, owner: str) -> Iterator[Server]:
-    server = _locate(url, owner)
-    with explained(f"connect to the server in {TEST_SERVER} without TLS"):
+def _session(server: Server, action: str) -> Iterator[None]:
+    """Mark the simulation as running until the block ends, and then drop its databases."""
+    with explained(action):
         session = server.connect(server.database)
     with session:
         _drop_databases(server, includes_own=False)
         try:
-            yield server
+            yield
         finally:
             _drop_databases(server, includes_own=True)
 
@@ -191,5 +229,5 @@ def _drop_databases(server: Server, *, includes_own: bool) -> None:
             with suppress(psycopg.Error):
                 if includes_own and name.startswith(server.owner):
                     connection.execute(f"drop database {quote(name)} with (force)")
-                elif not is_running:
+                elif not (is_running or name.startswith(server.template_owner)):
                     connection.execute(f"drop database {quote(name)}")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote as quote_url
 
@@ -13,7 +14,7 @@ from graft.errors import UsageError
 from graft.sim.full.protection import allow_connections
 from graft.sim.full.snapshots import Snapshot, snapshot_tables
 from graft.sim.full.tables import Table
-from graft.sim.services.postgresql.connections import Server, explained, quote
+from graft.sim.services.postgresql.connections import Server, explained, import_psycopg, quote
 from graft.sim.services.postgresql.schema import USER_RELATION, Checkpoint
 from graft.sim.services.postgresql.server import new_database_name
 from graft.sim.services.state import Address
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
     from psycopg import Connection
 
 LOCK_SECONDS: Final = 30
+COPY_ATTEMPTS: Final = 12  # Each waits five seconds for the sessions that are ending.
 VACUUM_INTERVAL: Final = 50  # in resets, each of which leaves dead rows in the catalogs
 _SESSION: Final = f"""
     set search_path = ''; set timezone = 'UTC'; set datestyle = 'ISO'; set extra_float_digits = 3;
@@ -29,6 +31,10 @@ _SESSION: Final = f"""
 """
 _VACUUM: Final = "vacuum pg_class, pg_attribute, pg_type, pg_depend, pg_constraint, pg_index, pg_attrdef, pg_trigger"
 
+_HAS_OWN_SETTINGS: Final = """
+    select from pg_database d where datname = current_database()
+    and (datacl is not null or exists (select from pg_db_role_setting where setdatabase = d.oid))
+"""
 _IS_EXCLUSIVE: Final = """
     locktype = 'relation' and mode = 'AccessExclusiveLock'
     and database = (select oid from pg_database where datname = current_database())
@@ -95,26 +101,40 @@ class PostgresqlDatabase:
     """
 
     def __init__(self, variable: str, server: Server) -> None:
-        self.name = new_database_name(server)
+        self.name = new_database_name(server.owner)
         self._variable = variable
         self._server = server
         self.resets = 0
         self.has_private_server = server.is_private
         self._last_read: dict[str, Table] = {}
         with explained(f"create a database for {variable}"):
-            # Only that thread is allowed to reach the server. Tasks must go through the proxy.
-            with ThreadPoolExecutor(1) as thread:
-                self._connection = thread.submit(self._create).result()
+            # Unlike template1, this template is always empty, and has no sessions that would prevent copying it.
+            self._create(self.name, "template0")
+            self._connection = self._open_session()
             self._checkpoint = Checkpoint.take(self._connection)
 
-    def _create(self) -> Connection[Any]:
-        allow_connections(self.upstream, this_thread=True)
-        with self._server.connect(self._server.database) as connection:
-            # Unlike template1, this template is always empty, and has no sessions that would prevent copying it.
-            connection.execute(f"create database {quote(self.name)} template template0")
-        connection = self._server.connect(self.name)
+    def _connect(self, database: str) -> Connection[Any]:
+        def connect() -> Connection[Any]:
+            allow_connections(self.upstream, this_thread=True)
+            return self._server.connect(database)
+
+        # Only that thread is allowed to reach the server. Tasks must go through the proxy.
+        with ThreadPoolExecutor(1) as thread:
+            return thread.submit(connect).result()
+
+    def _open_session(self) -> Connection[Any]:
+        connection = self._connect(self.name)
         connection.execute(_SESSION)
         return connection
+
+    def _create(self, name: str, template: str) -> None:
+        statement = f"create database {quote(name)} template {quote(template)}"
+        with self._connect(self._server.database) as connection:
+            for _ in range(COPY_ATTEMPTS - 1):
+                with suppress(import_psycopg().errors.ObjectInUse):
+                    connection.execute(statement)
+                    return
+            connection.execute(statement)
 
     @property
     def upstream(self) -> Address:
@@ -137,6 +157,32 @@ class PostgresqlDatabase:
             self._checkpoint.restore(self._connection, self._variable)
             if self.resets % VACUUM_INTERVAL == 0:
                 self._connection.execute(_VACUUM)
+
+    def describe(self) -> object:
+        with explained(f"read what imports have written to {self._variable}"):
+            checkpoint = Checkpoint.take(self._connection)
+        names = sorted((entry.kind, entry.name) for entry in checkpoint.objects)
+        return self._server.template_owner, names, sorted(checkpoint.settings), checkpoint.script
+
+    def save_copy(self) -> bytes:
+        template = new_database_name(self._server.template_owner)
+        with explained(f"copy the database of {self._variable}"):
+            if self._connection.execute(_HAS_OWN_SETTINGS).fetchall():
+                raise UsageError(f"the database of {self._variable} has settings or privileges, which a copy lacks")
+            self._connection.close()
+            try:
+                self._create(template, self.name)
+            finally:
+                self._connection = self._open_session()
+        return template.encode()
+
+    def load_copy(self, copy: bytes) -> None:
+        self._connection.close()
+        with explained(f"copy the migrated database of {self._variable}"):
+            with self._connect(self._server.database) as connection:
+                connection.execute(f"drop database {quote(self.name)} with (force)")
+            self._create(self.name, copy.decode())
+            self._connection = self._open_session()
 
     def lock_waits(self) -> dict[int, list[int]]:
         """Return the sessions that wait for a lock, and those that block each, by process id."""

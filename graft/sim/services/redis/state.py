@@ -6,6 +6,7 @@ in another state without harm. If such a key makes a retry skip its work, the wo
 
 from __future__ import annotations
 
+import marshal
 import math
 import socket
 import threading
@@ -188,6 +189,19 @@ class RedisDatabase:
         self._latest_ms = 0
         self._ahead_ms = 0
         self._next_deadline_ms = 0  # It is unknown, so the next command looks for it.
+
+    # Copying
+
+    def describe(self) -> Any:
+        with self.lock:
+            return sorted(self._call("EVAL", _DUMP, 0)), self._call("FUNCTION", "DUMP")
+
+    def save_copy(self) -> bytes:
+        return marshal.dumps(self.describe())
+
+    def load_copy(self, copy: bytes) -> None:
+        self._marked_keys, self._marked_functions = marshal.loads(copy)
+        self.reset()
 
     # Reading
 
