@@ -24,7 +24,6 @@ from graft.api.validation import check_app_executors, validate_params
 from graft.errors import RunConflict
 from graft.expressions.dataflow import uses_pickle
 from graft.plan.spilled import is_spilled, load
-from graft.platform.wall_clock import now_ms
 from graft.programs.task_defaults import default_digests
 from graft.use_cases.flows.values import payload_store
 from graft.values import Decoder
@@ -137,9 +136,9 @@ class Recorder:
         values = validate_params(plan, start.values)
         check_app_executors(plan, self._app)
         if plan.root.concurrency is not None:
-            from graft.engine.driver.state.evaluation import concurrency_key  # lazy: it imports the engine
+            from graft.service.offline_starts import check_concurrency_key  # lazy: it imports the engine
 
-            concurrency_key(plan, start.run_id, values, now_ms())
+            check_concurrency_key(plan, start.run_id, values)
         queueing = start.queueing
         delay = timedelta(milliseconds=queueing.delay_ms) if queueing.delay_ms else queueing.delay
         assert isinstance(delay, timedelta | datetime | None), "without a duration, it is a time"
@@ -177,16 +176,16 @@ def _key_of(start: PreparedStart) -> Hashable:
 
 def _check_is_repeat(entry: _Entry, first: _Entry) -> None:
     """Raise RunConflict unless a start is one that could have created the run that it has found."""
-    from graft.engine.driver.state.repeated_starts import compare_params  # lazy: it imports the engine
+    from graft.service.offline_starts import has_same_params  # lazy: it imports the engine
 
     start = entry.start
     call = entry.call
-    if call.name == first.call.name:
-        match = compare_params(
-            first.stored, start.program.plan, entry.stored, start.values, default_digests(start.flow)
-        )
-        if match.in_passed if call.coalesce is None else match.in_all:
-            return
+    digests = default_digests(start.flow)
+    is_coalesced = call.coalesce is not None
+    if call.name == first.call.name and has_same_params(
+        first.stored, start.program.plan, entry.stored, start.values, digests, is_coalesced=is_coalesced
+    ):
+        return
     option = next((option for option in ("coalesce", "alias") if getattr(call, option)), "id")
     raise RunConflict(
         f"run {first.call.run_id} already has this `{option}`, with a different flow or different params",

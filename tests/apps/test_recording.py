@@ -234,6 +234,7 @@ def test_a_refused_start_is_not_listed_and_a_repeated_one_is(recording):
         lambda run: run.result(),
         lambda run: run.status(),
         lambda run: run.cancel(),
+        lambda run: run.cancel(missing_ok=True),
         lambda run: run.signal("go"),
         lambda run: run.request("go"),
         lambda run: next(run.events()),
