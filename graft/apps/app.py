@@ -27,9 +27,10 @@ from graft.plan.quantities import MAX_DURATION_MS, duration_ms
 from graft.plan.types import parse_duration
 from graft.sdk.app_tests import ActiveTest, active_tests, recorder_at
 from graft.sdk.arguments import Data, Server, location_arguments
-from graft.sdk.recorded_starts import EnqueuedCall, Recorder
+from graft.sdk.recorded_starts import Recorder
 from graft.sdk.start_context import StartHook, check_start_hook
 from graft.sdk.waiters import BLOCKING, EVENT_LOOP, Waiter, complete
+from graft.use_cases.enqueued_calls import EnqueuedCall
 from graft.use_cases.location import Location
 from graft_dsl.grammar.names import flow_name
 from graft_dsl.python.app_flows import AppFlowDecorator

@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from graft.apps.attachment import ReleaseOffer
     from graft.apps.relay import Relay
     from graft.sdk.handles import AsyncRun
-    from graft.sdk.recorded_starts import EnqueuedCall
+    from graft.use_cases.enqueued_calls import EnqueuedCall
     from graft.use_cases.location import Location
     from graft.worker.python.invocation import AroundStep
     from graft_dsl.python.steps import FlowFunction

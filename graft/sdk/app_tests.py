@@ -20,8 +20,9 @@ from graft.worker.python.current_step import calling_run
 
 if TYPE_CHECKING:
     from graft.api.runs import RunView
-    from graft.sdk.recorded_starts import EnqueuedCall, Recorder
+    from graft.sdk.recorded_starts import Recorder
     from graft.sdk.session import CallerSession
+    from graft.use_cases.enqueued_calls import EnqueuedCall
     from graft.use_cases.location import Location
 
 MAX_EAGER_SKIPS: Final = 100

@@ -25,6 +25,7 @@ from graft.errors import RunConflict
 from graft.expressions.dataflow import uses_pickle
 from graft.plan.spilled import is_spilled, load
 from graft.programs.task_defaults import default_digests
+from graft.use_cases.enqueued_calls import EnqueuedCall
 from graft.use_cases.flows.values import payload_store
 from graft.values import Decoder
 
@@ -33,34 +34,6 @@ if TYPE_CHECKING:
     from graft.programs.records import Program
     from graft.sdk.arguments import RunName
     from graft.storage.blobs.buffers import Blobs
-
-
-@frozen
-class EnqueuedCall:
-    """A start that `app.testing(record=True)` has recorded. An option that the caller has omitted is None, or 0.
-
-    Attributes:
-        name: The name of the task or flow. For a task of `django.tasks`, it is the import path.
-        params: A copy of the arguments as they were at the call, by the names of their parameters, without defaults.
-            `*args` is in `star_args`, and `**kwargs` in `star_kwargs`.
-        run_id: The id of its run, whether chosen or generated.
-        alias: The option `alias`.
-        coalesce: The option `coalesce`.
-        queue: The option `queue`, but not the one in the task's decorator. A task of `django.tasks` always has it.
-        priority: The option `priority`.
-        tenant: The option `tenant`, as a string.
-        delay: The option `delay`: a duration, or a time in UTC.
-    """
-
-    name: str
-    params: dict[str, Any]
-    run_id: str
-    alias: str | None = None
-    coalesce: str | None = None
-    queue: str | None = None
-    priority: int = 0
-    tenant: str | None = None
-    delay: timedelta | datetime | None = None
 
 
 @frozen

@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Any
 import graft.testing.inherited  # noqa: F401 - under pytest, this copies the environment before `conftest.py` runs
 
 if TYPE_CHECKING:
-    from graft.sdk.recorded_starts import EnqueuedCall
     from graft.sim.flow.cooperation.interaction import Reply
     from graft.sim.flow.models import Declined, StepEffect
     from graft.sim.flow.runs import RunReport
@@ -28,6 +27,7 @@ if TYPE_CHECKING:
     from graft.testing.plans import FaultPlan, fault_plans
     from graft.testing.simulation import simulate
     from graft.testing.transport_contract import TransportContract
+    from graft.use_cases.enqueued_calls import EnqueuedCall
     from graft.use_cases.simulation.other_flows import OtherRun
     from graft.use_cases.simulation.played_runs import StepCall
     from graft.use_cases.simulation.scripted_answers import Approval, Request, Signal
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 _MODULES = {
     "Approval": "graft.use_cases.simulation.scripted_answers",
     "Declined": "graft.sim.flow.models",
-    "EnqueuedCall": "graft.sdk.recorded_starts",
+    "EnqueuedCall": "graft.use_cases.enqueued_calls",
     "ExecutorContract": "graft.testing.executor_contract",
     "FaultPlan": "graft.testing.plans",
     "FlowResult": "graft.sim.flow.world",
