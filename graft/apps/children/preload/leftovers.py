@@ -69,7 +69,7 @@ class Leftovers:
 
     def _attribute(self) -> None:
         module = self._modules[-1] if self._modules else ""
-        opened = [*_descriptors() - self._inherited, *_other_threads()]
+        opened: list[Descriptor | int] = [*_descriptors() - self._inherited, *_other_threads()]
         self._openers = {resource: self._openers.get(resource, module) for resource in opened}
 
     def descriptors(self) -> list[Descriptor]:
