@@ -45,7 +45,7 @@ def import_modules(names: Sequence[str]) -> None:
                 raise import_error(module, error) from error
 
 
-def declare_backends(app: object) -> None:
+def declare_backends(app: Any) -> None:
     """Declare the queues of the backends in the setting `TASKS` that name an app. Raises UsageError."""
     for alias, params in _task_settings().items():
         try:
