@@ -161,6 +161,15 @@ def smoke_lowest(session: nox.Session) -> None:
 
 
 @nox.session
+def extras_lowest(session: nox.Session) -> None:
+    """Run the tests of each extra, with real servers, on the lowest versions that it allows."""
+    extras = nox.project.load_toml("tests/release/extras.toml")
+    session.install("--resolution=lowest-direct", "--upgrade", "-e", f".[test,{','.join(extras)}]")
+    files = [file for files in extras.values() for file in files]
+    session.run("pytest", *(session.posargs or ["-n", "2", "-m", "not release", *files]))
+
+
+@nox.session
 def tests_newest(session: nox.Session) -> None:
     """Run the whole suite on the newest versions of all dependencies."""
     session.install("--upgrade", "-e", ".[test]")
@@ -216,7 +225,7 @@ def release(session: nox.Session) -> None:
         _sync(session, "--extra=test", "--group=release")
         for installer in sorted(Path(".ci").glob("install-*")):
             session.run_install(installer.absolute(), external=True)
-    # Two stages are other sessions. After Ctrl-C, the tests need time to stop their servers.
+    # Some stages are other sessions. After Ctrl-C, the tests need time to stop their servers.
     nox_command = {"GRAFT_TEST_NOX": shlex.join([sys.executable, "-m", "nox"])}
     session.run("python", "-m", "tests.release", *session.posargs, env=nox_command, interrupt_timeout=120)
 
