@@ -22,7 +22,7 @@ async def submit_cancel(
         await submit(cancel)
     except (RunConflict, UnknownRun):
         # A refusal may have another reason, such as an unknown step or a concurrent retry.
-        if not missing_ok or await _is_unfinished(cancel.run_id, summary):
+        if not missing_ok or await _is_unfinished(cancel.run_id, summary):  # noqa: ASYNC120
             raise
 
 
