@@ -10,6 +10,12 @@ from graft.errors import RunConflict, UnknownRun
 from graft.statuses import FINAL
 
 
+def check_id_type(id: object, types: tuple[type, ...]) -> None:
+    """Raise TypeError for what is not an id, since its string form would pass for that of a missing run."""
+    if isinstance(id, bool) or not isinstance(id, types):
+        raise TypeError(f"expected the id of a run, not {id!r:.80}; for a handle or a result, pass its `.id`")
+
+
 async def submit_cancel(
     cancel: Cancel,
     submit: Callable[[Cancel], Awaitable[None]],

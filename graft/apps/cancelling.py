@@ -9,7 +9,9 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import closing
 from typing import Final
+from uuid import UUID
 
+from graft.api.cancellation import check_id_type
 from graft.errors import UnknownRun
 from graft.sdk.arguments import check_caller, run_name
 from graft.sdk.calls import session_at
@@ -30,8 +32,7 @@ async def handle_by_id(
 ) -> AsyncRun:
     """Return a handle for an id, which waits for the relay if `find_token` finds its start in the outbox."""
     check_caller()
-    if id is None:
-        raise TypeError("pass the `id` of the run, not None")
+    check_id_type(id, (str, int, UUID))
     location = await confine(waiter, location, LocationArguments(None, None, None), declared)
     handle: AsyncRun = AsyncRun(run_name(id, None).address(), location, None, waiter, is_app=True)
     try:

@@ -42,7 +42,7 @@ from graft.api.access import (
     token_id,
 )
 from graft.api.bundle_contents import BundleContents, SentBundle
-from graft.api.cancellation import submit_cancel
+from graft.api.cancellation import check_id_type, submit_cancel
 from graft.api.deployed_flows import CompiledFlow, deployed_start, package_flow, with_bundle
 from graft.api.deployments import AppView, Deploy, DeploymentSummary, DeploymentView, ScheduleView, WorkerView
 from graft.api.inspection import Inspection, LogQuery, LogSlice, ReplayOutline, RunCheck, TrialInput
@@ -739,6 +739,7 @@ class Client:
         Raises:
             RunConflict: If it has already finished.
         """
+        check_id_type(run_id, (str,))
         await submit_cancel(operations.Cancel(run_id, path, reason), self.submit, self.summary, missing_ok=missing_ok)
 
     async def pause(self, run_id: str, reason: str = "") -> None:

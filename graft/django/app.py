@@ -31,14 +31,20 @@ from graft.django.checks import declare_outbox, sqlite_warning
 from graft.django.discovery import declare_backends, import_modules, parse_discover
 from graft.django.other_databases import DependentStart, decide_starts
 from graft.django.task_modules import TaskModules
-from graft.django.transactions import commit_starts_in_test_case, open_transactions, start_on_commit
+from graft.django.transactions import (
+    check_is_committed,
+    commit_starts_in_test_case,
+    mark_uncommitted,
+    open_transactions,
+    start_on_commit,
+)
 from graft.errors import UsageError
 from graft.sdk.app_tests import ActiveTest, active_tests
 from graft.sdk.database_drivers import adapt
 from graft.sdk.outbox.table import create_table, delete_token, recipient_at
 from graft.sdk.simulations import is_played
 from graft.sdk.waiters import BLOCKING, Waiter, complete
-from graft.usercode.start_warnings import call_site
+from graft.usercode.start_warnings import call_site, called_from
 from graft.worker.python.current_step import calling_run
 
 if TYPE_CHECKING:
@@ -155,7 +161,12 @@ class App(generic.App):
         connection = options.pop("connection", None)
         if connection is not None:
             self._check_connection(connection)
-        start = partial(self._start_in_transaction, flow, params, options, call_site(), connection is not None)
+        site = call_site()
+
+        def start() -> AsyncRun | None:
+            with called_from(site):
+                return self._start_in_transaction(flow, params, options, connection is not None)
+
         if waiter is not BLOCKING and _is_on_asyncio():
             # The transaction of async code belongs to the thread in which the ORM runs its queries.
             handle = await sync_to_async(start)()
@@ -167,7 +178,7 @@ class App(generic.App):
         return handle
 
     def _start_in_transaction(
-        self, flow: FlowFunction, params: dict[str, Any], options: Mapping[str, Any], site: str, needs_outbox: bool
+        self, flow: FlowFunction, params: dict[str, Any], options: Mapping[str, Any], needs_outbox: bool
     ) -> AsyncRun | None:
         """Use the outbox or wait for the commit. Return None if the run can start now."""
         self._discover()
@@ -184,11 +195,13 @@ class App(generic.App):
 
         outbox = connections[self.outbox_database]
         others = [wrapper for wrapper in open_transactions(is_tested=True) if wrapper is not outbox]
-        dependent = DependentStart(others, site, str(flow.options().get("name") or flow.function.__name__))
+        name = str(flow.options().get("name") or flow.function.__name__)
+        dependent = DependentStart(others, call_site(), params["task"] if name in self._backend_tasks else name)
         if test is not None and with_outbox:
             handle = self._write_in_test(test, outbox, flow, params, options)
         elif not (location.is_temporary or is_played(location) or any(map(_is_in_test_case, wrappers))):
             handle = complete(super().start_enqueued(BLOCKING, flow, params, {**options, "connection": outbox}))
+            mark_uncommitted(outbox, handle._outbox_token)
         elif with_outbox:  # Nothing would relay a row.
             dependent.watch(outbox)
             return start_on_commit(with_outbox, location, flow, params, options, lambda: dependent.is_withdrawn)
@@ -243,8 +256,11 @@ class App(generic.App):
             return ""
 
         def read() -> str:
+            wrapper = connections[self.outbox_database]
             with self._test.exclusive_use():
-                return read_token(connections[self.outbox_database], recipient_at(self.name, self.location), run_id)
+                token = read_token(wrapper, recipient_at(self.name, self.location), run_id)
+            check_is_committed(wrapper, token, run_id)
+            return token
 
         return await sync_to_async(read)() if waiter is not BLOCKING and _is_on_asyncio() else read()
 

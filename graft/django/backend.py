@@ -16,6 +16,7 @@ from functools import cache, cached_property
 from typing import Any, Final
 
 import msgspec
+from asgiref.sync import sync_to_async
 from django.conf import settings
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
@@ -29,7 +30,7 @@ from graft.apps import logger
 from graft.django.app import App
 from graft.django.frameworks import FRAMEWORKS, Framework, framework_of
 from graft.django.task_errors import Failure, History, describe_exception
-from graft.django.task_targets import check_call, describe_call, import_task
+from graft.django.task_targets import check_call, describe_call, describe_mismatch, import_task
 from graft.errors import GraftError, UnknownRun
 from graft.ids import RUN_ID
 from graft.sdk.arguments import GeneratedId
@@ -43,6 +44,7 @@ from graft.statuses import FINAL
 from graft.use_cases.location import Location
 from graft.usercode import Context
 from graft.usercode.forwarders import forwarder
+from graft.usercode.start_warnings import call_site, called_from, warn_of_unfit_arguments
 from graft.worker.python.current_step import running_step
 
 TASK_OPTIONS: Final = ("retry", "timeout", "retention")
@@ -142,6 +144,11 @@ class Backend(FRAMEWORKS[0].base_backend):  # type: ignore[misc]
             enqueued_at=datetime.now(UTC).timestamp(),
             arguments=json.dumps(framework.normalize_json([args, kwargs])),
         )
+        if mismatch := describe_mismatch(task, args, kwargs):
+            if self.app.location.is_recording:
+                raise TypeError(f"{task.module_path}(): {mismatch}")
+            # Django's own backends accept such a call too.
+            warn_of_unfit_arguments(task.module_path, mismatch)
         prefix = re.sub(r"\W", "", task.name, flags=re.ASCII).lstrip("_")[:MAX_ID_PREFIX] or "task"
         run_id = f"{prefix}-{secrets.token_hex(16)}"
         start = self.declare_queues()[call.queue].using(id=GeneratedId(run_id), priority=call.priority, delay=due)
@@ -150,8 +157,18 @@ class Backend(FRAMEWORKS[0].base_backend):  # type: ignore[misc]
         framework.signals.task_enqueued.send(type(self), task_result=result)
         return result
 
+    async def aenqueue(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+        """Call `enqueue` in the ORM's thread, as Django does, but keep the call site for warnings."""
+        site = call_site()
+
+        def enqueue() -> Any:
+            with called_from(site):
+                return self.enqueue(task=task, args=args, kwargs=kwargs)
+
+        return await sync_to_async(enqueue)()
+
     def get_result(self, result_id: str) -> Any:
-        """Return the current `TaskResult` of a run. Raises TaskResultDoesNotExist."""
+        """Return the current `TaskResult` of a run. Raises TaskResultDoesNotExist, or ImportError without its task."""
         result_id = str(result_id)
         missing = self._framework.missing_result(result_id)
         if not RUN_ID.fullmatch(result_id):
@@ -235,7 +252,13 @@ def _earlier_failures(location: Location, run_id: str) -> list[Failure] | None:
 def _restore_result(run_id: str, task: str, call: dict[str, Any]) -> Any:
     """Return the `TaskResult` that `enqueue` has returned, given the params of its run."""
     stored = msgspec.convert(call, DjangoCall)
-    configured = import_task(task).using(
+    try:
+        imported = import_task(task)
+    except (ImportError, TypeError) as error:
+        # A result must have its task, and TaskResultDoesNotExist would hide a run that may yet continue.
+        problem = f"this release cannot import the task `{task}`, which its `TaskResult` needs"
+        raise ImportError(f"{problem}; use `graft.get_run({run_id!r})` to read or cancel the run") from error
+    configured = imported.using(
         backend=stored.backend,
         queue_name=stored.queue,
         priority=stored.priority,

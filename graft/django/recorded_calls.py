@@ -24,7 +24,7 @@ def describe_django_call(recorded: EnqueuedCall) -> EnqueuedCall:
 
 
 def _params_of(task: Any, args: list[Any], kwargs: dict[str, Any]) -> dict[str, Any]:
-    """Name the arguments of a call. Django also enqueues those that do not fit the signature, which stay unnamed."""
+    """Name the arguments of a call. They stay unnamed if they fit only a decorator's wrapper."""
     parameters = list(inspect.signature(task.func).parameters.values())
     signature = inspect.Signature(parameters[1:] if task.takes_context else parameters)
     try:

@@ -120,7 +120,8 @@ def _failed_ends(events: Sequence[EventView]) -> Iterator[EventView]:
 
 
 def _final_failure(run: RunView) -> Failure:
-    error = run.error.representative() if run.error else ErrorRecord(run.status, f"{run.status} {run.reason}")
+    title = run.reason if run.reason.startswith(run.status) else f"{run.status} {run.reason}"
+    error = run.error.representative() if run.error else ErrorRecord(run.status, title)
     class_path = error.classes[0].removeprefix("python.").replace(":", ".") if error.classes else ENGINE_ERROR
     return Failure(class_path, _format_record(error))
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -43,15 +43,21 @@ def check_call(params: Mapping[str, Any]) -> None:
         raise ArgumentProblem(problem, _KEEP_PATH, *_release_hints(path, call)) from None
     if call is None:
         return
-    args, kwargs = json.loads(call.arguments)
+    if mismatch := describe_mismatch(task, *json.loads(call.arguments)):
+        problem = f"in this release, `{path}` does not take the run's arguments: {mismatch}"
+        raise ArgumentProblem(problem, _KEEP_PARAMETERS, *_release_hints(path, call))
+
+
+def describe_mismatch(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> str:
+    """Return why a task does not take these arguments, or an empty string if it does."""
     context = [None] if task.takes_context else []
     # A decorator may add or remove arguments, so only the outermost signature tells what a call needs.
     signature = inspect.signature(task.func, follow_wrapped=False)
     try:
         signature.bind(*context, *args, **kwargs)
     except TypeError as error:
-        problem = f"in this release, `{path}` does not take the run's arguments: {error}"
-        raise ArgumentProblem(problem, _KEEP_PARAMETERS, *_release_hints(path, call)) from None
+        return str(error)
+    return ""
 
 
 def describe_call(params: Mapping[str, Any]) -> CallDescription:

@@ -52,6 +52,34 @@ def _is_in_transaction(wrapper: BaseDatabaseWrapper, is_tested: bool) -> bool:
     return wrapper.connection is not None and not wrapper.get_autocommit()
 
 
+@dataclass(frozen=True)
+class _UncommittedRow:
+    """A mark among a connection's `on_commit` callbacks, which Django drops when the row's transaction ends."""
+
+    token: str
+
+    def __call__(self) -> None:
+        """Do nothing, since only its presence matters."""
+
+
+def mark_uncommitted(wrapper: BaseDatabaseWrapper, token: str) -> None:
+    """Remember that the open transaction has written an outbox row."""
+    # Without autocommit, callbacks do not follow the commits.
+    if wrapper.in_atomic_block and wrapper.commit_on_exit:
+        wrapper.on_commit(_UncommittedRow(token))
+
+
+def check_is_committed(wrapper: BaseDatabaseWrapper, token: str, run_id: str) -> None:
+    """Raise UsageError for a row of the caller's own transaction, which no relay can see while the caller waits."""
+    if any(
+        isinstance(callback, _UncommittedRow) and callback.token == token for _, callback, _ in wrapper.run_on_commit
+    ):
+        raise UsageError(
+            f"run {run_id} was enqueued in this transaction, and starts only when that commits",
+            hint="cancel it after the `atomic` block, or enqueue it in an inner block and roll that back",
+        )
+
+
 class _DeferredRun(AsyncRun[Any]):
     """The handle of a run that starts on commit."""
 

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import logging
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import Final
 
 _logger: Final = logging.getLogger("graft.app")
-_OWN_PACKAGES: Final = ("graft", "graft_dsl")
+_LIBRARY_PREFIXES: Final = ("graft.", "graft_dsl.", "django.tasks.", "django_tasks.")
 _USE_COALESCE: Final = "To have it run again afterwards, use `.using(coalesce=KEY).enqueue(…)` instead of `alias`"
 _OTHER_PARAMS: Final = (
     "The run keeps that value, and this call starts nothing. Pass the argument in every call, or make it a part of "
@@ -15,14 +18,27 @@ _OTHER_PARAMS: Final = (
 )
 
 _warned: Final[set[tuple[str, str, str]]] = set()
+_known_site: Final[ContextVar[str]] = ContextVar("graft_call_site", default="")
 
 
 def call_site() -> str:
-    """Return the file and line of the innermost caller outside Graft."""
+    """Return the file and line of the innermost caller outside Graft and Django's tasks framework."""
+    if site := _known_site.get():
+        return site
     frame = sys._getframe(1)
-    while frame.f_back is not None and frame.f_globals.get("__name__", "").partition(".")[0] in _OWN_PACKAGES:
+    while frame.f_back is not None and f"{frame.f_globals.get('__name__')}.".startswith(_LIBRARY_PREFIXES):
         frame = frame.f_back
     return f"{frame.f_code.co_filename}:{frame.f_lineno}"
+
+
+@contextmanager
+def called_from(site: str) -> Iterator[None]:
+    """Keep the call site of a start that continues off its caller's stack: in another thread, or on commit."""
+    token = _known_site.set(site)
+    try:
+        yield
+    finally:
+        _known_site.reset(token)
 
 
 def warn_of_absorbed_start(site: str, flow: str, alias: str, run_id: str, *, is_own: bool) -> None:
@@ -67,6 +83,12 @@ def warn_of_outer_transaction(site: str, flow: str, database: str) -> None:
         "the outbox's database. With ATOMIC_REQUESTS on both, list the outbox's database last in DATABASES"
     )
     _warn_once("outer transaction", site, flow, text)
+
+
+def warn_of_unfit_arguments(task: str, problem: str) -> None:
+    """Warn about the start of a Django task that does not take its arguments."""
+    text = f"`{task}` does not take these arguments: {problem}. Its run will park until a release takes them"
+    _warn_once("unfit arguments", call_site(), task, text)
 
 
 def _warn_once(kind: str, site: str, flow: str, text: str) -> None:

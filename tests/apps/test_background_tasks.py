@@ -188,6 +188,8 @@ def test_an_option_that_cannot_be_honoured_raises():
         echo.using(delay="1s")(1)
     with pytest.raises(TypeError, match="did you mean `tenant`"):
         echo.using(tennant="acme")
+    with pytest.raises(TypeError, match="did you mean `queue`"):
+        echo.using(queue_name="mail")
     with pytest.raises(UsageError, match="only the tasks and flows of an app"):
         graft.flow(release).enqueue()
 
@@ -267,6 +269,7 @@ def test_an_invalid_declaration_is_refused(function, options, message):
         ("bind", "`self` with `ctx`"),
         ("max_retries", "retry=Retry("),
         ("timout", "did you mean `timeout`"),
+        ("queue_name", "did you mean `queue`"),
         ("delay", "release.using(delay="),
         ("acks_late", "the options include"),
     ],

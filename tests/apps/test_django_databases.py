@@ -125,6 +125,72 @@ OUTSIDE = """
     with atomic():
         echo.enqueue(1)
 """
+PORTABLE = """
+    from importlib import import_module
+    from importlib.util import find_spec
+
+    @import_module("django.tasks" if find_spec("django.tasks") else "django_tasks").task
+    def send(user_id):
+        pass
+"""
+# Each line that should get a warning ends with a comment, which is a part of that warning.
+CALL_SITES = """
+    from asgiref.sync import async_to_sync
+    from jobs import app, echo
+    from portable import send
+
+    @app.task
+    def greet(name="you"):
+        pass
+
+    async def enqueue():
+        await send.aenqueue(1)  # start of `portable.send` commits
+        await send.aenqueue()  # `portable.send` does not take
+
+    call_command("migrate", verbosity=0)
+    for _ in range(2):
+        with atomic("orders"), atomic():
+            send.enqueue(1)  # start of `portable.send` commits
+            send.enqueue(2)  # start of `portable.send` commits
+        with atomic():
+            assert send.enqueue(usr_id=1).status == "READY"  # `portable.send` does not take
+        with atomic("orders"), atomic():
+            async_to_sync(enqueue)()
+    with app.testing():
+        greet.using(id="a", delay="1h").enqueue("Ann")
+        with atomic("orders"):
+            greet.using(id="a").enqueue()  # omits an argument
+"""
+OWN_TRANSACTION = """
+    from unittest import TestCase
+    from asgiref.sync import async_to_sync
+    from graft.errors import UnknownRun, UsageError
+    from graft.sdk import handles
+    from jobs import app, echo
+
+    handles.RELAY_SECONDS = 0
+    raises = TestCase().assertRaisesRegex
+    call_command("migrate", verbosity=0)
+    with atomic():
+        runs = [echo.enqueue(1), echo.using(alias="latest").enqueue(1)]
+        for run in runs:
+            for cancel in (app.cancel, async_to_sync(app.acancel)):
+                raises(UsageError, "enqueued in this transaction", cancel, run.id, missing_ok=True)
+    with atomic():
+        raises(UnknownRun, "has not arrived", app.cancel, runs[0].id)
+"""
+MANUAL_SAVEPOINTS = """
+    from jobs import app, echo
+
+    call_command("migrate", verbosity=0)
+    with app.testing(record=True):
+        for alias in ("default", "orders"):
+            with atomic(), atomic("orders"):
+                savepoint = transaction.savepoint(alias)
+                echo.enqueue(alias)
+                transaction.savepoint_rollback(savepoint, alias)
+        print(*(call.params["value"] for call in app.enqueued()))
+"""
 TESTS = """
     from contextlib import suppress
     from django.db.transaction import atomic, set_rollback
@@ -221,6 +287,41 @@ def test_a_transaction_that_outlasts_the_outboxs_warns_once_for_each_call_site(s
     assert len(warnings) == 3
     assert all(warning.startswith("<string>:") and "`echo`" in warning for warning in warnings)
     assert ["'orders'" in warning for warning in warnings] == [True, True, False]
+
+
+def test_warnings_name_the_users_line_and_task(site):
+    site.write("portable.py", PORTABLE)
+    tasks = {"default": {"BACKEND": "graft.django.Backend", "OPTIONS": {"app": "jobs.app"}}}
+    program = SET_UP + CALL_SITES
+    warnings = site.python(program, **variables(TASKS=tasks)).stderr.splitlines()
+    lines = enumerate(program.splitlines(), 1)
+    expected = [(f"<string>:{number}: ", line.partition("# ")[2]) for number, line in lines if "# " in line]
+    for site_prefix, text in expected:
+        assert sum(warning.startswith(site_prefix) and text in warning for warning in warnings) == 1, warnings
+    # The call that lacks its argument is inside the other database's transaction too.
+    assert len(warnings) == len(expected) + 1
+
+
+def test_cancelling_a_start_of_the_open_transaction_fails_at_once(site):
+    site.python(SET_UP + OWN_TRANSACTION, **variables())
+
+
+@pytest.mark.parametrize(("outbox", "started"), [(True, "orders\n"), (False, "default orders\n")])
+def test_a_manual_savepoint_discards_only_a_row_of_its_database(site, outbox, started):
+    assert site.python(SET_UP + MANUAL_SAVEPOINTS, **variables(OUTBOX=outbox)).stdout == started
+
+
+def test_the_hint_for_a_missing_table_is_to_install_and_migrate(site):
+    program = """
+    from jobs import echo
+
+    try:
+        echo.using(connection=connections["orders"]).enqueue(1)
+    except Exception as error:
+        print(error.hint)
+    """
+    hint = site.python(SET_UP + program, **variables(INSTALLED_APPS=[], OUTBOX="orders")).stdout
+    assert '"graft.django" to INSTALLED_APPS, and run `manage.py migrate --database orders`' in hint
 
 
 def test_under_the_test_runner(site):

@@ -127,15 +127,15 @@ TESTS = """
             with app.testing(record=True):
                 result = send.using(queue_name="bulk", priority=5, run_after=due).enqueue(7, "Hi", 8, to="ann")
                 send.enqueue(user_id=7)
-                send.enqueue(subject="unfit")
+                self.assertRaisesRegex(TypeError, "mail.tasks.send.*user_id", send.enqueue, usr_id=7)
+                self.assertRaisesRegex(UsageError, "needs an engine", app.cancel, result.id, missing_ok=True)
                 self.assertRaises(TypeError, send.enqueue, object())
                 self.assertRaisesRegex(UsageError, "needs an engine", result.refresh)
-                first, second, third = app.enqueued()
+                first, second = app.enqueued()
             params = {"user_id": 7, "subject": "Hi", "star_args": [8], "star_kwargs": {"to": "ann"}}
             expected = EnqueuedCall("mail.tasks.send", params, result.id, queue="bulk", priority=5, delay=due)
             self.assertEqual(first, expected)
             self.assertEqual((second.params, second.queue), ({"user_id": 7}, "default"))
-            self.assertEqual(third.params, {"star_args": [], "star_kwargs": {"subject": "unfit"}})
 """
 RUNNER = """
     import django

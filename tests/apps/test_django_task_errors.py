@@ -87,12 +87,24 @@ async def test_a_waiting_task_has_its_errors_and_a_cancellation_adds_one(tmp_pat
             result = await task_result(interface, run)
             return result if result.errors else None
 
-        waiting = await until(with_errors)
+        await until(with_errors)
+        # That result may have read its status just before the failure, and its errors just after it.
+        waiting = await task_result(interface, run)
         assert waiting.status == "READY"
         assert "characters omitted" in waiting.errors[0].traceback
         await cluster.client.cancel(run)
         result = await final_result(interface, cluster, run)
         assert [error.exception_class for error in result.errors] == [Bounced, graft.RunFailed]
+        assert result.errors[1].traceback.startswith("cancelled by ")
+
+
+async def test_the_result_of_a_dropped_task_names_another_way_to_read_it(tmp_path, interface):
+    async with open_cluster(tmp_path, interface) as cluster:
+        await cluster.register("r1", interface.app_with(send))
+        run = await cluster.send()
+        interface.app_with(renamed, name="renamed")
+        with pytest.raises(ImportError, match=rf"`mail_release.send`.*graft.get_run\('{run}'\)"):
+            await task_result(interface, run)
 
 
 async def test_each_timeout_is_an_error(tmp_path, interface):

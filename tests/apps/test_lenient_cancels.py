@@ -85,6 +85,20 @@ def test_a_finished_or_removed_run_is_ignored_only_on_request(database):
             app.cancel(None, missing_ok=True)
 
 
+@pytest.mark.slow
+def test_a_handle_is_not_taken_for_a_missing_id(database):
+    with app.testing():
+        run = export.using(delay="1h").enqueue()
+        for wrong in (run, run.id.encode(), [run.id], True, 1.0):
+            with pytest.raises(TypeError, match=r"pass its `\.id`"):
+                app.cancel(wrong, missing_ok=True)
+            with pytest.raises(TypeError, match=r"pass its `\.id`"):
+                trio.run(partial(app.acancel, wrong, missing_ok=True))
+            with pytest.raises(TypeError, match=r"pass its `\.id`"):
+                trio.run(partial(Client("unix:unused").cancel, wrong, missing_ok=True))
+        app.cancel(7, missing_ok=True)
+
+
 def test_a_simulated_flow_ignores_a_finished_run():
     assert play(tidy).outputs["result"] == ["RunConflict", "RunCancelled"]
 

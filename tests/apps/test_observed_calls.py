@@ -22,7 +22,7 @@ async def observe(ctx):
     name = ctx.function_name.removeprefix(f"{__name__}.")
     try:
         yield
-    except Exception as error:
+    except BaseException as error:
         seen.append((name, ctx.args, ctx.kwargs, ctx.result, type(error)))
         raise
     seen.append((name, ctx.args, ctx.kwargs, ctx.result))
@@ -131,3 +131,14 @@ def test_a_hook_that_raises_after_the_task_fails_the_attempt(tested):
 def test_a_hook_sees_the_real_tasks_of_a_played_flow():
     assert play(nightly, real=True).status == "succeeded"
     assert seen == CALLS
+
+
+@app.task
+def leave() -> None:
+    raise SystemExit(3)
+
+
+def test_a_hook_sees_an_exit(tested):
+    with pytest.raises(graft.RunFailed):
+        leave.enqueue().result()
+    assert seen == [("leave", (), {}, None, SystemExit)]

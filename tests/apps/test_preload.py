@@ -142,6 +142,13 @@ def test_the_refusal_names_each_thread_and_connection_with_its_module(site):
     assert not site.data.exists()
 
 
+def test_the_refusal_does_not_wait_for_the_thread(site):
+    site.write("jobs.py", JOBS + "threading.Thread(target=threading.Event().wait, name='poller').start()")
+    code, _, err = site.graft("worker", "jobs:app", "--processes", "2", "--preload")
+    assert code == 2
+    assert "the thread 'poller'" in err
+
+
 @pytest.mark.parametrize("has_daemon", [False, pytest.param(True, marks=pytest.mark.release)])
 def test_an_import_may_start_a_run(site, has_daemon):
     if has_daemon:

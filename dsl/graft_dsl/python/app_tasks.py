@@ -14,7 +14,7 @@ from graft.errors import UsageError
 from graft.plan.task_runs import STAR_ARGS, STAR_KWARGS
 from graft_dsl.grammar.foreign_syntax import SYNONYMS
 from graft_dsl.grammar.names import flow_name
-from graft_dsl.python.options import RunOptions, StepOptions
+from graft_dsl.python.options import DJANGO_OPTIONS, RunOptions, StepOptions
 from graft_dsl.python.recording import Argument, Recording, call_site
 from graft_dsl.python.references import Misuse
 from graft_dsl.python.steps import FlowFunction, Task
@@ -128,7 +128,7 @@ def _check_option(option: str, task: str) -> None:
     known = {key.rstrip("_") for key in StepOptions.__optional_keys__}.union(RUN_OPTIONS)
     if option.rstrip("_") in known:
         return
-    guess = SYNONYMS.get(option) or closest(option, sorted(known))
+    guess = SYNONYMS.get(option) or DJANGO_OPTIONS.get(option) or closest(option, sorted(known))
     if option == "bind":
         hint = "remove it, and replace the parameter `self` with `ctx`, which has `ctx.run_id` and `ctx.attempt`"
     elif option in RunOptions.__optional_keys__:

@@ -84,6 +84,7 @@ class RunOptions(StepOptions, total=False):
     tenant: Tenant | None
 
 
+DJANGO_OPTIONS: Final = {"queue_name": "queue"}  # a name in `django.tasks` that resembles the wrong option
 _START_ONLY: Final = RunOptions.__optional_keys__ - StepOptions.__optional_keys__
 _START_OPTIONS: Final = _START_ONLY | {"priority", "queue"}
 _START_HINT: Final = f"a start takes {', '.join(sorted(_START_OPTIONS))}"
@@ -177,7 +178,7 @@ def find_unfilled_undo(undo: Any, params_of: Callable[[Any], Collection[str]]) -
 def _keyword_of(option: str, params: Collection[str], known: Collection[str]) -> str:
     """Return the keyword that sets `option` in a call of a function with these parameters."""
     if option not in known:
-        guess = closest(option, sorted(known))
+        guess = DJANGO_OPTIONS.get(option) or closest(option, sorted(known))
         if guess is None and option not in params and _START_ONLY.issubset(known):
             _refuse(f"`using()` got the unknown option `{option}`", _START_HINT)
         if option in params or guess is None:

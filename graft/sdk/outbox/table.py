@@ -8,6 +8,7 @@ first, so no number of refused ones holds them up.
 from __future__ import annotations
 
 import os
+import sys
 import time
 import zlib
 from collections.abc import Sequence
@@ -133,11 +134,18 @@ async def insert(driver: Driver, recipient: Recipient, row: Row) -> None:
     except Exception as error:
         if not is_error(error, _NO_TABLE):
             raise
-        hint = (
-            "start a worker whose `outbox` connects to the same database and schema, "
-            "or call `graft.database.create_outbox(connection)` in a migration"
-        )
+        hint = _creation_hint(driver.connection)
         raise TransactionError(f"the connection's database has no table {TABLE}", hint=hint) from None
+
+
+def _creation_hint(connection: Any) -> str:
+    if isinstance(connection, getattr(sys.modules.get("django.db.backends.base.base"), "BaseDatabaseWrapper", ())):
+        option = "" if connection.alias == "default" else f" --database {connection.alias}"
+        return f'add "graft.django" to INSTALLED_APPS, and run `manage.py migrate{option}`'
+    return (
+        "start a worker whose `outbox` connects to the same database and schema, "
+        "or call `graft.database.create_outbox(connection)` in a migration"
+    )
 
 
 def try_lock(driver: Driver, recipient: Recipient) -> bool:

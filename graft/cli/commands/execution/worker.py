@@ -7,7 +7,8 @@ import gc
 import os
 import signal
 import sys
-from contextlib import ExitStack, closing, nullcontext
+import threading
+from contextlib import ExitStack, closing, nullcontext, suppress
 from pathlib import Path
 
 import click
@@ -15,7 +16,8 @@ from click.core import ParameterSource
 
 from graft.api import exit_codes
 from graft.cli.options.location import location_options, with_app_location
-from graft.cli.render.terminal import note
+from graft.cli.render.errors import report
+from graft.cli.render.terminal import flush, note
 from graft.errors import GraftError, UsageError
 from graft.platform import LINUX
 from graft.platform.system import tune_memory
@@ -136,7 +138,11 @@ def command(
 
             template = None
             if preloader is not None:
-                template = stack.enter_context(closing(preloader.fork_template(app, target, lifespan)))
+                try:
+                    template = stack.enter_context(closing(preloader.fork_template(app, target, lifespan)))
+                except GraftError as error:
+                    _exit_despite_threads(error)
+                    raise
             setup = Setup(target, lifespan, import_path, app.location, app.release, app._code_digest())
             options = PoolOptions(processes, max_tasks, setup, environment, directory, stop_with, template)
             app.presence.children = options
@@ -150,3 +156,13 @@ def command(
     if failures:
         raise failures[0]
     return exit_codes.SUCCEEDED
+
+
+def _exit_despite_threads(error: GraftError) -> None:
+    """Report an error and exit now if the import has left a thread for which the interpreter would wait."""
+    if all(thread.daemon or thread is threading.current_thread() for thread in threading.enumerate()):
+        return
+    code = report(error)
+    with suppress(Exception):
+        flush()
+    os._exit(code)
