@@ -266,6 +266,12 @@ def change_members(cluster, runs):
     cluster.catch_up()
 
 
+def pause_and_resume_queue(cluster):
+    for paused in (True, False):
+        cluster.accept(c.PauseQueue("shop", "default", paused))
+        cluster.catch_up()
+
+
 def pass_time(cluster):
     cluster.accept(c.SetClockOffset(5000))
     cluster.catch_up()
@@ -320,6 +326,7 @@ def costs_with(size, *, is_app, is_on_disk):
     for _ in range(3):
         cluster.measure("poll", cluster.leader.poll)
     operate_on_runs(cluster, runs)
+    pause_and_resume_queue(cluster)
     change_members(cluster, runs)
     change_registries(cluster)
     pass_time(cluster)
