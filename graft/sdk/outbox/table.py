@@ -139,7 +139,8 @@ async def insert(driver: Driver, recipient: Recipient, row: Row) -> None:
 
 
 def _creation_hint(connection: Any) -> str:
-    if isinstance(connection, getattr(sys.modules.get("django.db.backends.base.base"), "BaseDatabaseWrapper", ())):
+    django = sys.modules.get("django.db.backends.base.base")
+    if django is not None and isinstance(connection, django.BaseDatabaseWrapper):
         option = "" if connection.alias == "default" else f" --database {connection.alias}"
         return f'add "graft.django" to INSTALLED_APPS, and run `manage.py migrate{option}`'
     return (
