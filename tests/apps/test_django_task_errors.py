@@ -1,5 +1,6 @@
 """The `errors` of a Django task's result."""
 
+import logging
 import threading
 
 import pytest
@@ -77,6 +78,15 @@ async def test_each_failed_execution_has_an_error_with_its_cause(tmp_path, inter
         assert error.traceback.endswith(f"Bounced: cannot send {number}\n")
 
 
+@pytest.fixture
+def no_logging():
+    """Drop log records, because pytest-xdist crashes on a captured one with a lone surrogate."""
+    logging.disable()
+    yield
+    logging.disable(logging.NOTSET)
+
+
+@pytest.mark.usefixtures("no_logging")
 async def test_a_waiting_task_has_its_errors_and_a_cancellation_adds_one(tmp_path, interface):
     async with open_cluster(tmp_path, interface) as cluster:
         await cluster.work("r1", interface.app_with(send, retry=Retry(2, initial="1h", max="1h")))
