@@ -17,7 +17,7 @@ import trio.testing
 
 from graft.api.operations import OPERATIONS
 from graft.api.starts import Start
-from graft.engine.commands import CLUSTER_VERSION
+from graft.engine.commands import CLUSTER_VERSION, PauseQueue
 from graft.engine.driver.environment import Capacity, MemberEnvironment
 from graft.engine.driver.host import Host
 from graft.errors import GraftError
@@ -113,6 +113,8 @@ def valid_requests() -> Iterator[tuple[str, Any]]:
     yield "Start", pb.StartRequest(plan=plan, base="/", schedule="f:nightly", moment=EPOCH_MS + 1)
     yield "SetSchedules", pb.SetSchedulesRequest(plan=plan, base="/", schedules=schedules)
     yield "PauseSchedule", pb.PauseScheduleRequest(schedule="f:nightly", reason="why")
+    yield "PauseQueue", pb.PauseQueueRequest(queue="mail", reason="why")
+    yield "ResumeQueue", pb.ResumeQueueRequest(queue="mail", app="shop")
     yield "TriggerSchedule", pb.TriggerScheduleRequest(schedule="f:nightly", run_id="new")
     yield "BackfillSchedule", pb.BackfillRequest(schedule="f:nightly", parallel=2)
     yield "SaveReceipt", pb.ReceiptRequest(key="k", receipt={"fingerprint": "f", "request_id": "1"})
@@ -160,7 +162,7 @@ def valid_requests() -> Iterator[tuple[str, Any]]:
     yield "Get", pb.GetRequest(run_id="live", around="each[1]")
     for name in ("Summary", "Progress", "Events", "Watch", "Logs", "Artifacts", "Published", "ReadStream"):
         yield name, REQUEST_METHODS[name].request(run_id="failed")
-    for name in ("Queues", "Resources", "Inbox", "Cached", "Schedules", "Deployments", "Tokens"):
+    for name in ("Queues", "NamedQueues", "Resources", "Inbox", "Cached", "Schedules", "Deployments", "Tokens"):
         yield name, REQUEST_METHODS[name].request()
 
 
@@ -192,6 +194,8 @@ async def _send(method: str, request: Any) -> GraftError | None:
         await _start_runs(runs)
         if method == "Resume":
             await runs.pause("live")
+        if method in ("NamedQueues", "PauseQueue", "ResumeQueue"):
+            await host.submitter.request(PauseQueue("shop", "mail", paused=True, **host.stamp()))
         if method == "ResolveAlias":
             await runs.start_run(Start(_compiled().plan, {"n": 2, "broken": False}, "/", "aliased", alias="cart"))
         handlers = workflow_handlers(LocalService(runs))

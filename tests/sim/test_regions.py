@@ -109,7 +109,7 @@ def test_generated_plans_survive_region_faults(seeds):
             "repeats an effect",
             marks=pytest.mark.release,
         ),
-        (("engine.failover:_suspect_run", "1 << suspects.FAILOVER_SHIFT", "1"), "does not fence"),
+        (("engine.suspicion:suspect_run", "failovers << suspects.FAILOVER_SHIFT", "1"), "does not fence"),
         (("engine.failover:_record_failover", "sorted(s.schedules.items())", "()"), "is not paused"),
         (("engine.members:set_standbys", "member.id in command.standbys", "False"), "runs on a standby"),
     ],

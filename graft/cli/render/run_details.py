@@ -107,7 +107,7 @@ if TYPE_CHECKING:
 
 RENDERED_FIELDS: Final = OMITTED | {
     *("run_id", "name", "status", "paused", "reason", "waiting", "started_at", "ended_at"),
-    *("params", "error", "outputs", "hooks", "state", "added", "started_by", "unread_signals"),
+    *("params", "error", "error_type", "outputs", "hooks", "state", "added", "started_by", "unread_signals"),
     *("tolerated", "error_line", "contested_signal", "starter", "awaited_run", "is_parked", "notices", "has_notices"),
     "is_queued",
     "failure_warning",

@@ -149,7 +149,7 @@ def test_recover_previews_retained_state(graft: Graft, monkeypatch: pytest.Monke
     result = graft("recover", "nosuch", "--yes")
     assert (result.code, result.err.splitlines()[0]) == (2, "error: there is no directory nosuch")
     outlook = RecoveryPreview("orders-1", "n1", ("n2", "n3"), 7, 812, 12, 3)
-    monkeypatch.setattr("graft.member.server.recovery.preview_recovery", lambda directory: outlook)
+    monkeypatch.setattr("graft.member.server.recovery.preview_recovery", lambda directory, stopped_at: outlook)
     result = graft("recover", str(tmp_path))
     assert result.code == 0
     for text in (
