@@ -85,7 +85,7 @@ async def test_every_metric_is_measured(tmp_path: Path) -> None:
     measured = {line.split()[2] for text in texts for line in text.splitlines() if line.startswith("# TYPE")}
     declared = {metric.name for metric in load_generator().declared_metrics()}
     # Other tests cover these, which need errors, schedules, prices, standbys or apps.
-    measured |= {name for name in declared if name.startswith("graft_app_")}
+    measured |= {name for name in declared if name.startswith(("graft_app_", "graft_named_queue_"))}
     measured |= {
         "graft_standby_lag_seconds",
         "graft_standby_missing_files",

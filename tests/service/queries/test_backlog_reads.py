@@ -58,7 +58,7 @@ LIMITS = (
 
 RUN = f"r{SMALL // 2}"  # The oldest and the newest runs may stay in memory.
 ARGUMENTS = {
-    **dict.fromkeys(["inbox", "resources", "queues", "tokens", "schedules", "deployments"], ()),
+    **dict.fromkeys(["inbox", "resources", "queues", "named_queues", "tokens", "schedules", "deployments"], ()),
     **dict.fromkeys(["apps", "workers", "cached", "topology"], ()),
     **dict.fromkeys(["summary", "get", "stored_result", "progress", "published", "stream_page", "events"], (RUN,)),
     **dict.fromkeys(["event_pages", "watch", "logs", "artifacts", "replay_outline", "resolve_alias"], (RUN,)),
