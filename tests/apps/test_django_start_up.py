@@ -1,4 +1,4 @@
-"""What workers, `graft check` and `graft sim` load of a Django project, and how they report its errors."""
+"""Loading a Django project in workers, `graft check` and `graft sim`, and reporting its errors."""
 
 import json
 

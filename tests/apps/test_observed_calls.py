@@ -1,4 +1,4 @@
-"""What `around_step` sees of a task's call: its name, its arguments, and its result or exception."""
+"""A task's name, arguments, and result or exception, as `around_step` sees them."""
 
 import functools
 from contextlib import asynccontextmanager, contextmanager

@@ -1,4 +1,4 @@
-"""What a restore, a recovery and a forced failover share: the old cluster's stop time, and a count of the outcome."""
+"""The steps common to restore, recovery and forced failover: checking the stop time, and counting affected runs."""
 
 from __future__ import annotations
 

@@ -39,7 +39,7 @@ BLOCK_SIZE: Final = REMOVAL_BATCH_SIZE
 LOG_INTERVAL_SECONDS: Final = 60.0
 
 AGE_TOLERANCE: Final = 0.02
-"""How much younger than the oldest candidate a run may be, and still go with it. This limits the reads of a block."""
+"""The relative difference in age within which runs are removed together. It limits the reads of a block."""
 
 
 def _min_age_ms() -> int:

@@ -133,7 +133,7 @@ class StartUp:
     def _virtual_time(self, target: str) -> Iterator[None]:
         """Give a hook the clock of the tasks, to which its rows would otherwise seem weeks old, or not yet created.
 
-        The threads that it starts keep the real clock, because they go on between runs.
+        The threads that it starts keep the real clock, because they keep running between runs.
         """
         imported = imported_sources(project_modules(self._base))
         token = task_sources.set(StartUpSources(EPOCH_MS / 1000, stream(0, "start-up", target)))

@@ -39,7 +39,7 @@ from graft.worker.processes.process_table import TAG
 
 @frozen
 class Inheritance:
-    """What the worker's import has left for each child."""
+    """The state that each child inherits from the worker's import."""
 
     app: App
     random_state: RandomState

@@ -43,7 +43,7 @@ class Descriptor(NamedTuple):
 
 
 class Leftovers:
-    """What this process opens from now on."""
+    """A tracker of the threads and descriptors that this process opens after it is created."""
 
     def __init__(self) -> None:
         self._inherited = _descriptors()
