@@ -24,6 +24,7 @@ from graft.client.client import RETRY_SECONDS, Client
 from graft.client.link import is_transient
 from graft.client.starts import retention_message
 from graft.errors import GraftError
+from graft.exception_groups import raise_unwrapped
 from graft.plan import encode
 from graft.plan.apps import APPS_SINCE, AppRelease
 from graft.plan.deployment import encode_schedule, encode_trigger
@@ -121,7 +122,7 @@ class Attachment:
                     session = await self._reattach(nursery, state, request, session)
         except BaseExceptionGroup as group:
             if isinstance(error := unwrap(group), GraftError):
-                raise error from None
+                raise_unwrapped(error)
             raise
 
     async def _reattach(

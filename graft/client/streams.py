@@ -20,6 +20,7 @@ from graft.api.wire import decode_value, unpack
 from graft.client.link import Link, is_transient
 from graft.eager_waits import items, put
 from graft.errors import ExpressionError, GraftError, Rejected, UsageError
+from graft.exception_groups import raise_unwrapped
 from graft.statuses import FINAL
 from graft.transport.channel import Channel
 from graft.transport.proto import graft_pb2 as pb
@@ -105,7 +106,7 @@ async def open_background_nursery() -> AsyncIterator[trio.Nursery]:
             finally:
                 nursery.cancel_scope.cancel()
     except BaseExceptionGroup as group:
-        raise _root_error(group) from None
+        raise_unwrapped(_root_error(group))
 
 
 def _root_error(group: BaseExceptionGroup[BaseException]) -> BaseException:

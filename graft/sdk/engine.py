@@ -20,6 +20,7 @@ import trio
 from graft.api import exit_codes
 from graft.api.protocol import Service
 from graft.errors import GraftError, Unreachable
+from graft.exception_groups import raise_unwrapped
 from graft.ids import HOOK_MARK
 from graft.namespaces import stored_name
 from graft.plan.memo import plan_memo
@@ -183,7 +184,7 @@ class _Engine:
         except ExceptionGroup as group:
             if isinstance(error := first_error(group), Unreachable):
                 error.sent |= self._answered > answered  # this owner was responsive, so the next one gets a new timeout
-            raise error from None
+            raise_unwrapped(error)
         return await self._exit_code(service)
 
     async def _exit_code(self, service: Service) -> int:

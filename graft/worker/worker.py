@@ -17,11 +17,13 @@ from typing import Any, Protocol
 import trio
 from msgspec.structs import replace
 
+from graft.exception_groups import raise_unwrapped
 from graft.ids import StepKey
 from graft.plan import Node
 from graft.plan.actions import Action, PythonAction
 from graft.plan.validators import is_validator
 from graft.usercode import Skip, TargetProblem
+from graft.usercode.raised_exceptions import unwrap_group
 from graft.usercode.source_tracking import is_edited
 from graft.worker.assignment import Assignment, Outcome, Settle
 from graft.worker.attempt import RunningAttempt
@@ -35,7 +37,7 @@ from graft.worker.logs.tracebacks import log_traceback
 from graft.worker.processes.open_files import file_slots, raise_file_limit
 from graft.worker.processes.supervisor_client import open_supervisor
 from graft.worker.python.current_step import current
-from graft.worker.python.exceptions import classify_exception, unwrap_group
+from graft.worker.python.exceptions import classify_exception
 from graft.worker.resources import AttemptSlots, WorkerResources
 from graft.worker.results import encode_result
 from graft.worker.settings import WorkerSettings
@@ -377,7 +379,7 @@ async def open_worker(
         error = unwrap_group(group)
         if error is group:
             raise
-        raise error from error.__cause__
+        raise_unwrapped(error)
 
 
 @contextlib.asynccontextmanager

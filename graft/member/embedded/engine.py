@@ -26,6 +26,7 @@ from graft.engine.records import Run
 from graft.engine.registries.deployments import app_of
 from graft.engine.registries.triggers import names_of
 from graft.errors import StorageError, UsageError
+from graft.exception_groups import raise_unwrapped
 from graft.ids import LOCAL_MEMBER
 from graft.interfaces import Store
 from graft.observability.audit import (
@@ -54,12 +55,12 @@ from graft.service.maintenance.quota_fill import QuotaFill
 from graft.service.maintenance.retention import Pruner
 from graft.service.maintenance.store_space import SpaceMonitor
 from graft.service.maintenance.sweeper import Sweeper
-from graft.service.queries.history import FILES, LOGS
 from graft.service.runs import Runs
 from graft.service.triggers.watcher import POLLED_KINDS, TriggerWatcher
 from graft.statuses import FINAL, MANUAL
 from graft.storage import LOCK, MemoryStore, keep_alive, last_alive, open_store
 from graft.storage.blobs import BlobDirectory
+from graft.storage.directory import FILES, LOGS
 from graft.storage.space import check_disk
 from graft.worker import WorkerSettings, open_hosted_worker
 from graft.worker.hosts.caller import CallerEnvironment
@@ -264,7 +265,7 @@ async def _open_engine(
                             _report_detached_jobs(host, notify)
                 nursery.cancel_scope.cancel()
         except BaseExceptionGroup as group:
-            raise root_cause(group) from None
+            raise_unwrapped(root_cause(group))
     finally:
         store.close()
 

@@ -30,6 +30,7 @@ from graft.engine.driver.host import AttemptRunner, Host
 from graft.engine.driver.state.cached_results import NeededKeys, cache_lookup
 from graft.engine.driver.state.view import StateView
 from graft.errors import StorageError
+from graft.exception_groups import raise_unwrapped
 from graft.ids import LOCAL_MEMBER, KeyParts, StepKey
 from graft.member.embedded.engine import RAFT_CONFIG, root_cause
 from graft.plan import Node, Plan
@@ -40,9 +41,9 @@ from graft.plan.validators import is_validator
 from graft.platform.system import SystemClock, SystemEntropy
 from graft.raft.driver import Founding
 from graft.security.encryption import SecretCipher
-from graft.service.queries.history import FILES
 from graft.storage import MemoryStore
 from graft.storage.blobs import BlobDirectory
+from graft.storage.directory import FILES
 from graft.worker import Assignment, Outcome, Settle, WorkerSettings, open_hosted_worker
 from graft.worker.assignment import CacheHit, CacheLookup
 from graft.worker.cache.digests import DIGESTS
@@ -258,4 +259,4 @@ async def open_lookup_engine(data: Path, stored: StateView) -> AsyncIterator[Loo
                         host.stop_serving()
                 nursery.cancel_scope.cancel()
         except BaseExceptionGroup as group:
-            raise root_cause(group) from None
+            raise_unwrapped(root_cause(group))

@@ -31,6 +31,7 @@ import trio
 import trio.lowlevel
 from msgspec.structs import replace
 
+from graft.exception_groups import raise_unwrapped
 from graft.ids import HOOK_MARK, StepKey
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.plan import ErrorRecord
@@ -39,6 +40,7 @@ from graft.plan.calls import needs_coroutine
 from graft.platform.clocks import boottime
 from graft.platform.launcher import python_command
 from graft.statuses import HOST_WAIT
+from graft.usercode.raised_exceptions import unwrap_group
 from graft.worker.assignment import Assignment, Outcome, Settle
 from graft.worker.heartbeat import ProgressNote
 from graft.worker.hosts.caller import CallerEnvironment
@@ -48,7 +50,6 @@ from graft.worker.hosts.losses import Suspects, describe_runs, lease_outcome, ou
 from graft.worker.hosts.run_directory import needs_new_host
 from graft.worker.logs.store import LogStore
 from graft.worker.processes.supervisor_client import SpawnFailed, SupervisorClient, SupervisorLost, open_supervisor
-from graft.worker.python.exceptions import unwrap_group
 from graft.worker.settings import HostSettings
 
 if TYPE_CHECKING:  # most local runs start no host, so the protocol is imported with the first one
@@ -656,4 +657,4 @@ async def open_hosted_worker(
         error = unwrap_group(group)
         if error is group:
             raise
-        raise error from error.__cause__
+        raise_unwrapped(error)
