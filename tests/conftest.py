@@ -113,3 +113,11 @@ def _unload_flows(tmp_path_factory):
         if has_flows:
             unload_directory(directory)
             free_dropped_code()
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _stop_client_threads():
+    """Stop the library's idle threads, which would otherwise exit minutes later, under the patches of another test."""
+    yield
+    if module := sys.modules.get("graft.sdk.client_threads"):
+        module.client_threads.shutdown()

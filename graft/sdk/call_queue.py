@@ -54,7 +54,7 @@ class CallQueue:
         self._notify()
 
     def _notify(self) -> None:
-        with suppress(RuntimeError):  # The event loop has finished.
+        with suppress(RuntimeError, OSError):  # The event loop has finished, or has crashed and closed its sockets.
             self._wake()
 
     # The client thread's side

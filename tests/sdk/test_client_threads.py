@@ -1,6 +1,7 @@
 """With a server or an app, the library is an ordinary client in the caller's own process."""
 
 import asyncio
+import errno
 import pickle
 import select
 import signal
@@ -10,14 +11,17 @@ import sys
 import tempfile
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import partial
 
 import pytest
 import trio
 
 import graft
+from graft.client.streams import open_background_nursery
 from graft.errors import GraftError, UnknownRun, Unreachable, UsageError
 from graft.platform.interpreter import python_executable
+from graft.sdk.call_queue import CallQueue, PendingCall
 from graft.sdk.processes import engines
 from graft.sdk.reachability import Reachability
 from graft.sdk.waiters import BLOCKING
@@ -171,6 +175,30 @@ def test_a_timeout_bounds_the_wait_for_a_dead_or_silent_server(is_listening, mon
     copy = pickle.loads(pickle.dumps(caught.value))
     assert str(copy).endswith("repeat it with the id 'q'")
     assert copy.address == app.location.servers[0]
+
+
+def test_an_error_is_not_part_of_its_own_context():
+    """Django's test runner and Dask pickle the whole chain of an exception."""
+
+    async def fail():
+        async with open_background_nursery():
+            raise Unreachable("refused", address="a:1")
+
+    with pytest.raises(Unreachable) as caught:
+        trio.run(fail)
+    assert caught.value.__context__ is None
+
+
+def test_the_calls_of_a_crashed_event_loop_are_answered():
+    def wake():
+        raise OSError(errno.EBADF, "Bad file descriptor")
+
+    queue, replies = CallQueue(), []
+    queue.put(PendingCall(None, replies.append))
+    with suppress(OSError):
+        queue.listen(wake)
+    queue.fail_remaining(GraftError("crashed"))
+    assert [(kind, str(error)) for kind, error, _ in replies] == [("error", "crashed")]
 
 
 class Outage:

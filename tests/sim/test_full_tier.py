@@ -5,11 +5,15 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+import threading
 import time
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
+from queue import Queue
 
 import pytest
+import trio
 
 from graft.engine import invariants
 from graft.errors import UsageError
@@ -20,6 +24,7 @@ from graft.sim.flow.cluster import FlowCluster
 from graft.sim.flow.scenarios import draw_trial
 from graft.sim.flow.sweep import FlowSimulator
 from graft.sim.flow.world import FlowResult, FlowTrial, FlowWorld
+from graft.sim.full.loop import VirtualClock
 from graft.sim.full.threads import SimulatedThreads, SlowDisk
 from graft.sim.full.tier import TrioTier
 from graft.sim.heap import Heap
@@ -94,6 +99,30 @@ def test_seed_is_deterministic_across_processes(seeds: int) -> None:
     assert len(outputs) == 1
     last = simulator().run_seed(seeds - 1).trace_hash
     assert outputs.pop().split()[-1] == last
+
+
+def test_a_trio_loop_in_another_thread_and_a_simulation_leave_each_other_alone(monkeypatch):
+    """The library's client thread outlives its last call, so it may wake or exit during a later simulation."""
+    sim = simulator()
+    expected = sim.run_seed(0).trace_hash
+    tokens, stop = Queue(), trio.Event()
+
+    async def idle():
+        tokens.put(trio.lowlevel.current_trio_token())
+        with trio.move_on_after(1000):
+            await stop.wait()
+        return await trio.to_thread.run_sync(threading.get_ident) != threading.get_ident()
+
+    def start_clock(clock):
+        token.run_sync_soon(stop.set)
+        wait([used_a_real_thread])
+
+    with ThreadPoolExecutor() as pool:
+        used_a_real_thread = pool.submit(trio.run, idle)
+        token = tokens.get()
+        monkeypatch.setattr(VirtualClock, "start_clock", start_clock)
+        assert sim.run_seed(0).trace_hash == expected
+    assert used_a_real_thread.result()
 
 
 def test_flow_bug_is_found_and_shrunk() -> None:

@@ -14,9 +14,11 @@ from __future__ import annotations
 
 import itertools
 import math
+import threading
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from heapq import heappush
+from types import SimpleNamespace
 from typing import Any, Final
 
 import trio
@@ -182,10 +184,25 @@ def _is_suspended(task: Task) -> bool:
     return process is not None and process.is_paused
 
 
+def _except_in_other_loops(replacement: Callable[..., Any], original: Callable[..., Any]) -> Callable[..., Any]:
+    """Return a function that calls `replacement`, or `original` if its caller is the Trio loop of another thread."""
+    current_thread = threading.get_ident
+    owner = current_thread()
+
+    def call(*args: Any, **kwargs: Any) -> Any:
+        if current_thread() != owner and hasattr(_run.GLOBAL_RUN_CONTEXT, "runner"):
+            return original(*args, **kwargs)
+        return replacement(*args, **kwargs)
+
+    return call
+
+
 def deterministic_trio(
     cluster: FlowCluster, shuffler: TaskShuffler, threads: SimulatedThreads
 ) -> AbstractContextManager[None]:
-    """Make `trio.run` deterministic within the block. This affects every Trio loop in the process.
+    """Make `trio.run` deterministic in this thread within the block.
+
+    Other threads may have loops of their own, such as the library's client threads. Those keep Trio's behavior.
 
     Raises `UsageError` if Trio's internals have changed.
     """
@@ -203,21 +220,24 @@ def deterministic_trio(
 
     async def run_sync(*args: Any, **kwargs: Any) -> Any:
         # A library that was imported during this run, such as AnyIO, keeps this function for later runs.
-        if trio.to_thread.run_sync is not run_sync:
+        if trio.to_thread.run_sync is not local_run_sync:
             return await trio.to_thread.run_sync(*args, **kwargs)
         if in_step.get():  # nor is the run idle while a task waits for a thread
             cluster.after(MAX_START_US, lambda: None)
         return await threads.run_sync(call_blocking, *args, **kwargs)
 
+    local_run_sync = _except_in_other_loops(run_sync, trio.to_thread.run_sync)
+    start_soon = _except_in_other_loops(threads.start_soon, trio.lowlevel.start_thread_soon)
+    shuffle = _except_in_other_loops(shuffler.shuffle, _run._r.shuffle)
     return patched(
         [
             (_run, "_ALLOW_DETERMINISTIC_SCHEDULING", True),
-            (_run, "_r", shuffler),
-            (_run.Deadlines, "add", add),
-            (Task, "__hash__", lambda task: task._counter - first),
+            (_run, "_r", SimpleNamespace(shuffle=shuffle, random=_run._r.random)),
+            (_run.Deadlines, "add", _except_in_other_loops(add, _run.Deadlines.add)),
+            (Task, "__hash__", _except_in_other_loops(lambda task: task._counter - first, Task.__hash__)),
             (heartbeat, "wall_ms", lambda: cluster.now_us // 1000),
-            (trio.to_thread, "run_sync", run_sync),
-            (trio.lowlevel, "start_thread_soon", threads.start_soon),
+            (trio.to_thread, "run_sync", local_run_sync),
+            (trio.lowlevel, "start_thread_soon", start_soon),
             (trio.from_thread, "check_cancelled", lambda: None),
             (ResultLimits, "may_spill", False),  # as in the core tier: a simulated thread cannot wait for blobs
             (ResultLimits, "max_bytes", MAX_JSON_BYTES),
