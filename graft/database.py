@@ -53,9 +53,9 @@ from graft.sdk.database_drivers import (
 from graft.sdk.outbox.table import create_table
 from graft.usercode import Context
 from graft.usercode.by_value.files import without_digests
+from graft.usercode.calling_step import running_step, thread_owner
 from graft.values import CodecError, Decoder, Encoder
-from graft.worker.python.current_step import running_step, thread_owner
-from graft.worker.python.typed_values import exact_value, make_decoder
+from graft.values.encoding import exact_value
 
 if TYPE_CHECKING:
     from graft.worker.attempt import RunningAttempt
@@ -447,7 +447,12 @@ def _encode_result(result: Any) -> str:
 def _decode(text: str) -> Any:
     """Restore a result with the step's own classes, which may have been sent by value."""
     step = running_step() or thread_owner()
-    decoder = Decoder() if step is None else make_decoder(cast("RunningAttempt", step.attempt), pickle=False)
+    if step is None:
+        decoder = Decoder()
+    else:
+        from graft.worker.python.typed_values import make_decoder  # The step's worker has imported it.
+
+        decoder = make_decoder(cast("RunningAttempt", step.attempt), pickle=False)
     try:
         return decoder.decode(msgspec.json.decode(text))
     except CodecError as error:

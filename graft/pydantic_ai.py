@@ -32,9 +32,8 @@ from graft.async_flows import current as current_flow
 from graft.async_flows.loop import InlineExecutor
 from graft.async_flows.specs import Annotation
 from graft.errors import UsageError
+from graft.usercode.calling_step import running_step
 from graft.usercode.context import Context
-from graft.worker.python.current_step import running_step
-from graft.worker.python.lost_changes import fields_of, warn_of_changes
 
 try:
     from pydantic_ai import Agent, AgentRunResult, ModelAPIError, ModelHTTPError, RunContext, RunUsage, messages
@@ -338,6 +337,8 @@ class _Operation(durable.BoundDurableOperation[Any, Any, Any]):
 
     async def _execute(self, params: Any, usage: RunUsage | None, context: Context) -> dict[str, Any]:
         """Run one attempt of the step, and return its envelope."""
+        from graft.worker.python.lost_changes import fields_of, warn_of_changes  # The step's worker has imported it.
+
         _is_model_step.set(self._is_model)
         if not _disable_live_events() and self._is_tool:
             _current_attempt().warn(_UNKNOWN_RELEASE)

@@ -36,3 +36,12 @@ def json_text(text: str, *, ascii: bool = False) -> str:
 def _json_escape(match: re.Match[str]) -> str:
     units = match[0].encode("utf-16-be", "surrogatepass")
     return "".join(f"\\u{units[at]:02x}{units[at + 1]:02x}" for at in range(0, len(units), 2))
+
+
+def shorten(text: str, limit: int) -> str:
+    """Elide the middle of a string longer than `limit`, and escape lone surrogates, which cannot be stored."""
+    text = text.encode("utf-8", "backslashreplace").decode()
+    if len(text) <= limit:
+        return text
+    head = limit // 3
+    return f"{text[:head]}\n… {len(text) - limit} characters omitted …\n{text[head - limit :]}"

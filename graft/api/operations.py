@@ -177,6 +177,11 @@ _NAMES: Final = {record: re.sub(r"\B(?=[A-Z])", "_", record.__name__).lower() fo
 OPERATIONS: Final[dict[str, type[Operation]]] = {name: record for record, name in _NAMES.items()}
 
 
+REOPENING: Final = frozenset({"retry", "upgrade"})
+CONTINUING: Final = REOPENING | {"resume", "unpause", "choose_keys", "cancel"}
+"""Operations by which a remote client moves an interrupted run to the server's environment."""
+
+
 def operation_name(operation: Operation) -> str:
     """Return the operation's key in `OPERATIONS`."""
     return _NAMES[type(operation)]

@@ -20,10 +20,16 @@ from google.protobuf.message import Message
 
 from graft.api.resources import QUEUES_SINCE
 from graft.api.wire import RECORDS, pack, unpack
-from graft.engine import commands
-from graft.engine.commands import StartRun
 from graft.plan.apps import APPS_SINCE
 from graft.plan.calls import ASYNC_FLOWS_SINCE
+from graft.plan.command_versions import (
+    AUDIT_SINCE,
+    BACKFILLS_SINCE,
+    DEPLOYMENTS_SINCE,
+    QUEUE_PAUSES_SINCE,
+    QUOTAS_SINCE,
+    RECEIPTS_SINCE,
+)
 from graft.plan.peers import PEERS_SINCE
 
 
@@ -71,28 +77,26 @@ RPCS: Final = {
     "remove_schedules": Rpc("Workflows", "RemoveSchedules", {"names": "schedules"}),
     "pause_schedule": Rpc("Workflows", "PauseSchedule", {"name": "schedule"}),
     "trigger_schedule": Rpc("Workflows", "TriggerSchedule", {"name": "schedule"}),
-    "backfill_schedule": Rpc(
-        "Workflows", "BackfillSchedule", {"name": "schedule"}, since=StartRun.field_versions["backfill"]
-    ),
+    "backfill_schedule": Rpc("Workflows", "BackfillSchedule", {"name": "schedule"}, since=BACKFILLS_SINCE),
     # Deployments
-    "deployments": Rpc("Workflows", "Deployments", since=commands.DeployFlow.since_version),
-    "deployment": Rpc("Workflows", "Deployment", since=commands.DeployFlow.since_version),
-    "deploy": Rpc("Workflows", "DeployFlow", since=commands.DeployFlow.since_version),
-    "activate_version": Rpc("Workflows", "ActivateVersion", since=commands.DeployFlow.since_version),
-    "remove_deployment": Rpc("Workflows", "RemoveDeployment", since=commands.DeployFlow.since_version),
+    "deployments": Rpc("Workflows", "Deployments", since=DEPLOYMENTS_SINCE),
+    "deployment": Rpc("Workflows", "Deployment", since=DEPLOYMENTS_SINCE),
+    "deploy": Rpc("Workflows", "DeployFlow", since=DEPLOYMENTS_SINCE),
+    "activate_version": Rpc("Workflows", "ActivateVersion", since=DEPLOYMENTS_SINCE),
+    "remove_deployment": Rpc("Workflows", "RemoveDeployment", since=DEPLOYMENTS_SINCE),
     "apps": Rpc("Workflows", "Apps", since=APPS_SINCE),
     "workers": Rpc("Workflows", "Workers", since=APPS_SINCE),
     # Named queues
-    "named_queues": Rpc("Workflows", "NamedQueues", since=commands.PauseQueue.since_version),
-    "pause_queue": Rpc("Workflows", "PauseQueue", {"name": "queue"}, since=commands.PauseQueue.since_version),
-    "resume_queue": Rpc("Workflows", "ResumeQueue", {"name": "queue"}, since=commands.PauseQueue.since_version),
+    "named_queues": Rpc("Workflows", "NamedQueues", since=QUEUE_PAUSES_SINCE),
+    "pause_queue": Rpc("Workflows", "PauseQueue", {"name": "queue"}, since=QUEUE_PAUSES_SINCE),
+    "resume_queue": Rpc("Workflows", "ResumeQueue", {"name": "queue"}, since=QUEUE_PAUSES_SINCE),
     # Access and accounting
     "tokens": Rpc("Workflows", "Tokens"),
     "create_token": Rpc("Workflows", "CreateToken"),
     "revoke_tokens": Rpc("Workflows", "RevokeTokens"),
-    "save_receipt": Rpc("Workflows", "SaveReceipt", since=commands.SaveReceipt.since_version),
-    "audit_page": Rpc("Workflows", "Audit", since=commands.AppendAudit.since_version),
-    "quota": Rpc("Workflows", "Quota", since=commands.SetQuota.since_version),
+    "save_receipt": Rpc("Workflows", "SaveReceipt", since=RECEIPTS_SINCE),
+    "audit_page": Rpc("Workflows", "Audit", since=AUDIT_SINCE),
+    "quota": Rpc("Workflows", "Quota", since=QUOTAS_SINCE),
     # Membership
     "status": Rpc("Cluster", "Status"),
     "members": Rpc("Cluster", "Members"),

@@ -11,10 +11,10 @@ from graft.api.protocol import Service
 from graft.apps import logger
 from graft.client import Client
 from graft.errors import UsageError
-from graft.member.embedded.socket import short_path
 from graft.sdk.calls import session_at
 from graft.sdk.waiters import EVENT_LOOP
 from graft.storage import LOCK, held_by, read_lock_owner
+from graft.storage.owner_socket import short_path
 from graft.use_cases.connection import with_detached
 from graft.use_cases.data_directory import is_served
 from graft.use_cases.location import Location

@@ -16,7 +16,7 @@ from graft.apps import logger
 from graft.client import Client
 from graft.errors import GraftError
 from graft.formatting import counted
-from graft.member.embedded.socket import short_path
+from graft.storage.owner_socket import short_path
 from graft.use_cases.location import Location
 
 QUERY_SECONDS: Final = 2.0  # by which the warning may delay the worker's exit

@@ -26,12 +26,13 @@ from graft.plan import ErrorRecord
 from graft.plan.apps import REPLAY
 from graft.plan.calls import decode_activation, is_function
 from graft.statuses import LOST_MEMBER
+from graft.usercode.calling_step import StepRun
 from graft.worker.assignment import Assignment, Outcome
 from graft.worker.attempt import RunningAttempt
 from graft.worker.failures import TIMED_OUT
 from graft.worker.logs.redaction import Redactor
 from graft.worker.logs.tracebacks import user_traceback
-from graft.worker.python.current_step import StepRun, running_step
+from graft.worker.python.current_step import run_of, running_step
 from graft.worker.python.sentry_scopes import adopt_scope, isolation_scope
 
 MAX_FAILED_SCOPES: Final = 256
@@ -109,7 +110,7 @@ class FailedScopes:
         if outcome.error is None or (scope := isolation_scope()) is None:
             return
         assignment = attempt.assignment
-        run = StepRun.of(assignment)
+        run = run_of(assignment)
         if not is_function(assignment.node):
             self._scopes[run, assignment.path] = scope
             if len(self._scopes) > MAX_FAILED_SCOPES:

@@ -5,6 +5,8 @@ As in the library, the code is written once, as coroutines that take a `Waiter`.
 A test is an outer entry with a private location. If the code under test enters the app too, as a web framework's
 lifespan does, the test's worker is replaced by one on that code's event loop until it leaves. A test that only
 records its starts has no directory, engine or worker.
+
+`worker_thread` is imported on entering, so that a process which only starts runs needs neither it nor an event loop.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ from weakref import WeakSet
 
 from attrs import evolve
 
-from graft.apps.worker_thread import Declarations, Loop, WorkerThread, current_loop
+from graft.apps import exit_hook  # noqa: F401 - importing it registers the hook
 from graft.errors import UsageError
 from graft.namespaces import validate_namespace
 from graft.programs.start_up import import_urlconf
@@ -27,13 +29,14 @@ from graft.sdk.arguments import resolve_location
 from graft.sdk.calls import session_at
 from graft.sdk.processes import engines
 from graft.sdk.waiters import BLOCKING, Waiter
-from graft.sim.active_lifespans import lifespans
 from graft.use_cases.current_namespace import current_namespace
 from graft.use_cases.location import DEFAULT_DATA_DIRECTORY, Location
+from graft.usercode.active_simulations import lifespans
 
 if TYPE_CHECKING:
     from graft.apps.children.parent import ParentLink
     from graft.apps.children.pool import PoolOptions
+    from graft.apps.worker_thread import Declarations, Loop, WorkerThread
 
 
 class Presence:
@@ -119,7 +122,7 @@ class Presence:
             if not is_tested:
                 await self._start_worker(waiter, _loop_for(waiter))
             elif waiter is not BLOCKING:
-                await self._replace_worker(waiter, current_loop())
+                await self._replace_worker(waiter, _loop_for(waiter))
         except BaseException:
             self._is_in_block = False
             if not is_tested:
@@ -195,11 +198,16 @@ class Presence:
         worker = self._worker
         return worker is not None and worker.is_on_loop()
 
+    def _new_worker(self, location: Location, loop: Loop) -> WorkerThread:
+        from graft.apps.worker_thread import WorkerThread
+
+        is_default = self._is_default(location)
+        return WorkerThread(self._app, location, loop, self.children, self.parent, has_default_store=is_default)
+
     async def _start_worker(self, waiter: Waiter, loop: Loop) -> None:
         assert self._entry is not None, "the app is registered first, since a task may start before this returns"
         location = self._entry.location
-        is_default = self._is_default(location)
-        self._worker = WorkerThread(self._app, location, loop, self.children, self.parent, has_default_store=is_default)
+        self._worker = self._new_worker(location, loop)
         try:
             await self._worker.wait_started(waiter)
         except BaseException:
@@ -222,7 +230,7 @@ class Presence:
         except BaseException:
             # The caller was cancelled, but the test continues and still needs a worker.
             if self._entry is not None:
-                self._worker = WorkerThread(self._app, self._entry.location, self._test_loop)
+                self._worker = self._new_worker(self._entry.location, self._test_loop)
             raise
 
     def forget_after_fork(self) -> None:
@@ -235,6 +243,8 @@ class Presence:
 
 
 def _loop_for(waiter: Waiter) -> Loop:
+    from graft.apps.worker_thread import current_loop
+
     return None if waiter is BLOCKING else current_loop()
 
 

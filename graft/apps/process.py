@@ -50,7 +50,7 @@ from graft.worker.kinds.handlers import HANDLERS, Handler
 from graft.worker.python.asyncio_loop import shared_loop
 from graft.worker.python.closures import plain_closure_function
 from graft.worker.python.connection_guards import guard_connections
-from graft.worker.python.current_step import PythonStep, StepRun, current
+from graft.worker.python.current_step import PythonStep, current, run_of
 from graft.worker.python.exceptions import classify_exception
 from graft.worker.python.invocation import AroundStep, Invocation, Wrappers
 from graft.worker.python.loop_calls import CLOSED_POLL_SECONDS, AsyncioLoop, Call, EventLoop, TrioLoop
@@ -129,7 +129,7 @@ class GuestProcess:
 
     def load_function(self, attempt: RunningAttempt, action: PythonAction) -> PythonFunction:
         if attempt.python_step is None:
-            attempt.python_step = PythonStep(attempt, attempt.resources.supervisor, StepRun.of(attempt.assignment))
+            attempt.python_step = PythonStep(attempt, attempt.resources.supervisor, run_of(attempt.assignment))
             attempt.python_step.guest = self._guest
             attempt.python_step.test_directory = self._guest.test_directory
             current.set(attempt.python_step)

@@ -6,8 +6,6 @@ The thread also imports the worker and compiles the flows, so that entering does
 from __future__ import annotations
 
 import asyncio
-import concurrent.futures.thread  # noqa: F401 - its exit hook must be registered before ours, to run after it
-import os
 import tempfile
 import threading
 import time
@@ -22,6 +20,7 @@ import trio
 from attrs import evolve
 
 from graft.apps import logger
+from graft.apps.exit_hook import running_workers
 from graft.errors import GraftError, UsageError
 from graft.platform.interpreter import can_run_trio_thread
 from graft.platform.mounts import network_storage_warning
@@ -117,7 +116,7 @@ class WorkerThread:
         self._drain_seconds: float | None = None  # set once a stop is requested
         self._wake: Callable[[], object] | None = None  # makes the thread read `_drain_seconds`
         self._thread = threading.Thread(target=self._run, name=f"graft app {app.name}", daemon=True)
-        _running[self] = None
+        running_workers[self] = None
         self._thread.start()
 
     # The app's side
@@ -198,7 +197,7 @@ class WorkerThread:
         finally:
             if not self._started.done():
                 self._started.set_exception(GraftError(f"the app {self._app.name} was left before it had started"))
-            _running.pop(self, None)
+            running_workers.pop(self, None)
             self._stopped.set_result(None)
 
     async def _serve_parent(self, parent: ParentLink) -> None:
@@ -304,14 +303,3 @@ async def _wait_despite_cancellation(future: Future[None]) -> None:
 
 def _root_cause(error: BaseException) -> BaseException:
     return _root_cause(error.exceptions[0]) if isinstance(error, BaseExceptionGroup) else error
-
-
-def _stop_at_exit() -> None:
-    for worker in list(_running):
-        worker.stop_at_exit()
-
-
-_running: Final[dict[WorkerThread, None]] = {}
-os.register_at_fork(after_in_child=_running.clear)
-# An `atexit` hook would be too late: by then thread pools refuse work, and tasks would fail instead of moving.
-threading._register_atexit(_stop_at_exit)  # type: ignore[attr-defined]

@@ -24,6 +24,7 @@ from graft.cli.render.terminal import flush, note, out_json, silence_broken_pipe
 from graft.errors import GraftError, NoQuorum, Unreachable
 from graft.formatting import counted, join_names
 from graft.plan.placement import external_executors
+from graft.platform.terminal import terminal_variables
 from graft.statuses import APPROVAL
 from graft.use_cases.connection import Body, run_in_loop, wait_for_remote_hooks, with_detached, with_service
 from graft.use_cases.cooperation.related_runs import (
@@ -36,7 +37,6 @@ from graft.use_cases.data_directory import require_data_directory
 from graft.use_cases.interrupts import Interrupts
 from graft.use_cases.location import Location
 from graft.use_cases.runs import generation_started_at, last_event, last_resumed_at
-from graft.worker.debugging.terminal import terminal_variables
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader

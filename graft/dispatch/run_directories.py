@@ -37,8 +37,8 @@ from graft.engine.records import Run
 from graft.ids import StepKey
 from graft.platform.files import rename_directory
 from graft.security.keys.file_keys import file_key
-from graft.service.queries.history import BUNDLES, FILES
 from graft.statuses import FINAL
+from graft.storage.directory import BUNDLES, FILES
 from graft.storage.failures import translate
 from graft.worker.files.file_clock import file_clock_ns
 from graft.worker.workspace import LEDGER_SUFFIX, SCRATCH

@@ -33,6 +33,7 @@ import trio
 from attrs import Factory, frozen
 from msgspec.structs import replace
 
+from graft.api.operations import CONTINUING, REOPENING
 from graft.dispatch.environment_fingerprints import Fingerprint, FingerprintFiles, root_run_id
 from graft.dispatch.stages import Attempt, Stage, Wait
 from graft.engine import Happened
@@ -52,9 +53,6 @@ from graft.worker.hosts.caller import CallerEnvironment
 
 SWEEP_SECONDS: Final = 1.0
 START_SECONDS: Final = 60.0  # how long a binding waits for its run to appear
-REOPENING: Final = frozenset({"retry", "upgrade"})
-CONTINUING: Final = REOPENING | {"resume", "unpause", "choose_keys", "cancel"}
-"""Operations by which a remote client moves an interrupted run to the server's environment."""
 
 log = logging.getLogger("graft.environments")
 

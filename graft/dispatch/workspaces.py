@@ -39,8 +39,8 @@ from graft.plan.artifacts import WORKSPACES_SINCE
 from graft.plan.calls import is_function
 from graft.platform.files import rename_directory
 from graft.platform.processes import boot_id
-from graft.service.queries.history import FILES
 from graft.statuses import WARNING_PREFIX
+from graft.storage.directory import FILES
 from graft.storage.failures import translate
 from graft.worker import Assignment, Outcome
 from graft.worker.files.file_clock import wait_for_file_clock

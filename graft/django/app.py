@@ -44,8 +44,8 @@ from graft.sdk.database_drivers import adapt
 from graft.sdk.outbox.table import create_table, delete_token, recipient_at
 from graft.sdk.simulations import is_played
 from graft.sdk.waiters import BLOCKING, Waiter, complete
+from graft.usercode.calling_step import calling_run
 from graft.usercode.start_warnings import call_site, called_from
-from graft.worker.python.current_step import calling_run
 
 if TYPE_CHECKING:
     from graft.apps.attachment import ReleaseOffer

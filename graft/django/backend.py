@@ -43,9 +43,9 @@ from graft.sdk.waiters import BLOCKING, complete
 from graft.statuses import FINAL
 from graft.use_cases.location import Location
 from graft.usercode import Context
+from graft.usercode.calling_step import running_step
 from graft.usercode.forwarders import forwarder
 from graft.usercode.start_warnings import call_site, called_from, warn_of_unfit_arguments
-from graft.worker.python.current_step import running_step
 
 TASK_OPTIONS: Final = ("retry", "timeout", "retention")
 MAX_ID_PREFIX: Final = 30  # Django promises ids of fewer than 64 characters.

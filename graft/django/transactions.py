@@ -28,7 +28,7 @@ from graft.sdk.in_steps import warn_if_step_is_repeated
 from graft.sdk.loading import already_loaded, load_flow
 from graft.sdk.params import prepare_params
 from graft.sdk.waiters import BLOCKING, complete
-from graft.sim.active import simulations
+from graft.usercode.active_simulations import simulations
 
 if TYPE_CHECKING:
     from graft.sdk.session import CallerSession

@@ -20,6 +20,14 @@ from graft.engine.records import ClusterConfig, LastHeartbeat, PeerRun, ReleaseF
 from graft.errors import PlanError
 from graft.ids import KeyParts, StepKey
 from graft.plan import DeclaredPool, ErrorRecord, codec
+from graft.plan.command_versions import (
+    AUDIT_SINCE,
+    BACKFILLS_SINCE,
+    DEPLOYMENTS_SINCE,
+    QUEUE_PAUSES_SINCE,
+    QUOTAS_SINCE,
+    RECEIPTS_SINCE,
+)
 from graft.plan.computed_limits import LimitValues
 from graft.plan.start_context import StoredContext
 
@@ -151,7 +159,7 @@ class StartRun(Command):
     no_cache: Annotated[bool, Since(4)] = False  # ignore cached results
     decided: Annotated[tuple[Decision, ...], Since(6)] = ()
     leader: Annotated[str, Since(10)] = ""
-    backfill: Annotated[int, Since(11)] = 0  # if set, the limit on its schedule's active backfill runs
+    backfill: Annotated[int, Since(BACKFILLS_SINCE)] = 0  # if set, the limit on its schedule's active backfill runs
     started_by: Annotated[str, Since(11)] = ""
     audit: Annotated[tuple[bytes, int] | None, Since(11)] = None  # see `AppendAudit`: a record, and the capacity
     first_signal: Annotated[FirstSignal | None, Since(12)] = None
@@ -746,7 +754,7 @@ class DeployFlow(Command):
     """Add a version of a flow and activate it. The result is its number. See `DeployedVersion` for the fields."""
 
     tag = 32
-    since_version = 11
+    since_version = DEPLOYMENTS_SINCE
     plan: str
     revision: int = 0
     base: str = ""
@@ -900,7 +908,7 @@ class PauseQueue(Command):
     """Pause or resume a named queue of an app. Idempotent."""
 
     tag = 164
-    since_version = 15
+    since_version = QUEUE_PAUSES_SINCE
     app: str  # the stored name
     queue: str
     paused: bool
@@ -1104,7 +1112,7 @@ class AppendAudit(Command):
     """Append records to an audit chain, which retains `capacity` entries. Idempotent by `sender` and `batch`."""
 
     tag = 80
-    since_version = 11
+    since_version = AUDIT_SINCE
     chain: str
     records: tuple[bytes, ...]  # JSON objects
     capacity: int
@@ -1116,7 +1124,7 @@ class SetQuota(Command):
     """Set a namespace's quotas, or clear them if both are 0. Idempotent."""
 
     tag = 81
-    since_version = 11
+    since_version = QUOTAS_SINCE
     name: str
     max_active_runs: int = 0
     max_stored_bytes: int = 0
@@ -1127,7 +1135,7 @@ class SaveReceipt(Command):
     """Claim an idempotency key, complete the claim with a `response`, or `release` it. Idempotent."""
 
     tag = 90
-    since_version = 11
+    since_version = RECEIPTS_SINCE
     key: str
     fingerprint: str
     request_id: str

@@ -16,7 +16,7 @@ from graft.sdk.apps import check_may_block
 from graft.sdk.calls import session_at
 from graft.sdk.handles import AsyncRun
 from graft.sdk.waiters import BLOCKING, Waiter
-from graft.worker.python.current_step import calling_run
+from graft.usercode.calling_step import calling_run
 
 if TYPE_CHECKING:
     from graft.api.runs import RunView

@@ -27,7 +27,7 @@ from graft.sdk.simulations import check_not_simulated
 from graft.sdk.waiters import Mailbox, Waiter
 from graft.use_cases.data_directory import has_scheduler
 from graft.use_cases.location import Location
-from graft.worker.python.current_step import running_step
+from graft.usercode.calling_step import running_step
 
 if TYPE_CHECKING:
     from graft.sdk.session import CallerSession

@@ -11,13 +11,13 @@ import trio
 
 from graft.client import Client
 from graft.errors import Unreachable
-from graft.member.embedded.socket import short_path
 from graft.sdk.call_queue import CallQueue, PendingCall
 from graft.sdk.messages import IDLE_SECONDS, NeedsEngine, ReplyKind, caller_error
 from graft.sdk.session import CallerSession
 from graft.security.keys import awaits_encryption
-from graft.use_cases.environment_clients import ServerClient
+from graft.storage.owner_socket import short_path
 from graft.use_cases.location import RETRY_SECONDS, Location
+from graft.use_cases.server_client import ServerClient
 
 CLOSE_SECONDS: Final = RETRY_SECONDS  # for the calls that change something, once the host has shut down
 

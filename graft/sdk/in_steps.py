@@ -22,8 +22,8 @@ from graft.sdk.calls import session_at
 from graft.sdk.simulations import check_not_simulated
 from graft.sdk.waiters import Waiter
 from graft.use_cases.location import Location, LocationArguments
+from graft.usercode.calling_step import StepRun, calling_run, running_step, thread_owner
 from graft.usercode.start_warnings import warn_of_repeated_start
-from graft.worker.python.current_step import StepRun, calling_run, running_step, thread_owner
 
 _HINT = (
     "do this in the function of an async flow, with `await graft.astart(…)` or `await graft.aget_run(…)`; "

@@ -29,6 +29,7 @@ from typing import IO, Final
 
 from graft.errors import UsageError
 from graft.platform.launcher import start_python
+from graft.platform.terminal import terminal_variables
 from graft.sdk.messages import (
     CALL,
     DETACHED,
@@ -43,7 +44,6 @@ from graft.sdk.messages import (
 )
 from graft.storage.lock import LOCK, read_lock_owner
 from graft.use_cases.location import Location
-from graft.worker.debugging.terminal import terminal_variables
 
 MAX_WARM: Final = 3  # engines that stay alive without work
 DISCARD_MS: Final = 5000  # for a test's engine to close, before its process is killed instead of reused
@@ -59,7 +59,9 @@ def notify(text: str) -> None:
 
 def host_state() -> Hashable:
     """Return a snapshot of what a child inherits."""
-    return frozenset(os.environb.copy().items()), os.getcwd(), tuple(sys.path), sys.executable
+    # Every public way to read all variables runs Python code for each one, which takes ten times as long.
+    variables = getattr(os.environb, "_data", os.environb)
+    return frozenset(variables.copy().items()), os.getcwd(), tuple(sys.path), sys.executable
 
 
 def child_arguments(module: str) -> list[str]:

@@ -48,9 +48,9 @@ from graft.sdk.batched_waits import BatchedWaits
 from graft.sdk.messages import AliasStart, Call, Failure, NeedsEngine, Outputs, ReplyKind
 from graft.sdk.outbox import session as outbox
 from graft.sdk.transfers import prepare_transfer
-from graft.service.queries.history import FILES
 from graft.statuses import APPROVAL, BAD, FINAL
 from graft.storage.blobs.buffers import Blobs
+from graft.storage.directory import FILES
 from graft.use_cases.cooperation.related_runs import RelatedRuns, resume_all, resume_interrupted
 from graft.use_cases.data_directory import find_step
 from graft.use_cases.flows.bundles import prepare_base
@@ -59,7 +59,7 @@ from graft.use_cases.flows.executors import check_same_executor
 from graft.use_cases.flows.validated_params import OLD_CLUSTER, predates_validators
 from graft.use_cases.flows.values import download_payloads, earlier_params, load_params
 from graft.use_cases.location import Location
-from graft.use_cases.working_directory import directory_warnings
+from graft.use_cases.working_directory import directory_users, directory_warnings
 
 if TYPE_CHECKING:
     from graft.sdk.reachability import Reachability
@@ -221,6 +221,8 @@ class CallerSession:
         self._resumed_flows = resumed_flows
         self._checked_schedules: set[str] = set()  # by the names of their flows
         self._checked_apps: set[str] = set()
+        self._latest_program: Program | None = None
+        self._directory_users: dict[str, str] = {}  # of that program
         self._resumed: set[str] = set()  # the runs whose descendants have yet to be resumed
         self._starting: Counter[str] = Counter()
         self._warned: set[str] = set()
@@ -533,7 +535,11 @@ class CallerSession:
         def fix(directory: Path) -> str:
             return f"call `os.chdir({str(directory)!r})` before starting the run"
 
-        for text in directory_warnings(program.plan, program.base, Path.cwd(), fix):
+        # Only the search of the plan is remembered. The paths are resolved each time, because links can change.
+        if program is not self._latest_program:
+            self._directory_users = directory_users(program.plan)
+            self._latest_program = program
+        for text in directory_warnings(self._directory_users, program.base, Path.cwd(), fix):
             await self._notify_once(f"warning: {text}")
 
     async def _warn_about_schedules(self, program: Program) -> None:

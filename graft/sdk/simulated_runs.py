@@ -28,12 +28,11 @@ from graft.sdk.outbox.writing import outbox_driver
 from graft.sdk.simulations import refuse
 from graft.sdk.start_context import capture_context
 from graft.sdk.waiters import Waiter
-from graft.sim.active import simulations
-from graft.sim.active_lifespans import lifespans
-from graft.sim.flow.cooperation.library_calls import TaskStart
+from graft.sim.flow.cooperation.library_calls import LibraryCalls, TaskStart
 from graft.sim.flow.cooperation.outbox import UncommittedStart
 from graft.sim.full.sandbox import current_call
 from graft.use_cases.location import Location, LocationArguments
+from graft.usercode.active_simulations import lifespans, simulations
 from graft_dsl.python.steps import FlowFunction
 
 _RECIPIENT: Final = table.Recipient("", "@simulation")  # No real worker relays its rows.
@@ -65,7 +64,7 @@ async def start_simulated(
     _check_call(given)
     if message is not None and message.is_request:
         refuse()
-    simulation = simulations[-1]
+    simulation: LibraryCalls = simulations[-1]
     run_id = "" if name.id is None else validate_run_id(name.id)
     # An empty context is outside the task's sandbox.
     if isinstance(flow, str) and simulation.deployed(flow) is None:
@@ -141,7 +140,7 @@ def _crash_point(effect: str) -> None:
 async def _insert(start: TaskStart, flow: Any, connection: object, waiter: Waiter) -> table.Row:
     """Mark the caller's transaction with a row, and return it. Its run starts if that commits."""
     driver = outbox_driver(flow, connection, waiter)
-    simulation = simulations[-1]
+    simulation: LibraryCalls = simulations[-1]
     call = current_call()
     # In a sandbox, random numbers follow from the attempt. So a stored id is the same in the runs that are compared.
     token = secrets.token_hex(16)

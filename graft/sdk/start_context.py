@@ -7,9 +7,9 @@ from collections.abc import Callable, Mapping
 
 from graft.errors import UsageError
 from graft.observability.current_trace import current_trace
+from graft.observability.sentry_trace import sentry_trace
 from graft.plan.start_context import TASK_ORIGIN, TRACESTATE, stored_context
-from graft.worker.python.current_step import running_step
-from graft.worker.python.sentry_scopes import sentry_trace
+from graft.usercode.calling_step import running_step
 from graft_dsl.python.app_tasks import TaskFlow
 
 StartHook = Callable[[], Mapping[str, str] | None]

@@ -19,7 +19,7 @@ from graft.programs.start_up import (
     names_django_project,
     set_up_django,
 )
-from graft.sim.active_lifespans import lifespans
+from graft.usercode.active_simulations import lifespans
 
 if TYPE_CHECKING:
     from graft.worker.python.invocation import AroundStep

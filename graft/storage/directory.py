@@ -31,6 +31,9 @@ from graft.storage.failures import RECOVERY_HINT, corruption_error, stat_or_none
 from graft.storage.lock import LOCK, lock_anonymously
 from graft.version import __version__
 
+LOGS = "logs"  # subdirectory for step logs
+FILES = "files"  # subdirectory for artifacts
+BUNDLES = "bundles"  # subdirectory for unpacked bundles
 FORMAT = 2
 ENCRYPTED_FORMAT = 3
 """Format 2 with encrypted records, which older releases must reject."""

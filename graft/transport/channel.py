@@ -37,8 +37,7 @@ from graft.transport.lineage import SupersededClusters
 from graft.transport.methods import METHODS, Method
 from graft.transport.namespacing import add_namespace
 from graft.transport.peer_stream import PeerStream, StreamClosed
-from graft.transport.peers import check_member, wait_any
-from graft.transport.sockets import SocketTransport, Tls, dial, parse_address
+from graft.transport.sockets import SocketTransport, Tls, check_member, dial, parse_address, wait_any
 from graft.transport.statuses import status_to_error
 
 CODEC: Final = ReplyCodec()

@@ -25,8 +25,7 @@ import trio
 from graft.errors import Unreachable
 from graft.security.tls import ClientSecurity
 from graft.transport.limits import Limits
-from graft.transport.peers import check_member
-from graft.transport.sockets import READ_BYTES, Address, Tls, dial, parse_address, receive, send_all
+from graft.transport.sockets import READ_BYTES, Address, Tls, check_member, dial, parse_address, receive, send_all
 
 DIGEST_LENGTH: Final = 64
 

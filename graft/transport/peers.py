@@ -36,7 +36,6 @@ from graft.errors import Denied, GraftError
 from graft.interfaces import Entropy
 from graft.observability.audit import Audit, AuditRecord, RepeatFilter, log_audit_record
 from graft.raft.messages import InstallSnapshot, Message, SnapshotReply
-from graft.security.identity import Identity, identify
 from graft.security.tls import ClientSecurity
 from graft.transport.breaker import CircuitBreaker
 from graft.transport.calls import Caller
@@ -47,7 +46,7 @@ from graft.transport.limits import Limits
 from graft.transport.peer_stream import PeerStream, StreamClosed
 from graft.transport.proto import graft_pb2
 from graft.transport.rpc_endpoint import RpcMessage
-from graft.transport.sockets import SocketTransport, Tls, dial, parse_address
+from graft.transport.sockets import SocketTransport, Tls, check_member, dial, parse_address, wait_any
 
 _ENCODER = msgspec.msgpack.Encoder()
 _DECODER: msgspec.msgpack.Decoder[Message | RpcMessage] = msgspec.msgpack.Decoder(Message | RpcMessage)
@@ -553,16 +552,6 @@ class PeerHub:
         self._audit(AuditRecord(reason, text, address, identity, method="Raft/Exchange"))
 
 
-def check_member(tls: Tls, cluster: str, name: str = "") -> Identity:
-    """Return the peer's identity. Raises Denied unless it is a member and matches `name`, if given."""
-    identity = identify(tls.object.getpeercert(), cluster)
-    if "member" not in identity.roles:
-        raise Denied(f"{identity.name} is not a member: its certificate may not be used by a server", reason="role")
-    if name and identity.name != name:
-        raise Denied(f"its certificate belongs to {identity.name}, not to {name}", reason="identity")
-    return identity
-
-
 def _decode_hello(payload: bytes) -> Any:
     """Decode a handshake, or raise StreamClosed."""
     try:
@@ -572,15 +561,3 @@ def _decode_hello(payload: bytes) -> Any:
     if not batch.HasField("hello"):
         raise StreamClosed("its first message is not a Hello")
     return batch.hello
-
-
-async def wait_any(*events: trio.Event) -> None:
-    """Wait until any of `events` is set."""
-    async with trio.open_nursery() as nursery:
-
-        async def wait(event: trio.Event) -> None:
-            await event.wait()
-            nursery.cancel_scope.cancel()
-
-        for event in events:
-            nursery.start_soon(wait, event)

@@ -21,8 +21,10 @@ from typing import Any, Protocol
 import trio
 from attrs import frozen
 
+from graft.errors import Denied
 from graft.platform.sockets import peer_credentials
 from graft.platform.system import user_name
+from graft.security.identity import Identity, identify
 from graft.transport.limits import Limits
 
 READ_BYTES = 256 * 1024
@@ -368,3 +370,25 @@ async def _connect(family: int, proto: int, target: Any) -> socket.socket:
 def set_no_delay(sock: socket.socket) -> None:
     if sock.family in (socket.AF_INET, socket.AF_INET6):
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+
+
+def check_member(tls: Tls, cluster: str, name: str = "") -> Identity:
+    """Return the peer's identity. Raises Denied unless it is a member and matches `name`, if given."""
+    identity = identify(tls.object.getpeercert(), cluster)
+    if "member" not in identity.roles:
+        raise Denied(f"{identity.name} is not a member: its certificate may not be used by a server", reason="role")
+    if name and identity.name != name:
+        raise Denied(f"its certificate belongs to {identity.name}, not to {name}", reason="identity")
+    return identity
+
+
+async def wait_any(*events: trio.Event) -> None:
+    """Wait until any of `events` is set."""
+    async with trio.open_nursery() as nursery:
+
+        async def wait(event: trio.Event) -> None:
+            await event.wait()
+            nursery.cancel_scope.cancel()
+
+        for event in events:
+            nursery.start_soon(wait, event)

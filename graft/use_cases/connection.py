@@ -32,7 +32,7 @@ from graft.api.starts import Start, StartOutcome, new_run_id
 from graft.errors import GraftError, StorageError, StoreHeld, UnknownRun, Unreachable
 from graft.ids import HOOK_MARK
 from graft.member.embedded.engine import open_embedded
-from graft.member.embedded.socket import has_socket, open_socket, short_path
+from graft.member.embedded.socket import open_socket
 from graft.member.embedded.socket_calls import SocketCalls
 from graft.namespaces import namespace_of, unqualified
 from graft.plan.apps import split_app_base
@@ -46,6 +46,7 @@ from graft.statuses import INTERRUPTED
 from graft.storage import LOCK, held_by, read_lock_owner
 from graft.storage.failures import translate
 from graft.storage.lock import SOCKET_NAME
+from graft.storage.owner_socket import has_socket, short_path
 from graft.use_cases.cooperation.departure import Departure
 from graft.use_cases.cooperation.resumer import PeerResumer
 from graft.use_cases.data_directory import has_owner
@@ -273,7 +274,7 @@ async def with_service(
 
 
 async def _with_server(location: Location, body: Body) -> int:
-    from graft.use_cases.environment_clients import ServerClient
+    from graft.use_cases.server_client import ServerClient
 
     async with ServerClient(location) as client:
         return await body(client)

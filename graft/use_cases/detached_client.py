@@ -12,7 +12,7 @@ from graft.api import exit_codes
 from graft.api.protocol import Service
 from graft.client import Client
 from graft.client.streams import open_background_nursery
-from graft.member.embedded.socket import short_path
+from graft.storage.owner_socket import short_path
 from graft.use_cases.connection import POLL_SECONDS, START_SECONDS, Notify, with_detached
 from graft.use_cases.data_directory import has_owner, require_data_directory
 from graft.use_cases.environment_clients import SocketClient

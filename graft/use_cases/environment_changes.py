@@ -14,12 +14,16 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from graft.api.operations import Cancel, Operation, Upgrade
 from graft.plan.actions import ExecAction, PythonAction, RunAction
 from graft.statuses import FINAL
 
 if TYPE_CHECKING:
-    from graft.api.runs import StepView
+    from graft.api.runs import RunView, StepView
     from graft.plan import Block, Node, Plan
+    from graft.use_cases.location import Location
+
+ACCEPT_VARIABLE: Final = "GRAFT_ACCEPT_ENVIRONMENT"
 
 _SELECTOR_NAME: Final = re.compile(
     r"PG[A-Z]+|KUBECONFIG|(.*_)?(HOSTS?|PORT|ADDR|ADDRESS|SERVERS?|ENDPOINT|URL|URI|DSN|DB|DATABASE|SCHEMA|BUCKET|"
@@ -86,3 +90,16 @@ def named_variables(candidates: list[str], plan: Plan, tasks: list[tuple[Node, s
             elif isinstance(action, (RunAction, ExecAction)):
                 names |= CommandFiles(action, literal_inputs(action), base, environment).inherited_variables()
     return names.intersection(candidates)
+
+
+def is_accepted(location: Location) -> bool:
+    """Return whether the user has agreed that runs continue in another environment."""
+    return location.accepts_environment or os.environ.get(ACCEPT_VARIABLE) == "1"
+
+
+def tasks_after(operation: Operation, run: RunView) -> list[tuple[Node, str]]:
+    """Return the tasks that a run may still execute after an operation, like `remaining_tasks`."""
+    if isinstance(operation, Upgrade):
+        return remaining_tasks(operation.plan)
+    cancelled = run.status == "cancelling" or (isinstance(operation, Cancel) and operation.path is None)
+    return remaining_tasks(run.plan, run.steps, cancelled=cancelled)

@@ -10,9 +10,8 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from graft.api.operations import Cancel, Dismiss, Operation, Pause, Upgrade, operation_name
+from graft.api.operations import Cancel, Dismiss, Operation, Pause, Upgrade
 from graft.dispatch.environment_fingerprints import Fingerprint, FingerprintFiles, name_of
-from graft.dispatch.run_environments import CONTINUING
 from graft.errors import RunConflict, UsageError
 from graft.formatting import join_names
 from graft.namespaces import stored_name
@@ -21,7 +20,14 @@ from graft.statuses import FINAL
 from graft.storage import LOCK, read_lock_owner
 from graft.use_cases.data_directory import is_served
 from graft.use_cases.env_files import read_env_files
-from graft.use_cases.environment_changes import named_variables, remaining_tasks, selects_service
+from graft.use_cases.environment_changes import (
+    ACCEPT_VARIABLE,
+    is_accepted,
+    named_variables,
+    remaining_tasks,
+    selects_service,
+    tasks_after,
+)
 from graft.usercode.environments import ENV_FILE_VARIABLE
 from graft.usercode.environments.flow_base import base_directory
 from graft.worker.hosts.caller import CallerEnvironment, is_session_variable
@@ -30,11 +36,10 @@ if TYPE_CHECKING:
     from graft.api.protocol import Service
     from graft.api.runs import RunView
     from graft.client import Client
-    from graft.plan import Node, Plan
+    from graft.plan import Plan
     from graft.use_cases.location import Location
 
 ENVIRONMENTS_SINCE: Final = 11  # a local owner with a lower cluster version ignores the caller's environment
-ACCEPT_VARIABLE: Final = "GRAFT_ACCEPT_ENVIRONMENT"
 
 
 class EnvironmentChecks:
@@ -61,7 +66,7 @@ class EnvironmentChecks:
             caller = self._with_env_files(os.fsdecode(before.env_files), operation)
         changed = [] if before is None else before.differences(caller)
         withheld: list[str] = []
-        if before and changed and not _is_accepted(self._location) and await self._rebinds(operation, before):
+        if before and changed and not is_accepted(self._location) and await self._rebinds(operation, before):
             withheld = self._check_changes(await self._service.get(run_id), operation, before, caller)
         if withheld:
             variables = caller.variables.items()
@@ -111,7 +116,7 @@ class EnvironmentChecks:
         self, run: RunView, operation: Operation, before: Fingerprint, caller: CallerEnvironment
     ) -> list[str]:
         """Return the new variables to withhold from the run. Raises RunConflict if that is not enough."""
-        if not (tasks := _tasks_after(operation, run)):
+        if not (tasks := tasks_after(operation, run)):
             return []
         changed = before.differences(caller)
         added = set(changed) - before.digests.keys() if before.digests else set()  # a damaged one has no names
@@ -151,30 +156,6 @@ class EnvironmentChecks:
                 f"an earlier command's process runs this, and its environment variables differ: {join_names(names)}"
             )
             self._notify("  to use yours, wait for that process to exit, or select another directory with --data")
-
-
-async def check_move_to_server(service: Service, location: Location, operation: Operation) -> None:
-    """Raise RunConflict if a remote operation would continue an interrupted local run as a side effect."""
-    if operation_name(operation) not in CONTINUING or _is_accepted(location):
-        return
-    run_id = operation.run_id
-    if (await service.summary(run_id)).is_interrupted and _tasks_after(operation, await service.get(run_id)):
-        raise RunConflict(
-            f"run {run_id} is interrupted, and its remaining steps would run in the server's environment",
-            hint=f"continue it without --server in its original environment; to use the server's, "
-            f"run `graft resume {run_id}{location.flags}` or set {ACCEPT_VARIABLE}=1",
-        )
-
-
-def _is_accepted(location: Location) -> bool:
-    return location.accepts_environment or os.environ.get(ACCEPT_VARIABLE) == "1"
-
-
-def _tasks_after(operation: Operation, run: RunView) -> list[tuple[Node, str]]:
-    if isinstance(operation, Upgrade):
-        return remaining_tasks(operation.plan)
-    cancelled = run.status == "cancelling" or (isinstance(operation, Cancel) and operation.path is None)
-    return remaining_tasks(run.plan, run.steps, cancelled=cancelled)
 
 
 def _differences_from_owner(data: str) -> list[str]:

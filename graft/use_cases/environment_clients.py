@@ -1,4 +1,4 @@
-"""Clients that protect the environment of local runs. Importing this module loads gRPC."""
+"""The client that gives local runs their caller's environment. Importing this module loads gRPC."""
 
 from __future__ import annotations
 
@@ -14,21 +14,9 @@ from graft.client.operations import submit
 from graft.plan import Plan
 from graft.plan.apps import split_app_base
 from graft.plan.deployment import DeclaredSchedule, RunRetention
-from graft.use_cases.environment_checks import EnvironmentChecks, check_move_to_server
+from graft.use_cases.environment_checks import EnvironmentChecks
 from graft.use_cases.location import Location
 from graft.worker.hosts.caller import CallerEnvironment
-
-
-class ServerClient(Client):
-    """A client for `--server`. Its runs use the server's environment."""
-
-    def __init__(self, location: Location) -> None:
-        super().__init__(*location.servers, **location.client_options())
-        self._location = location
-
-    async def submit(self, operation: Operation) -> None:
-        await check_move_to_server(self, self._location, operation)
-        await super().submit(operation)
 
 
 class SocketClient(Client):

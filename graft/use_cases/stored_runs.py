@@ -81,8 +81,8 @@ class StoredRuns(StateReader):
         return [evolve(schedule, has_scheduler=is_running) for schedule in await super().schedules()]
 
     async def file(self, sha256: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
-        from graft.service.queries.history import FILES
         from graft.storage.blobs import BlobDirectory
+        from graft.storage.directory import FILES
 
         for chunk in BlobDirectory(Path(self._data) / FILES).read(sha256, offset):
             yield chunk
@@ -101,8 +101,8 @@ class StoredRuns(StateReader):
         self, run_id: str, path: str | None = None, *, follow: bool = False, lost: OnMemberLost = ignore_lost
     ) -> AsyncGenerator[LogLine, None]:
         from graft.api.logs import ReplayFilter
-        from graft.service.queries.history import FILES, LOGS
         from graft.storage.blobs import BlobDirectory
+        from graft.storage.directory import FILES, LOGS
         from graft.worker.logs.archive import archived_lines, decode_chunks
         from graft.worker.logs.store import LogStore
 
@@ -131,8 +131,8 @@ class StoredRuns(StateReader):
                 await self._sleep()
 
     async def log_slices(self, query: LogQuery) -> Sequence[LogSlice]:
-        from graft.service.queries.history import FILES, LOGS
         from graft.storage.blobs import BlobDirectory
+        from graft.storage.directory import FILES, LOGS
         from graft.worker.logs.archive import decode_chunks
         from graft.worker.logs.slices import read_slice
         from graft.worker.logs.store import LogStore
@@ -181,7 +181,7 @@ def _without_workers(app: AppView, stopped_at: int) -> AppView:
 async def open_owner(data: Path, namespace: str = DEFAULT_NAMESPACE) -> AsyncIterator[Client]:
     """Open a client for quick queries to the directory's owner. It does not retry."""
     from graft.client import Client
-    from graft.member.embedded.socket import short_path
+    from graft.storage.owner_socket import short_path
 
     with short_path(data) as path:
         async with Client(

@@ -320,3 +320,11 @@ class Encoder:
 
 def _failure(value: Any, reason: Exception) -> CodecError:
     return CodecError(f"is {instance_phrase(class_name(type(value)))} that cannot be stored: {reason}")
+
+
+def exact_value(value: Any, encoder: Callable[[], Encoder]) -> Any:
+    """Return the stored form from which a value comes back with all its types. Raises CodecError."""
+    try:
+        return value if type(value) in JSON_SCALARS else encoder().exact(value)
+    except RecursionError:
+        raise CodecError("contains itself or is nested too deeply") from None

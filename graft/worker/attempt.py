@@ -20,6 +20,7 @@ from graft.plan.calls import is_function
 from graft.plan.error_types import UNUSABLE_RESULT
 from graft.plan.state import MAX_STATE_BYTES, StateField, validate_update
 from graft.plan.tags import TAG, escape, exported, may_hold_tags, view
+from graft.safe_text import shorten
 from graft.statuses import WARNING_PREFIX, OutcomeStatus
 from graft.values.json_data import encode_json
 from graft.worker.assignment import Assignment, Outcome, Settle, Timer, retries_by_name
@@ -34,7 +35,6 @@ from graft.worker.failures import (
     StepSkipped,
     UnstorableResult,
     render_seconds,
-    shorten,
 )
 from graft.worker.files.artifacts import StepFiles
 from graft.worker.files.large_values import AttemptPayloads

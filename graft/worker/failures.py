@@ -60,15 +60,6 @@ class StepDeferred(StepSkipped):
     """The step cannot start yet and should be tried again later."""
 
 
-def shorten(text: str, limit: int) -> str:
-    """Elide the middle of a string longer than `limit`, and escape lone surrogates, which cannot be stored."""
-    text = text.encode("utf-8", "backslashreplace").decode()
-    if len(text) <= limit:
-        return text
-    head = limit // 3
-    return f"{text[:head]}\n… {len(text) - limit} characters omitted …\n{text[head - limit :]}"
-
-
 def describe_stuck_flow(limit_seconds: float, stack: str) -> tuple[str, str]:
     """Return the title and the detail of the error for an async flow's function that has exceeded its time limit."""
     hint = f"move long or blocking work into a task, or raise the limit with {YIELD_VARIABLE}"

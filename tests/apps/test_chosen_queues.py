@@ -16,11 +16,11 @@ from graft.apps.replay_check import check_app_runs
 from graft.client import Client
 from graft.engine.commands import CallPeer, PeerQueueing
 from graft.errors import Rejected, UsageError
-from graft.member.embedded.socket import short_path
 from graft.plan import Block, Node, Plan, codec
 from graft.plan.actions import PeerAction
 from graft.sdk.outbox.payloads import Payload, encode_payload
 from graft.service import starts as service_starts
+from graft.storage.owner_socket import short_path
 from graft.testing import play
 from tests.apps.attached import finished, open_standalone, open_workers, result_of, step_of
 from tests.support.waiting import until

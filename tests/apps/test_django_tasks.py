@@ -95,7 +95,7 @@ TESTS = """
     from graft.api.run_query import RunQuery, comparison
     from graft.client import Client
     from graft.errors import InvalidParams, UnknownRun, UsageError
-    from graft.member.embedded.socket import short_path
+    from graft.storage.owner_socket import short_path
     from jobs import app
     from mail.portable import Bounced, bounce, flaky, framework, pair, parent_span, plain
     from mail.tasks import echo, forward

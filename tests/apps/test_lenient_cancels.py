@@ -12,10 +12,10 @@ import trio
 import graft
 from graft.client import Client
 from graft.errors import RunConflict, UnknownRun
-from graft.member.embedded.socket import short_path
 from graft.sdk import handles
 from graft.sdk.database_drivers import adapt
 from graft.sdk.outbox import table
+from graft.storage.owner_socket import short_path
 from graft.testing import play
 from tests.apps.attached import finished, open_standalone
 from tests.apps.harness import release_directory

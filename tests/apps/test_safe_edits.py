@@ -15,7 +15,7 @@ from graft.apps.replay_check import check_app_runs
 from graft.cli import main
 from graft.client import Client
 from graft.errors import RunConflict
-from graft.member.embedded.socket import short_path
+from graft.storage.owner_socket import short_path
 from graft.values.classes import unload_module
 from tests.support.waiting import until_sync
 

@@ -15,8 +15,8 @@ import graft
 from graft.apps import default_store, problems, relay
 from graft.client import Client
 from graft.database import create_outbox
-from graft.member.embedded.socket import short_path
 from graft.sdk.outbox import table
+from graft.storage.owner_socket import short_path
 from graft.worker.files import scratch_changes
 from tests.apps.harness import release_directory
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until_sync

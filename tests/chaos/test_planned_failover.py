@@ -7,8 +7,8 @@ import httpx2
 import pytest
 import trio
 
-from graft.service.queries.history import FILES
 from graft.storage.blobs import BlobDirectory
+from graft.storage.directory import FILES
 from tests.chaos.regions import open_regions
 from tests.support.forking import graft_command
 from tests.support.servers import plan_of

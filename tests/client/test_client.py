@@ -33,13 +33,14 @@ from graft.errors import (
     UsageError,
 )
 from graft.member.embedded.engine import Embedded
-from graft.member.embedded.socket import open_socket, short_path
+from graft.member.embedded.socket import open_socket
 from graft.plan import Block, Node, Plan, plan_hash
 from graft.plan.actions import GroupAction
 from graft.platform.sockets import MAX_SOCKET_PATH
 from graft.service.maintenance.backup_format import MAGIC
 from graft.service.plan_registry import PlanRegistry
 from graft.service.runs import Runs
+from graft.storage.owner_socket import short_path
 from graft.transport.proto import graft_pb2 as pb
 from tests.support.cancelling import cancelled_everywhere
 from tests.support.servers import open_engine, open_services, plan_of

@@ -16,11 +16,12 @@ from graft.api.starts import Message
 from graft.client import Client, Start
 from graft.engine.commands import AppendAudit
 from graft.errors import AbsentValue, InvalidParams, RunConflict, UnknownFlow, UnknownRun, UsageError
-from graft.member.embedded.socket import open_socket, short_path
+from graft.member.embedded.socket import open_socket
 from graft.platform.system import user_name
 from graft.service.local import LocalService
 from graft.service.queries.history import open_history
 from graft.storage.blobs import BlobDirectory
+from graft.storage.owner_socket import short_path
 from graft.use_cases.flows.loading import compile_flow
 from graft.use_cases.stored_runs import StoredRuns
 from graft_dsl import compile_text

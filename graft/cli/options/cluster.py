@@ -30,8 +30,8 @@ def call_cluster(location: Location, body: Callable[[Client], Awaitable[T]]) -> 
             async with location.client() as client:
                 return await body(client)
         from graft.client import Client
-        from graft.member.embedded.socket import has_socket, short_path
         from graft.storage.lock import SOCKET_NAME
+        from graft.storage.owner_socket import has_socket, short_path
 
         data = Path(location.data)
         if not has_socket(data):

@@ -22,9 +22,9 @@ from graft.api.timestamps import iso
 from graft.cli.render.github_groups import group
 from graft.cli.render.terminal import note
 from graft.errors import GraftError
+from graft.platform.terminal import is_debugging
 from graft.statuses import FINAL
 from graft.use_cases.analysis.step_details import GROUP_LINES, last_lines
-from graft.worker.debugging.terminal import is_debugging
 
 PIPE_BUFFER_BYTES: Final = 4096
 """The number of bytes that a writable pipe accepts without blocking."""

@@ -25,8 +25,8 @@ from graft.ids import KeyParts, StepKey
 from graft.namespaces import namespace_of
 from graft.plan import ErrorRecord
 from graft.plan.artifacts import named_hashes, stored_hashes
-from graft.service.queries.history import FILES, LOGS
 from graft.storage.blobs import BlobDirectory
+from graft.storage.directory import FILES, LOGS
 from graft.storage.failures import translate
 from graft.worker import Assignment, HostSettings, Outcome
 from graft.worker.assignment import CacheHit, CacheLookup, without_files

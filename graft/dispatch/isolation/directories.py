@@ -19,7 +19,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
-from graft.service.queries.history import BUNDLES, FILES, LOGS
+from graft.storage.directory import BUNDLES, FILES, LOGS
 from graft.worker.hosts.environment import HostUser
 from graft.worker.workspace import SCRATCH
 

@@ -22,8 +22,8 @@ from graft.executors.jobs.transport import JobTransport
 from graft.executors.tracking.driver import Tracker, open_tracker
 from graft.executors.tracking.records import TrackerConfig
 from graft.storage.blobs import BlobDirectory
+from graft.usercode.raised_exceptions import unwrap_group
 from graft.worker.logs.store import LogStore
-from graft.worker.python.exceptions import unwrap_group
 
 STATE_DIRECTORY: Final = "executors"  # in the data directory
 RUNNER_GRACE_SECONDS: Final = 3.0  # for the runner to kill a step that ignores SIGTERM, before it is killed itself

@@ -9,31 +9,20 @@ from __future__ import annotations
 import os
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AbstractContextManager, asynccontextmanager, suppress
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import trio
 
 from graft.member.embedded.socket_calls import SocketCalls
-from graft.platform.sockets import socket_address
-from graft.storage.failures import stat_or_none
 from graft.storage.lock import LOCK, SOCKET_NAME
+from graft.storage.owner_socket import short_path
 
 if TYPE_CHECKING:
     from graft.member.embedded.engine import Embedded
 
 BACKLOG: Final = 64
-
-
-def has_socket(data: Path) -> bool:
-    """Return whether the socket file exists. Raises StorageError if the directory is inaccessible."""
-    return stat_or_none(data, data / SOCKET_NAME) is not None
-
-
-def short_path(data: Path) -> AbstractContextManager[str]:
-    """Provide an address for the socket, however long the path of `data` is."""
-    return socket_address(data / SOCKET_NAME)
 
 
 def listen(data: Path) -> socket.socket:

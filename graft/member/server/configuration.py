@@ -27,7 +27,7 @@ from graft.plan import DeclaredPool
 from graft.plan.deployment import RunRetention
 from graft.plan.pools import parse_rate
 from graft.security.tls import TlsFiles
-from graft.service.queries.history import FILES, LOGS
+from graft.storage.directory import FILES, LOGS
 from graft.transport.limits import Limits
 from graft.transport.rate_limits import RatePolicy
 from graft.worker import HostSettings

@@ -20,9 +20,8 @@ from graft.member.server.recovery import require_identity
 from graft.platform.files import sync_directory
 from graft.platform.system import SystemEntropy
 from graft.security.keys import KEYRING_FILE
-from graft.service.queries.history import LOGS
 from graft.service.queries.run_index import DIRECTORY as INDEX
-from graft.storage.directory import Layout
+from graft.storage.directory import LOGS, Layout
 from graft.storage.failures import translate
 from graft.storage.lock import DirectoryLock
 from graft.worker.workspace import SCRATCH

@@ -84,11 +84,10 @@ from graft.service.maintenance.backup import Backups
 from graft.service.maintenance.blob_collector import FileCollector
 from graft.service.maintenance.file_encryption import encrypt_files
 from graft.service.maintenance.key_rotation import MemberKeys
-from graft.service.queries.history import FILES, LOGS
 from graft.storage import SnapshotDirectory, open_store
 from graft.storage.blobs import BlobDirectory
 from graft.storage.blobs.objects import ObjectBlobs, open_objects
-from graft.storage.directory import Layout
+from graft.storage.directory import FILES, LOGS, Layout
 from graft.storage.space import check_disk
 from graft.transport.custom import Relay
 from graft.transport.peers import PeerHub

@@ -28,11 +28,10 @@ from graft.member.server.protection import Progress, Protection, check_stopped_a
 from graft.platform.system import SystemClock, SystemEntropy
 from graft.raft.driver import Founding
 from graft.raft.events import MembershipChange
-from graft.service.queries.history import FILES
 from graft.service.queries.queues import count_unfinished
 from graft.storage import SnapshotDirectory, open_store
 from graft.storage.blobs import BlobDirectory
-from graft.storage.directory import Layout
+from graft.storage.directory import FILES, Layout
 
 PROGRESS_SECONDS: Final = 1.0
 

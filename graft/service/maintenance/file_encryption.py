@@ -15,8 +15,8 @@ from graft.platform.disks import sync_file
 from graft.platform.files import sync_directory
 from graft.security.keys.file_keys import file_key
 from graft.service.queries import run_index
-from graft.service.queries.history import FILES, LOGS
 from graft.storage.blobs import BlobDirectory
+from graft.storage.directory import FILES, LOGS
 from graft.storage.failures import translate
 from graft.worker.logs.store import LogStore, open_regular
 

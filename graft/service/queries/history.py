@@ -101,9 +101,6 @@ if TYPE_CHECKING:
 MAX_INBOX = 1000
 MAX_CACHED = 10_000
 CHECKPOINT_INTERVAL = 50  # runs between checkpoints
-LOGS = "logs"  # subdirectory for step logs
-FILES = "files"  # subdirectory for artifacts
-BUNDLES = "bundles"  # subdirectory for unpacked bundles
 POLL_SECONDS = 0.005
 
 

@@ -16,8 +16,8 @@ import trio
 
 from graft.engine.registries.triggers import IGNORED, receipt_key, receipt_prefix
 from graft.errors import UsageError
-from graft.service.queries.history import BUNDLES, FILES, LOGS
 from graft.service.triggers.firing import EXPIRY_INTERVAL_SECONDS, ActiveTrigger, Event, Firing, expire_receipts
+from graft.storage.directory import BUNDLES, FILES, LOGS
 from graft.worker.workspace import SCRATCH
 
 MAX_FILES: Final = 100_000

@@ -60,9 +60,10 @@ from graft.sim.rng import SplitMix
 from graft.storage import MemorySnapshots
 from graft.storage.blobs.memory import MemoryBlobs
 from graft.transport.rpc_endpoint import RpcMessage
+from graft.usercode.raised_exceptions import unwrap_group
 from graft.worker import Assignment, Outcome, WorkerSettings, open_worker
 from graft.worker.attempt import RunningAttempt
-from graft.worker.python.exceptions import classify_exception, unwrap_group
+from graft.worker.python.exceptions import classify_exception
 from graft.worker.worker import Worker
 
 COLLECT_SECONDS: Final = 0.5  # mean interval between garbage collections

@@ -42,6 +42,7 @@ from graft.sim.services.runs import call_blocking
 from graft.storage.blobs import BlobDirectory
 from graft.usercode.event_loops import uses_asyncio
 from graft.usercode.functions import PythonFunction
+from graft.usercode.raised_exceptions import unwrap_group
 from graft.usercode.skip import Skip
 from graft.worker.attempt import RunningAttempt
 from graft.worker.failures import StepFailure, StepSkipped
@@ -49,7 +50,6 @@ from graft.worker.kinds.commands import PreparedCommand, run_command
 from graft.worker.kinds.functions import bind_arguments, make_context, resolve_target, unpack_result
 from graft.worker.processes.supervisor_client import OutputCallback
 from graft.worker.python.asyncio_loop import AsyncioCall
-from graft.worker.python.exceptions import unwrap_group
 from graft.worker.python.invocation import WrappedFunction, Wrappers
 from graft.worker.python.loop_calls import AsyncioLoop
 from graft.worker.workspace import Workspace

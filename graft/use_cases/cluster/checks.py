@@ -66,7 +66,7 @@ def check_isolation(root: Path, config_files: Sequence[str]) -> list[str]:
     """Return warnings about the set-up of the member that uses `root`. Raises InvalidConfig."""
     from graft.config import load
     from graft.dispatch.isolation.diagnosis import NO_WORKER_USER, access_warnings, isolation_warnings
-    from graft.service.queries.history import FILES
+    from graft.storage.directory import FILES
 
     if config_files or "GRAFT_STORAGE__DIRECTORY" in os.environ:
         loaded = load(config_files, environ=os.environ, flags={"storage.directory": str(root)})

@@ -36,7 +36,7 @@ from graft.usercode.by_value.origins import (
     project_file,
 )
 from graft.usercode.source_tracking import is_project_code
-from graft_dsl import Compiled, compile_documents, render_graph
+from graft_dsl import Compiled, compile_documents
 from graft_dsl.python.app_tasks import TaskFlow
 from graft_dsl.python.builder import build_object
 
@@ -154,6 +154,8 @@ def changed_tasks(old: Plan, new: Plan) -> list[str] | None:
 
 def display_data(flow: FlowFunction) -> dict[str, str]:
     """Return the flow's graph, or its errors, by MIME type. Nothing is pickled or written."""
+    from graft_dsl import render_graph
+
     names: list[str] = []
 
     def target(task: Any) -> str:

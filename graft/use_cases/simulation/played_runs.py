@@ -68,12 +68,13 @@ from graft.use_cases.simulation.service_literals import valid_services
 from graft.usercode import Context
 from graft.usercode.event_loops import uses_asyncio
 from graft.usercode.functions import PythonFunction, inspect_function
+from graft.usercode.raised_exceptions import unwrap_group
 from graft.values import CodecError, Decoder
 from graft.values.hints import is_json
 from graft.worker.assignment import Assignment, Outcome
 from graft.worker.failures import StepFailure
 from graft.worker.kinds.functions import bind_arguments, make_context, unpack_result
-from graft.worker.python.exceptions import classify_exception, unwrap_group
+from graft.worker.python.exceptions import classify_exception
 from graft.worker.python.invocation import WrappedFunction, Wrappers
 from graft.worker.results import encode_result
 from graft.worker.workspace import Workspace

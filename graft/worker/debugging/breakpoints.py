@@ -9,13 +9,14 @@ from typing import Any
 import trio
 
 from graft.async_flows import current as current_flow
+from graft.platform.terminal import POST_MORTEM, Terminal
 from graft.usercode import Skip
+from graft.usercode.raised_exceptions import as_raised
 from graft.worker.attempt import RunningAttempt
-from graft.worker.debugging.terminal import POST_MORTEM, Terminal
 from graft.worker.failures import StepFailure
 from graft.worker.logs.tracebacks import user_traceback
 from graft.worker.python.current_step import calling_step
-from graft.worker.python.exceptions import as_raised, to_failure
+from graft.worker.python.exceptions import to_failure
 from graft.worker.python.import_hooks import when_imported
 
 IN_A_FLOW = (

@@ -14,9 +14,9 @@ from typing import Any, Final
 
 import trio
 
+from graft.platform.terminal import Terminal
 from graft.safe_text import one_line
 from graft.worker.attempt import RunningAttempt
-from graft.worker.debugging.terminal import Terminal
 from graft.worker.logs.tracebacks import is_runtime_frame
 from graft.worker.python.current_step import PythonStep, calling_step
 

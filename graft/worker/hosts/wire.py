@@ -44,6 +44,7 @@ from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
 from graft.plan.spilled import INLINE_BYTES, decode_stored
 from graft.plan.start_context import StoredContext
 from graft.plan.state import MAX_STATE_BYTES, validate_update
+from graft.safe_text import shorten
 from graft.statuses import SUSPENDED
 from graft.worker.assignment import (
     MAX_DEPENDENCY_BYTES,
@@ -55,7 +56,7 @@ from graft.worker.assignment import (
     Outcome,
 )
 from graft.worker.chunks import counted_size
-from graft.worker.failures import DETAIL_CHARS, TITLE_CHARS, shorten
+from graft.worker.failures import DETAIL_CHARS, TITLE_CHARS
 from graft.worker.heartbeat import MAX_TEXT, MAX_VALUE_BYTES
 from graft.worker.processes.supervisor import take_frames, to_frame
 from graft.worker.settings import WorkerSettings

@@ -32,6 +32,7 @@ from graft.usercode.path_prediction import (
     predict_returned_paths,
     predict_stored_paths,
 )
+from graft.usercode.raised_exceptions import as_raised
 from graft.usercode.secret import wrap_secrets
 from graft.usercode.task_params import InvalidArgument, task_params
 from graft.values import Decoder, Encoder
@@ -54,8 +55,8 @@ from graft.worker.processes.step_processes import KILLED_SECONDS, LEFTOVER_GRACE
 from graft.worker.processes.stop_signals import SIGNAL_DELAY_SECONDS, was_signalled_since
 from graft.worker.python import import_context
 from graft.worker.python.added_nodes import encode_added
-from graft.worker.python.current_step import PythonStep, StepRun
-from graft.worker.python.exceptions import as_raised, classify_exception, to_failure
+from graft.worker.python.current_step import PythonStep, run_of
+from graft.worker.python.exceptions import classify_exception, to_failure
 from graft.worker.python.library_hooks import hook_libraries
 from graft.worker.python.process_state import guard_shared_state, hook_variables
 from graft.worker.python.result_checks import check_handoffs, check_uses, constructed_arguments, handoff_losses
@@ -83,7 +84,7 @@ def load_function(attempt: RunningAttempt, action: PythonAction) -> PythonFuncti
     """Import the pinned or else the current version of the target. Raises StepFailure."""
     resources, process_state = attempt.resources, attempt.resources.process_state
     if attempt.python_step is None:
-        attempt.python_step = PythonStep(attempt, resources.supervisor, StepRun.of(attempt.assignment))
+        attempt.python_step = PythonStep(attempt, resources.supervisor, run_of(attempt.assignment))
         attempt.python_step.keep_variable = process_state.keep_variable
         hook_variables()
         _ = attempt.redactor  # registers its secrets, which may be printed outside its log

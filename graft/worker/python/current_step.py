@@ -10,9 +10,11 @@ import os
 import threading
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from graft.plan.start_context import StoredContext
+from graft.usercode import calling_step as library
+from graft.usercode.calling_step import OWNER_ATTRIBUTE, StepRun
 
 if TYPE_CHECKING:
     from graft.worker.assignment import Assignment
@@ -28,16 +30,9 @@ class HasLog(Protocol):
     def log(self) -> StepLog: ...
 
 
-class StepRun(NamedTuple):
-    """The run that a step belongs to."""
-
-    id: str  # with its namespace
-    started_ms: int
-    app: str  # the name of its app, or ""
-
-    @classmethod
-    def of(cls, assignment: Assignment) -> StepRun:
-        return cls(assignment.run_id, assignment.run_started_ms, "" if assignment.app is None else assignment.app.app)
+def run_of(assignment: Assignment) -> StepRun:
+    """Return the run that an attempt belongs to."""
+    return StepRun(assignment.run_id, assignment.run_started_ms, "" if assignment.app is None else assignment.app.app)
 
 
 class PythonStep:
@@ -79,17 +74,10 @@ INIT_LOCK = threading.RLock()
 it locked by another thread.
 """
 
-current: ContextVar[PythonStep | None] = ContextVar("graft_step", default=None)
-
-
-def running_step() -> PythonStep | None:
-    """Return the step that the calling code belongs to, or None."""
-    return current.get()
-
-
-def thread_owner() -> PythonStep | None:
-    """Return the step that started this thread. It may have finished, since steps can share a thread pool."""
-    return getattr(threading.current_thread(), _MARK, None)
+# The worker's view of these has the whole step, since it stores nothing but a `PythonStep` in them.
+current = cast("ContextVar[PythonStep | None]", library.current)
+running_step = cast("Callable[[], PythonStep | None]", library.running_step)
+thread_owner = cast("Callable[[], PythonStep | None]", library.thread_owner)
 
 
 def calling_step() -> PythonStep | None:
@@ -101,18 +89,9 @@ def calling_step() -> PythonStep | None:
     return step if step is not None and step.guest is None else None
 
 
-def calling_run() -> StepRun | None:
-    """Return the run of the step that the calling code belongs to, also in a thread that the step has started."""
-    if (step := running_step()) is not None:
-        return step.run
-    # After its owner has finished, the thread of a pool may work for any code in this process.
-    owner = thread_owner()
-    return None if owner is None or owner.is_finished else owner.run
-
-
 def call_for_step(step: PythonStep, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
     """Make `step` the owner of this pool thread, and call `function`."""
-    setattr(threading.current_thread(), _MARK, step)
+    setattr(threading.current_thread(), OWNER_ATTRIBUTE, step)
     return function(*args, **kwargs)
 
 
@@ -120,7 +99,4 @@ def mark_thread(thread: threading.Thread) -> None:
     """Record the current step as the owner of `thread`."""
     step = calling_step()
     if step is not None:
-        setattr(thread, _MARK, step)
-
-
-_MARK = "_graft_step"
+        setattr(thread, OWNER_ATTRIBUTE, step)

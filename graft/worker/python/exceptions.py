@@ -13,6 +13,7 @@ from graft.errors import import_hint
 from graft.plan import ErrorRecord
 from graft.plan.error_types import classes_of
 from graft.usercode import CannotStart, Skip
+from graft.usercode.raised_exceptions import as_raised
 from graft.worker.failures import StepDeferred, StepFailure, StepSkipped
 from graft.worker.logs.tracebacks import user_traceback
 
@@ -56,29 +57,6 @@ def classify_exception(error: BaseException, base: Path, make_cause: MakeCause) 
         kind = StepDeferred if isinstance(raised, CannotStart) else StepSkipped
         return kind(_type(raised), _message(raised).strip().partition("\n")[0], _remaining_lines(raised))
     return to_failure(error, base, make_cause)
-
-
-def unwrap_group(error: BaseException) -> BaseException:
-    """Unwrap single-exception groups, as raised by nurseries, so that `catch` and `retry` see the exception."""
-    while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
-        error = error.exceptions[0]
-    return error
-
-
-def as_raised(error: BaseException) -> BaseException:
-    """Return the exception as user code raised it.
-
-    This unwraps single-exception groups, and the RuntimeError that replaces a StopIteration in a coroutine.
-    """
-    error = unwrap_group(error)
-    cause = error.__cause__
-    if (
-        isinstance(error, RuntimeError)
-        and isinstance(cause, StopIteration)
-        and _message(error).startswith("coroutine ")
-    ):
-        return cause
-    return error
 
 
 def _causes(error: BaseException, base: Path, make_cause: MakeCause, depth: int) -> tuple[ErrorRecord, ...]:

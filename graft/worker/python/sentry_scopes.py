@@ -6,9 +6,9 @@ of the context, but the copies would all refer to the same scopes.
 
 from __future__ import annotations
 
-import sys
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
+from graft.observability.sentry_trace import find_scope_class
 from graft.plan.start_context import SENTRY_BAGGAGE, SENTRY_TRACE
 
 if TYPE_CHECKING:
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 def isolate_scopes(assignment: Assignment) -> None:
     """Fork the scopes for the rest of the current context, tag them, and continue the trace of the run's caller."""
-    if (scope_class := _scope_class()) is None:
+    if (scope_class := find_scope_class()) is None:
         return
     scope = scope_class.get_isolation_scope().fork()
     scope.clear_breadcrumbs()
@@ -37,28 +37,12 @@ def isolate_scopes(assignment: Assignment) -> None:
             forked.generate_propagation_context(headers)
 
 
-def sentry_trace() -> dict[str, str]:
-    """Return the entries of a start's context for the current trace, if Sentry has been initialized."""
-    if _scope_class() is None:
-        return {}
-    sentry = sys.modules["sentry_sdk"]
-    if not sentry.get_client().is_active() or not (trace := sentry.get_traceparent()):
-        return {}
-    return {SENTRY_TRACE: trace, SENTRY_BAGGAGE: sentry.get_baggage() or ""}
-
-
 def isolation_scope() -> object | None:
     """Return the scope that has the current user and breadcrumbs, or None without Sentry."""
-    scope_class = _scope_class()
+    scope_class = find_scope_class()
     return None if scope_class is None else scope_class.get_isolation_scope()
 
 
 def adopt_scope(scope: object) -> None:
     """Use a result of `isolation_scope` for the rest of the current context."""
-    _scope_class().set_isolation_scope(scope)
-
-
-def _scope_class() -> Any:
-    """Return `sentry_sdk.Scope`, or None unless version 2 or later has been imported."""
-    scope_class = getattr(sys.modules.get("sentry_sdk"), "Scope", None)
-    return scope_class if hasattr(scope_class, "set_isolation_scope") else None
+    find_scope_class().set_isolation_scope(scope)

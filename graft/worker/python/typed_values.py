@@ -26,7 +26,7 @@ from graft.usercode.losses import Loss
 from graft.values import CodecError, Decoder, Encoder, needs_tags
 from graft.values.classes import has_finder
 from graft.values.defaults import changed_fields
-from graft.values.encoding import JSON_SCALARS, Substitute
+from graft.values.encoding import JSON_SCALARS, Substitute, exact_value
 from graft.values.hints import Hinter, is_json, is_lossy
 from graft.values.params import mark_param
 from graft.values.run_time_classes import RunTimeClasses
@@ -171,14 +171,6 @@ def make_decoder(attempt: RunningAttempt, *, pickle: bool) -> Decoder:
 def make_encoder(attempt: RunningAttempt, *, pickle: bool) -> Encoder:
     is_app = attempt.assignment.app is not None
     return Encoder(attempt.payloads, pickle=pickle, secrets=_secret_patterns(attempt), marks_defaults=is_app)
-
-
-def exact_value(value: Any, encoder: Callable[[], Encoder]) -> Any:
-    """Return the stored form from which a value comes back with all its types. Raises CodecError."""
-    try:
-        return value if type(value) in JSON_SCALARS else encoder().exact(value)
-    except RecursionError:
-        raise CodecError("contains itself or is nested too deeply") from None
 
 
 def encode_argument(

@@ -11,8 +11,8 @@ import httpx2
 import trio
 
 import graft
-from graft.member.embedded.socket import short_path
 from graft.storage import LOCK, read_lock_owner
+from graft.storage.owner_socket import short_path
 from tests.apps.harness import kill_owner, owner_of
 from tests.chaos.fleet import free_port, open_fleet, poll
 from tests.support.forking import start_forked

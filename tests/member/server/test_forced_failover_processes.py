@@ -5,8 +5,8 @@ import json
 import pytest
 import trio
 
-from graft.service.queries.history import FILES
 from graft.storage.blobs import BlobDirectory
+from graft.storage.directory import FILES
 from tests.chaos.fleet import NAME
 from tests.chaos.regions import open_regions
 from tests.support.forking import graft_command

@@ -31,6 +31,7 @@ from graft.plan.placement import anchor_names
 from graft.plan.run_settings import MAX_PARALLEL
 from graft.plan.targets import omitted_nodes
 from graft.plan.validators import has_validators
+from graft.platform.terminal import POST_MORTEM, terminal_variables
 from graft.platform.wall_clock import now_ms
 from graft.use_cases.data_directory import check_id
 from graft.use_cases.flows.bundles import prepare_base
@@ -40,8 +41,7 @@ from graft.use_cases.flows.loading import short_secret_warnings
 from graft.use_cases.interrupts import Interrupts
 from graft.use_cases.location import Location
 from graft.use_cases.runs import find_finished_run
-from graft.use_cases.working_directory import directory_warnings
-from graft.worker.debugging.terminal import POST_MORTEM, terminal_variables
+from graft.use_cases.working_directory import directory_users, directory_warnings
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader, Service
@@ -255,7 +255,8 @@ def _warn_about_directories(compiled: Compiled, flow: str, *, is_remote: bool) -
         return "omit --no-bundle" if is_remote else f"use `{command}`"
 
     with suppress(FileNotFoundError):  # the working directory has been deleted
-        for text in directory_warnings(compiled.plan, compiled.base, None if is_remote else Path.cwd(), fix):
+        users = directory_users(compiled.plan)
+        for text in directory_warnings(users, compiled.base, None if is_remote else Path.cwd(), fix):
             warn(text)
 
 

@@ -39,7 +39,6 @@ from graft.plan.sim_settings import (
 )
 from graft.plan.validators import is_validator
 from graft.service.queries.waits import WaitInspector
-from graft.sim.active import simulations
 from graft.sim.faults import Fault, PowerOff
 from graft.sim.flow.advice import Symptom, SymptomLog
 from graft.sim.flow.arrivals import Pacer
@@ -82,6 +81,7 @@ from graft.sim.flow.world.step_failures import StepFailures
 from graft.sim.heap import MICRO
 from graft.sim.rng import stream
 from graft.statuses import ANSWERS, AWAITING, FINAL, LOST_MEMBER, RESTARTED, SIGNAL, WARNING_PREFIX
+from graft.usercode.active_simulations import simulations
 
 if TYPE_CHECKING:
     from graft.sim.in_process.histories import Problem
