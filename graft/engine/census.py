@@ -39,7 +39,6 @@ class Topic(StrEnum):
     CANCELLING = auto()
     NOT_STARTED = auto()
     OVERDUE = auto()  # A scheduled run has not started.
-    OLD_HISTORIES = auto()
 
     APPROVAL = auto()
     SIGNAL = auto()
@@ -199,8 +198,6 @@ def _run_topics(run: Run) -> Iterator[Topic]:
         yield Topic.NOT_STARTED
         if run.schedule and not (run.backfill or run.paused):
             yield Topic.OVERDUE
-    if run.old_histories:
-        yield Topic.OLD_HISTORIES
 
 
 def _step_topic(s: State, step: Step) -> Topic | None:

@@ -71,6 +71,7 @@ async def test_jobs_that_finish_together_share_small_entries_and_need_no_decisio
     world.gate.set()
     assert [await result_of(member.client, f"r{number}") for number in range(count)] == list(range(count))
     assert not entries_of(Decided)
+    assert member.engine.host.is_urgent
     assert 1 < max(len(entry.successes) for entry in entries_of(SucceedAttempts)) <= attempts.MAX_BATCH_RUNS
 
 

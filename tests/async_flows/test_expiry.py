@@ -11,6 +11,7 @@ import graft
 from graft import flow, signal, task
 from graft.api.inspection import RequestQuery
 from graft.engine import records
+from graft.engine.census import Census
 from graft.engine.commands import AddLogChunks
 from graft.engine.driver.state import old_histories
 from graft.errors import RunConflict, UsageError
@@ -91,6 +92,15 @@ def rows(site):
 
 def event_paths(site):
     return {event.path for event in site.runs.events("r")}
+
+
+async def test_a_pass_does_not_make_the_engine_maintain_its_census(local, monkeypatch):
+    await local.start(desk)
+    await serve(local, "a", "b")
+    with monkeypatch.context() as patch:
+        patch.delattr(Census, "groups")
+        await expire(local)
+    assert (await leader_of(local)).host.values.run(1).expired_histories
 
 
 async def test_the_list_of_requests_reports_that_older_ones_have_expired(site):

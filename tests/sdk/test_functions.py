@@ -186,6 +186,14 @@ def test_different_directories_of_steps_are_reported_once(flows, capsys, tmp_pat
     assert capsys.readouterr().err.count(f"call `os.chdir({str(tmp_path)!r})` before starting the run") == 1
 
 
+def test_different_directories_are_checked_for_each_flow(flows, capsys, tmp_path):
+    (tmp_path / "mixed.toml").write_text("graft = 1\nnodes.task.python = 'os:getcwd'\nnodes.command.run = 'true'")
+    graft.run(flows.inverse, {"number": 2}, data=tmp_path / "data")
+    assert "os.chdir" not in capsys.readouterr().err
+    graft.run(str(tmp_path / "mixed.toml"), data=tmp_path / "data")
+    assert "os.chdir" in capsys.readouterr().err
+
+
 def test_result_warns_about_unread_signals(flows, capsys):
     run = graft.start(flows.reviewed)
     run.signal("go", 1)

@@ -56,7 +56,11 @@ MAX_UNBATCHED: Final = 8
 MAX_BATCH_SIZE: Final = 128  # attempts per log entry
 MAX_BATCH_BYTES: Final = 64 << 10  # result bytes per log entry
 MAX_BATCH_RUNS: Final = 8
-"""The runs per log entry. Workers get no new attempt until an entry is fully applied, and each run prolongs that."""
+"""The runs per log entry that has an attempt of an app.
+
+An app's worker gets no new attempt until the entry is fully applied, and each run prolongs that. Other steps usually
+share the member's process or its cores, so they gain more from fewer entries.
+"""
 REPLACED_ITEM: Final = "for an item that a retry or an upgrade replaced; the current item is not undone yet either"
 
 STOPPED_TYPES: Final = frozenset(
@@ -92,7 +96,8 @@ class JobRunner(Protocol):
 class _PendingOutcome(NamedTuple):
     size: int
     result: AttemptSettled | Success
-    footprint: bytes = b""  # of a `Success`
+    footprint: bytes  # of a `Success`
+    is_app: bool
 
 
 class Attempts:
@@ -357,7 +362,8 @@ class Attempts:
                 size += len(prediction.adds) + len(prediction.value or b"")
         self._settling[(assignment.key, assignment.token)] = size
         self.unrecorded_bytes += size
-        self._enqueue((assignment.key, assignment.token), _PendingOutcome(size, result, outcome.footprint))
+        pending = _PendingOutcome(size, result, outcome.footprint, is_app=assignment.app is not None)
+        self._enqueue((assignment.key, assignment.token), pending)
 
     def _enqueue(self, attempt: tuple[StepKey, int], outcome: _PendingOutcome) -> None:
         if self._chunks.is_pending(attempt):
@@ -428,7 +434,7 @@ class Attempts:
     def _next_command(self) -> Command:
         """Pop the oldest outcome, batched with any that can share its log entry."""
         waiting = self._waiting
-        size, first, footprint = waiting.popleft()
+        size, first, footprint, has_app = waiting.popleft()
         self._waiting_bytes -= size
         if isinstance(first, AttemptSettled):
             return first
@@ -436,10 +442,11 @@ class Attempts:
         footprints = [footprint]
         runs = {first.run}
         while waiting and len(successes) < limit:
-            next_size, result, next_footprint = waiting[0]
+            next_size, result, next_footprint, is_app = waiting[0]
+            has_app |= is_app
             size += next_size
             runs.add(result.run)
-            if size > MAX_BATCH_BYTES or len(runs) > MAX_BATCH_RUNS or isinstance(result, AttemptSettled):
+            if size > MAX_BATCH_BYTES or (has_app and len(runs) > MAX_BATCH_RUNS) or isinstance(result, AttemptSettled):
                 break
             waiting.popleft()
             self._waiting_bytes -= next_size

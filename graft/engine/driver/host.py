@@ -463,6 +463,10 @@ class Host:
 
     # Raft state machine interface
 
+    @property
+    def is_urgent(self) -> bool:
+        return self.orchestrator.is_urgent
+
     def encode(self, command: Command) -> bytes:
         return encode_command(command)
 

@@ -135,6 +135,11 @@ class Orchestrator:
 
     # Log events
 
+    @property
+    def is_urgent(self) -> bool:
+        """Whether workers of apps may be waiting for effects. They can work while further entries are applied."""
+        return bool(self.engine.state.apps)
+
     def apply(self, index: int, command: Command) -> Applied:
         self.attempts.applied(command)
         applied = self._loader.apply(index, command)

@@ -18,7 +18,8 @@ from graft.raft.driver.proposals import Proposal, Proposals
 from graft.raft.driver.state_machine import StateMachine
 
 MAX_SLICE_ENTRIES: Final = 256  # a typical entry takes tens of microseconds
-MAX_SLICE_SECONDS: Final = 0.004  # but one that expands a map or finishes many attempts takes milliseconds
+MAX_SLICE_SECONDS: Final = 0.02  # but one that expands a map or finishes many attempts takes milliseconds
+URGENT_SLICE_SECONDS: Final = 0.004
 
 
 class Applier:
@@ -56,7 +57,8 @@ class Applier:
         """Apply the next slice, dispatch its effects, and then notify the proposers."""
         results: list[Any] = []
         callbacks: list[Callable[[], None]] = []
-        deadline = self._clock.monotonic() + MAX_SLICE_SECONDS
+        seconds = URGENT_SLICE_SECONDS if self._machine.is_urgent else MAX_SLICE_SECONDS
+        deadline = self._clock.monotonic() + seconds
         for _ in range(min(len(self._waiting), MAX_SLICE_ENTRIES)):
             entry = self._waiting.popleft()
             self.delivered = entry.index

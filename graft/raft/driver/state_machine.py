@@ -10,6 +10,11 @@ from graft.engine import Change, LazyChange
 class StateMachine(Protocol):
     """A replicated state machine. All methods are called on one thread and must not block."""
 
+    @property
+    def is_urgent(self) -> bool:
+        """Whether other processes wait for effects, so that it pays to dispatch them after shorter slices."""
+        ...
+
     def encode(self, command: Any) -> bytes: ...
 
     def decode(self, data: bytes) -> Any: ...

@@ -16,7 +16,6 @@ import trio
 from msgspec.structs import replace
 
 from graft.engine.backlog import rows
-from graft.engine.census import Topic
 from graft.engine.driver.host import Host
 from graft.engine.driver.state.bounded_cache import LruCache
 from graft.engine.driver.state.old_histories import due_histories, expiry_commands
@@ -65,7 +64,8 @@ class PayloadExpiry:
     def _restarted_runs(self) -> Iterator[Run]:
         """Yield the unfinished runs with old histories. One that wakes in the meantime is left to the next pass."""
         host = self._host
-        resident = [number for group in host.engine.census(Topic.OLD_HISTORIES) for number in group.runs]
+        # Using the census would make every engine maintain it at each transition, although this pass is rare.
+        resident = [number for number, run in host.engine.state.runs.items() if run.old_histories]
         for number in chain(resident, map(rows.run_of, host.view.index(rows.OLD_HISTORIES))):
             if (run := host.engine.state.unfinished_run(number)) is not None:
                 yield run

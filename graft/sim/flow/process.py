@@ -328,6 +328,10 @@ class FlowProcess:
 
     # Replicated state machine
 
+    @property
+    def is_urgent(self) -> bool:
+        return self.orchestrator.is_urgent
+
     def encode(self, command: Command) -> bytes:
         return encode_command(command)
 

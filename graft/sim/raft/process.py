@@ -371,6 +371,10 @@ class SimulatedProcess:
 
     # `graft.raft.driver.StateMachine`, with bytes as commands
 
+    @property
+    def is_urgent(self) -> bool:
+        return False
+
     def encode(self, command: bytes) -> bytes:
         return command
 

@@ -173,6 +173,10 @@ class Process:
 
     # Replicated state machine
 
+    @property
+    def is_urgent(self) -> bool:
+        return self.half.is_urgent
+
     def encode(self, command: Command) -> bytes:
         return encode_command(command)
 

@@ -31,6 +31,16 @@ async def work(n, size):
         raise ValueError(n)
     return [n, "x" * size]
 """
+BARRIER = """
+import trio
+
+is_full = trio.Event()
+
+async def wait():
+    if is_full.statistics().tasks_waiting == {count} - 1:
+        is_full.set()
+    await is_full.wait()
+"""
 FLOW = """
 [nodes.each]
 for_each = "${{ range({count}) }}"
@@ -73,6 +83,18 @@ async def test_large_results_fill_an_entry_sooner(tmp_path: Path) -> None:
 
 async def test_steps_finishing_in_one_tick_share_an_entry(tmp_path: Path) -> None:
     assert [len(result.successes) for result in await run_map(tmp_path, 3, 1)] == [3]
+
+
+async def test_steps_of_many_runs_share_an_entry_if_no_app_waits(tmp_path: Path) -> None:
+    count = 2 * attempts.MAX_BATCH_RUNS
+    (tmp_path / "barrier_steps.py").write_text(BARRIER.format(count=count))
+    plan = compile_text('nodes.wait.python = "barrier_steps:wait"', filename="flow.toml", base=tmp_path).plan
+    with recorded() as log:
+        async with open_embedded(tmp_path / ".graft") as engine:
+            assert not engine.host.is_urgent
+            for run_id in [await engine.start_run(Start(plan, {}, base=tmp_path)) for _ in range(count)]:
+                await engine.wait_end(run_id)
+    assert max(len(log_entry.successes) for log_entry in shared(log)) > attempts.MAX_BATCH_RUNS
 
 
 async def test_batching_does_not_wait_for_slower_step(tmp_path: Path) -> None:

@@ -80,6 +80,7 @@ class KeyValues:
         self._changes: list[Change] = []
         self.applied: list[int] = []
         self.resets = 0
+        self.is_urgent = False
         self.values = dict(store.scan(TABLE))
 
     def encode(self, command: tuple[bytes, bytes]) -> bytes:

@@ -14,7 +14,7 @@ from graft.raft import effects as fx
 from graft.raft import events as ev
 from graft.raft import messages as ms
 from graft.raft.driver.actions import Action, BlockingCall, SendMessages
-from graft.raft.driver.applier import MAX_SLICE_SECONDS
+from graft.raft.driver.applier import MAX_SLICE_SECONDS, URGENT_SLICE_SECONDS
 from graft.raft.driver.bootstrap import Founding, open_member
 from graft.raft.driver.hard_state import to_stored
 from graft.raft.driver.replica import Replica
@@ -124,14 +124,16 @@ def test_writes_coalesce_while_a_batch_is_in_flight() -> None:
     assert max(reply.match for reply in b.took(ms.AppendReply)) == 4
 
 
-def test_a_slice_of_slow_entries_ends_early(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(("is_urgent", "seconds"), [(False, MAX_SLICE_SECONDS), (True, URGENT_SLICE_SECONDS)])
+def test_a_slice_of_slow_entries_ends_early(monkeypatch: pytest.MonkeyPatch, is_urgent: bool, seconds: float) -> None:
     """Regression: a member catching up on 256 entries that each opened a map was unresponsive for seconds."""
     b = Pump("b")
     b.poll_with(append(5))
     b.write()
     b.poll_with(ev.MessageReceived(ms.AppendEntries("a", "b", 1, 1, 5, 1, (), 5, 2)))
     started = b.clock.monotonic()
-    monkeypatch.setattr(b.clock, "monotonic", lambda: started + len(b.machine.applied) * MAX_SLICE_SECONDS * 0.6)
+    b.machine.is_urgent = is_urgent
+    monkeypatch.setattr(b.clock, "monotonic", lambda: started + len(b.machine.applied) * seconds * 0.6)
     for applied in (2, 4, 5):
         b.carry_out(b.replica.apply_some())
         assert b.replica.applied == applied
