@@ -21,7 +21,7 @@ from graft.apps.files import KEEP_SECONDS, WorkerFiles
 from graft.apps.problems import ProblemWatch
 from graft.apps.session import WorkerSession
 from graft.client.client import RETRY_SECONDS, Client
-from graft.client.link import is_transient
+from graft.client.failover import is_transient
 from graft.client.starts import retention_message
 from graft.errors import GraftError
 from graft.exception_groups import raise_unwrapped

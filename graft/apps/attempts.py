@@ -23,7 +23,7 @@ from graft.plan import ErrorRecord
 from graft.plan.apps import AppRelease
 from graft.plan.artifacts import stored_hashes
 from graft.platform.clocks import boottime
-from graft.transport.channel import PROXY_HINT
+from graft.transport.responses import PROXY_HINT
 from graft.worker.assignment import Assignment, CacheHit, Outcome, retries_by_name
 from graft.worker.continuations import Continuations
 from graft.worker.heartbeat import ProgressNote

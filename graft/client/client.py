@@ -85,6 +85,7 @@ from graft.client.addresses import parse_addresses
 from graft.client.asyncio_support import supports_asyncio
 from graft.client.bundles import send_bundle, send_files, upload_values
 from graft.client.calls import ClientCalls, call_since
+from graft.client.failover import CALL_SECONDS
 from graft.client.files import back_up, read_file
 from graft.client.link import Link
 from graft.client.logs import LogMerger, gather_log_slices, log_pump
@@ -108,7 +109,6 @@ if TYPE_CHECKING:
     from graft.security.tls import ClientSecurity
 
 RETRY_SECONDS: Final = 30.0
-CALL_SECONDS: Final = 10.0
 CHANGE_SECONDS: Final = 60.0  # timeout for membership changes
 MEMBER_TIMEOUT_SECONDS: Final = 2.0  # after this, a member's logs and heartbeats are omitted
 

@@ -13,118 +13,52 @@ from __future__ import annotations
 
 import copy
 import math
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import trio
-from attrs import define, frozen
+from attrs import define
 
+from graft.client.failover import (
+    HEAD_START_SECONDS,
+    NEAR_SECONDS,
+    PROBE_TIMEOUT_SECONDS,
+    QUARANTINE_SECONDS,
+    REROUTE_SECONDS,
+    UNROUTED,
+    AddressErrors,
+    Probe,
+    backoff_seconds,
+    check_not_fatal,
+    is_transient,
+    is_unrouted,
+    nearest,
+    needs_routing,
+    rate_limit_delay,
+    survey_seconds_left,
+)
 from graft.eager_waits import acquire
-from graft.errors import Denied, GraftError, NoQuorum, NotReady, Rejected, Unreachable
+from graft.errors import GraftError, Unreachable
 from graft.namespaces import DEFAULT_NAMESPACE
-from graft.platform.system import SystemEntropy
-from graft.statuses import TRANSIENT_REASONS
 from graft.transport.channel import Channel, open_channel
+from graft.transport.headers import SupersededClusters
 from graft.transport.health import ROUTING_SERVICE, SERVING, HealthCheckRequest
 from graft.transport.limits import Limits
-from graft.transport.lineage import SupersededClusters
-from graft.transport.rate_limits import RATE_LIMITED
 
 if TYPE_CHECKING:
     from graft.security.tls import ClientSecurity
 
-# The errors of addresses, from most to least informative.
-_RANKS: Final[tuple[type[GraftError], ...]] = (NoQuorum, NotReady, Rejected, Unreachable)
 
-HEAD_START_SECONDS: Final = 0.1
-PROBE_TIMEOUT_SECONDS: Final = 3.0
-NEAR_SECONDS: Final = 0.01  # smaller round trips, and smaller differences between them, are noise
-TIE_RATIO: Final = 1.25
-PROBE_ROUND_TRIPS: Final = 6  # connecting, and up to three samples
-
-FATAL: Final = frozenset(
-    {"expired", "foreign_authority", "foreign_cluster", "no_certificate", "no_identity", "not_trusted"}
-)
-"""TLS failures that a retry cannot fix: the server is the wrong cluster, or does not trust this client."""
-MIN_BACKOFF, MAX_BACKOFF = 0.02, 1.0  # seconds
 STEADY_SECONDS: Final = 20.0
 """A stream that lasts this long must have been connected, so its retry deadline starts over."""
-REROUTE_SECONDS: Final = 30.0  # how often a link in use looks for a nearer member
 REROUTE_SAMPLES: Final = 3
-QUARANTINE_SECONDS: Final = 60.0
-"""How long routing avoids a member after a failed request, since it may still pass health checks."""
 MAX_REQUESTS: Final = 128  # in progress, not counting streams
 
 T = TypeVar("T")
 
 
-class AddressErrors:
-    """The most informative error from each address, in the order in which they were tried."""
-
-    def __init__(self) -> None:
-        self._errors: dict[str, GraftError] = {}
-
-    @property
-    def is_quorum_lost(self) -> bool:
-        return any(isinstance(error, NoQuorum) for error in self._errors.values())
-
-    def add(self, address: str, error: GraftError) -> None:
-        """Record an error, unless the address has already produced a more informative one."""
-        before = self._errors.get(address)
-        if before is None or _rank(error) <= _rank(before):
-            self._errors[address] = error
-
-    def summary(self) -> GraftError:
-        """Return the most informative error, with the others in its hint."""
-        address = min(self._errors, key=lambda source: _rank(self._errors[source]))
-        primary = self._errors[address]
-        if len(self._errors) == 1:
-            return primary
-        others = [
-            _with_address(source, error.message) for source, error in self._errors.items() if error is not primary
-        ]
-        if _rank(primary) < _RANKS.index(Unreachable):
-            primary.hint = "\n".join([*filter(None, [primary.hint]), *others])
-            return primary
-        lines = [_with_address(source, error.message) for source, error in self._errors.items()]
-        hints = [error.hint for error in self._errors.values() if error.hint]
-        return Unreachable(
-            f"cannot reach a member at any of the {len(lines)} addresses",
-            address=address,
-            sent=any(map(_was_sent, self._errors.values())),
-            hint="\n".join([*lines, *dict.fromkeys(hints)]),
-        )
-
-
-def _with_address(address: str, text: str) -> str:
-    """Prefix `text` with the address, unless it already starts with it."""
-    return text if text.startswith(f"{address}:") else f"{address}: {text}"
-
-
-def _was_sent(error: GraftError) -> bool:
-    """Return whether the request may have reached a member."""
-    return not isinstance(error, Unreachable) or error.sent
-
-
-def _rank(error: GraftError) -> int:
-    base_rank = next((rank for rank, kind in enumerate(_RANKS) if isinstance(error, kind)), len(_RANKS))
-    return base_rank + (not _was_sent(error))
-
-
 # Selecting a member
-
-
-@frozen
-class Probe:
-    """A member's response to a health check."""
-
-    is_healthy: bool
-    round_trip_seconds: float
-
-
-UNROUTED: Final = Probe(False, math.inf)
-"""The response of a member that has no region, predates regions or denies access."""
 
 
 async def probe(channel: Channel, samples: int) -> Probe | None:
@@ -156,11 +90,10 @@ async def survey(addresses: Sequence[str], measure: Callable[[str], Awaitable[Pr
         if result is None:
             return
         probes[address] = result
-        if is_unrouted(probes) or (result.is_healthy and result.round_trip_seconds <= NEAR_SECONDS):
-            scope.cancel()
-        elif result.is_healthy:  # a nearer member needs less time than this
-            seconds = HEAD_START_SECONDS + PROBE_ROUND_TRIPS * result.round_trip_seconds
+        if seconds := survey_seconds_left(probes, result):
             scope.deadline = min(scope.deadline, trio.current_time() + seconds)
+        else:
+            scope.cancel()
 
     with trio.move_on_after(PROBE_TIMEOUT_SECONDS) as scope:
         async with trio.open_nursery() as nursery:
@@ -173,38 +106,7 @@ async def survey(addresses: Sequence[str], measure: Callable[[str], Awaitable[Pr
     return {address: probes[address] for address in addresses if address in probes}
 
 
-def is_unrouted(probes: Mapping[str, Probe]) -> bool:
-    """Return whether no member with a region responded."""
-    return all(result == UNROUTED for result in probes.values())
-
-
-def nearest(probes: Mapping[str, Probe]) -> str:
-    """Return the nearest healthy address, or else the nearest one. Near-ties go to the first, to prevent flapping."""
-    eligible = {address: result for address, result in probes.items() if result.is_healthy} or probes
-    limit = min(result.round_trip_seconds for result in eligible.values()) * TIE_RATIO + NEAR_SECONDS
-    return next(address for address, result in eligible.items() if result.round_trip_seconds <= limit)
-
-
 # The link
-
-
-def is_transient(error: GraftError) -> bool:
-    if isinstance(error, Denied):  # the certificate may have been renewed since this connection was opened
-        return error.reason == "unauthenticated"
-    return isinstance(error, Unreachable) or (isinstance(error, Rejected) and error.reason in TRANSIENT_REASONS)
-
-
-def needs_routing(addresses: Sequence[str]) -> bool:
-    return len(addresses) > 1
-
-
-def _rate_limit_delay(error: GraftError, deadline: float) -> float | None:
-    """Return how long to wait before retrying on the same member, or None if waiting until `deadline` cannot help."""
-    if not (isinstance(error, Rejected) and error.reason == RATE_LIMITED):
-        return None
-    seconds, remaining = error.retry_after or 1, deadline - trio.current_time()
-    jitter = SystemEntropy().u64() / 2**64
-    return min(remaining, seconds * (1 + jitter)) if seconds <= remaining else None
 
 
 @define(eq=False)
@@ -282,9 +184,8 @@ class Link:
                     channel = await self.channel()
                     return await attempt(channel, attempts)
             except GraftError as error:
-                if isinstance(error, Denied) and error.reason in FATAL:
-                    raise Unreachable(error.message, address=self.address, sent=False, hint=error.hint) from None
-                if (delay := _rate_limit_delay(error, deadline)) is not None:
+                check_not_fatal(error, self.address)
+                if (delay := rate_limit_delay(error, deadline - trio.current_time())) is not None:
                     await trio.sleep(delay)  # noqa: ASYNC120 - cancellation takes precedence
                     continue
                 if not is_transient(error):
@@ -301,7 +202,7 @@ class Link:
                 self._outage = trio.current_time(), errors.summary()
                 raise self._outage[1]
             if attempts >= len(self.addresses):
-                await trio.sleep(min(MAX_BACKOFF, MIN_BACKOFF * 2 ** min(attempts - len(self.addresses), 10)))
+                await trio.sleep(backoff_seconds(attempts - len(self.addresses)))
 
     async def channel(self) -> Channel:
         """Return the open channel, selecting a member first if necessary."""

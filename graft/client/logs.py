@@ -19,7 +19,8 @@ from graft.api.inspection import LogQuery, LogSlice
 from graft.api.logs import LogLine
 from graft.api.protocol import OnMemberLost
 from graft.api.wire import pack, unpack
-from graft.client.link import Link, is_transient
+from graft.client.failover import is_transient
+from graft.client.link import Link
 from graft.client.streams import Pump, background_stream, poll_while_crowded, resumable_stream
 from graft.eager_waits import put
 from graft.errors import GraftError, NoQuorum

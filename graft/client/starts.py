@@ -33,7 +33,7 @@ from graft.api.starts import (
 )
 from graft.client.bundles import upload_start
 from graft.client.calls import ClientCalls
-from graft.client.link import is_transient
+from graft.client.failover import is_transient
 from graft.client.streams import first_error
 from graft.eager_waits import acquire, put, take
 from graft.errors import ErrorCode, GraftError, Rejected, RunConflict, Unreachable, UsageError, too_old
@@ -185,7 +185,7 @@ class StartStream:
         self._replied_at = trio.current_time()
         pending = self._pending.get(reply.run_id)
         if pending is not None:  # otherwise the caller was cancelled or timed out
-            pending.end(start_error(reply), reply)
+            pending.end(start_error(reply.error), reply)
 
 
 @frozen
@@ -432,7 +432,7 @@ class StartQueue:
             raise self._failure
 
     async def _handle_reply(self, reply: pb.StartReply, send: trio.MemorySendChannel[Started]) -> None:
-        error = start_error(reply)
+        error = start_error(reply.error)
         if error is not None and (
             is_transient(error) or (isinstance(error, Rejected) and error.reason == "unknown_plan")
         ):

@@ -17,7 +17,8 @@ from attrs import define
 from graft.api.run_query import FIELDS, RunPage, RunQuery
 from graft.api.runs import EventView, RunSummary
 from graft.api.wire import decode_value, unpack
-from graft.client.link import Link, is_transient
+from graft.client.failover import is_transient
+from graft.client.link import Link
 from graft.eager_waits import items, put
 from graft.errors import ExpressionError, GraftError, Rejected, UsageError
 from graft.exception_groups import raise_unwrapped

@@ -16,7 +16,7 @@ from typing import Final, NoReturn, TypeVar
 import trio
 
 from graft.api.protocol import Service
-from graft.client.link import is_transient
+from graft.client.failover import is_transient
 from graft.client.streams import open_background_nursery
 from graft.errors import GraftError, Unreachable
 from graft.sdk.messages import NoResponse, first_error

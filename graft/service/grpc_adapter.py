@@ -44,7 +44,7 @@ from graft.security.grants import roles_in
 from graft.service.local import LocalService
 from graft.storage.blobs import BLOB_CHUNK_BYTES
 from graft.transport.calls import Caller
-from graft.transport.compatibility import check_get_request
+from graft.transport.message_checks import check_get_request
 from graft.transport.methods import METHODS
 from graft.transport.proto import graft_pb2 as pb
 from graft.transport.statuses import encode_error

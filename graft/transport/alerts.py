@@ -9,13 +9,9 @@ from __future__ import annotations
 import ssl
 from typing import Final
 
-from h2.config import H2Configuration
-from h2.connection import H2Connection
-from h2.errors import ErrorCodes
-
 from graft.errors import Denied
 
-CERTIFICATE_REJECTED: Final = ErrorCodes.INADEQUATE_SECURITY
+CERTIFICATE_REJECTED: Final = 0xC  # INADEQUATE_SECURITY
 """The GOAWAY code for a rejected certificate. The debug data is `REASON TEXT`."""
 MAX_REASON_CHARS: Final = 500
 
@@ -45,17 +41,7 @@ def alert_to_error(alert: str, file: object) -> Denied | None:
     return None if entry is None else Denied(entry[1].format(file=file), reason=entry[0])
 
 
-def encode_rejection(error: Denied) -> bytes:
-    """Encode the server's entire response to a client that it rejects after the TLS handshake."""
-    h2 = H2Connection(config=H2Configuration(client_side=False))
-    h2.initiate_connection()
-    h2.close_connection(
-        CERTIFICATE_REJECTED, additional_data=f"{error.reason} {error.message}"[:MAX_REASON_CHARS].encode()
-    )
-    return h2.data_to_send()
-
-
 def decode_rejection(data: bytes | None, file: object) -> Denied:
-    """Decode the GOAWAY debug data written by `encode_rejection`."""
+    """Decode the GOAWAY debug data written by `graft.transport.http2.encode_rejection`."""
     reason, _, text = (data or b"").decode(errors="replace")[:MAX_REASON_CHARS].partition(" ")
     return Denied(f"the members rejected your certificate {file}: {text or 'see their logs'}", reason=reason)

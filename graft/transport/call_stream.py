@@ -17,7 +17,7 @@ from grpclib.const import Status
 from grpclib.encoding.proto import ProtoCodec
 from grpclib.exceptions import GRPCError
 
-from graft.transport import framing
+from graft.transport import call_messages
 from graft.transport.http2 import GraftProtocol, Signal
 from graft.transport.methods import Method
 
@@ -88,9 +88,9 @@ class CallStream(ABC):
         await trio.lowlevel.checkpoint_if_cancelled()
         while True:
             if self._incoming:
-                payload = framing.take_payload(self._incoming, self._protocol.limits, self._stream.encoding)
+                payload = call_messages.take_payload(self._incoming, self._protocol.limits, self._stream.encoding)
                 if payload is not None:
-                    return framing.decode(payload, codec, message_type)
+                    return call_messages.decode(payload, codec, message_type)
             if self._unread:
                 self._incoming += self._unread.popleft()
                 size = self._unacknowledged.popleft() if self._unacknowledged else 0

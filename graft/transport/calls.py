@@ -23,16 +23,16 @@ from graft.observability.audit import Audit, AuditRecord, RepeatFilter
 from graft.observability.correlation import REQUEST_ID_HEADER, start_request
 from graft.security.roles import ROLES
 from graft.transport.call_stream import Send, unwrap
+from graft.transport.headers import SUPERSEDED_HEADER, Headers
 from graft.transport.health import CHECK, WATCH, Health
-from graft.transport.http2 import Headers
 from graft.transport.limits import Limits
-from graft.transport.lineage import HEADER as SUPERSEDED_HEADER
 from graft.transport.lineage import Lineage
 from graft.transport.methods import METHODS, Method, allowed_roles, describe_requirement, may_call
 from graft.transport.rate_limits import RATE_LIMITED, RateLimiter
 from graft.transport.reflection import REFLECTION_METHODS, reflect
 from graft.transport.server_call import ServerCall
-from graft.transport.statuses import TRAILER, encode_error, error_to_status, status_message
+from graft.transport.server_statuses import error_to_status, status_message
+from graft.transport.statuses import TRAILER, encode_error
 
 log = logging.getLogger(__name__)
 

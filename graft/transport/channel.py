@@ -3,74 +3,52 @@
 from __future__ import annotations
 
 import logging
-import os
-import socket
-import ssl
 from collections.abc import AsyncIterable, AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing, suppress
 from functools import partial
 from typing import Any, Final
-from weakref import WeakSet
 
 import grpclib.client
 import trio
-from grpclib.const import Status
 from grpclib.exceptions import GRPCError
-from grpclib.metadata import decode_grpc_message, decode_metadata, encode_timeout
+from grpclib.metadata import encode_timeout
 from h2.errors import ErrorCodes
 from h2.exceptions import H2Error, TooManyStreamsError
 
-from graft.errors import Denied, GraftError, Rejected, Unreachable, UsageError
+from graft.errors import GraftError, Rejected, Unreachable, UsageError
 from graft.interfaces import Entropy
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.platform.system import SystemEntropy
 from graft.security.tls import ClientSecurity
-from graft.transport import framing
-from graft.transport.alerts import alert_name, alert_to_error, decode_rejection
+from graft.transport import call_messages
 from graft.transport.breaker import CircuitBreaker
 from graft.transport.call_stream import CallStream, Send, unwrap
-from graft.transport.compatibility import ReplyCodec, missing_method
+from graft.transport.connections import (
+    CLIENT_SOCKETS,
+    check_member,
+    connect_error,
+    connect_timed_out,
+    handshake_error,
+    parse_address,
+)
+from graft.transport.headers import SupersededClusters, authority_of, request_headers
 from graft.transport.health import CHECK
-from graft.transport.http2 import ACCEPT_ENCODING, GraftProtocol, Signal, StreamRefused, request_headers
+from graft.transport.http2 import ACCEPT_ENCODING, GraftProtocol, Signal, StreamRefused
 from graft.transport.limits import Limits
-from graft.transport.lineage import SupersededClusters
+from graft.transport.message_checks import ReplyCodec
 from graft.transport.methods import METHODS, Method
 from graft.transport.namespacing import add_namespace
 from graft.transport.peer_stream import PeerStream, StreamClosed
-from graft.transport.sockets import SocketTransport, Tls, check_member, dial, parse_address, wait_any
-from graft.transport.statuses import status_to_error
+from graft.transport.responses import PROXY_HINT, STATUS_NAMES, headers_error, status_to_error, trailers_error
+from graft.transport.sockets import SocketTransport, Tls, dial, wait_any
 
 CODEC: Final = ReplyCodec()
-STATUSES: Final = {str(status.value): status for status in Status}
-HTTP_STATUSES: Final = {
-    "400": Status.INTERNAL,
-    "401": Status.UNAUTHENTICATED,
-    "403": Status.PERMISSION_DENIED,
-    "404": Status.UNIMPLEMENTED,
-    **dict.fromkeys(("429", "502", "503", "504"), Status.UNAVAILABLE),
-}
-"""gRPC's interpretation of HTTP errors, which come from proxies."""
-PROXY_HINT: Final = (
-    "a proxy in front of the member must not limit the size or duration of a request: pass TCP through, or set "
-    "`client_max_body_size 0` in nginx and `readTimeout: 0` in Traefik"
-)
 
 log = logging.getLogger(__name__)
 
 UNARY_RESERVE_DIVISOR = 8
 """One in this many of the server's concurrent streams is reserved for unary calls."""
 MAX_POLLERS = 8  # callers that poll at a time because they got no stream; see `Channel.can_hold_stream`
-
-_SOCKETS: Final = WeakSet[socket.socket]()
-
-
-def _close_after_fork() -> None:
-    """Close a child's copies of the connections, which would hide the death of its parent from the servers."""
-    for sock in list(_SOCKETS):
-        sock.close()
-
-
-os.register_at_fork(after_in_child=_close_after_fork)
 
 
 # Calls
@@ -132,7 +110,7 @@ class ClientCall(CallStream):
         headers = request_headers(
             self.method.full_name,
             "https" if connection.transport.get_extra_info("ssl_object") else "http",
-            "localhost" if self._address.startswith("unix:") else self._address,
+            authority_of(self._address),
             self.method.package,
         )
         headers = [*add_namespace(headers, self._namespace), ("grpc-encoding", "gzip"), ACCEPT_ENCODING]
@@ -162,7 +140,7 @@ class ClientCall(CallStream):
 
     def _encode(self, message: Any) -> bytes:
         payload = CODEC.encode(message, self.method.request)
-        return framing.encode(payload, self._protocol.limits, may_compress=not self.method.is_incompressible)
+        return call_messages.encode(payload, self._protocol.limits, may_compress=not self.method.is_incompressible)
 
     def _send_last(self, data: bytes) -> None:
         if data:
@@ -174,14 +152,7 @@ class ClientCall(CallStream):
     # grpclib callbacks
 
     def eof(self) -> None:
-        trailers = dict(self._stream.trailers or self._stream.headers or ())
-        status = STATUSES.get(trailers.get("grpc-status", ""))
-        if status is None:
-            self._finish(self._status_error(Status.UNKNOWN, "the response has no valid grpc-status"))
-        elif status is Status.OK:
-            self._finish(None)
-        else:
-            self._finish(self._status_error(status, decode_grpc_message(trailers.get("grpc-message", ""))))
+        self._finish(trailers_error(dict(self._stream.trailers or self._stream.headers or ()), self._address))
 
     def cancel(self, error: Exception) -> None:
         """Handle a stream reset or a lost connection."""
@@ -195,14 +166,8 @@ class ClientCall(CallStream):
         self._superseded.record(self._stream.headers)
         headers = dict(self._stream.headers)
         self._note_headers(headers)
-        status, content_type = headers.get(":status", ""), headers.get("content-type")
-        if status == "413":
-            text = f"{self._address}: a proxy refused the request as too large (HTTP status 413)"
-            self._finish(Rejected(text, reason="too_large", hint=PROXY_HINT))
-        elif status != "200":
-            self._finish(self._status_error(HTTP_STATUSES.get(status, Status.UNKNOWN), f"HTTP status {status}"))
-        elif "grpc-status" not in headers and content_type not in ("application/grpc", "application/grpc+proto"):
-            self._finish(self._status_error(Status.UNKNOWN, f"the response has the content type {content_type}"))
+        if (error := headers_error(headers, self._address)) is not None:
+            self._finish(error)
 
     # Receiving
 
@@ -243,14 +208,8 @@ class ClientCall(CallStream):
 
     def _translate(self, error: BaseException) -> BaseException:
         if isinstance(error, GRPCError):
-            return status_to_error(error.status, error.message or "", None, self._address)
+            return status_to_error(STATUS_NAMES[error.status.value], error.message or "", {}, self._address)
         return self._unreachable(error) if isinstance(error, OSError | H2Error) else error
-
-    def _status_error(self, status: Status, message: str) -> GraftError:
-        if status is Status.UNIMPLEMENTED:
-            return missing_method(self._address)
-        trailers = decode_metadata(self._stream.trailers or self._stream.headers or [])
-        return status_to_error(status, message, trailers, self._address)
 
     def _unreachable(self, reason: object) -> Unreachable:
         is_refused = isinstance(reason, StreamRefused)
@@ -437,10 +396,8 @@ class Channel:
 
     def _stream_error(self, stream: PeerStream | None, error: Exception) -> GraftError:
         headers = {} if stream is None else stream.metadata()
-        if headers.get("grpc-status", "0") == "0":
-            return Unreachable(f"{self.address}: {error}", address=self.address)
-        status, trailers = Status(int(headers["grpc-status"])), decode_metadata(list(headers.items()))
-        return status_to_error(status, headers.get("grpc-message", ""), trailers, self.address)
+        failure = trailers_error(headers, self.address) if "grpc-status" in headers else None
+        return failure or Unreachable(f"{self.address}: {error}", address=self.address)
 
     def _stream_limit(self) -> int:
         assert self._protocol is not None
@@ -499,8 +456,10 @@ class Channel:
                         await self._dial()
                 except Exception as error:
                     self._breaker.record_failure(trio.current_time(), self._entropy.u64())
-                    if isinstance(error, (OSError, trio.TooSlowError)):
-                        raise self._connect_error(error) from None
+                    if isinstance(error, trio.TooSlowError):
+                        raise connect_timed_out(self.address, self._limits) from None
+                    if isinstance(error, OSError):
+                        raise connect_error(error, self.address, self._certificate_path()) from None
                     raise
                 self._breaker.record_success()
 
@@ -513,7 +472,7 @@ class Channel:
     async def _dial(self) -> None:
         address = parse_address(self.address)
         sock = await dial(address)
-        _SOCKETS.add(sock)
+        CLIENT_SOCKETS.add(sock)
         tls: Tls | None = None
         peer = ""
         try:
@@ -545,34 +504,10 @@ class Channel:
             transport.abort()
             raise
         if not protocol.ready.is_set():
-            raise self._handshake_error(protocol, problems)
+            raise handshake_error(protocol.certificate_rejection, protocol.alert, problems, self._certificate_path())
         self._protocol, self.peer = protocol, peer
         self._protocols = [earlier for earlier in self._protocols if not earlier.lost.is_set()]
         self._protocols.append(protocol)
 
-    def _handshake_error(self, protocol: GraftProtocol, problems: list[str]) -> Exception:
-        """Return the error for a connection that the server closed before it was ready."""
-        file = self._certificate_path()
-        if protocol.certificate_rejection is not None:
-            return decode_rejection(protocol.certificate_rejection, file)
-        reason = problems[0] if problems else "the server closed the connection immediately"
-        if not file:
-            reason += "; it may require TLS and a client certificate"
-        return alert_to_error(protocol.alert, file) or ConnectionResetError(reason)
-
     def _certificate_path(self) -> str:
         return "" if self._security is None else str(self._security.files.certificate)
-
-    def _connect_error(self, error: BaseException) -> GraftError:
-        if isinstance(error, ssl.SSLCertVerificationError):
-            text = f"{self.address}: its certificate is not trusted: {error.verify_message}"
-            return Denied(text, reason="foreign_authority")
-        refusal = alert_to_error(alert_name(error), self._certificate_path())
-        if refusal is not None:
-            return refusal
-        if isinstance(error, trio.TooSlowError):
-            reason = f"connection timed out after {self._limits.connect_timeout_seconds:g} s"
-        else:
-            assert isinstance(error, OSError)
-            reason = error.strerror or str(error)
-        return Unreachable(f"{self.address}: {reason}", address=self.address, sent=False)

@@ -18,8 +18,9 @@ from typing import Any, Final, Protocol
 import trio
 from trio.abc import Listener, Stream
 
+from graft.transport.connections import READ_BYTES
 from graft.transport.limits import Limits
-from graft.transport.sockets import CUSTOM_DIAL, LINGER_SECONDS, READ_BYTES
+from graft.transport.sockets import CUSTOM_DIAL, LINGER_SECONDS
 
 log = logging.getLogger(__name__)
 

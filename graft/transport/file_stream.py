@@ -24,8 +24,9 @@ import trio
 
 from graft.errors import Unreachable
 from graft.security.tls import ClientSecurity
+from graft.transport.connections import READ_BYTES, Address, check_member, parse_address
 from graft.transport.limits import Limits
-from graft.transport.sockets import READ_BYTES, Address, Tls, check_member, dial, parse_address, receive, send_all
+from graft.transport.sockets import Tls, dial, receive, send_all
 
 DIGEST_LENGTH: Final = 64
 

@@ -4,11 +4,6 @@ from __future__ import annotations
 
 import struct
 import zlib
-from typing import Any
-
-from google.protobuf.message import DecodeError
-from grpclib.const import Status
-from grpclib.exceptions import GRPCError
 
 from graft.transport.limits import MIB, Limits
 
@@ -56,45 +51,7 @@ def frame(data: bytes, *, compress: bool = False) -> bytes:
     return HEADER.pack(False, len(data)) + data
 
 
-def check_size(size: int, limits: Limits) -> None:
-    if size > limits.max_message_bytes:
-        bound = limits.max_message_bytes
-        raise GRPCError(Status.RESOURCE_EXHAUSTED, f"a message of {size} bytes is larger than {bound}")
-
-
-def encode(data: bytes, limits: Limits, *, may_compress: bool) -> bytes:
-    """Frame a serialized message. Raises GRPCError if it is too large."""
-    check_size(len(data), limits)
-    return frame(data, compress=may_compress and limits.compresses(len(data)))
-
-
-def take_payload(buffer: bytearray, limits: Limits, encoding: str) -> bytes | None:
-    """Remove the first message from `buffer` and decompress it, or return None if it is incomplete.
-
-    Raises GRPCError. A message that is too large is rejected as soon as its length is known.
-    """
-    if len(buffer) < HEADER.size:
-        return None
-    compressed, length = HEADER.unpack_from(buffer)
-    check_size(length, limits)
-    end = HEADER.size + length
-    if len(buffer) < end:
-        return None
-    payload = bytes(memoryview(buffer)[HEADER.size : end])
-    del buffer[:end]
-    try:
-        return inflate(payload, limits, encoding) if compressed else payload
-    except NotImplementedError as error:
-        raise GRPCError(Status.UNIMPLEMENTED, str(error)) from None
-    except OverflowError as error:
-        raise GRPCError(Status.RESOURCE_EXHAUSTED, str(error)) from None
-    except ValueError as error:
-        raise GRPCError(Status.INVALID_ARGUMENT, str(error)) from None
-
-
-def decode(payload: bytes, codec: Any, message_type: Any) -> Any:
-    """Parse a message. Raises GRPCError."""
-    try:
-        return codec.decode(payload, message_type)
-    except (ValueError, DecodeError) as error:
-        raise GRPCError(Status.INVALID_ARGUMENT, f"not a valid {message_type.DESCRIPTOR.name}: {error}") from None
+def describe_excess(size: int, limits: Limits) -> str:
+    """Return the reason for which a message is too large, or an empty string."""
+    bound = limits.max_message_bytes
+    return f"a message of {size} bytes is larger than {bound}" if size > bound else ""

@@ -33,7 +33,8 @@ from h2.exceptions import H2Error, StreamClosedError
 from h2.settings import SettingCodes, Settings
 from h2.stream import StreamState
 
-from graft.transport.alerts import CERTIFICATE_REJECTED, alert_name
+from graft.errors import Denied
+from graft.transport.alerts import CERTIFICATE_REJECTED, MAX_REASON_CHARS, alert_name
 from graft.transport.grpclib_adapter import (
     GoingAway,
     StreamRejected,
@@ -44,8 +45,8 @@ from graft.transport.grpclib_adapter import (
     partial_frame,
 )
 from graft.transport.header_cache import CachingDecoder, CachingEncoder
+from graft.transport.headers import Headers
 from graft.transport.limits import Limits
-from graft.transport.methods import PACKAGE
 from graft.transport.sockets import SocketTransport
 
 log = logging.getLogger(__name__)
@@ -62,7 +63,6 @@ SENDING = (StreamState.OPEN, StreamState.HALF_CLOSED_REMOTE)
 
 _ping_ids = count(1)  # 0 is for keepalive
 
-Headers = list[tuple[str, str]]
 ViolationCallback = Callable[[str, str], None]  # reason, text
 
 
@@ -76,18 +76,6 @@ def _h2_config(client_side: bool) -> H2Configuration:
         normalize_inbound_headers=False,
         normalize_outbound_headers=False,
     )
-
-
-def request_headers(method: str, scheme: str = "https", authority: str = "graft", package: str = PACKAGE) -> Headers:
-    """Return the headers that start a call of `Service/Method`."""
-    return [
-        (":method", "POST"),
-        (":scheme", scheme),
-        (":path", f"/{package}.{method}"),
-        (":authority", authority),
-        ("te", "trailers"),
-        ("content-type", "application/grpc"),
-    ]
 
 
 def response_headers(http_status: int = 200) -> Headers:
@@ -418,3 +406,13 @@ class GraftProtocol(H2Protocol):
             self.processor.close("Connection lost")
             self.connection.stream_released.unpark_all()
         self.lost.set()
+
+
+def encode_rejection(error: Denied) -> bytes:
+    """Encode the server's entire response to a client that it rejects after the TLS handshake."""
+    h2 = H2Connection(config=H2Configuration(client_side=False))
+    h2.initiate_connection()
+    h2.close_connection(
+        CERTIFICATE_REJECTED, additional_data=f"{error.reason} {error.message}"[:MAX_REASON_CHARS].encode()
+    )
+    return h2.data_to_send()

@@ -6,15 +6,11 @@ reject those requests. They do not fence themselves, since any reader could then
 
 from __future__ import annotations
 
-from typing import Final
-
 from attrs import frozen
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
-from graft.transport.http2 import Headers
-
-HEADER: Final = "graft-superseded"  # comma-separated cluster ids
+from graft.transport.headers import SUPERSEDED_HEADER, Headers
 
 
 @frozen
@@ -30,21 +26,4 @@ class Lineage:
             raise GRPCError(Status.UNAVAILABLE, f"a forced failover has replaced its cluster {self.cluster}")
 
     def response_headers(self) -> Headers:
-        return [(HEADER, ",".join(self.superseded))] if self.superseded else []
-
-
-class SupersededClusters:
-    """The superseded clusters that a client knows of. All its channels share one instance."""
-
-    def __init__(self) -> None:
-        self._clusters: set[str] = set()
-        self.request_headers: list[tuple[str, str]] = []
-
-    def count(self) -> int:
-        return len(self._clusters)
-
-    def record(self, response_headers: Headers) -> None:
-        for name, value in response_headers:
-            if name == HEADER:
-                self._clusters.update(value.split(","))
-                self.request_headers = [(HEADER, ",".join(sorted(self._clusters)))]
+        return [(SUPERSEDED_HEADER, ",".join(self.superseded))] if self.superseded else []

@@ -14,9 +14,8 @@ from google.protobuf.message_factory import GetMessageClass
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.security.grants import grant_in, granted_namespaces, role_of, roles_in
 from graft.security.roles import CALLERS, ROLES, USER_ROLES
+from graft.transport.headers import PACKAGE
 from graft.transport.proto import graft_pb2
-
-PACKAGE: Final = "graft.v1"
 
 
 @frozen

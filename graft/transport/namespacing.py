@@ -9,8 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from graft.namespaces import DEFAULT_NAMESPACE
-from graft.transport.http2 import Headers
-from graft.transport.methods import PACKAGE
+from graft.transport.headers import PACKAGE, Headers
 
 HEADER: Final = "graft-namespace"
 SUFFIX: Final = "InNamespace"

@@ -19,14 +19,9 @@ from h2.errors import ErrorCodes
 from h2.exceptions import H2Error
 
 from graft.namespaces import DEFAULT_NAMESPACE
-from graft.transport.framing import take_payload
-from graft.transport.http2 import (
-    GraftProtocol,
-    GraftStream,
-    Signal,
-    request_headers,
-    response_headers,
-)
+from graft.transport.call_messages import take_payload
+from graft.transport.headers import request_headers
+from graft.transport.http2 import GraftProtocol, GraftStream, Signal, response_headers
 from graft.transport.namespacing import add_namespace
 
 Receiver = Callable[[bytes], None]

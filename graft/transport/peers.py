@@ -40,13 +40,14 @@ from graft.security.tls import ClientSecurity
 from graft.transport.breaker import CircuitBreaker
 from graft.transport.calls import Caller
 from graft.transport.compatibility import INCOMPATIBLE, member_conflict
+from graft.transport.connections import check_member, parse_address
 from graft.transport.framing import frame
 from graft.transport.http2 import GraftProtocol
 from graft.transport.limits import Limits
 from graft.transport.peer_stream import PeerStream, StreamClosed
 from graft.transport.proto import graft_pb2
 from graft.transport.rpc_endpoint import RpcMessage
-from graft.transport.sockets import SocketTransport, Tls, check_member, dial, parse_address, wait_any
+from graft.transport.sockets import SocketTransport, Tls, dial, wait_any
 
 _ENCODER = msgspec.msgpack.Encoder()
 _DECODER: msgspec.msgpack.Decoder[Message | RpcMessage] = msgspec.msgpack.Decoder(Message | RpcMessage)

@@ -34,7 +34,6 @@ from graft.platform.sockets import MAX_SOCKET_PATH
 from graft.security.identity import identify
 from graft.security.tls import FILES, ServerSecurity
 from graft.transport import namespacing
-from graft.transport.alerts import encode_rejection
 from graft.transport.calls import (
     CallDispatcher,
     Caller,
@@ -43,23 +42,16 @@ from graft.transport.calls import (
     build_routes,
     check_services,
 )
+from graft.transport.connections import Address, parse_address, set_no_delay
 from graft.transport.file_stream import FileReader, send_file
+from graft.transport.headers import PACKAGE, Headers
 from graft.transport.health import Health
-from graft.transport.http2 import GraftProtocol, Headers
+from graft.transport.http2 import GraftProtocol, encode_rejection
 from graft.transport.limits import Limits
-from graft.transport.methods import LARGE_FILE, PACKAGE
+from graft.transport.methods import LARGE_FILE
 from graft.transport.peers import LANES, PeerHub
 from graft.transport.server_call import ServerCall, check_headers, parse_timeout, reject_stream
-from graft.transport.sockets import (
-    Address,
-    SocketTransport,
-    Tls,
-    linger,
-    parse_address,
-    peer_process,
-    resolve,
-    set_no_delay,
-)
+from graft.transport.sockets import SocketTransport, Tls, linger, peer_process, resolve
 
 log = logging.getLogger(__name__)
 

@@ -15,9 +15,10 @@ from grpclib.metadata import decode_timeout, encode_grpc_message
 from h2.errors import ErrorCodes
 from h2.exceptions import H2Error
 
-from graft.transport import framing
+from graft.transport import call_messages
 from graft.transport.call_stream import CallStream
-from graft.transport.http2 import GraftProtocol, Headers, response_headers
+from graft.transport.headers import Headers
+from graft.transport.http2 import GraftProtocol, response_headers
 from graft.transport.methods import Method
 
 CODEC: Final = ProtoCodec()
@@ -144,7 +145,7 @@ class ServerCall(CallStream):
 
     def _encode(self, message: Any) -> bytes:
         payload = CODEC.encode(message, self.method.reply)
-        return framing.encode(payload, self._protocol.limits, may_compress=self._may_compress)
+        return call_messages.encode(payload, self._protocol.limits, may_compress=self._may_compress)
 
     async def _write(self, data: bytes, send_last: Callable[[bytes], None] | None = None) -> None:
         if not self._has_sent_headers:

@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import errno
 import math
-import os
 import socket
 import ssl
 from collections.abc import Awaitable, Callable, Sequence
@@ -19,22 +18,26 @@ from contextvars import ContextVar
 from typing import Any, Protocol
 
 import trio
-from attrs import frozen
 
-from graft.errors import Denied
 from graft.platform.sockets import peer_credentials
 from graft.platform.system import user_name
-from graft.security.identity import Identity, identify
+from graft.transport.connections import (
+    BACKLOG_RETRY_SECONDS,
+    CLOSED_IN_HANDSHAKE,
+    FALLBACK_SECONDS,
+    READ_BYTES,
+    Address,
+    TlsSession,
+    cannot_connect,
+    look_up,
+    set_no_delay,
+)
 from graft.transport.limits import Limits
 
-READ_BYTES = 256 * 1024
-RECORD_BYTES = 16 * 1024  # the TLS record size; a larger read buffer only costs time
 HIGH_WATER, LOW_WATER = 1024 * 1024, 256 * 1024  # unsent bytes at which writers pause and resume
 ALERT_SECONDS = 1.0  # timeout for sending a TLS alert
 MAX_DRAIN_READS = 8  # maximum reads when draining a rejected client
 LINGER_SECONDS = 2.0  # timeout for flushing on close
-FALLBACK_SECONDS = 1.0  # before falling back to a host's next address
-BACKLOG_RETRY_SECONDS = 0.01  # retry interval when a Unix socket's backlog is full
 
 CUSTOM_DIAL: ContextVar[Callable[[str], Awaitable[socket.socket]] | None] = ContextVar("custom_dial", default=None)
 """The replacement for TCP within `graft.transport.custom.use_transport`."""
@@ -46,61 +49,27 @@ def peer_process(sock: socket.socket) -> tuple[str, int]:
     return user_name(uid), pid
 
 
-class Tls:
-    """A sans-I/O TLS endpoint."""
-
-    def __init__(self, context: ssl.SSLContext, server_hostname: str | None, *, server_side: bool) -> None:
-        self._in, self._out = ssl.MemoryBIO(), ssl.MemoryBIO()
-        name = server_hostname and server_hostname.removesuffix(".")  # certificates omit the trailing dot
-        self.object = context.wrap_bio(self._in, self._out, server_side=server_side, server_hostname=name)
-        self.at_eof = False  # the peer sent close_notify
-
-    def outgoing(self) -> bytes:
-        return self._out.read()
-
-    def encrypt(self, data: bytes) -> bytes:
-        self.object.write(data)
-        return self._out.read()
-
-    def decrypt(self, data: bytes) -> bytes:
-        """Feed `data` and return the available plaintext. Raises ssl.SSLError if it is corrupt."""
-        if data:
-            self._in.write(data)
-        chunks = []
-        while self._in.pending or self.object.pending():  # avoid empty reads, which are the slowest
-            try:
-                chunk = self.object.read(RECORD_BYTES)
-            except ssl.SSLWantReadError:
-                break
-            except (ssl.SSLZeroReturnError, ssl.SSLEOFError):
-                chunk = b""
-            if not chunk:
-                self.at_eof = True
-                break
-            chunks.append(chunk)
-        return chunks[0] if len(chunks) == 1 else b"".join(chunks)
+class Tls(TlsSession):
+    """A TLS endpoint whose handshake runs on Trio."""
 
     async def handshake(self, sock: socket.socket) -> None:
         """Perform the handshake. On failure, send any pending alert and raise OSError or ssl.SSLError."""
         failure: ssl.SSLError | None = None
         done = False
+        data = b""
         while not done:
             try:
-                self.object.do_handshake()
-                done = True
-            except ssl.SSLWantReadError:
-                pass
+                done = self.continue_handshake(data)
             except ssl.SSLError as error:
                 failure = error
             with trio.move_on_after(math.inf if failure is None else ALERT_SECONDS):
-                await send_all(sock, self._out.read())
+                await send_all(sock, self.outgoing())
             if failure is not None:
                 raise failure
             if not done:
                 data = await receive(sock, READ_BYTES)
                 if not data:
-                    raise ConnectionResetError("the peer closed the connection during the TLS handshake")
-                self._in.write(data)
+                    raise ConnectionResetError(CLOSED_IN_HANDSHAKE)
 
 
 async def receive(sock: socket.socket, size: int) -> bytes:
@@ -287,48 +256,14 @@ class SocketTransport(asyncio.Transport):
 # ---- addresses -----------------------------------------------------------------------------------------------------
 
 
-@frozen
-class Address:
-    """A parsed `unix:/path`, `host:port` or `[v6]:port` address."""
-
-    host: str
-    port: int
-    path: str = ""
-
-    def __str__(self) -> str:
-        if self.path:
-            return f"unix:{self.path}"
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
-
-
-def parse_address(text: str) -> Address:
-    """Parse an address, or raise ValueError."""
-    if text.startswith("unix:"):
-        path = text.removeprefix("unix:")
-        if not path:
-            raise ValueError("no path after `unix:`")
-        return Address("", 0, path)
-    host, colon, port = text.rpartition(":")
-    if not colon or not port.isdecimal() or int(port) > 65535:
-        raise ValueError(f"`{text}` is not an address: expected HOST:PORT or unix:/PATH")
-    return Address(host.removeprefix("[").removesuffix("]"), int(port))
-
-
 async def resolve(address: Address, *, passive: bool = False) -> Sequence[tuple[Any, ...]]:
     """Resolve `address` with `getaddrinfo`. Raises OSError."""
     flags = socket.AI_PASSIVE if passive else 0
-
-    def lookup(extra_flags: int = 0) -> Sequence[tuple[Any, ...]]:
-        kind = (0, socket.SOCK_STREAM, socket.IPPROTO_TCP)
-        return socket.getaddrinfo(address.host or None, address.port, *kind, flags | extra_flags)
-
-    try:
-        with suppress(socket.gaierror):
-            return lookup(socket.AI_NUMERICHOST)
-        # Avoid Trio's resolver: during a DNS outage, blocked lookups would exhaust the shared thread pool.
-        return await trio.to_thread.run_sync(lookup, abandon_on_cancel=True, limiter=trio.CapacityLimiter(1))
-    except UnicodeError:  # an empty label, or one longer than 63 characters
-        raise OSError(f"{address.host} is not a host name") from None
+    with suppress(socket.gaierror):
+        return look_up(address, flags | socket.AI_NUMERICHOST)
+    # Avoid Trio's resolver: during a DNS outage, blocked lookups would exhaust the shared thread pool.
+    limiter = trio.CapacityLimiter(1)
+    return await trio.to_thread.run_sync(look_up, address, flags, abandon_on_cancel=True, limiter=limiter)
 
 
 async def dial(address: Address) -> socket.socket:
@@ -360,26 +295,11 @@ async def _connect(family: int, proto: int, target: Any) -> socket.socket:
             await trio.lowlevel.wait_writable(sock)
             code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         if code:
-            raise OSError(code, f"cannot connect: {os.strerror(code).lower()}")
+            raise cannot_connect(code)
     except BaseException:
         sock.close()
         raise
     return sock
-
-
-def set_no_delay(sock: socket.socket) -> None:
-    if sock.family in (socket.AF_INET, socket.AF_INET6):
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-
-
-def check_member(tls: Tls, cluster: str, name: str = "") -> Identity:
-    """Return the peer's identity. Raises Denied unless it is a member and matches `name`, if given."""
-    identity = identify(tls.object.getpeercert(), cluster)
-    if "member" not in identity.roles:
-        raise Denied(f"{identity.name} is not a member: its certificate may not be used by a server", reason="role")
-    if name and identity.name != name:
-        raise Denied(f"its certificate belongs to {identity.name}, not to {name}", reason="identity")
-    return identity
 
 
 async def wait_any(*events: trio.Event) -> None:

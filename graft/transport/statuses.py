@@ -6,76 +6,34 @@ class-specific fields, such as the `code` of a UsageError. Unknown types are dec
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
-from typing import Any
-from urllib.parse import unquote
 
 import msgspec
-from grpclib.const import Status
-from grpclib.metadata import encode_grpc_message
 
 from graft import errors
-from graft.errors import Denied, ErrorCode, GraftError, Rejected, Unreachable
+from graft.errors import ErrorCode, GraftError
 
 TRAILER = "graft-error-bin"
 # grpcio starts to reject metadata at 8 KiB, and base64 adds a third to the trailer.
 MAX_TEXT_BYTES = 4096  # message, hint and field errors combined
 MAX_FIELD_BYTES = 300
-MAX_STATUS_BYTES = 1536  # of `grpc-message`, percent-encoded
 
-# The first matching class wins.
-STATUSES: tuple[tuple[type[GraftError], Status], ...] = (
-    (errors.UnknownFlow, Status.NOT_FOUND),
-    (errors.UnknownRun, Status.NOT_FOUND),
-    (errors.RunConflict, Status.FAILED_PRECONDITION),
-    (errors.UsageError, Status.INVALID_ARGUMENT),
-    (errors.ExpressionError, Status.INVALID_ARGUMENT),
-    (errors.PlanError, Status.INVALID_ARGUMENT),
-    (errors.StoreFull, Status.RESOURCE_EXHAUSTED),
-    (errors.Denied, Status.PERMISSION_DENIED),
-    (errors.Unreachable, Status.UNAVAILABLE),
-    (errors.GraftError, Status.INTERNAL),
-)
-REASONS: dict[str, Status] = {  # by `Rejected.reason`
-    errors.NoRoom.REASON: Status.RESOURCE_EXHAUSTED,
-    "version_too_old": Status.FAILED_PRECONDITION,
-    "overloaded": Status.RESOURCE_EXHAUSTED,
-    "rate_limited": Status.RESOURCE_EXHAUSTED,
-    "too_large": Status.INVALID_ARGUMENT,
-    "invalid": Status.INVALID_ARGUMENT,
-}
 FIELDS = ("reason", "leader", "where", "address", "sent", "pid", "retry_after")
 
 _CLASSES: dict[str, type[GraftError]] = {
     name: cls for name, cls in vars(errors).items() if isinstance(cls, type) and issubclass(cls, GraftError)
 }
-# Statuses without our trailer: from grpclib, a proxy, or another kind of server.
-_DENIED = {Status.UNAUTHENTICATED: "unauthenticated", Status.PERMISSION_DENIED: "role"}
-_UNREACHABLE = {Status.UNAVAILABLE, Status.DEADLINE_EXCEEDED, Status.CANCELLED}
 
 
-def error_to_status(error: GraftError) -> Status:
-    if isinstance(error, Rejected):
-        return REASONS.get(error.reason, Status.UNAVAILABLE)
-    return next(status for kind, status in STATUSES if isinstance(error, kind))
-
-
-def status_message(text: str) -> str:
-    """Truncate `text` to fit `grpc-message`."""
-    encoded = encode_grpc_message(_truncate(text, MAX_STATUS_BYTES))[:MAX_STATUS_BYTES]
-    return unquote(re.sub(r"%.?$", "", encoded), errors="ignore")
-
-
-def _truncate(text: str, max_bytes: int) -> str:
+def truncate(text: str, max_bytes: int) -> str:
     return text.encode(errors="backslashreplace")[:max_bytes].decode(errors="ignore")
 
 
 def encode_error(error: GraftError) -> bytes:
     """Encode `error` for the trailer."""
     fields = {name: getattr(error, name) for name in FIELDS if getattr(error, name, None) is not None}
-    fields |= {name: _truncate(value, MAX_FIELD_BYTES) for name, value in fields.items() if isinstance(value, str)}
-    hint = error.hint and _truncate(error.hint, MAX_TEXT_BYTES // 2)
+    fields |= {name: truncate(value, MAX_FIELD_BYTES) for name, value in fields.items() if isinstance(value, str)}
+    hint = error.hint and truncate(error.hint, MAX_TEXT_BYTES // 2)
     budget = MAX_TEXT_BYTES - len((hint or "").encode())
     if isinstance(error, errors.UsageError):
         # An empty code is sent too, so that the client does not infer one from the message.
@@ -83,7 +41,7 @@ def encode_error(error: GraftError) -> bytes:
     if isinstance(error, errors.UsageError) and error.fields:
         fields["fields"] = _encode_field_errors(error.fields, budget // 2)
         budget -= len(fields["fields"].encode())
-    row = {"type": type(error).__name__, "message": _truncate(error.message, budget), "hint": hint, **fields}
+    row = {"type": type(error).__name__, "message": truncate(error.message, budget), "hint": hint, **fields}
     return msgspec.msgpack.encode(row)
 
 
@@ -91,7 +49,7 @@ def _encode_field_errors(problems: Mapping[str, str], max_bytes: int) -> str:
     """Encode as many as fit, as a JSON string, because older clients reject a trailer with a nested map."""
     included: dict[str, str] = {}
     for name, problem in problems.items():
-        extended = included | {_truncate(name, MAX_FIELD_BYTES): _truncate(problem, MAX_FIELD_BYTES)}
+        extended = included | {truncate(name, MAX_FIELD_BYTES): truncate(problem, MAX_FIELD_BYTES)}
         if len(msgspec.json.encode(extended)) > max_bytes:
             break
         included = extended
@@ -142,21 +100,3 @@ def _infer_code(error: errors.UsageError) -> str:
     if error.message.endswith("try again when that has ended"):
         return ErrorCode.KEY_HELD
     return ""
-
-
-def status_to_error(status: Status, message: str, trailers: Mapping[str, Any] | None, address: str) -> GraftError:
-    """Convert a failed call's status and trailers to an exception."""
-    data = (trailers or {}).get(TRAILER)
-    if isinstance(data, bytes):
-        try:
-            return decode_error(data)
-        except ValueError:
-            pass
-    text = f"{address}: {message or status.name.lower().replace('_', ' ')}"
-    if status in _DENIED:
-        return Denied(text, reason=_DENIED[status])
-    if status in _UNREACHABLE:
-        return Unreachable(text, address=address)
-    if status is Status.RESOURCE_EXHAUSTED:  # gRPC's status for an oversized message; not retryable
-        return Rejected(text, reason="too_large")
-    return GraftError(text)

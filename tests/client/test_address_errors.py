@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from graft.client import Client
-from graft.client.link import AddressErrors
+from graft.client.failover import AddressErrors
 from graft.errors import GraftError, NoQuorum, NotReady, Rejected, Unreachable
 from graft.transport.statuses import decode_error, encode_error
 from tests.support.servers import open_engine, open_services

@@ -12,7 +12,8 @@ from grpclib.exceptions import GRPCError
 
 from graft.client import link as link_module
 from graft.client import link as routing
-from graft.client.link import QUARANTINE_SECONDS, REROUTE_SECONDS, Link
+from graft.client.failover import QUARANTINE_SECONDS, REROUTE_SECONDS
+from graft.client.link import Link
 from graft.errors import GraftError, Unreachable
 from graft.transport.channel import open_channel
 from graft.transport.health import Health

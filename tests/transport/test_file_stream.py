@@ -14,9 +14,10 @@ from graft.security.certs import DevCertificates
 from graft.security.tls import FILES, ClientSecurity, ServerSecurity, TlsFiles
 from graft.storage.blobs import MemoryBlobs
 from graft.transport import Limits
+from graft.transport.connections import parse_address
 from graft.transport.file_stream import open_file
 from graft.transport.server import open_server
-from graft.transport.sockets import Tls, dial, parse_address
+from graft.transport.sockets import Tls, dial
 from tests.support.network import QUICK
 from tests.support.services import make_services
 from tests.support.waiting import until

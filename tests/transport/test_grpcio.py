@@ -13,7 +13,7 @@ from grpc_reflection.v1alpha import reflection_pb2
 
 from graft.security.certs import DevCertificates
 from graft.security.tls import ServerSecurity
-from graft.transport.methods import PACKAGE
+from graft.transport.headers import PACKAGE
 from graft.transport.proto import graft_pb2
 from graft.transport.server import open_server
 from graft.transport.statuses import TRAILER, decode_error

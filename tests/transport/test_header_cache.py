@@ -5,7 +5,7 @@ import random
 from hpack import Decoder, Encoder
 
 from graft.transport.header_cache import CachingDecoder, CachingEncoder
-from graft.transport.http2 import request_headers
+from graft.transport.headers import request_headers
 
 
 def test_caches_follow_insertions_evictions_and_resizes():

@@ -12,7 +12,8 @@ from graft.errors import Unreachable
 from graft.transport import Limits
 from graft.transport.channel import open_channel
 from graft.transport.framing import frame as framed
-from graft.transport.http2 import request_headers, response_headers
+from graft.transport.headers import request_headers
+from graft.transport.http2 import response_headers
 from graft.transport.proto import graft_pb2 as pb
 from graft.transport.server import open_server
 from tests.support.services import make_services

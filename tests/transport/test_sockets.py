@@ -13,8 +13,9 @@ import pytest
 import trio
 import trio.testing
 
+from graft.transport.connections import parse_address
 from graft.transport.limits import Limits
-from graft.transport.sockets import SocketTransport, dial, parse_address
+from graft.transport.sockets import SocketTransport, dial
 
 ROUNDS = 30  # Trio runs tasks that are due together in any order
 MUCH = bytes(4 << 20)  # exceeds the socket buffer

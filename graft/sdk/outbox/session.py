@@ -12,6 +12,7 @@ import trio
 from graft.api.protocol import Service
 from graft.api.runs import RunSummary
 from graft.api.starts import TOKEN_PREFIX, Start, without_current_trace
+from graft.client.failover import is_transient
 from graft.errors import GraftError, UnknownRun
 from graft.usercode.start_warnings import describe_absorbed_row, describe_row_with_other_params
 
@@ -29,8 +30,6 @@ async def start_batch(
 
     Starts that may share a key, an alias or an id keep their order. The others are concurrent.
     """
-    from graft.client.link import is_transient  # lazy: it imports gRPC
-
     refusals: dict[str, GraftError] = {}
     outages: list[GraftError] = []
 

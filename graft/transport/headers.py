@@ -1,0 +1,43 @@
+"""The headers with which a client starts a call."""
+
+from __future__ import annotations
+
+from typing import Final
+
+PACKAGE: Final = "graft.v1"
+SUPERSEDED_HEADER: Final = "graft-superseded"  # comma-separated cluster ids
+
+Headers = list[tuple[str, str]]
+
+
+def request_headers(method: str, scheme: str = "https", authority: str = "graft", package: str = PACKAGE) -> Headers:
+    """Return the headers that start a call of `Service/Method`."""
+    return [
+        (":method", "POST"),
+        (":scheme", scheme),
+        (":path", f"/{package}.{method}"),
+        (":authority", authority),
+        ("te", "trailers"),
+        ("content-type", "application/grpc"),
+    ]
+
+
+class SupersededClusters:
+    """The superseded clusters that a client knows of. All its channels share one instance."""
+
+    def __init__(self) -> None:
+        self._clusters: set[str] = set()
+        self.request_headers: list[tuple[str, str]] = []
+
+    def count(self) -> int:
+        return len(self._clusters)
+
+    def record(self, response_headers: Headers) -> None:
+        for name, value in response_headers:
+            if name == SUPERSEDED_HEADER:
+                self._clusters.update(value.split(","))
+                self.request_headers = [(SUPERSEDED_HEADER, ",".join(sorted(self._clusters)))]
+
+
+def authority_of(address: str) -> str:
+    return "localhost" if address.startswith("unix:") else address
