@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from attrs import evolve, field, frozen
 
-from graft.api.deployments import WorkerView
 from graft.plan.named_queues import serves
+
+if TYPE_CHECKING:
+    from graft.api.deployments import WorkerView
 
 QUEUES_SINCE: Final = 14
 """The cluster version whose members all report queues."""

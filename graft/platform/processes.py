@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import time
 
 from graft.platform import LINUX
@@ -202,7 +201,7 @@ def count_wakeups(pid: int, thread_id: int) -> int | None:
     """Return how often a thread has gone to sleep, or None if it is not in that process or the kernel does not say."""
     try:
         with open(f"/proc/{pid}/task/{thread_id}/status", "rb") as status:
-            match = re.search(rb"^voluntary_ctxt_switches:\s*(\d+)", status.read(), re.MULTILINE)
+            fields = status.read().partition(b"\nvoluntary_ctxt_switches:")[2].split(maxsplit=1)
     except OSError:
         return None
-    return None if match is None else int(match[1])
+    return int(fields[0]) if fields else None

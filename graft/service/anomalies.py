@@ -11,13 +11,12 @@ import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 import trio
 from attrs import asdict
 
-from graft.api.inspection import Anomaly
 from graft.engine.commands import ReportAnomalies
 from graft.engine.driver.host import Host
 from graft.engine.driver.observer import MemberObserver
@@ -28,6 +27,9 @@ from graft.errors import Rejected
 from graft.plan.hooks import ANOMALY_EVENT
 from graft.service.queries.history import RunReader
 from graft.statuses import FINAL
+
+if TYPE_CHECKING:
+    from graft.api.inspection import Anomaly
 
 log = logging.getLogger("graft.cluster")
 

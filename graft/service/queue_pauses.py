@@ -12,7 +12,6 @@ from graft.errors import UsageError, too_old
 from graft.namespaces import unqualified
 from graft.plan.named_queues import AppQueue, check_queue
 from graft.service.attribution import format_attribution
-from graft.service.queries.named_queues import named_queue_views
 from graft.suggestions import closest
 
 
@@ -38,6 +37,8 @@ class QueuePauses:
 
     def _find(self, namespace: str, app: str, name: str, *, force: bool | None) -> AppQueue:
         """Return the queue that a request names, or raise UsageError. `force` is None if it has no such option."""
+        from graft.service.queries.named_queues import named_queue_views
+
         check_queue(name)
         if (version := self._host.driver.version) < PauseQueue.since_version:
             raise too_old(version, PauseQueue.since_version)

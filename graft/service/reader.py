@@ -13,7 +13,6 @@ import msgspec
 from attrs import evolve
 
 from graft.api.interaction import MAX_WAIT_SECONDS, REACTION_SECONDS, PublishedView, ReplyView, StreamPage
-from graft.api.resources import with_workers
 from graft.api.run_query import RunPage, RunQuery
 from graft.api.runs import AWAITS_WORKER
 from graft.api.spilled_values import load_run, load_step, load_value
@@ -272,6 +271,8 @@ class StateReader(ABC):
         """List the connected workers of the apps."""
 
     async def named_queues(self) -> Sequence[NamedQueueView]:
+        from graft.api.resources import with_workers
+
         queues = self._local(self._history.named_queues(self.namespace))
         return with_workers(queues, await self.workers() if queues else ())
 

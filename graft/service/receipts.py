@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from hashlib import blake2b
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from graft.api.access import MAX_RESPONSE_BYTES, Receipt
 from graft.engine.commands import SaveReceipt
 from graft.engine.driver.host import Host
 from graft.errors import Rejected, UsageError
 from graft.namespaces import qualify
+
+if TYPE_CHECKING:
+    from graft.api.access import Receipt
 
 MAX_ID_CHARS: Final = 64
 
@@ -22,6 +24,8 @@ class Receipts:
 
     async def save(self, key: str, receipt: Receipt, *, release: bool, by: str, namespace: str) -> Receipt:
         """Implement `Service.save_receipt`. Keys are separate for each caller and namespace, and stored as hashes."""
+        from graft.api.access import MAX_RESPONSE_BYTES, Receipt
+
         if (
             len(receipt.response) > MAX_RESPONSE_BYTES
             or max(len(receipt.fingerprint), len(receipt.request_id)) > MAX_ID_CHARS

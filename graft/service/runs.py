@@ -13,7 +13,6 @@ from msgspec.structs import replace
 
 from graft.api.bundles import MIN_CLUSTER_VERSION as BUNDLES_SINCE
 from graft.api.bundles import bundle_base
-from graft.api.deployments import DeploymentView, WorkerView
 from graft.api.interaction import REACTION_SECONDS
 from graft.api.operations import DRY_RUN, DRY_RUN_PASSED
 from graft.api.runs import END_CURSOR, EventView, RunView, StepProgress
@@ -95,6 +94,7 @@ from graft.statuses import BAD, FINAL, INTERRUPTED, MANUAL, SIGNAL, STORE_FULL, 
 from graft.worker.logs.store import LogStore
 
 if TYPE_CHECKING:
+    from graft.api.deployments import DeploymentView, WorkerView
     from graft.api.inspection import RunCheck
     from graft.service.tokens import TokenOperations
     from graft.service.triggers.deliveries import DeliveryLog
@@ -834,6 +834,8 @@ class Runs(RunReader):
 
     def workers(self, namespace: str) -> list[WorkerView]:
         """List the workers of a namespace's apps that are connected to this member."""
+        from graft.api.deployments import WorkerView
+
         return [
             WorkerView(
                 app=worker.app,

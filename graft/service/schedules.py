@@ -8,7 +8,6 @@ from pathlib import Path
 import trio
 
 from graft.api.bundles import absolute_base
-from graft.api.deployments import MAX_BACKFILL_BATCH
 from graft.api.starts import Start
 from graft.api.validation import refuse_app_base, scheduled_params
 from graft.calendars import scheduled_times
@@ -78,6 +77,8 @@ class ScheduleOperations:
 
     async def backfill(self, name: str, times: Sequence[int], parallel: int, *, by: str = "") -> list[str]:
         """Queue a run for each of `times` that has none, oldest first, and return their ids."""
+        from graft.api.deployments import MAX_BACKFILL_BATCH
+
         if len(times) > MAX_BACKFILL_BATCH or not 1 <= parallel <= MAX_BACKFILL_BATCH:
             raise UsageError(f"a backfill takes up to {MAX_BACKFILL_BATCH} times, and `parallel` from 1 to that number")
         schedule, view, now = self._schedule(name), self._host.view, self._host.environment.clock.wall()

@@ -19,7 +19,6 @@ from graft.platform.processes import initial_variables
 from graft.statuses import FINAL
 from graft.storage import LOCK, read_lock_owner
 from graft.use_cases.data_directory import is_served
-from graft.use_cases.env_files import read_env_files
 from graft.use_cases.environment_changes import (
     ACCEPT_VARIABLE,
     is_accepted,
@@ -90,6 +89,8 @@ class EnvironmentChecks:
 
     def _with_env_files(self, paths: str, operation: Operation) -> CallerEnvironment:
         """Return this command's environment plus the run's `.env` files. Raises UsageError if one is unreadable."""
+        from graft.use_cases.env_files import read_env_files
+
         try:
             variables = read_env_files(paths.split(os.pathsep)) | {ENV_FILE_VARIABLE: paths}
         except UsageError as error:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 import threading
 from typing import TYPE_CHECKING, Protocol
 
@@ -16,7 +17,6 @@ from graft.worker.files.output_locks import OutputLocks
 from graft.worker.hosts.run_directory import RunDirectory
 from graft.worker.logs.store import LogStore
 from graft.worker.logs.streams import OutputCapture, report_blocking_step
-from graft.worker.pools.ownership import close_pools
 from graft.worker.processes.supervisor_client import SupervisorClient
 from graft.worker.python.process_state import ProcessState
 from graft.worker.python.watchdogs import GilContention, LoopWatchdog
@@ -111,6 +111,9 @@ class WorkerResources:
             await self.flow_hosts.aclose()
         self.watchdog.close()
         self.output_capture.close()
-        await close_pools(self.supervisor)
+        if "graft.worker.pools.ownership" in sys.modules:  # Otherwise no Python step has run, so there is no pool.
+            from graft.worker.pools.ownership import close_pools
+
+            await close_pools(self.supervisor)
         if self.http_client is not None:
             await self.http_client.close()

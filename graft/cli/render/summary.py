@@ -46,10 +46,8 @@ from graft.statuses import (
     STORE_FULL,
     WARNING_PREFIX,
 )
-from graft.use_cases.analysis.failures import error_title, fatal_errors, may_have_logs, tolerated_errors
+from graft.use_cases.analysis.failures import error_title, fatal_errors, may_have_logs, tolerated_errors, undone_steps
 from graft.use_cases.analysis.outline import run_nodes
-from graft.use_cases.analysis.retry_preview import parked_steps, possibly_undone, reopened_scopes, undone_steps
-from graft.use_cases.analysis.run_tree import RunTree
 from graft.use_cases.analysis.step_details import GROUP_LINES, failed_attempt_tail
 from graft.use_cases.analysis.unchecked_steps import find_unchecked_steps
 from graft.use_cases.analysis.unschedulable import is_unplaceable
@@ -228,6 +226,10 @@ def _shown_errors(view: RunView, verbosity: Verbosity) -> list[tuple[ErrorRecord
 
 def next_commands(view: RunView, code: int, flags: str) -> list[tuple[str, str]]:
     """Return suggested next commands as (command, description) pairs."""
+    if code == exit_codes.SUCCEEDED:
+        return []
+    from graft.use_cases.analysis.retry_preview import parked_steps, possibly_undone, reopened_scopes
+
     run = view.run_id
     if code in (exit_codes.FAILED, exit_codes.TIMED_OUT):
         paths = [origin.node for error in fatal_errors(view) for origin in error.origins() if origin.node]
@@ -322,6 +324,8 @@ def parked_commands(run_id: str, flags: str) -> list[tuple[str, str]]:
 
 def _app_advice(view: RunView) -> list[str]:
     """Return the remedies for the steps that wait for a worker or for another release."""
+    from graft.use_cases.analysis.run_tree import RunTree
+
     if not view.app:
         return []
     tree = RunTree(view)
@@ -349,6 +353,8 @@ def _is_passive(step: StepView) -> bool:
 
 def _response_commands(view: RunView, waiting: Sequence[StepView], run: str, flags: str) -> Iterator[tuple[str, str]]:
     """Suggest commands for the first pending approval and the first awaited signal."""
+    from graft.use_cases.analysis.run_tree import RunTree
+
     approval = next((step for step in waiting if step.reason.startswith(APPROVAL)), None)
     if approval is not None:
         yield f"graft approve {quote(f'{run}/{approval.path}')}{flags}", "approve it, or use `graft reject`"

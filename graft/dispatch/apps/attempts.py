@@ -6,11 +6,9 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
+from graft.dispatch.apps.names import kind_of
 from graft.engine.records import Custody
-from graft.namespaces import namespace_of, qualify
 from graft.plan import ErrorRecord
-from graft.plan.apps import slot_kind
-from graft.plan.calls import is_function
 from graft.plan.hooks import flow_of
 from graft.worker import Assignment, Outcome, Settle
 from graft.worker.hosts.exchange import SentAttempt
@@ -51,14 +49,3 @@ class AppAttempt(SentAttempt):
 
     def failed(self, type: str, title: str) -> Outcome:
         return replace(self.lost(type, title), status="failed")
-
-
-def stored_app(assignment: Assignment) -> str:
-    assert assignment.app is not None, "the attempt does not belong to an app"
-    return qualify(namespace_of(assignment.run_id), assignment.app.app)
-
-
-def kind_of(assignment: Assignment) -> str:
-    """Return the kind of slot that an attempt of an app occupies."""
-    assert assignment.app is not None, "the attempt does not belong to an app"
-    return slot_kind(stored_app(assignment), assignment.app.release, is_function=is_function(assignment.node))

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 from msgspec.structs import replace
 
-from graft.dispatch.apps.attempts import AppAttempt, kind_of, stored_app
+from graft.dispatch.apps.names import kind_of, stored_app
 from graft.dispatch.stages import Attempt, Stage
 from graft.engine import Happened, reclaims
 from graft.engine.commands import (
@@ -44,11 +44,12 @@ from graft.plan.calls import needs_coroutine
 from graft.plan.named_queues import group_kind
 from graft.worker import Assignment, Outcome, Settle
 from graft.worker.heartbeat import ProgressNote
-from graft.worker.hosts import app_wire
 from graft.worker.workspace import Workspace
 
 if TYPE_CHECKING:
+    from graft.dispatch.apps.attempts import AppAttempt
     from graft.dispatch.apps.connection import WorkerConnection
+    from graft.worker.hosts import app_wire
 
 log = logging.getLogger("graft.cluster")
 
@@ -213,6 +214,8 @@ class AppWorkers(Stage, MemberObserver):
 
     async def reclaim(self, worker: WorkerConnection, app: str, request: app_wire.Reclaim) -> None:
         """Respond to a worker's request for an attempt. If the engine agrees, that arrives in `_resume`."""
+        from graft.worker.hosts import app_wire  # The connection of a worker has imported it.
+
         host = self.host
         attempt = AttemptId(*request.key, request.token)
         command = ReclaimAttempt(app, attempt, request.origin, request.epoch, host.member, host.incarnation)
@@ -279,6 +282,8 @@ class AppWorkers(Stage, MemberObserver):
         return None
 
     def _start(self, assignment: Assignment, settle: Settle) -> None:
+        from graft.dispatch.apps.attempts import AppAttempt  # The connection of a worker has imported it.
+
         if (assignment.key, assignment.token) in self._attempts:
             return
         attempt = AppAttempt(assignment, settle)

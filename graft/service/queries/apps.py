@@ -7,13 +7,11 @@ from collections import Counter, defaultdict
 from graft.api.deployments import AppView, ReleaseView
 from graft.engine import Engine
 from graft.engine.census import ACTIVITIES, Topic
-from graft.engine.operations.releases import fallback
-from graft.engine.records import Lane
-from graft.engine.state import State, app_requirements
-from graft.namespaces import belongs_to, unqualified
+from graft.engine.state import State
+from graft.namespaces import belongs_to
 from graft.plan.apps import AppRelease, release_key, slot_kind, split_slot_kind
 from graft.plan.named_queues import queue_in, serving_kinds
-from graft.statuses import NO_APP_WORKER, UNPLACEABLE
+from graft.service.queries.missing_workers import no_worker_reason
 
 
 def app_views(engine: Engine, namespace: str | None = None) -> list[AppView]:
@@ -33,25 +31,6 @@ def _app_view(state: State, name: str, releases: list[ReleaseView]) -> AppView:
         return AppView(name, tuple(releases))
     vacant_since = app.vacant_since + state.meta.clock_offset if app.vacant_since else None
     return AppView(name, tuple(releases), app.current, app.current_since, vacant_since)
-
-
-def no_worker_reason(state: State, lane: Lane) -> str:
-    """Return why no worker of a lane's release, or of the current one, can run its steps, unless they are paused."""
-    if lane.kind != "slot":
-        return ""
-    own = AppRelease(lane.app, lane.release)
-    reason = ""
-    for release in (own, fallback(state, own, lane.queue, is_function=lane.is_function)):
-        requirements = app_requirements(release, lane.flow, lane.queue, is_function=lane.is_function)
-        if state.placement.pause_of(requirements) is not None:
-            return ""
-        choice = state.placement.peek(requirements, state.members, state.meta.config)
-        record = state.releases.get(release_key(*release))
-        if choice.is_placeable and record is not None and record.has_workers:
-            return ""
-        reason = choice.reason.removeprefix(UNPLACEABLE)
-    # Placement gives no reason while no member is live.
-    return reason or f"{NO_APP_WORKER}{unqualified(lane.app)}, release {lane.release}, is connected"
 
 
 def _release_views(engine: Engine) -> dict[AppRelease, ReleaseView]:

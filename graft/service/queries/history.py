@@ -17,8 +17,6 @@ import msgspec
 from attrs import evolve
 
 from graft.agent_notes import AGENT_LABEL, NOTE_ARGUMENT
-from graft.api.deployments import ScheduleView
-from graft.api.resources import CachedView, NamedQueueView, QueueView, ResourceView
 from graft.api.run_query import CandidateRun, RunQuery
 from graft.api.runs import (
     NO_INPUTS,
@@ -51,10 +49,8 @@ from graft.namespaces import belongs_to, unqualified
 from graft.plan import Node
 from graft.security.encryption import KEY_FILE, SecretCipher
 from graft.service.queries.app_problems import app_problem_items
-from graft.service.queries.artifacts import list_artifacts
 from graft.service.queries.brief_events import brief_events
 from graft.service.queries.candidates import FULL_SCAN, CandidateSource, StoredIndex, merge_pages
-from graft.service.queries.deployment_views import schedule_view
 from graft.service.queries.failures import FailureFinder
 from graft.service.queries.inbox import (
     WebhookUrl,
@@ -65,9 +61,6 @@ from graft.service.queries.inbox import (
     run_notices,
     waiting_steps,
 )
-from graft.service.queries.inputs import evaluate_inputs
-from graft.service.queries.named_queues import named_queue_views
-from graft.service.queries.queues import queue_views
 from graft.service.queries.run_views import (
     MAX_HOOKS,
     blocking_reason,
@@ -87,12 +80,12 @@ from graft.service.queries.unfinished import Selection, UnfinishedRuns
 from graft.service.queries.waits import WaitInspector
 from graft.statuses import BAD, FINAL
 from graft.storage import DiskReader, open_reader
-from graft.worker.spilled_inputs import InputLoader
 
 if TYPE_CHECKING:
     from graft.api.access import AuditPage, TokenView
-    from graft.api.deployments import AppView, DeploymentSummary, DeploymentView
+    from graft.api.deployments import AppView, DeploymentSummary, DeploymentView, ScheduleView
     from graft.api.inspection import Inspection, RunAssessment
+    from graft.api.resources import CachedView, NamedQueueView, QueueView, ResourceView
     from graft.raft.driver.overlay import Overlay
     from graft.service.queries.anomalies.assessor import Assessor
     from graft.service.queries.inspection.inspector import Inspector
@@ -313,10 +306,14 @@ class RunReader:
 
     def queues(self, now: int, namespace: str | None = None) -> list[QueueView]:
         """List the queues of the flows that have unfinished or recent runs at `now` (wall ms)."""
+        from graft.service.queries.queues import queue_views
+
         return [] if self._waits is None else queue_views(self._waits.engine, self._view, now, namespace)
 
     def named_queues(self, namespace: str | None = None) -> list[NamedQueueView]:
         """List the named queues of apps, without their workers."""
+        from graft.service.queries.named_queues import named_queue_views
+
         return [] if self._waits is None else named_queue_views(self._waits.engine, self._view, namespace)
 
     def resources(self, namespace: str | None = None) -> list[ResourceView]:
@@ -361,6 +358,8 @@ class RunReader:
 
     def schedules(self, now: int) -> list[ScheduleView]:
         """List schedules by name, with their next time after `now` (wall ms)."""
+        from graft.service.queries.deployment_views import schedule_view
+
         return [schedule_view(schedule, now) for schedule in self._view.schedules()]
 
     def deployments(self) -> list[DeploymentSummary]:
@@ -442,6 +441,8 @@ class RunReader:
         return [event for batch in self._view.history(run) for event in event_views(batch, self._paths, key)]
 
     def artifacts(self, run_id: str) -> list[ArtifactView]:
+        from graft.service.queries.artifacts import list_artifacts
+
         return list(list_artifacts(self._view, self._values, self._paths, self._run(run_id)))
 
     def output(self, run_id: str, path: str) -> Any:
@@ -450,6 +451,8 @@ class RunReader:
 
     def _load(self, value: Any) -> Any:
         """Load the spilled parts of a value from the local blob store. Raises StorageError."""
+        from graft.worker.spilled_inputs import InputLoader
+
         return InputLoader(lambda sha256, _: b"".join(self._read_blob(sha256))).load(value)
 
     def _read_blob(self, sha256: str) -> Iterator[bytes]:
@@ -477,6 +480,8 @@ class RunReader:
 
     def step_result(self, run_id: str, path: str) -> StepResult:
         """Return a step's current status, inputs and result. Raises UnknownRun if it does not exist."""
+        from graft.service.queries.inputs import evaluate_inputs
+
         run = self._run(run_id)
         key = self._paths.find(run.no, path)
         step = None if key is None else self._values.step(*key)

@@ -14,7 +14,7 @@ from graft.engine.records import Run, RunCounts
 from graft.engine.run_counts import COUNT_RULES, MINUTE_MS, PERIOD_MINUTES, QUEUED, RUNNING, WAITING
 from graft.engine.state import State
 from graft.namespaces import belongs_to
-from graft.service.queries.apps import no_worker_reason
+from graft.service.queries.missing_workers import no_worker_reason
 from graft.statuses import FINAL
 
 

@@ -7,9 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from graft.api.resources import ResourceView
 from graft.engine import Engine
 from graft.engine.census import Topic
 from graft.engine.driver.state.paths import Paths
@@ -28,7 +27,10 @@ from graft.plan.apps import release_of, start_worker_hint
 from graft.plan.calls import is_function
 from graft.plan.named_queues import DEFAULT_QUEUE, queue_key
 from graft.plan.pools import render_rate
-from graft.service.queries.apps import no_worker_reason
+from graft.service.queries.missing_workers import no_worker_reason
+
+if TYPE_CHECKING:
+    from graft.api.resources import ResourceView
 
 MAX_NAMED: Final = 3
 MAX_HOLDERS: Final = 20
@@ -229,6 +231,8 @@ class WaitInspector:
         yield from self._machines(namespace)
 
     def _pools(self, namespace: str | None) -> Iterator[ResourceView]:
+        from graft.api.resources import ResourceView
+
         s = self.engine.state
         waiting: dict[str, int] = {}
         for line in s.queue.lines():
@@ -247,6 +251,8 @@ class WaitInspector:
 
     def _keys(self, namespace: str | None) -> Iterator[ResourceView]:
         """Yield the keys that the runs in memory hold or wait for, starting with those that have waiters."""
+        from graft.api.resources import ResourceView
+
         s = self.engine.state
         queue = s.keys.queue
         for name in chain(queue.lines(), (name for name in s.keys.holders if not queue.has_line(name))):
@@ -259,6 +265,8 @@ class WaitInspector:
             yield ResourceView("key", name, limit_of(s, name, owner), len(holders), waiting, holders=names)
 
     def _machines(self, namespace: str | None) -> Iterator[ResourceView]:
+        from graft.api.resources import ResourceView
+
         s = self.engine.state
         queued = [(line, s.queue.count_in(line)) for line in s.queue.lines() if line.requirements.needs]
         for member in sorted(s.members):

@@ -1,12 +1,14 @@
-"""The errors of a run: those that failed it and those that it tolerated."""
+"""The errors of a run: those that failed it and those that it tolerated, and the steps that were undone."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
+from graft.api.json_records import walk_steps
 from graft.api.runs import error_line
 from graft.engine.driver.state.reasons import plain_reason
+from graft.plan.undo_blocks import undone_path
 from graft.safe_text import plain_text
 from graft.statuses import BAD
 from graft.use_cases.analysis.outline import node_at, plan_path, run_nodes
@@ -68,3 +70,11 @@ def may_have_logs(view: RunView) -> bool:
     errors = [error for error in fatal_errors(view) if error.type != "expression"]
     failed_nodes = [nodes.get(plan_path(error.node)) for error in errors if error.node]
     return any(node is None or node.action.is_task or node.action.is_scope for node in failed_nodes)
+
+
+def undone_steps(steps: tuple[StepView, ...]) -> list[str]:
+    """Return the paths of the steps that were undone, which a retry reruns."""
+    succeeded = [
+        step for step in walk_steps(steps) if step.status == "succeeded" and step.attempt and not step.children
+    ]
+    return [path for path in (undone_path(step.path) for step in succeeded) if path is not None]

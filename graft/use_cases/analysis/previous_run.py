@@ -18,8 +18,8 @@ from graft.errors import UsageError
 from graft.plan.targets import omitted_nodes
 from graft.statuses import BAD, FINAL, NOT_SELECTED, REUSED
 from graft.use_cases.analysis.changes import changed_nodes
+from graft.use_cases.analysis.failures import undone_steps
 from graft.use_cases.analysis.outline import downstream_nodes, plan_path, run_nodes
-from graft.use_cases.analysis.retry_preview import undone_steps
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader

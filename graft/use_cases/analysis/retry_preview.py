@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from attrs import Factory, evolve, frozen
 
-from graft.api.inspection import RetryEffect, RetryQuery
 from graft.api.json_records import walk_steps
 from graft.api.protocol import RunReader
 from graft.api.runs import RunView, StepView, is_in_step
@@ -31,7 +30,7 @@ from graft.plan.validators import is_validator
 from graft.statuses import ANSWERS, AWAITS_THREAD, BAD, FINAL, NEVER_STARTED, NOT_SELECTED
 from graft.use_cases.analysis.changes import changed_flow
 from graft.use_cases.analysis.exclusions import excluded_nodes
-from graft.use_cases.analysis.failures import tolerated_errors
+from graft.use_cases.analysis.failures import tolerated_errors, undone_steps
 from graft.use_cases.analysis.outline import (
     downstream_nodes,
     has_async_flow,
@@ -44,6 +43,7 @@ from graft.use_cases.analysis.outline import (
 from graft.use_cases.analysis.unschedulable import is_unplaceable
 
 if TYPE_CHECKING:
+    from graft.api.inspection import RetryEffect
     from graft.api.runs import RunView, StepView
     from graft.plan import Block, Plan
     from graft.plan.records import Layer
@@ -97,6 +97,8 @@ def parked_steps(view: RunView) -> list[StepView]:
 
 async def read_retry_effect(reader: RunReader, view: RunView, path: str | None) -> RetryEffect | None:
     """Ask the engine what a retry does, if the plan cannot tell. Raises RunConflict if there is nothing to retry."""
+    from graft.api.inspection import RetryQuery
+
     check_retry(view, path)
     plans = (view.plan, *(addition.plan for addition in view.added))
     is_needed = view.status in FINAL and any(map(has_async_flow, plans))
@@ -156,14 +158,6 @@ def reopened_scopes(
 def _never_started(steps: tuple[StepView, ...]) -> set[str]:
     """Return the paths of the nodes that have no record in the engine."""
     return {step.path for step in steps if step.reason == NEVER_STARTED}
-
-
-def undone_steps(steps: tuple[StepView, ...]) -> list[str]:
-    """Return the paths of the steps that were undone, which a retry reruns."""
-    succeeded = [
-        step for step in walk_steps(steps) if step.status == "succeeded" and step.attempt and not step.children
-    ]
-    return [path for path in (undone_path(step.path) for step in succeeded) if path is not None]
 
 
 def partially_undone(view: RunView, scopes: Sequence[ReopenedScope]) -> dict[str, str]:

@@ -13,9 +13,9 @@ from graft.plan.calls import is_function
 from graft.plan.types import problems, render_type
 from graft.plan.undo_blocks import undone_path
 from graft.statuses import BAD
+from graft.use_cases.analysis.failures import undone_steps
 from graft.use_cases.analysis.inspection.nurseries import Nursery, nest
 from graft.use_cases.analysis.outline import layer_depth, plan_path, run_calls, run_nodes, walk, walk_call
-from graft.use_cases.analysis.retry_preview import undone_steps
 
 if TYPE_CHECKING:
     from graft.api.runs import RunView, StepView

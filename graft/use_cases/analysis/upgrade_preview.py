@@ -17,8 +17,9 @@ from graft.plan.migration import NodeChange, align_plan, compare_plans, nodes_of
 from graft.plan.undo_blocks import undone_path
 from graft.statuses import BLOCKED_BY_FAILURE, FINAL, NOT_SELECTED
 from graft.use_cases.analysis.exclusions import as_selected, excluded_nodes
+from graft.use_cases.analysis.failures import undone_steps
 from graft.use_cases.analysis.outline import plan_nodes, plan_path, topological_order
-from graft.use_cases.analysis.retry_preview import Migration, undone_steps
+from graft.use_cases.analysis.retry_preview import Migration
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence

@@ -9,9 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import islice
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from graft.api.resources import CachedView
 from graft.engine import Engine
 from graft.engine.commands import AttemptSettled, rules_for
 from graft.engine.driver.state.bounded_cache import LruCache
@@ -39,6 +38,9 @@ from graft.statuses import CACHED
 from graft.worker.assignment import CacheHit, CacheLookup
 from graft.worker.cache.values import digest_of
 from graft.worker.inputs import names_read
+
+if TYPE_CHECKING:
+    from graft.api.resources import CachedView
 
 NEEDS: Final = "needs:"
 """The prefix of these entries among the dependencies of a cached result."""
@@ -206,6 +208,8 @@ def results_of(view: StateView, node: str, namespace: str | None = None) -> Iter
 
 
 def _to_view(result: CachedResult, offset: int) -> CachedView:
+    from graft.api.resources import CachedView
+
     return CachedView(
         node=result.node,
         run_id=result.run,

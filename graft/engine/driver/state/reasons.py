@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from functools import cache
 from typing import Any, Final
 
 import msgspec
@@ -86,15 +87,20 @@ DISPLAY_PHRASES: Final = {
 }
 """Display wording for stored phrases, which cannot change because they are hashed and matched by clients."""
 
-_PHRASE: Final = re.compile("|".join(map(re.escape, sorted(DISPLAY_PHRASES, key=len, reverse=True))))
 _USER_TEXT: Final = re.compile(rf"{APPROVAL}|\w\.\w+: |(?:^|: )failed: |skipped itself: |\bby (?:a person|\S+): ")
 """The prefixes after which a reason quotes a question, an error message or a `--reason`."""
+
+
+@cache
+def _phrase_pattern() -> re.Pattern[str]:
+    """Compile the pattern on first use, since that takes milliseconds and a successful run displays no reason."""
+    return re.compile("|".join(map(re.escape, sorted(DISPLAY_PHRASES, key=len, reverse=True))))
 
 
 def display_reason(text: str) -> str:
     """Reword a reason for display. Do not match on the result or put it in JSON output."""
     end = prefix.end() if (prefix := _USER_TEXT.search(text)) else len(text)
-    return _PHRASE.sub(lambda match: DISPLAY_PHRASES[match[0]], text[:end]) + text[end:]
+    return _phrase_pattern().sub(lambda match: DISPLAY_PHRASES[match[0]], text[:end]) + text[end:]
 
 
 def display_title(error_type: str, title: str) -> str:

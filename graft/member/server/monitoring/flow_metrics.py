@@ -26,7 +26,8 @@ from graft.namespaces import namespace_of, qualify, unqualified
 from graft.observability.instruments import Labels, Measurements, Registry
 from graft.plan.calls import is_function
 from graft.plan.named_queues import serves
-from graft.service.queries.apps import app_views, no_worker_reason
+from graft.service.queries.apps import app_views
+from graft.service.queries.missing_workers import no_worker_reason
 from graft.service.queries.named_queues import named_queue_views
 from graft.service.queries.queues import queue_views
 from graft.statuses import BAD, FINAL
