@@ -10,22 +10,19 @@ from functools import partial
 from pathlib import Path
 
 import trio
-from attrs import evolve
 
 from graft.api.bundle_contents import BundleContents, SentBundle, collect_files, read_chunks
 from graft.api.bundles import MIN_CLUSTER_VERSION, BundledFile, encode_manifest
 from graft.api.membership import ClusterStatus
-from graft.api.spilled_values import spill_start
 from graft.api.starts import Start
-from graft.api.validation import validate_params
 from graft.api.wire import unpack
 from graft.client.calls import ClientCalls, call_since
+from graft.client.large_starts import spill_oversized
 from graft.errors import UsageError, too_old
 from graft.plan import Plan
 from graft.plan.spilled import SPILLING_SINCE
 from graft.storage.blobs import BlobDirectory
-from graft.storage.blobs.buffers import BlobBuffers, Blobs
-from graft.storage.blobs.payloads import BlobPayloads
+from graft.storage.blobs.buffers import Blobs
 from graft.transport.channel import Channel
 from graft.transport.proto import graft_pb2 as pb
 
@@ -114,8 +111,6 @@ async def upload_values(calls: ClientCalls, blobs: Blobs) -> None:
 
 async def upload_start(calls: ClientCalls, start: Start) -> Start:
     """Upload the largest values of a start, and return it with references in their place. Raises InvalidParams."""
-    start = evolve(start, params=await trio.to_thread.run_sync(validate_params, start.plan, start.params))
-    blobs: dict[str, bytes] = {}
-    start = await trio.to_thread.run_sync(spill_start, start, BlobPayloads(BlobBuffers(blobs)).write)
+    start, blobs = await trio.to_thread.run_sync(spill_oversized, start)
     await upload_values(calls, blobs)
     return start

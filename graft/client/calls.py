@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import math
 from collections.abc import AsyncGenerator, Awaitable, Callable
-from typing import Any, Final, TypeVar
+from typing import Any, TypeVar
 
 import trio
 
 from graft.api.interaction import MAX_WAIT_SECONDS
 from graft.api.run_monitor import RunMonitor
+from graft.client.failover import MAX_LONG_POLLS
 from graft.client.link import Link
 from graft.client.streams import POLL_SECONDS, Pump, resumable_stream
 from graft.errors import Denied, GraftError, UsageError, too_old
@@ -18,8 +19,6 @@ from graft.transport.compatibility import RELEASE_CLUSTER_VERSION
 from graft.transport.proto import graft_pb2 as pb
 
 T = TypeVar("T")
-
-MAX_LONG_POLLS: Final = 100  # of the calls that a connection allows
 
 
 class ClientCalls:

@@ -90,7 +90,8 @@ from graft.client.files import back_up, read_file
 from graft.client.link import Link
 from graft.client.logs import LogMerger, gather_log_slices, log_pump
 from graft.client.operations import remove_member, submit
-from graft.client.starts import Started, StartRequests, generate_run_id, retention_message
+from graft.client.start_requests import generate_run_id
+from graft.client.starts import Started, StartRequests, retention_message
 from graft.client.streams import Watch, find_page, find_runs, open_background_nursery, read_events
 from graft.client.trio_thread import TrioThread
 from graft.errors import AbsentValue, GraftError, UnknownRun, UsageError, too_old

@@ -31,7 +31,8 @@ MIN_BACKOFF, MAX_BACKOFF = 0.02, 1.0  # seconds
 REROUTE_SECONDS: Final = 30.0  # how often a link in use looks for a nearer member
 QUARANTINE_SECONDS: Final = 60.0
 """How long routing avoids a member after a failed request, since it may still pass health checks."""
-CALL_SECONDS: Final = 10.0
+CALL_SECONDS: Final = 10.0  # the timeout of one attempt
+MAX_LONG_POLLS: Final = 100  # of the calls that a connection allows
 
 
 class AddressErrors:

@@ -41,9 +41,10 @@ from graft.client.failover import (
 from graft.eager_waits import acquire
 from graft.errors import GraftError, Unreachable
 from graft.namespaces import DEFAULT_NAMESPACE
+from graft.transport.bare_messages import ROUTING_SERVICE, SERVING
 from graft.transport.channel import Channel, open_channel
 from graft.transport.headers import SupersededClusters
-from graft.transport.health import ROUTING_SERVICE, SERVING, HealthCheckRequest
+from graft.transport.health import HealthCheckRequest
 from graft.transport.limits import Limits
 
 if TYPE_CHECKING:

@@ -6,8 +6,6 @@ The client chooses every run id, so it can safely resend unacknowledged starts w
 from __future__ import annotations
 
 import math
-import secrets
-import time
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Iterable
 from contextlib import aclosing, suppress
@@ -15,38 +13,26 @@ from functools import partial
 from itertools import chain
 from typing import Final
 
-import msgspec
 import trio
 from attrs import define, field, frozen
 
 from graft.api.interaction import WAIT_SECONDS
 from graft.api.spilled_values import is_oversized
 from graft.api.starts import (
-    COALESCE_SINCE,
-    FOOTPRINTS_SINCE,
-    TOKENS_SINCE,
-    Message,
     Start,
     StartOutcome,
-    new_run_id,
-    queueing_of,
 )
 from graft.client.bundles import upload_start
 from graft.client.calls import ClientCalls
 from graft.client.failover import is_transient
+from graft.client.start_requests import PlanEncodings, outcome_of, remember_plan, request_fields, required_version
 from graft.client.streams import first_error
 from graft.eager_waits import acquire, put, take
 from graft.errors import ErrorCode, GraftError, Rejected, RunConflict, Unreachable, UsageError, too_old
 from graft.observability.current_trace import current_trace
-from graft.plan import Plan, encode
-from graft.plan.apps import APPS_SINCE, split_app_base
-from graft.plan.calls import ASYNC_FLOWS_SINCE
-from graft.plan.codec import hash_of_encoded
+from graft.plan import Plan
 from graft.plan.deployment import RunRetention
-from graft.plan.peers import PEERS_SINCE
-from graft.plan.queueing import CHOSEN_QUEUE_SINCE, QUEUEING_SINCE
-from graft.plan.run_settings import RUN_SETTINGS_SINCE, check_max_parallel
-from graft.plan.start_context import CONTEXT_SINCE, TRACEPARENT, has_custom_keys, stored_context
+from graft.plan.start_context import TRACEPARENT
 from graft.transport.channel import Channel
 from graft.transport.compatibility import start_error
 from graft.transport.framing import frame
@@ -56,9 +42,7 @@ from graft.transport.proto import graft_pb2 as pb
 LARGE_BYTES: Final = 1 << 20  # larger requests would delay the others
 IDLE_SECONDS: Final = 5.0  # the stream closes after a full interval without use
 
-PLAN_CACHE_SIZE: Final = 64
 WINDOW: Final = 512  # maximum number of unacknowledged starts
-PLANS_PER_STREAM: Final = 128  # plans that a member is assumed to cache during one stream
 
 
 @define(eq=False)
@@ -197,45 +181,24 @@ class Started:
 
 
 def _outcome_of(request: pb.StartRequest, reply: pb.StartReply) -> StartOutcome:
-    if request.alias or request.coalesce:
-        run_id = reply.aliased_id or reply.run_id
-        return StartOutcome(run_id, run_id == request.run_id, reply.found_begun_task, reply.found_other_params)
-    created = reply.created if reply.HasField("created") else None
-    return StartOutcome(request.run_id, created, found_other_params=reply.found_other_params)
-
-
-def generate_run_id(name: str) -> str:
-    """Generate a run id with extra random bits, since a client cannot see which ids are taken."""
-    short = new_run_id(name, time.time_ns() // 1_000_000, secrets.randbits(20))
-    return short + secrets.token_hex(4)
+    return outcome_of(
+        request.run_id,
+        reply.aliased_id or reply.run_id if request.alias or request.coalesce else None,
+        reply.created if reply.HasField("created") else None,
+        found_begun_task=reply.found_begun_task,
+        found_other_params=reply.found_other_params,
+    )
 
 
 def retention_message(retention: RunRetention | None) -> pb.Retention | None:
     return None if retention is None else pb.Retention(keep=retention.keep, age_ms=retention.age_ms)
 
 
-def _start_message(message: Message) -> pb.StartMessage:
-    id = message.id or secrets.token_hex(8)  # so that a resent start does not deliver it twice
-    return pb.StartMessage(
-        name=message.name,
-        data=msgspec.json.encode(message.data),
-        id=id,
-        is_request=message.is_request,
-        changed_fields=message.changed_fields,
-    )
-
-
-def _context_of(start: Start) -> dict[str, str] | None:
-    """Return the context of a start, with the current trace unless it names one."""
-    context = start.context if TRACEPARENT in start.context else {**start.context, **current_trace()}
-    return dict(stored_context(context)) if context else None
-
-
 class StartRequests:
     """The start logic of one client, which encodes and sends each plan only once where possible."""
 
     def __init__(self) -> None:
-        self._plans: dict[int, tuple[Plan, bytes, str]] = {}
+        self._plans = PlanEncodings()
         self._sent: set[str] = set()  # hashes of the plans that a member has accepted
         self._stream: StartStream | None = None
         self._version = 0  # of the cluster, once a start has needed it
@@ -243,42 +206,12 @@ class StartRequests:
 
     def encode_plan(self, plan: Plan) -> tuple[bytes, str]:
         """Return the plan's canonical encoding and its hash."""
-        entry = self._plans.get(id(plan))
-        if entry is None:
-            data = encode(plan)
-            entry = self._plans[id(plan)] = (plan, data, hash_of_encoded(data))  # the reference keeps its id unique
-            if len(self._plans) > PLAN_CACHE_SIZE:
-                del self._plans[next(iter(self._plans))]
-        return entry[1:]
+        return self._plans.get(plan)
 
     def request(self, start: Start) -> pb.StartRequest:
         encoded, hash = self.encode_plan(start.plan)
-        return pb.StartRequest(
-            plan=encoded,
-            plan_hash=hash,
-            params=msgspec.json.encode(dict(start.params)),
-            run_id=start.run_id or generate_run_id(start.plan.name),
-            base=str(start.base),
-            given={name: msgspec.json.encode(value) for name, value in start.given.items()},
-            excluded=sorted(start.excluded),
-            schedule=start.schedule,
-            moment=start.moment,
-            no_cache=start.no_cache,
-            retention=retention_message(start.retention),
-            message=None if start.message is None else _start_message(start.message),
-            alias=start.alias,
-            token=start.token,
-            coalesce=start.coalesce,
-            nonce=start.nonce,
-            is_id_generated=start.is_id_generated or not start.run_id,
-            default_digests=start.default_digests or None,
-            max_parallel=start.max_parallel,
-            keep_going=start.keep_going,
-            inherited=start.inherited,
-            given_updates=msgspec.json.encode(dict(start.given_updates)) if start.given_updates else None,
-            context=_context_of(start),
-            **queueing_of(start)._asdict(),
-        )
+        context = start.context if TRACEPARENT in start.context else {**start.context, **current_trace()}
+        return pb.StartRequest(plan=encoded, **request_fields(start, hash, context))
 
     async def start(self, calls: ClientCalls, start: Start) -> StartOutcome:
         """Start a run. A plan's first start is a unary call, and later ones share a stream."""
@@ -320,26 +253,7 @@ class StartRequests:
 
     async def _check_version(self, calls: ClientCalls, start: Start) -> None:
         """Raise Rejected if an older member would ignore a part of the start, or not know an app's base."""
-        since = 0 if start.message is None else ASYNC_FLOWS_SINCE
-        if split_app_base(str(start.base)) is not None:
-            since = APPS_SINCE
-        if start.alias:
-            since = PEERS_SINCE
-        if any(queueing_of(start)):
-            since = QUEUEING_SINCE
-        if has_custom_keys(start.context):
-            since = CONTEXT_SINCE
-        if start.token:
-            since = TOKENS_SINCE
-        if start.max_parallel or start.keep_going:
-            check_max_parallel(start.max_parallel)
-            since = RUN_SETTINGS_SINCE
-        if start.given_updates:
-            since = FOOTPRINTS_SINCE
-        if start.coalesce:
-            since = COALESCE_SINCE
-        if start.queue:
-            since = CHOSEN_QUEUE_SINCE
+        since = required_version(start)
         if self._version < since:
             self._version = (await calls("Cluster", "Status", pb.StatusRequest())).cluster_version
         if self._version < since:
@@ -475,9 +389,8 @@ class _Requests:
     async def __anext__(self) -> pb.StartRequest:
         if self.is_closed:
             raise StopAsyncIteration
-        return _without_known_plan(
-            self._unacknowledged.popleft() if self._unacknowledged else await self._next_request(), self._known
-        )
+        request = self._unacknowledged.popleft() if self._unacknowledged else await self._next_request()
+        return _without_plan(request) if remember_plan(self._known, request.plan_hash) else request
 
 
 def _without_plan(request: pb.StartRequest) -> pb.StartRequest:
@@ -485,16 +398,6 @@ def _without_plan(request: pb.StartRequest) -> pb.StartRequest:
     bare.CopyFrom(request)
     bare.plan = b""
     return bare
-
-
-def _without_known_plan(request: pb.StartRequest, known: dict[str, None]) -> pb.StartRequest:
-    """Omit the plan from a request if it was recently sent on this stream."""
-    if request.plan_hash in known:
-        return _without_plan(request)
-    known[request.plan_hash] = None
-    if len(known) > PLANS_PER_STREAM:
-        del known[next(iter(known))]
-    return request
 
 
 async def _iterate(starts: Iterable[Start] | AsyncIterable[Start]) -> AsyncGenerator[Start, None]:

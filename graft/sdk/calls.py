@@ -70,6 +70,40 @@ def seconds_left() -> float | None:
     return None if deadline is None else max(0.0, deadline - time.monotonic())
 
 
+@contextmanager
+def waiting_for_run() -> Iterator[None]:
+    """Mark a wait for a run. If a task makes it, its worker needs to know (`graft.apps.problems`)."""
+    step = running_step()
+    if step is None:
+        yield
+        return
+    step.note_run_wait(True)
+    try:
+        yield
+    finally:
+        step.note_run_wait(False)
+
+
+def check_may_call(location: Location) -> None:
+    """Raise UsageError if a simulation or a test keeps the caller from a location."""
+    check_not_simulated(location)
+    check_has_engine(location)
+    _check_test_has_not_ended()
+
+
+def endpoint_of(location: Location, *, is_app: bool | None) -> Endpoint | None:
+    """Return the endpoint to which the host can connect, or None if a call needs an engine process."""
+    if location.is_remote:
+        return Endpoint(location)
+    if is_app is False or location.is_temporary or engines.is_owner(location):
+        return None
+    endpoint = find_endpoint(location)
+    # An owner that serves apps also fires schedules. Under any other, this is a script, which needs its engine.
+    if endpoint is not None and is_app is None and not has_scheduler(location.data):
+        return None
+    return endpoint
+
+
 def session_at(
     location: Location, waiter: Waiter | None, *, is_app: bool | None, on_item: Callable[[Any], object] = notify
 ) -> CallerSession:
@@ -94,24 +128,15 @@ class _SessionProxy:
         return partial(self._wait if method in WAITS else self._call, method)
 
     async def _wait(self, method: str, /, *arguments: Any, **keywords: Any) -> Any:
-        """Call a method that waits for a run. If a task does that, its worker needs to know (`graft.apps.problems`)."""
-        step = running_step()
-        if step is None:
+        with waiting_for_run():
             return await self._call(method, *arguments, **keywords)
-        step.note_run_wait(True)
-        try:
-            return await self._call(method, *arguments, **keywords)
-        finally:
-            step.note_run_wait(False)
 
     async def _call(self, method: str, /, *arguments: Any, **keywords: Any) -> Any:
         """Call a method. If its session is lost, repeat the call with the current state of its arguments."""
         location = self._location
-        check_not_simulated(location)
-        check_has_engine(location)
-        _check_test_has_not_ended()
+        check_may_call(location)
         call = Call(method, arguments, keywords, location.connect_timeout_seconds, seconds_left())
-        endpoint = self._direct_endpoint()
+        endpoint = endpoint_of(location, is_app=self._is_app) if can_run_trio_thread() else None
         tried: dict[EngineProcess, None] = {}
         shutdowns = engines.shutdowns
         while True:
@@ -139,21 +164,6 @@ class _SessionProxy:
                 hint = 'if a task crashes the interpreter or runs out of memory, isolate it with `executor="process"`'
                 raise GraftError(f"the engine process exited {len(tried)} times", hint=engine.last_output() or hint)
             endpoint = None
-
-    def _direct_endpoint(self) -> Endpoint | None:
-        """Return the endpoint for a client thread, or None if the call needs an engine process."""
-        location = self._location
-        if not can_run_trio_thread():
-            return None
-        if location.is_remote:
-            return Endpoint(location)
-        if self._is_app is False or location.is_temporary or engines.is_owner(location):
-            return None
-        endpoint = find_endpoint(location)
-        # An owner that serves apps also fires schedules. Under any other, this is a script, which needs its engine.
-        if endpoint is not None and self._is_app is None and not has_scheduler(location.data):
-            return None
-        return endpoint
 
     async def _receive(self, mailbox: Mailbox, *, is_pickled: bool) -> tuple[str, Any]:
         """Return the kind and the value of a call's last reply."""

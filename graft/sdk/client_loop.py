@@ -12,6 +12,7 @@ import trio
 from graft.client import Client
 from graft.errors import Unreachable
 from graft.sdk.call_queue import CallQueue, PendingCall
+from graft.sdk.direct.routes import routes
 from graft.sdk.messages import IDLE_SECONDS, NeedsEngine, ReplyKind, caller_error
 from graft.sdk.session import CallerSession
 from graft.security.keys import awaits_encryption
@@ -36,6 +37,7 @@ def serve_calls(location: Location, queue: CallQueue) -> None:
 
 async def _serve(client: Client, location: Location, queue: CallQueue) -> None:
     async with client, trio.open_nursery() as background:
+        client._call.link.superseded = routes.superseded(location)
         session = CallerSession(client, location, {}, set(), background, is_in_host=True)
         async with trio.open_nursery() as calls:
             await _Dispatcher(session, location, queue, calls).run()

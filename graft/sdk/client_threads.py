@@ -18,9 +18,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
-from graft.errors import GraftError
 from graft.sdk.call_queue import CallQueue, PendingCall
-from graft.sdk.messages import Call, Deliver, caller_error
+from graft.sdk.messages import Call, Deliver, caller_error, shut_down_error
 from graft.storage.lock import SOCKET_NAME
 from graft.use_cases.location import Location
 
@@ -96,7 +95,7 @@ class ClientThreads:
 
 
 def _run(location: Location, queue: CallQueue) -> None:
-    error: Exception = GraftError("the client was shut down during this call")
+    error: Exception = shut_down_error()
     try:
         from graft.sdk.client_loop import serve_calls
 

@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import os
 import secrets
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypedDict, TypeVar, Unpack, overload
 from uuid import UUID
 
 from attrs import evolve
 
-from graft.api.starts import NONCE_BITS, Message, StartOutcome, new_run_id
+from graft.api.starts import NONCE_BITS, Message, Start, StartOutcome, new_run_id, with_queueing
 from graft.api.validation import validate_run_id
-from graft.errors import ErrorCode, RunConflict, UnknownRun, UsageError
+from graft.errors import ErrorCode, GraftError, RunConflict, UnknownRun, UsageError
 from graft.import_aliases import keep_released_names
 from graft.namespaces import stored_name
 from graft.observability.current_trace import current_trace
@@ -37,6 +38,8 @@ from graft.sdk.apps import (
 from graft.sdk.arguments import Data, RunName, Server, check_caller, location_arguments, message_of, run_name
 from graft.sdk.calls import request_limit, seconds_left, session_at
 from graft.sdk.client_threads import client_threads
+from graft.sdk.direct.routes import routes
+from graft.sdk.direct.sending import AwaitedRun
 from graft.sdk.django_tests import warn_if_test_database_is_active
 from graft.sdk.flow_steps import step_in_flows
 from graft.sdk.handles import AsyncRun, Run
@@ -452,6 +455,7 @@ async def aresume_runs(
 
 def shutdown() -> None:
     """Close this program's connections and stop its engine processes, as its exit does. Their runs can be resumed."""
+    routes.shutdown()
     client_threads.shutdown()
     engines.shutdown()
 
@@ -538,6 +542,8 @@ async def _prepare(
 
     handle = AsyncRun(run_id, location, loaded, waiter, is_app=program.is_app)
     handle._generated_id = run_id if is_new else ""
+    if is_awaited:
+        handle._awaited = AwaitedRun(shows_log=handle._shows_log)
     if name.is_generated:
         warn_if_step_is_repeated(plan.name)
     context = capture_context(flow) if program.is_app else current_trace()
@@ -561,17 +567,38 @@ async def _prepare(
                 # The service compares only these with an existing run, and adds the defaults.
                 values = {param: value for param, value in values.items() if param in (params or ())}
             digests = {} if name.is_generated else default_digests(flow)
+            nonce = 0 if is_new else secrets.randbits(NONCE_BITS) | 1
             if recorder is not None:
                 outcome = recorder.record(
                     PreparedStart(
                         flow, program, location.namespace, run_id, name, queueing, params or {}, values, uploads
                     )
                 )
+            elif program.is_app:
+                request = Start(
+                    program.plan,
+                    values,
+                    program.base,
+                    run_id,
+                    retention=program.retention,
+                    message=message,
+                    alias=name.alias or "",
+                    wait_seconds=0,
+                    context=context,
+                    coalesce=name.coalesce or "",
+                    nonce=nonce,
+                    default_digests=digests,
+                    is_id_generated=not name.is_id_chosen,
+                )
+                with _alias_hint(name.alias):
+                    outcome = await handle._send_start(with_queueing(request, queueing), uploads)
             elif name.alias:
                 start = AliasStart(name.alias, run_id, values, uploads, message, queueing, context, digests)
-                outcome = await _start_by_alias(session, program, start)
+                with _alias_hint(name.alias):
+                    outcome = await _start_by_alias(handle, program, start)
             else:
-                outcome = await session.start(
+                start_in_session = partial(
+                    session.start,
                     program,
                     values,
                     run_id=run_id,
@@ -581,11 +608,9 @@ async def _prepare(
                     message=message,
                     queueing=queueing,
                     context=context,
-                    coalesce=name.coalesce or "",
-                    nonce=0 if is_new else secrets.randbits(NONCE_BITS) | 1,
-                    default_digests=digests,
-                    is_id_generated=not name.is_id_chosen,
+                    nonce=nonce,
                 )
+                outcome = await _start_by_id(handle, start_in_session)
         handle.id = outcome.run_id
         handle.created = outcome.run_id == run_id if is_new else outcome.created
         if outcome.found_other_params:
@@ -606,16 +631,52 @@ def _warn_if_absorbed(flow: str, alias: str, outcome: StartOutcome, location: Lo
         warn_of_absorbed_start(call_site(), flow, alias, outcome.run_id, is_own=is_own)
 
 
-async def _start_by_alias(session: CallerSession, program: Program, start: AliasStart) -> StartOutcome:
-    """Join or create a run. Wait for as long as a run keeps the signal closed."""
+@contextmanager
+def _alias_hint(alias: str | None) -> Iterator[None]:
+    """Replace the hint of a conflict over an alias, which is for the command line."""
+    try:
+        yield
+    except RunConflict as error:
+        _set_alias_hint(error, alias)
+        raise
+
+
+def _set_alias_hint(error: GraftError, alias: str | None) -> None:
+    if alias and isinstance(error, RunConflict) and "alias" in error.fields:
+        error.hint = f"wait for `graft.get_run(alias={alias!r})` to finish, or choose another `alias`"
+
+
+async def _start_by_id(
+    handle: AsyncRun, start_in_session: Callable[[], Awaitable[StartOutcome | Start]], *, is_repeated: bool = False
+) -> StartOutcome:
+    """Start a run outside an app. For a server, the session only uploads its files and looks for an existing run."""
+    prepared = await start_in_session()
+    if isinstance(prepared, StartOutcome):
+        return prepared
+    try:
+        return await handle._send_start(prepared, {})
+    except RunConflict:
+        if prepared.message is None or is_repeated:
+            raise
+    # Another version of the flow may have started the run just now, and the session then delivers the message to that.
+    return await _start_by_id(handle, start_in_session, is_repeated=True)
+
+
+async def _start_by_alias(handle: AsyncRun, program: Program, start: AliasStart) -> StartOutcome:
+    """Join or create a run outside an app. Wait for as long as a run keeps the signal closed."""
     while True:
         try:
-            return await session.start_by_alias(program, start)
+            prepared = await handle._session.start_by_alias(program, start)
+            break
         except RunConflict as error:
-            if "alias" in error.fields:  # Its hint is for the command line.
-                error.hint = f"wait for `graft.get_run(alias={start.alias!r})` to finish, or choose another `alias`"
             if error.code != ErrorCode.SIGNAL_CLOSED:
                 raise
+    if isinstance(prepared, StartOutcome):
+        return prepared
+    outcome = await handle._send_start(prepared, {})
+    if not outcome.created:
+        await handle._session.resume_alias(start.alias)
+    return outcome
 
 
 async def _exists(session: CallerSession, run_id: str) -> bool:
@@ -713,10 +774,11 @@ async def _run(
     except (Exception, GeneratorExit):
         raise
     except BaseException as interruption:  # Ctrl-C, or the cancellation of either event loop
+        unacknowledged = handle._awaited and handle._awaited.unacknowledged
         if name.is_generated and waiter is BLOCKING:
-            complete(handle._session.abandon(handle.id))
+            complete(handle._session.abandon(handle.id, unacknowledged))
         elif name.is_generated:
-            complete(session_at(location, None, is_app=handle._is_app).abandon(handle.id))
+            complete(session_at(location, None, is_app=handle._is_app).abandon(handle.id, unacknowledged))
         elif isinstance(interruption, KeyboardInterrupt) and name.alias:
             # Repeating the call would start another run, if this one has finished by then.
             interruption.add_note(f"the run was not cancelled; `graft.get_run(alias={name.alias!r})` finds it")

@@ -32,6 +32,7 @@ from graft.sdk.calls import outage_limit, request_limit, seconds_left, session_a
 from graft.sdk.messages import Failure, Outputs
 from graft.sdk.processes import notify
 from graft.sdk.results import import_result_module, restore_exception
+from graft.sdk.starting import send_start
 from graft.sdk.transfers import transfer_space
 from graft.sdk.waiters import BLOCKING, Waiter, complete, is_small_json
 from graft.use_cases.flows.values import payload_store
@@ -45,9 +46,12 @@ if TYPE_CHECKING:
 
     from graft.api.logs import LogLine
     from graft.api.runs import EventView
+    from graft.api.starts import Start, StartOutcome
     from graft.programs.exceptions import RunFailed
+    from graft.sdk.direct.sending import AwaitedRun
     from graft.sdk.loading import LoadedFlow
     from graft.sdk.session import CallerSession
+    from graft.storage.blobs.buffers import Blobs
     from graft.use_cases.location import Location
 
     # The default keeps a plain `Run` a complete annotation. `typing` supports defaults only since Python 3.13.
@@ -76,6 +80,7 @@ class AsyncRun(AsyncHandle[R]):
         self._outbox_token = ""  # set until a start in a transaction is known to have been relayed
         # In a test whose worker has no relay, this relays the outbox instead.
         self._relay: Callable[[Waiter], Awaitable[None]] | None = None
+        self._awaited: AwaitedRun | None = None  # set if the call that starts the run also waits for its result
         self._location, self._flow, self._waiter = location, flow, waiter
         self._printed: Counter[str] = Counter()  # log lines, by step
         self._since = datetime.now(UTC).isoformat(timespec="milliseconds")  # earlier ones are not shown
@@ -86,6 +91,14 @@ class AsyncRun(AsyncHandle[R]):
     @property
     def _session(self) -> CallerSession:
         return session_at(self._location, self._waiter, is_app=self._is_app, on_item=self._print)
+
+    @property
+    def _shows_log(self) -> bool:
+        """False for an entered app, since the log records of its tasks have already reached this process's handlers."""
+        return not (self._is_app and apps_at(self._location))
+
+    async def _send_start(self, start: Start, uploads: Blobs) -> StartOutcome:
+        return await send_start(self._waiter, self._location, start, uploads, self._awaited)
 
     def _check_may_wait(self) -> None:
         """Raise UsageError if waiting for this run would block the event loop that has to run its tasks."""
@@ -141,16 +154,20 @@ class AsyncRun(AsyncHandle[R]):
         if seconds != 0:
             self._check_may_wait()
         seconds = await self._wait_for_relay(seconds)
-        # The log records of an entered app's tasks have already reached this process's handlers.
-        printed = None if self._is_app and apps_at(self._location) else self._printed
+        if self._awaited is not None and (outputs := self._awaited.outputs()) is not None:
+            return await self._convert(outputs)
+        printed = self._printed if self._shows_log else None
         with transfer_space(is_app=self._is_app) if self._location.is_remote else nullcontext() as downloads:
             outcome = await self._session.result(self.id, seconds, printed=printed, downloads=downloads, resume=resume)
             if isinstance(outcome, Failure):
                 raise await self._waiter.compute(lambda: self._with_cause(outcome))
-            has_annotations = self._flow is not None and not self._flow.result_type.is_exact  # They may run validators.
-            if not has_annotations and is_small_json(outcome.stored) and not has_tags(outcome.stored):
-                return self._decode(outcome)
-            return await self._waiter.compute(lambda: self._decode(outcome))
+            return await self._convert(outcome)
+
+    async def _convert(self, outputs: Outputs) -> Any:
+        has_annotations = self._flow is not None and not self._flow.result_type.is_exact  # They may run validators.
+        if not has_annotations and is_small_json(outputs.stored) and not has_tags(outputs.stored):
+            return self._decode(outputs)
+        return await self._waiter.compute(lambda: self._decode(outputs))
 
     def _decode(self, outputs: Outputs) -> Any:
         flow = self._flow

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
 from attrs import Factory, frozen
 
-from graft.errors import GraftError, Unreachable
+from graft.errors import GraftError, RunConflict, Unreachable
 from graft.storage.blobs.buffers import Blobs
 
 if TYPE_CHECKING:
@@ -119,6 +119,24 @@ class Failure:
     error: RunFailed
     exception: Any  # in stored form, or None
     base: Path
+
+
+def id_conflict(run_id: str, difference: str) -> RunConflict:
+    hint = f"choose another `id`, or use `graft.get_run({run_id!r})` for the existing run"
+    return RunConflict(f"run {run_id} already exists with {difference}", hint=hint)
+
+
+def unknown_app_warning(app: str, data: str) -> str:
+    """Return the warning for a data directory that an app has not used. The default one is a relative path."""
+    return (
+        f"warning: no worker of the app {app} has used {Path(data).absolute()}, "
+        "so the run waits until one does; if its workers use another data directory, "
+        "set GRAFT_DATA or `App(data=…)` to the absolute path of that"
+    )
+
+
+def shut_down_error() -> GraftError:
+    return GraftError("the client was shut down during this call")
 
 
 def first_error(error: Exception) -> Exception:

@@ -11,22 +11,25 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final, NoReturn, TypeVar
+from typing import NoReturn, TypeVar
 
 import trio
 
 from graft.api.protocol import Service
 from graft.client.failover import is_transient
 from graft.client.streams import open_background_nursery
-from graft.errors import GraftError, Unreachable
-from graft.sdk.messages import NoResponse, first_error
+from graft.errors import GraftError
+from graft.sdk.messages import first_error
+from graft.sdk.outages import (
+    PROBED_RUN,
+    PROBES_PER_TIMEOUT,
+    REPEAT_SECONDS,
+    RESPONSE_SECONDS,
+    connect_timeout_error,
+    no_response_error,
+)
 
 T = TypeVar("T")
-
-PROBES_PER_TIMEOUT: Final = 4
-PROBED_RUN: Final = "connection-probe"  # Every caller may read a run, and a missing one is a response too.
-REPEAT_SECONDS: Final = 1.0  # before a call that the client has given up is repeated
-RESPONSE_SECONDS: Final = 1.0  # that servers have to respond, however short a `timeout` is
 
 
 class Reachability:
@@ -73,7 +76,7 @@ class Reachability:
     async def _watch_deadline(self, seconds: float) -> NoReturn:
         await trio.sleep(max(0.0, seconds - RESPONSE_SECONDS))
         await self._wait_for_silence(RESPONSE_SECONDS)
-        raise NoResponse(f"{', '.join(self._servers)}: no response within the `timeout`", self._servers[0])
+        raise no_response_error(self._servers)
 
     async def _wait_for_silence(self, seconds: float) -> None:
         called_at = trio.current_time()
@@ -91,11 +94,7 @@ class Reachability:
         await self._wait_for_silence(seconds)
         if errors:
             raise errors[-1]
-        raise Unreachable(
-            f"{', '.join(self._servers)}: no response within the `connect_timeout` of {seconds:g} s",
-            address=self._servers[0],
-            hint="the call may still take effect; a start or a signal that has an `id` is safe to repeat",
-        )
+        raise connect_timeout_error(self._servers, seconds)
 
     async def _probe(self) -> None:
         try:

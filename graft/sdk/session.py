@@ -8,8 +8,8 @@ import math
 import os
 import re
 from collections import Counter
-from collections.abc import Awaitable, Callable, Hashable, Iterable, Sequence
-from contextlib import aclosing, suppress
+from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator, Sequence
+from contextlib import aclosing, contextmanager, nullcontext, suppress
 from contextvars import ContextVar
 from functools import cached_property, partial
 from pathlib import Path
@@ -28,8 +28,9 @@ from graft.api.run_query import RunQuery
 from graft.api.runs import APP_KINDS, BLOCKING_KINDS, END_CURSOR, EventView, InboxItem, RunOutcome, RunSummary, RunView
 from graft.api.spilled_values import reported_params
 from graft.api.starts import Message, Start, StartOutcome, with_queueing, without_current_trace
+from graft.client.failover import is_transient
 from graft.eager_waits import EagerSemaphore
-from graft.errors import ErrorCode, GraftError, RunConflict, UnknownFlow, UnknownRun, Unreachable, UsageError
+from graft.errors import ErrorCode, GraftError, Rejected, RunConflict, UnknownFlow, UnknownRun, Unreachable, UsageError
 from graft.expressions.dataflow import may_return_pickles
 from graft.formatting import join_names
 from graft.plan.apps import split_app_base
@@ -45,7 +46,17 @@ from graft.programs.exceptions import RunBlocked, failure_of
 from graft.programs.records import Program
 from graft.sdk.adoption import adopt_runs
 from graft.sdk.batched_waits import BatchedWaits
-from graft.sdk.messages import AliasStart, Call, Failure, NeedsEngine, Outputs, ReplyKind
+from graft.sdk.messages import (
+    AliasStart,
+    Call,
+    Failure,
+    NeedsEngine,
+    Outputs,
+    ReplyKind,
+    first_error,
+    id_conflict,
+    unknown_app_warning,
+)
 from graft.sdk.outbox import session as outbox
 from graft.sdk.transfers import prepare_transfer
 from graft.statuses import APPROVAL, BAD, FINAL
@@ -116,11 +127,6 @@ def _changed_tasks(run: RunView, program: Program) -> list[str] | None:
 
 def _is_other_version(run: RunView, program: Program) -> bool:
     return run.name == program.plan.name and _changed_tasks(run, program) is None
-
-
-def _conflict(run_id: str, difference: str) -> RunConflict:
-    hint = f"choose another `id`, or use `graft.get_run({run_id!r})` for the existing run"
-    return RunConflict(f"run {run_id} already exists with {difference}", hint=hint)
 
 
 def _settler_for(service: Service, location: Location) -> Settler | None:
@@ -216,6 +222,7 @@ class CallerSession:
         self._location = location
         self._runs = runs
         self._nursery = nursery
+        self._is_in_host = is_in_host
         self._is_for_apps_only = is_in_host and not location.is_remote
         self._tracks_runs = not (is_in_host or location.is_remote)
         self._resumed_flows = resumed_flows
@@ -377,36 +384,19 @@ class CallerSession:
         message: Message | None = None,
         queueing: Queueing = DEFAULT_QUEUEING,
         context: dict[str, str] | None = None,
-        coalesce: str = "",
         nonce: int = 0,
-        default_digests: dict[str, str] | None = None,
-        is_id_generated: bool = False,
-    ) -> StartOutcome:
-        """Start or resume a run. `uploads` has the payloads of its params, and `forms` is `Submission.json_forms`."""
-        self._starting[run_id] += 1
-        try:
+    ) -> StartOutcome | Start:
+        """Start or resume a run outside an app. In the host, return the start of a new run, for the caller to send.
+
+        `uploads` has the payloads of its params, and `forms` is `Submission.json_forms`.
+        """
+        with self._counting_starts([run_id]):
             async with self._starts:
                 if (forms or has_validators(program.plan)) and await predates_validators(self._service):
                     await _notify(f"warning: {OLD_CLUSTER}")
                     program, params = evolve(program, plan=without_validators(program.plan)), params | forms
                 if any(map(is_spilled, params.values())):
                     await self._service.send_values(uploads)
-                if program.is_app:
-                    await self._warn_about_unknown_app(program)
-                    start = Start(
-                        program.plan,
-                        params,
-                        program.base,
-                        run_id,
-                        retention=program.retention,
-                        message=message,
-                        context=context or {},
-                        coalesce=coalesce,
-                        nonce=nonce,
-                        default_digests=default_digests or {},
-                        is_id_generated=is_id_generated,
-                    )
-                    return await self._start_for_app(with_queueing(start, queueing))
                 if program.schedules:
                     await self._warn_about_schedules(program)
                 existing = None
@@ -433,26 +423,64 @@ class CallerSession:
                 await self._resume(run_id)
                 # The host repeats this call if it loses the session.
                 return StartOutcome(run_id, created=is_new or existing.start_nonce == nonce)
-        finally:
-            self._starting[run_id] -= 1
-            if not self._starting[run_id]:
-                del self._starting[run_id]
 
-    async def start_by_alias(self, program: Program, start: AliasStart) -> StartOutcome:
-        """Find the unfinished run with an alias and resume it, or create one.
+    @contextmanager
+    def _counting_starts(self, run_ids: Sequence[str]) -> Iterator[None]:
+        self._starting.update(run_ids)
+        try:
+            yield
+        finally:
+            for run_id in run_ids:
+                self._starting[run_id] -= 1
+                if not self._starting[run_id]:
+                    del self._starting[run_id]
+
+    async def start_for_app(self, starts: Sequence[Start], uploads: Blobs) -> list[StartOutcome | GraftError]:
+        """Start an app's runs, and return the outcome or the refusal of each. The service compares them with others."""
+        outcomes: dict[int, StartOutcome | GraftError] = {}
+        remaining = iter(enumerate(starts))
+
+        async def submit_remaining() -> None:
+            for index, start in remaining:
+                # A start that waits for the end of a run must not keep others waiting.
+                async with nullcontext() if start.message is not None and start.wait_seconds else self._starts:
+                    try:
+                        outcomes[index] = await self._service.submit_start(without_current_trace(start))
+                    except GraftError as error:
+                        if is_transient(error):
+                            raise
+                        outcomes[index] = error
+
+        with self._counting_starts([str(start.run_id) for start in starts]):
+            if uploads:
+                await self.send_values(uploads)
+            await self._warn_about_unknown_app(starts[0])
+            try:
+                async with trio.open_nursery() as nursery:
+                    for _ in range(min(len(starts), MAX_STARTS)):
+                        nursery.start_soon(submit_remaining)
+            except ExceptionGroup as group:
+                raise first_error(group) from None
+        return [outcomes[index] for index in range(len(starts))]
+
+    async def send_values(self, uploads: Blobs) -> None:
+        async with self._starts:
+            await self._service.send_values(uploads)
+
+    async def resume_alias(self, alias: str) -> None:
+        await self._resume(await self._service.resolve_alias(alias))
+
+    async def start_by_alias(self, program: Program, start: AliasStart) -> StartOutcome | Start:
+        """Find the unfinished run with an alias and resume it, or create one. Otherwise like `start`.
 
         Raises RunConflict with the code `signal_closed` after a while, so that a host which has left is not served.
         """
         async with self._starts:
             if any(map(is_spilled, start.params.values())):
                 await self._service.send_values(start.uploads)
-            base = program.base
-            if program.is_app:
-                await self._warn_about_unknown_app(program)
-            else:
-                if program.schedules:
-                    await self._warn_about_schedules(program)
-                base = await self._prepare_start(program, start.params)
+            if program.schedules:
+                await self._warn_about_schedules(program)
+            base = await self._prepare_start(program, start.params)
             request = Start(
                 program.plan,
                 start.params,
@@ -467,14 +495,16 @@ class CallerSession:
                 is_id_generated=True,
             )
             request = with_queueing(request, start.queueing)
+            if self._is_in_host:
+                return request
             try:
-                return await self._join_or_create(request, is_app=program.is_app)
+                return await self._join_or_create(request)
             except RunConflict as error:
                 if error.code != ErrorCode.SIGNAL_CLOSED:
                     raise
         # The run has closed the signal, and can finish only if it is running. Other starts do not wait for that.
-        await self._resume(await self._service.resolve_alias(start.alias))
-        return await self._join_or_create(evolve(request, wait_seconds=WAIT_SECONDS), is_app=program.is_app)
+        await self.resume_alias(start.alias)
+        return await self._join_or_create(evolve(request, wait_seconds=WAIT_SECONDS))
 
     async def start_batch(self, batch: list[outbox.RelayedStart]) -> dict[str, GraftError]:
         return await outbox.start_batch(self._service, batch, self._notify_once)
@@ -482,22 +512,12 @@ class CallerSession:
     async def wait_for_token(self, token: str, seconds: float) -> RunSummary | None:
         return await outbox.wait_for_token(self._service, token, seconds)
 
-    async def _join_or_create(self, start: Start, *, is_app: bool) -> StartOutcome:
+    async def _join_or_create(self, start: Start) -> StartOutcome:
         outcome = await self._service.submit_start(without_current_trace(start))
-        if not is_app:
-            if outcome.created:
-                self._track(outcome.run_id)
-            await self._resume(outcome.run_id)
+        if outcome.created:
+            self._track(outcome.run_id)
+        await self._resume(outcome.run_id)
         return outcome
-
-    async def _start_for_app(self, start: Start) -> StartOutcome:
-        """Start a run that no process has to stay for or resume. The service compares it with an existing one."""
-        try:
-            return await self._service.submit_start(without_current_trace(start))
-        except RunConflict as error:
-            if "run_id" in error.fields:  # Its hint is for the command line.
-                raise _conflict(str(start.run_id), "a different flow or different params") from None
-            raise
 
     async def _find_run(self, run_id: str) -> RunView | None:
         with suppress(UnknownRun):
@@ -513,10 +533,12 @@ class CallerSession:
         queueing: Queueing,
         nonce: int,
         context: dict[str, str],
-    ) -> StartOutcome:
+    ) -> StartOutcome | Start:
         base = await self._prepare_start(program, params)
         start = Start(program.plan, params, base, run_id, retention=program.retention, message=message, nonce=nonce)
         start = with_queueing(evolve(start, context=context), queueing)
+        if self._is_in_host:
+            return start
         outcome = await self._service.submit_start(without_current_trace(start))
         self._track(run_id)
         return outcome
@@ -550,19 +572,13 @@ class CallerSession:
             if text := await unfired_schedules_warning(self._service, self._location, name, program.schedules):
                 await _notify(text)
 
-    async def _warn_about_unknown_app(self, program: Program) -> None:
-        """Warn if no worker has used the data directory, whose default depends on the working directory."""
-        release = split_app_base(str(program.base))
+    async def _warn_about_unknown_app(self, start: Start) -> None:
+        release = split_app_base(str(start.base))
         if release is None or self._location.is_remote or release.app in self._checked_apps:
             return
         self._checked_apps.add(release.app)
         if all(flow.app != release.app for flow in await self._service.deployments()):
-            directory = await trio.Path(self._location.data).absolute()
-            await _notify(
-                f"warning: no worker of the app {release.app} has used {directory}, "
-                "so the run waits until one does; if its workers use another data directory, "
-                "set GRAFT_DATA or `App(data=…)` to the absolute path of that",
-            )
+            await _notify(unknown_app_warning(release.app, self._location.data))
 
     async def _notify_once(self, text: str) -> None:
         if text not in self._warned:
@@ -598,7 +614,7 @@ class CallerSession:
             await self._service.send_values(uploads)
             is_same = await self._has_params(run, earlier, uploads)
         if not is_same:
-            raise _conflict(run.run_id, "a different flow" if changed is None else "different params")
+            raise id_conflict(run.run_id, "a different flow" if changed is None else "different params")
         if changed:
             await _notify(f"warning: run {run.run_id} keeps its earlier version of {join_names(changed)}")
 
@@ -607,7 +623,7 @@ class CallerSession:
     ) -> None:
         """Raise RunConflict if a run of another version of the flow has other values for the params that both share."""
         if run.plan.up_to:
-            raise _conflict(run.run_id, "only a part of the flow")
+            raise id_conflict(run.run_id, "only a part of the flow")
         check_same_executor(run, program.plan)
         params = reported_params(params, await trio.to_thread.run_sync(load_params, params, uploads))
         earlier = {param.name: param for param in run.plan.root.params}
@@ -618,7 +634,7 @@ class CallerSession:
             value = params.get(param.name)
             is_new_default = param.default not in (None, old.default) and value == json.loads(param.default or "")
             if not is_new_default and value != run.params.get(param.name):
-                raise _conflict(run.run_id, "different params")
+                raise id_conflict(run.run_id, "different params")
 
     async def _has_params(self, run: RunView, params: dict[str, Any], uploads: Blobs) -> bool:
         if run.upgrades:  # the service would compare them together with the original plan
@@ -863,8 +879,14 @@ class CallerSession:
             await self._resume(run_id)
             await self._wait_to_poll()
 
-    async def abandon(self, run_id: str) -> None:
-        """Cancel a run whose start may still be in progress, and wait for its cleanup."""
+    async def abandon(self, run_id: str, unacknowledged: Start | None = None) -> None:
+        """Cancel a run whose start may still be in progress, and wait for its cleanup.
+
+        A start that the host has sent itself could take effect after the cancellation, so this completes it first.
+        """
+        if unacknowledged is not None:
+            with suppress(UsageError, Rejected):
+                await self._service.submit_start(without_current_trace(unacknowledged))
         await trio.sleep(POLL_SECONDS)
         while run_id in self._starting:  # noqa: ASYNC110 - too rare to need an event
             await trio.sleep(POLL_SECONDS)

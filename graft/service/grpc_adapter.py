@@ -9,7 +9,8 @@ from __future__ import annotations
 import inspect
 from collections import OrderedDict
 from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Mapping, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
+from functools import partial
 from hashlib import sha256
 from itertools import islice
 from typing import Any, Final
@@ -26,7 +27,7 @@ from graft.api.plans import decode_untrusted_plan
 from graft.api.protocol import Service
 from graft.api.rpcs import RPCS, Rpc, decode_field, encode_reply
 from graft.api.run_query import RunQuery
-from graft.api.runs import RunView, StepResult
+from graft.api.runs import RunOutcome, RunView, StepResult
 from graft.api.spilled_values import limit_to_response, load_run, load_step
 from graft.api.starts import Message as StartMessage
 from graft.api.starts import Start, with_queueing
@@ -43,7 +44,7 @@ from graft.plan.validators import has_validators
 from graft.security.grants import roles_in
 from graft.service.local import LocalService
 from graft.storage.blobs import BLOB_CHUNK_BYTES
-from graft.transport.calls import Caller
+from graft.transport.calls import Caller, follow_up
 from graft.transport.message_checks import check_get_request
 from graft.transport.methods import METHODS
 from graft.transport.proto import graft_pb2 as pb
@@ -53,6 +54,7 @@ PLAN_CACHE_SIZE: Final = 256
 MAX_PAGE_SIZE: Final = 10_000  # runs or events
 MAX_REMOVED: Final = 1000  # runs per request
 CHUNK_BYTES: Final = 64 << 10  # small, because a few hundred chunks may be buffered for a client
+MAX_STREAMED_OUTCOME_BYTES: Final = 64 << 10  # A larger one would delay the replies to other starts.
 MAX_AGE_MS: Final = 1 << 53  # a longer retention period is effectively unlimited
 
 Prepare = Callable[[Any, Caller], Awaitable[Any]]  # returns the target of a request: a service or a membership
@@ -217,6 +219,8 @@ class _StartHandlers:
             reply = await self.start(service, request)
         except GraftError as error:
             return pb.StartReply(run_id=request.run_id, error=encode_error(error))
+        if request.outcome_seconds > 0:
+            reply.outcome_follows = follow_up(partial(_outcome_reply, service, request, reply.run_id))
         if request.alias or request.coalesce:
             reply.aliased_id = reply.run_id
         # The id is returned as it was sent, since the client matches replies by it.
@@ -239,6 +243,21 @@ class _StartHandlers:
         if len(self._plans) > PLAN_CACHE_SIZE:
             self._plans.popitem(last=False)
         return plan
+
+
+async def _outcome_reply(service: LocalService, request: pb.StartRequest, run_id: str) -> pb.StartReply:
+    """Wait for the run that a start has reached. Without outputs, the reply tells the client to ask for the result."""
+    outcomes: Sequence[RunOutcome] = ()
+    seconds = min(request.outcome_seconds, MAX_WAIT_SECONDS)
+    with suppress(GraftError):
+        if not request.is_id_generated or run_id != request.run_id:
+            # This member may still have an earlier run with the id, or the result from before a retry.
+            await service.read_barrier(lease=False)
+        outcomes = await service.wait_many([run_id], seconds, log_run_ids=[run_id] if request.until_log else ())
+    outcome = pack(outcomes[0]) if outcomes else None
+    if outcome is None or outcome.ByteSize() > MAX_STREAMED_OUTCOME_BYTES:
+        outcome = pack(RunOutcome(run_id, is_finished=False))
+    return pb.StartReply(run_id=request.run_id or run_id, outcome=outcome)
 
 
 def _start_message(request: pb.StartRequest) -> StartMessage | None:

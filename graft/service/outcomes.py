@@ -26,17 +26,16 @@ class OutcomeReader(MemberObserver):
     def __init__(self, host: Host, is_log_empty: Callable[[str], bool]) -> None:
         self._host = host
         self.is_log_empty = is_log_empty
-        self._waits: dict[trio.Event, Collection[int]] = {}  # the numbers of the runs that each call waits for
+        self._waits: dict[int, set[trio.Event]] = {}  # the calls that wait for each run, by its number
         host.observers.append(self)
 
     def run_finished(self, number: int) -> None:
-        for event, numbers in self._waits.items():
-            if number in numbers:
-                event.set()
+        for event in self._waits.get(number, ()):
+            event.set()
 
     def state_replaced(self) -> None:
-        for event in self._waits:
-            event.set()
+        for number in self._waits:
+            self.run_finished(number)
 
     async def wait(self, run_ids: Sequence[str], log_run_ids: Sequence[str], seconds: float) -> list[RunOutcome]:
         """Return the outcomes that there are, or wait up to `seconds` for the first. See `Client.wait_many`."""
@@ -63,11 +62,15 @@ class OutcomeReader(MemberObserver):
 
     async def _wait_for_any(self, numbers: Collection[int]) -> None:
         event = trio.Event()
-        self._waits[event] = numbers
+        for number in numbers:
+            self._waits.setdefault(number, set()).add(event)
         try:
             await event.wait()
         finally:
-            del self._waits[event]
+            for number in numbers:
+                self._waits[number].remove(event)
+                if not self._waits[number]:
+                    del self._waits[number]
 
     def _find(self, run_id: str, known_number: int | None) -> Run | None:
         """Return a run. With the number from an earlier round, one that is in memory needs no read of the store."""

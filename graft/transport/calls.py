@@ -6,7 +6,7 @@ import logging
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing
-from contextvars import Context
+from contextvars import Context, ContextVar
 from functools import partial
 from typing import Any
 
@@ -42,6 +42,21 @@ MAX_CONCURRENT_REQUESTS = 128
 Beyond this, flow control pushes back on the clients. The limit covers all streams together, because a lease renewal
 waits for the entries that are ahead of it in the log. Otherwise a few bulk clients could make the members look dead.
 """
+MAX_FOLLOW_UPS = 512  # second replies that one stream may be waiting for
+
+FollowUp = Callable[[], Awaitable[Any]]
+_follow_ups: ContextVar[list[FollowUp] | None] = ContextVar("follow_ups", default=None)  # of this task's request
+
+
+def follow_up(produce: FollowUp) -> bool:
+    """Have the handler of a streamed request send a second reply, which holds no slot while it waits.
+
+    Return False if that is not possible, because the request has a call of its own or its stream has too many.
+    """
+    accepted = _follow_ups.get()
+    if accepted is not None:
+        accepted.append(produce)
+    return accepted is not None
 
 
 @frozen
@@ -255,14 +270,23 @@ async def _produce_concurrently(
     reply_slots = trio.Semaphore(MAX_CONCURRENT_REQUESTS)
     pending: deque[Any] = deque()  # not a task argument, because Trio may start tasks in any order
 
+    waiting_follow_ups = 0
+
     async def handle_next() -> None:
+        nonlocal waiting_follow_ups
+        follow_ups: list[FollowUp] = []
+        _follow_ups.set(follow_ups if waiting_follow_ups < MAX_FOLLOW_UPS else None)
         try:
             reply = await handler(pending.popleft(), caller)
         finally:
             # A client that does not read its replies must not hold up the others.
             handler_slots.release()
+        waiting_follow_ups += len(follow_ups)
         await send(reply)
         reply_slots.release()
+        for produce in follow_ups:
+            await send(await produce())
+            waiting_follow_ups -= 1
 
     try:
         async with trio.open_nursery() as nursery:

@@ -25,13 +25,13 @@ CLOSED_IN_HANDSHAKE: Final = "the peer closed the connection during the TLS hand
 CLIENT_SOCKETS: Final = WeakSet[socket.socket]()
 
 
-def close_inherited_sockets() -> None:
+def _close_after_fork() -> None:
     """Close a child's copies of the connections, which would hide the death of its parent from the servers."""
     for sock in list(CLIENT_SOCKETS):
         sock.close()
 
 
-os.register_at_fork(after_in_child=close_inherited_sockets)
+os.register_at_fork(after_in_child=_close_after_fork)
 
 
 class TlsSession:

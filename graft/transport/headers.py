@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 PACKAGE: Final = "graft.v1"
+HEALTH_PACKAGE: Final = "grpc.health.v1"
 SUPERSEDED_HEADER: Final = "graft-superseded"  # comma-separated cluster ids
 
 Headers = list[tuple[str, str]]

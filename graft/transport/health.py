@@ -11,16 +11,16 @@ from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
 from graft.security.roles import CALLERS
+from graft.transport.bare_messages import ROUTING_SERVICE, SERVING
+from graft.transport.headers import HEALTH_PACKAGE
 from graft.transport.lineage import Lineage
 from graft.transport.methods import Method
-from graft.transport.standard_protos import HEALTH_PACKAGE, message_class
+from graft.transport.standard_protos import message_class
 
 HealthCheckRequest = message_class(HEALTH_PACKAGE, "HealthCheckRequest")
 HealthCheckResponse = message_class(HEALTH_PACKAGE, "HealthCheckResponse")
 
-SERVING, NOT_SERVING, UNKNOWN = 1, 2, 3  # values of HealthCheckResponse.ServingStatus
-ROUTING_SERVICE = "graft.routing"
-"""A name that only members with a region know, and only in `Check`. It is serving while the member has a leader."""
+NOT_SERVING, UNKNOWN = 2, 3  # the other values of HealthCheckResponse.ServingStatus
 CHECK = Method(
     "Health",
     "Check",

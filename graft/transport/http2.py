@@ -47,6 +47,7 @@ from graft.transport.grpclib_adapter import (
 from graft.transport.header_cache import CachingDecoder, CachingEncoder
 from graft.transport.headers import Headers
 from graft.transport.limits import Limits
+from graft.transport.responses import SHUTTING_DOWN
 from graft.transport.sockets import SocketTransport
 
 log = logging.getLogger(__name__)
@@ -93,7 +94,7 @@ class StreamRefused(ConnectionError):
     """The server has not processed a stream, so its request can be repeated on another connection."""
 
     def __init__(self) -> None:
-        super().__init__("the connection is being shut down")
+        super().__init__(SHUTTING_DOWN)
 
 
 class Signal:

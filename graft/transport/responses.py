@@ -30,6 +30,7 @@ PROXY_HINT: Final = (
     "a proxy in front of the member must not limit the size or duration of a request: pass TCP through, or set "
     "`client_max_body_size 0` in nginx and `readTimeout: 0` in Traefik"
 )
+SHUTTING_DOWN: Final = "the connection is being shut down"
 
 _STATUSES: Final = {str(code): name for code, name in enumerate(STATUS_NAMES)}
 _DENIED: Final = {"unauthenticated": "unauthenticated", "permission denied": "role"}  # the reason, by status
@@ -43,7 +44,7 @@ def headers_error(headers: Mapping[str, str], address: str) -> GraftError | None
         text = f"{address}: a proxy refused the request as too large (HTTP status 413)"
         return Rejected(text, reason="too_large", hint=PROXY_HINT)
     if status != "200":
-        return status_to_error(HTTP_STATUSES.get(status, "unknown"), f"HTTP status {status}", headers, address)
+        return _response_error(HTTP_STATUSES.get(status, "unknown"), f"HTTP status {status}", headers, address)
     if "grpc-status" not in headers and content_type not in ("application/grpc", "application/grpc+proto"):
         return status_to_error("unknown", f"the response has the content type {content_type}", headers, address)
     return None
@@ -56,13 +57,17 @@ def trailers_error(trailers: Mapping[str, str], address: str) -> GraftError | No
         return status_to_error("unknown", "the response has no valid grpc-status", trailers, address)
     if status == "ok":
         return None
-    return status_to_error(status, unquote(trailers.get("grpc-message", "")), trailers, address)
+    return _response_error(status, unquote(trailers.get("grpc-message", "")), trailers, address)
+
+
+def _response_error(status: str, message: str, trailers: Mapping[str, str], address: str) -> GraftError:
+    if status == "unimplemented":
+        return missing_method(address)
+    return status_to_error(status, message, trailers, address)
 
 
 def status_to_error(status: str, message: str, trailers: Mapping[str, str], address: str) -> GraftError:
     """Convert a failed call's status, which is one of `STATUS_NAMES`, and its trailers to an exception."""
-    if status == "unimplemented":
-        return missing_method(address)
     if TRAILER in trailers:
         with suppress(ValueError):
             return decode_error(b64decode(trailers[TRAILER] + "=="))  # gRPC omits the padding.

@@ -13,7 +13,8 @@ from google.protobuf.descriptor_pb2 import FieldDescriptorProto, FileDescriptorP
 from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.message_factory import GetMessageClass
 
-HEALTH_PACKAGE: Final = "grpc.health.v1"
+from graft.transport.headers import HEALTH_PACKAGE
+
 REFLECTION_PACKAGES: Final = ("grpc.reflection.v1", "grpc.reflection.v1alpha")
 
 POOL: Final = DescriptorPool()

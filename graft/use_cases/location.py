@@ -103,9 +103,9 @@ class Location:
 
     def client_options(self) -> dict[str, Any]:
         """Return the keyword arguments for a `Client` of the servers."""
-        return {"security": self._load_security(), "patience_seconds": RETRY_SECONDS, "namespace": self.namespace}
+        return {"security": self.load_security(), "patience_seconds": RETRY_SECONDS, "namespace": self.namespace}
 
-    def _load_security(self) -> ClientSecurity | None:
+    def load_security(self) -> ClientSecurity | None:
         """Load the TLS files, or return None for plaintext. Raises UsageError if they are required but missing."""
         from graft.client.addresses import is_local, parse_addresses
 

@@ -115,7 +115,7 @@ def test_a_resent_start_counts_as_created(warnings, monkeypatch, options):
     call = _SessionProxy._call
 
     async def call_twice(self, method, /, *arguments, **keywords):
-        if method in ("start", "start_by_alias"):
+        if method == "start_for_app":
             resent.append(await call(self, method, *arguments, **keywords))
         return await call(self, method, *arguments, **keywords)
 

@@ -16,7 +16,7 @@ import trio
 from attrs import Factory, define
 
 from graft.client.client import Client
-from graft.client.starts import generate_run_id
+from graft.client.start_requests import generate_run_id
 from graft.errors import GraftError, Rejected, RunConflict, UnknownRun, Unreachable
 from graft.plan import Plan
 from graft.statuses import FINAL

@@ -161,6 +161,7 @@ def test_connect_timeout_bounds_the_wait_for_a_dead_or_silent_server(is_listenin
 @pytest.mark.parametrize("is_listening", [False, True])
 def test_a_timeout_bounds_the_wait_for_a_dead_or_silent_server(is_listening, monkeypatch):
     monkeypatch.setattr("graft.sdk.reachability.RESPONSE_SECONDS", 0.01)
+    monkeypatch.setattr("graft.sdk.direct.sending.RESPONSE_SECONDS", 0.01)
     with socket.socket() as listener:
         listener.bind(("127.0.0.1", 0))
         if is_listening:

@@ -315,7 +315,7 @@ class BackupChunk(_message.Message):
     def __init__(self, data: _Optional[bytes] = ..., checksum: _Optional[str] = ..., size: _Optional[int] = ...) -> None: ...
 
 class StartRequest(_message.Message):
-    __slots__ = ("plan", "plan_hash", "params", "run_id", "base", "given", "excluded", "schedule", "moment", "no_cache", "retention", "message", "alias", "wait_seconds", "priority", "tenant", "delay_ms", "due_wall", "environment", "context", "token", "max_parallel", "keep_going", "inherited", "given_updates", "coalesce", "nonce", "default_digests", "is_id_generated", "queue")
+    __slots__ = ("plan", "plan_hash", "params", "run_id", "base", "given", "excluded", "schedule", "moment", "no_cache", "retention", "message", "alias", "wait_seconds", "priority", "tenant", "delay_ms", "due_wall", "environment", "context", "token", "max_parallel", "keep_going", "inherited", "given_updates", "coalesce", "nonce", "default_digests", "is_id_generated", "queue", "outcome_seconds", "until_log")
     class GivenEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -367,6 +367,8 @@ class StartRequest(_message.Message):
     DEFAULT_DIGESTS_FIELD_NUMBER: _ClassVar[int]
     IS_ID_GENERATED_FIELD_NUMBER: _ClassVar[int]
     QUEUE_FIELD_NUMBER: _ClassVar[int]
+    OUTCOME_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    UNTIL_LOG_FIELD_NUMBER: _ClassVar[int]
     plan: bytes
     plan_hash: str
     params: bytes
@@ -397,7 +399,9 @@ class StartRequest(_message.Message):
     default_digests: _containers.ScalarMap[str, str]
     is_id_generated: bool
     queue: str
-    def __init__(self, plan: _Optional[bytes] = ..., plan_hash: _Optional[str] = ..., params: _Optional[bytes] = ..., run_id: _Optional[str] = ..., base: _Optional[str] = ..., given: _Optional[_Mapping[str, bytes]] = ..., excluded: _Optional[_Iterable[str]] = ..., schedule: _Optional[str] = ..., moment: _Optional[int] = ..., no_cache: bool = ..., retention: _Optional[_Union[Retention, _Mapping]] = ..., message: _Optional[_Union[StartMessage, _Mapping]] = ..., alias: _Optional[str] = ..., wait_seconds: _Optional[float] = ..., priority: _Optional[int] = ..., tenant: _Optional[str] = ..., delay_ms: _Optional[int] = ..., due_wall: _Optional[int] = ..., environment: _Optional[bytes] = ..., context: _Optional[_Mapping[str, str]] = ..., token: _Optional[str] = ..., max_parallel: _Optional[int] = ..., keep_going: bool = ..., inherited: _Optional[bytes] = ..., given_updates: _Optional[bytes] = ..., coalesce: _Optional[str] = ..., nonce: _Optional[int] = ..., default_digests: _Optional[_Mapping[str, str]] = ..., is_id_generated: bool = ..., queue: _Optional[str] = ...) -> None: ...
+    outcome_seconds: float
+    until_log: bool
+    def __init__(self, plan: _Optional[bytes] = ..., plan_hash: _Optional[str] = ..., params: _Optional[bytes] = ..., run_id: _Optional[str] = ..., base: _Optional[str] = ..., given: _Optional[_Mapping[str, bytes]] = ..., excluded: _Optional[_Iterable[str]] = ..., schedule: _Optional[str] = ..., moment: _Optional[int] = ..., no_cache: bool = ..., retention: _Optional[_Union[Retention, _Mapping]] = ..., message: _Optional[_Union[StartMessage, _Mapping]] = ..., alias: _Optional[str] = ..., wait_seconds: _Optional[float] = ..., priority: _Optional[int] = ..., tenant: _Optional[str] = ..., delay_ms: _Optional[int] = ..., due_wall: _Optional[int] = ..., environment: _Optional[bytes] = ..., context: _Optional[_Mapping[str, str]] = ..., token: _Optional[str] = ..., max_parallel: _Optional[int] = ..., keep_going: bool = ..., inherited: _Optional[bytes] = ..., given_updates: _Optional[bytes] = ..., coalesce: _Optional[str] = ..., nonce: _Optional[int] = ..., default_digests: _Optional[_Mapping[str, str]] = ..., is_id_generated: bool = ..., queue: _Optional[str] = ..., outcome_seconds: _Optional[float] = ..., until_log: bool = ...) -> None: ...
 
 class StartMessage(_message.Message):
     __slots__ = ("name", "data", "id", "is_request", "changed_fields")
@@ -422,20 +426,24 @@ class Retention(_message.Message):
     def __init__(self, keep: _Optional[int] = ..., age_ms: _Optional[int] = ...) -> None: ...
 
 class StartReply(_message.Message):
-    __slots__ = ("run_id", "error", "aliased_id", "created", "found_begun_task", "found_other_params")
+    __slots__ = ("run_id", "error", "aliased_id", "created", "found_begun_task", "found_other_params", "outcome_follows", "outcome")
     RUN_ID_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
     ALIASED_ID_FIELD_NUMBER: _ClassVar[int]
     CREATED_FIELD_NUMBER: _ClassVar[int]
     FOUND_BEGUN_TASK_FIELD_NUMBER: _ClassVar[int]
     FOUND_OTHER_PARAMS_FIELD_NUMBER: _ClassVar[int]
+    OUTCOME_FOLLOWS_FIELD_NUMBER: _ClassVar[int]
+    OUTCOME_FIELD_NUMBER: _ClassVar[int]
     run_id: str
     error: bytes
     aliased_id: str
     created: bool
     found_begun_task: bool
     found_other_params: bool
-    def __init__(self, run_id: _Optional[str] = ..., error: _Optional[bytes] = ..., aliased_id: _Optional[str] = ..., created: bool = ..., found_begun_task: bool = ..., found_other_params: bool = ...) -> None: ...
+    outcome_follows: bool
+    outcome: _records_pb2.RunOutcome
+    def __init__(self, run_id: _Optional[str] = ..., error: _Optional[bytes] = ..., aliased_id: _Optional[str] = ..., created: bool = ..., found_begun_task: bool = ..., found_other_params: bool = ..., outcome_follows: bool = ..., outcome: _Optional[_Union[_records_pb2.RunOutcome, _Mapping]] = ...) -> None: ...
 
 class AliasRequest(_message.Message):
     __slots__ = ("alias", "answer_id", "read")

@@ -11,7 +11,8 @@ from attrs import evolve
 
 import graft
 from graft.api.deployed_flows import deployed_start
-from graft.client.starts import StartRequests, generate_run_id
+from graft.client.start_requests import generate_run_id
+from graft.client.starts import StartRequests
 from graft.engine.commands import CLUSTER_VERSION, RemoveRuns
 from graft.errors import UsageError
 from graft.plan.deployment import RunRetention

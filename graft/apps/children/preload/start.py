@@ -15,6 +15,7 @@ from graft.apps.children.preload.template import Template
 from graft.apps.loading import load_object
 from graft.errors import GraftError, UsageError
 from graft.sdk.client_threads import client_threads
+from graft.sdk.direct.routes import routes
 
 
 class Preloader:
@@ -36,7 +37,9 @@ class Preloader:
             app._code_digest()  # A Django app discovers its modules on first use.
             if lifespan is not None:
                 load_object(lifespan)
-        client_threads.shutdown()  # The import may have enqueued a task. The next call connects again.
+        # The import may have enqueued a task. The next call connects again.
+        routes.shutdown()
+        client_threads.shutdown()
         gc.collect()  # This closes the connections that nothing refers to.
         if leftovers := self._leftovers.describe():
             message = f"--preload cannot fork children, because importing {target} has left these open:"

@@ -1,0 +1,139 @@
+"""The request for a start and the meaning of its reply, for `Client` and for the library's direct starts."""
+
+from __future__ import annotations
+
+import secrets
+import time
+from collections.abc import Mapping
+from typing import Any, Final
+
+import msgspec
+
+from graft.api.starts import (
+    COALESCE_SINCE,
+    FOOTPRINTS_SINCE,
+    TOKENS_SINCE,
+    Message,
+    Start,
+    StartOutcome,
+    new_run_id,
+    queueing_of,
+)
+from graft.plan import Plan, encode
+from graft.plan.apps import APPS_SINCE, split_app_base
+from graft.plan.calls import ASYNC_FLOWS_SINCE
+from graft.plan.codec import hash_of_encoded
+from graft.plan.peers import PEERS_SINCE
+from graft.plan.queueing import CHOSEN_QUEUE_SINCE, QUEUEING_SINCE
+from graft.plan.run_settings import RUN_SETTINGS_SINCE, check_max_parallel
+from graft.plan.start_context import CONTEXT_SINCE, has_custom_keys, stored_context
+
+PLAN_CACHE_SIZE: Final = 64
+PLANS_PER_STREAM: Final = 128  # plans that a member is assumed to cache during one stream
+
+
+def generate_run_id(name: str) -> str:
+    """Generate a run id with extra random bits, since a client cannot see which ids are taken."""
+    short = new_run_id(name, time.time_ns() // 1_000_000, secrets.randbits(20))
+    return short + secrets.token_hex(4)
+
+
+class PlanEncodings:
+    """A cache of encoded plans, which threads can share."""
+
+    def __init__(self) -> None:
+        self._entries: dict[int, tuple[Plan, bytes, str]] = {}  # The reference to a plan keeps its id unique.
+
+    def get(self, plan: Plan) -> tuple[bytes, str]:
+        """Return the plan's canonical encoding and its hash."""
+        entry = self._entries.get(id(plan))
+        if entry is None:
+            data = encode(plan)
+            entry = self._entries[id(plan)] = (plan, data, hash_of_encoded(data))
+            for oldest in list(self._entries)[:-PLAN_CACHE_SIZE]:
+                self._entries.pop(oldest, None)
+        return entry[1:]
+
+
+def remember_plan(sent: dict[str, None], plan_hash: str) -> bool:
+    """Add a plan to those of a stream, and return whether it was recently sent, so that a request can omit it."""
+    if plan_hash in sent:
+        return True
+    sent[plan_hash] = None
+    if len(sent) > PLANS_PER_STREAM:
+        del sent[next(iter(sent))]
+    return False
+
+
+def required_version(start: Start) -> int:
+    """Return the cluster version below which a member would ignore a part of the start, or not know an app's base."""
+    since = 0 if start.message is None else ASYNC_FLOWS_SINCE
+    if split_app_base(str(start.base)) is not None:
+        since = APPS_SINCE
+    if start.alias:
+        since = PEERS_SINCE
+    if any(queueing_of(start)):
+        since = QUEUEING_SINCE
+    if has_custom_keys(start.context):
+        since = CONTEXT_SINCE
+    if start.token:
+        since = TOKENS_SINCE
+    if start.max_parallel or start.keep_going:
+        check_max_parallel(start.max_parallel)
+        since = RUN_SETTINGS_SINCE
+    if start.given_updates:
+        since = FOOTPRINTS_SINCE
+    if start.coalesce:
+        since = COALESCE_SINCE
+    if start.queue:
+        since = CHOSEN_QUEUE_SINCE
+    return since
+
+
+def request_fields(start: Start, plan_hash: str, context: Mapping[str, str]) -> dict[str, Any]:
+    """Return the fields of a `StartRequest` with the given context, except for its plan."""
+    retention = start.retention
+    return {
+        "plan_hash": plan_hash,
+        "params": msgspec.json.encode(dict(start.params)),
+        "run_id": start.run_id or generate_run_id(start.plan.name),
+        "base": str(start.base),
+        "given": {name: msgspec.json.encode(value) for name, value in start.given.items()},
+        "excluded": sorted(start.excluded),
+        "schedule": start.schedule,
+        "moment": start.moment,
+        "no_cache": start.no_cache,
+        "retention": None if retention is None else {"keep": retention.keep, "age_ms": retention.age_ms},
+        "message": None if start.message is None else _message_fields(start.message),
+        "alias": start.alias,
+        "token": start.token,
+        "coalesce": start.coalesce,
+        "nonce": start.nonce,
+        "is_id_generated": start.is_id_generated or not start.run_id,
+        "default_digests": start.default_digests or None,
+        "max_parallel": start.max_parallel,
+        "keep_going": start.keep_going,
+        "inherited": start.inherited,
+        "given_updates": msgspec.json.encode(dict(start.given_updates)) if start.given_updates else None,
+        "context": dict(stored_context(context)) if context else None,
+        **queueing_of(start)._asdict(),
+    }
+
+
+def _message_fields(message: Message) -> dict[str, Any]:
+    return {
+        "name": message.name,
+        "data": msgspec.json.encode(message.data),
+        "id": message.id or secrets.token_hex(8),  # A resent start must not deliver it twice.
+        "is_request": message.is_request,
+        "changed_fields": message.changed_fields,
+    }
+
+
+def outcome_of(
+    run_id: str, shared_id: str | None, created: bool | None, *, found_begun_task: bool, found_other_params: bool
+) -> StartOutcome:
+    """Return the outcome of a start with `run_id`. With an alias or a coalescing key, it has reached `shared_id`."""
+    if shared_id is not None:
+        return StartOutcome(shared_id, shared_id == run_id, found_begun_task, found_other_params)
+    return StartOutcome(run_id, created, found_other_params=found_other_params)
