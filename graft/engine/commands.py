@@ -9,6 +9,7 @@ default and a `Since` annotation.
 """
 
 from contextlib import suppress
+from functools import cached_property
 from inspect import get_annotations
 from itertools import chain, repeat
 from typing import Annotated, ClassVar, Final, NamedTuple, dataclass_transform
@@ -182,6 +183,21 @@ class StartRun(Command):
     is_id_generated: Annotated[bool, Since(15)] = False  # see `Run.has_generated_id`
     is_audit_traffic: Annotated[bool, Since(15)] = False  # `audit` goes to the chain of traffic, not that of changes
     queue: Annotated[str, Since(15)] = ""  # see `Run.queue`
+
+
+class StartRuns(Command, dict=True):
+    """Apply several `StartRun` commands in order, all at the time of this one.
+
+    None of them has an `alias`. The result is a list with the result and the rejection of each.
+    """
+
+    tag = 35
+    since_version = 15
+    encoded: tuple[bytes, ...]
+
+    @cached_property
+    def starts(self) -> list[StartRun]:
+        return [start for start in map(decode_command, self.encoded) if isinstance(start, StartRun)]
 
 
 class PeerStart(NamedTuple):

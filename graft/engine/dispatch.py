@@ -29,11 +29,15 @@ def dispatch(s: State) -> None:
         _start_reserved(s)
         if s.agenda:
             return
-    if s.queue.only is not None and _start_only(s, *s.queue.only[:2]):
+    only = s.queue.only
+    if only is not None and _start_only(s, *only[:2]):
         return
-    s.queue.index_only()
-    if _start_single_run(s):
-        return
+    if only is not None and _must_strand(s, only[0]):
+        _place(s, *only[:2])
+    else:
+        s.queue.index_only()
+        if _start_single_run(s):
+            return
     while not (s.agenda or s.queue.is_empty()):
         lines, lacking_resources = _open_lines(s)
         if not lines:
@@ -67,6 +71,13 @@ def _start_only(s: State, line: QueueLine, key: StepKey) -> bool:
     s.queue.only = None
     _start_on(s, run, s.steps[key], member, line, has_priorities=False)
     return True
+
+
+def _must_strand(s: State, line: QueueLine) -> bool:
+    """Return whether the only queued step would be stranded right away, so that indexing it is needless."""
+    if s.agenda or line.uses or s.strandings_left <= 0:
+        return False
+    return not s.placement.choice(line.requirements, s.members, s.meta.config).is_placeable
 
 
 def _start_single_run(s: State) -> bool:

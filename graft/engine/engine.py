@@ -104,6 +104,7 @@ from graft.engine.commands import (
     SetStandbys,
     ShelveRuns,
     StartRun,
+    StartRuns,
     SucceedAttempts,
     SweepRun,
     TimersDue,
@@ -181,6 +182,7 @@ class Engine:
         self._census = Census()
         self.applied = 0
         self._result: Any = None
+        self._rejection: str | None = None
         self._rows: Sequence[Row] = ()  # loaded for the next command to delete
 
     # Commands
@@ -203,13 +205,14 @@ class Engine:
         s.meta.wall = max(s.meta.wall, command.wall)
         # Only `TimersDue` works off arrears, or a burst of other entries would each add a batch.
         s.strandings_left = 0 if s.meta.is_behind else batches.BATCH_SIZE
-        self._result, rejection = None, None
+        self._result = None
+        self._rejection = None
         effects: list[Effect] = []
         for run_no, section in chain(_SECTIONS[type(command)](self, command), _consequences(s), hooks.sections(s)):
-            rejection = self._section(run_no, section, effects) or rejection
+            self._rejection = self._section(run_no, section, effects) or self._rejection
         effects.extend(s.close())
         self.applied = index
-        return Applied(index, self._result, rejection, tuple(effects))
+        return Applied(index, self._result, self._rejection, tuple(effects))
 
     def _section(self, run_no: int, section: Callable[[], str | None], effects: list[Effect]) -> str | None:
         """Atomically apply the part of a command that affects one run."""
@@ -804,6 +807,19 @@ def _restart_timeouts(s: State, waits: list[Step]) -> None:
         answers.restart_timeouts(s, run_no)
 
 
+def _starts(engine: Engine, command: StartRuns) -> Iterator[Section]:
+    """Yield the sections that each start would have in an entry of its own, and collect their outcomes."""
+    outcomes = []
+    for start in command.starts:
+        yield 0, partial(engine._start, start)
+        yield from _consequences(engine.state)
+        yield from hooks.sections(engine.state)
+        outcomes.append((engine._result, engine._rejection))
+        engine._result = None
+        engine._rejection = None
+    engine._result = outcomes
+
+
 def _wakings(engine: Engine, command: WakeRuns) -> list[Section]:
     return [(run_no, partial(engine._fire_overdue, run_no)) for run_no in command.runs]
 
@@ -909,9 +925,10 @@ def _on_state(handler: Callable[[State, Any], str | None]) -> Callable[[Engine, 
     return _single_section(lambda engine, command: handler(engine.state, command))
 
 
-_SECTIONS: Final[dict[type[Command], Callable[[Engine, Any], list[Section]]]] = {
+_SECTIONS: Final[dict[type[Command], Callable[[Engine, Any], Iterable[Section]]]] = {
     RegisterPlan: _single_section(Engine._register_plan),
     StartRun: _single_section(Engine._start),
+    StartRuns: _starts,
     CallPeer: _single_section(Engine._call_peer),
     PassMessages: _single_section(Engine._pass_messages),
     GrantRetries: _on_state(joint_retries.grant),

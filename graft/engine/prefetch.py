@@ -30,6 +30,7 @@ from graft.engine.commands import (
     RetryRun,
     SetSchedules,
     StartRun,
+    StartRuns,
     SucceedAttempts,
     SweepRun,
     TimersDue,
@@ -90,6 +91,18 @@ def required_loads(s: State, command: Command) -> list[Want]:
     if is_uncached_outcome or isinstance(command, (Decided, SucceedAttempts)):
         return loads  # the common case
     match command:
+        case StartRun() | FireSchedule():
+            if command.run_id and (key := id_key(command.run_id)) not in s.known_ids:
+                loads.append(Want("id", key))
+            if command.plan not in s.plans:
+                loads.append(Want("plan", command.plan))
+            if isinstance(command, StartRun):
+                if command.alias:
+                    loads += _recipients(s, aliases.keys_of(command))
+                if command.token and (key := start_tokens.token_key(command.token)) not in s.known_ids:
+                    loads.append(Want("id", key))
+        case StartRuns():
+            loads += dict.fromkeys(want for start in command.starts for want in required_loads(s, start))
         case CallPeer(peer=peer, start=start) if peer is not None and start is not None:
             return required_loads(s, peers.start_command(peer, command))
         case CallPeer(peer=peer, message=message) if peer is not None and message is not None:
@@ -100,15 +113,6 @@ def required_loads(s: State, command: Command) -> list[Want]:
             loads.append(Want("record", run))  # first, since its drain may evict the plan and the id
             if not command.problem:
                 loads += [Want("messages", run), Want("id", id_key(run_id)), Want("plan", plan)]
-        case StartRun() | FireSchedule():
-            if command.run_id and id_key(command.run_id) not in s.known_ids:
-                loads.append(Want("id", id_key(command.run_id)))
-            if command.plan not in s.plans:
-                loads.append(Want("plan", command.plan))
-            if isinstance(command, StartRun):
-                loads += _recipients(s, aliases.keys_of(command))
-                if command.token and (key := start_tokens.token_key(command.token)) not in s.known_ids:
-                    loads.append(Want("id", key))
         case FireTrigger(plan=plan):
             loads += [Want("id", key) for key in triggers.keys_of(command) if key not in s.known_ids]
             loads += [Want("plan", plan)] if plan not in s.plans else []

@@ -51,10 +51,7 @@ def on_current_release(host: Host, start: Start, hash: str, named: Collection[st
     """
     state = host.engine.state
     version = current_version(state, start)
-    if version is None:
-        return start
-    start = evolve(start, retention=None)
-    if version.plan == hash or version.base == str(start.base):
+    if version is None or version.plan == hash or version.base == str(start.base):
         return start
 
     own = release_of(start.plan.stored_name, str(start.base))

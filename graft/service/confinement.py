@@ -39,6 +39,7 @@ QUALIFIED_FIELDS: Final = {
     "RunSummary": _RUN,
     "RunView": (*_RUN, "plan", "hooks", "added", "templates"),
     "ScheduleView": ("name", "flow", "past"),
+    "StartOutcome": ("run_id",),
     "StartedSlice": ("runs",),
     "Template": ("plan",),
     "TriggerView": ("firings", "deliveries"),

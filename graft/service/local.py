@@ -357,7 +357,7 @@ class LocalService(StateReader):
         if self._runs.may_spill and is_oversized(start):
             start = await trio.to_thread.run_sync(spill_start, start, self.bundles.store_value)
         outcome = await self._runs.submit_start(start, plan_hash, by=self._user, named=named)
-        return evolve(outcome, run_id=self._local(outcome.run_id))
+        return self._local(outcome)
 
     async def deliver_webhook(self, delivery: Delivery) -> Firing:
         """See `graft.service.triggers.webhooks.deliver`. Await `read_barrier` first."""

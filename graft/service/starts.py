@@ -77,6 +77,8 @@ _FINDS_RUN: Final = frozenset(
     }
 )
 
+_Results = tuple[tuple[int, bytes], ...]
+
 
 class Deliver(Protocol):
     """A function that delivers a message to an existing run. For `follows_alias`, see `AnswerWait`."""
@@ -103,20 +105,21 @@ class StartOperations:
         self, start: Start, hash: str | None, backfill: int, by: str, named: Collection[str]
     ) -> StartOutcome:
         """Start a run, or find the one that makes this unnecessary. See `Runs.start_run`."""
+        version = self._host.driver.version
         self._check_app_start(start)
         if start.queue:
             self._check_chosen_queue(start)
-        if any(queueing_of(start)) and self._host.driver.version < QUEUEING_SINCE:
-            raise too_old(self._host.driver.version, QUEUEING_SINCE)
-        if self._host.driver.version < CONTEXT_SINCE and has_custom_keys(start.context):
-            raise too_old(self._host.driver.version, CONTEXT_SINCE)
-        if start.token and self._host.driver.version < TOKENS_SINCE:
-            raise too_old(self._host.driver.version, TOKENS_SINCE)
-        if start.coalesce and self._host.driver.version < COALESCE_SINCE:
-            raise too_old(self._host.driver.version, COALESCE_SINCE)
+        if any(queueing_of(start)) and version < QUEUEING_SINCE:
+            raise too_old(version, QUEUEING_SINCE)
+        if version < CONTEXT_SINCE and has_custom_keys(start.context):
+            raise too_old(version, CONTEXT_SINCE)
+        if start.token and version < TOKENS_SINCE:
+            raise too_old(version, TOKENS_SINCE)
+        if start.coalesce and version < COALESCE_SINCE:
+            raise too_old(version, COALESCE_SINCE)
         self._check_run_settings(start)
-        if start.given_updates and self._host.driver.version < FOOTPRINTS_SINCE:
-            raise too_old(self._host.driver.version, FOOTPRINTS_SINCE)
+        if start.given_updates and version < FOOTPRINTS_SINCE:
+            raise too_old(version, FOOTPRINTS_SINCE)
         if hash is None:
             hash = self._plans.hash_of(start.plan)
         own_plan = start.plan
@@ -158,6 +161,8 @@ class StartOperations:
     async def _submit(
         self, start: Start, hash: str, by: str, backfill: int = 0, *, follows: int = 0
     ) -> tuple[StartRun, Applied]:
+        if not is_draining(self._host):  # Entering the pacer costs as much as validating the params.
+            return await self._propose(start, hash, by, backfill, follows)
         async with self._pacer.admit():
             return await self._propose(start, hash, by, backfill, follows)
 
@@ -166,17 +171,20 @@ class StartOperations:
         host = self._host
         first_signal = start.message and self._first_signal(start, start.message, by)
         keeps_pools = current_version(host.engine.state, start) is not None
-        await self._plans.ensure_registered(start.plan, hash, start.retention, keeps_pools=keeps_pools)
-        command = replace(self._command(start, hash), first_signal=first_signal, alias=start.alias, follows=follows)
-        if host.driver.version >= AppendAudit.since_version:
+        # The current release of an app owns its pools and its retention.
+        retention = None if keeps_pools else start.retention
+        await self._plans.ensure_registered(start.plan, hash, retention, keeps_pools=keeps_pools)
+        version = host.driver.version
+        command = self._command(start, hash, first_signal, follows)
+        if version >= AppendAudit.since_version:
             record = START_RECORDER.get()
             audit = record(command.run_id) if record else None
-            is_traffic = audit is not None and host.driver.version >= CHAINS_SINCE
+            is_traffic = audit is not None and version >= CHAINS_SINCE
             command = replace(command, started_by=by, audit=audit, is_audit_traffic=is_traffic)
         if backfill:
             command = replace(command, backfill=backfill, decided=())
 
-        applied = await self._plans.submit_with_plan(start.plan, command, start.retention, keeps_pools=keeps_pools)
+        applied = await self._plans.submit_with_plan(start.plan, command, retention, keeps_pools=keeps_pools)
         if applied.refused is None:
             for observer in host.observers:
                 observer.run_started(command.run_id)
@@ -226,38 +234,42 @@ class StartOperations:
         check_size(name, value, self._host.max_result_bytes)
         return FirstSignal(_answer_id(message), name, value, f"sent {format_attribution(by)}")
 
-    def _command(self, start: Start, hash: str) -> StartRun:
+    def _command(self, start: Start, hash: str, first_signal: FirstSignal | None, follows: int) -> StartRun:
         host = self._host
+        version = host.driver.version
         plan = start.plan
         ordinals = plan_graph(plan, hash).blocks[0].ordinals if start.given or start.excluded else {}
-        nodes, items = _split_results(plan, start.given)
+        reused, reused_items = _encode_results(plan, start.given, ordinals) if start.given else ((), ())
         run_id = start.run_id or self._new_run_id(plan)
         params = self._stored_params(run_id, start)
-        graph = host.engine.state.plans.get(hash) if host.driver.version >= StartRun.field_versions["decided"] else None
+        graph = host.engine.state.plans.get(hash) if version >= StartRun.field_versions["decided"] else None
         return StartRun(
             run_id,
             hash,
             params,
             absolute_base(start.base),
-            tuple(sorted((ordinals[name], msgspec.json.encode(value)) for name, value in nodes.items())),
-            tuple(sorted(ordinals[name] for name in start.excluded)),
-            tuple(sorted((ordinals[name], msgspec.json.encode(by_key)) for name, by_key in items.items())),
+            reused,
+            tuple(sorted(map(ordinals.__getitem__, start.excluded))),
+            reused_items,
             concurrency_key(plan, run_id, start.params, host.wall_time()),
             start.schedule,
             start.moment,
             start.no_cache and has_cache(plan),
             host.orchestrator.decider.decide_initial(graph, run_id, params) if graph is not None else (),
             (host.driver.leader or "")
-            if host.driver.version >= StartRun.field_versions["leader"] and not host.driver.is_alone
+            if version >= StartRun.field_versions["leader"] and not host.driver.is_alone
             else "",
-            context=stored_context(start.context) if host.driver.version >= CONTEXT_SINCE else (),
+            first_signal=first_signal,
+            alias=start.alias,
+            follows=follows,
+            context=stored_context(start.context) if version >= CONTEXT_SINCE else (),
             token=start.token,
             coalesce=start.coalesce,
-            nonce=start.nonce if host.driver.version >= COALESCE_SINCE else 0,
-            is_id_generated=start.is_id_generated and plan.root.is_task and host.driver.version >= GENERATED_IDS_SINCE,
+            nonce=start.nonce if version >= COALESCE_SINCE else 0,
+            is_id_generated=start.is_id_generated and plan.root.is_task and version >= GENERATED_IDS_SINCE,
             max_parallel=start.max_parallel,
             keep_going=start.keep_going,
-            inherited=start.inherited if host.driver.version >= FOOTPRINTS_SINCE else b"",
+            inherited=start.inherited if version >= FOOTPRINTS_SINCE else b"",
             reused_updates=tuple(
                 (ordinals[name], msgspec.json.encode(updates)) for name, updates in start.given_updates.items()
             ),
@@ -483,8 +495,8 @@ def has_cache(plan: Plan) -> bool:
     return any(node.cache is not None or is_function(node) for node in nodes)
 
 
-def _split_results(plan: Plan, given: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, dict[str, Any]]]:
-    """Split supplied results into those of nodes and those of map items. Raises UsageError for an unkeyed item."""
+def _encode_results(plan: Plan, given: Mapping[str, Any], ordinals: Mapping[str, int]) -> tuple[_Results, _Results]:
+    """Encode the supplied results of nodes, and those of map items. Raises UsageError for an unkeyed item."""
     keyed = {node.name for node in plan.root.nodes if node.for_each is not None and node.for_each.each_key is not None}
     nodes: dict[str, Any] = {}
     items: dict[str, dict[str, Any]] = {}
@@ -496,4 +508,8 @@ def _split_results(plan: Plan, given: Mapping[str, Any]) -> tuple[dict[str, Any]
             raise UsageError(f"the items of {name[:80]} have no keys, so no result can be given for {path[:80]}")
         else:
             items.setdefault(name, {})[key] = value
-    return nodes, items
+    return _by_ordinal(nodes, ordinals), _by_ordinal(items, ordinals)
+
+
+def _by_ordinal(results: Mapping[str, Any], ordinals: Mapping[str, int]) -> _Results:
+    return tuple(sorted((ordinals[name], msgspec.json.encode(value)) for name, value in results.items()))

@@ -52,6 +52,7 @@ from graft.engine.commands import (
     SetQuota,
     SetStandbys,
     StartRun,
+    StartRuns,
     encode_command,
 )
 from graft.engine.records import CHANGES
@@ -299,6 +300,17 @@ async def accounting(base: Path) -> None:
     harness.apply(SetQuota("default", 2))
     for run_id in ("second", "third"):
         harness.apply(StartRun(run_id, harness.state.runs[1].plan, b"{}", started_by="ann", audit=(b"{}", 2)))
+
+
+async def merged_starts(base: Path) -> None:
+    """Start runs in one entry, of which one is a repetition and one exceeds a quota."""
+    await trio.lowlevel.checkpoint()
+    shop = test_backlog.Shop(slots=1)
+    shop.apply(SetQuota("default", 3))
+    starts = [StartRun(run_id, shop.plan, b"{}", test_backlog.BASE, audit=(b"{}", 2)) for run_id in "abacd"]
+    shop.apply(StartRuns(tuple(map(encode_command, starts)), **shop.stamp()))
+    shop.work()
+    assert len(shop.ended) == 3
 
 
 async def standbys(base: Path) -> None:
@@ -618,6 +630,7 @@ TOGETHER: Final = {
     "standbys": standbys,
     "log_chunks": log_chunks,
     "members": members,
+    "merged_starts": merged_starts,
     "threads": threads,
     "tokens": tokens,
     "home": home,

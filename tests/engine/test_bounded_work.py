@@ -212,6 +212,9 @@ def operate_on_runs(cluster, runs):
         cluster.accept(c.PauseRun(run, "person"))
         cluster.accept(c.UnpauseRun(run))
         cluster.accept(c.CancelRun(run, NONE, NONE))
+    base = app_base("shop", "A") if cluster.is_app else ""
+    starts = [c.StartRun(f"merged-{name}", cluster.plans[name], b"{}", base) for name in ("slot", "pool", "key")]
+    cluster.accept(c.StartRuns(tuple(map(c.encode_command, starts))))
     for _ in range(4):
         cluster.accept(c.AppendChunks((c.ChunkBatch(*cluster.attempt(), 0, 1, "work", b"[1]"),)))
         cluster.accept(c.AttemptSettled(*cluster.attempt(), "succeeded", value=b"1"))

@@ -39,6 +39,7 @@ STATES = {
     "log_chunks": (6, "5bdddb43ac30c47a"),
     "machines": (8, "34c78477b531bc4b"),
     "members": (19, "141e46ae1b7b64d8"),
+    "merged_starts": (9, "0f7645bc9dd34de9"),
     "named_queues": (41, "e432a88242d9cdf7"),
     "orphans": (18, "a236b741abfc6b04"),
     "parking": (23, "176b95fa3ffb050c"),

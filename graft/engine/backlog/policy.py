@@ -16,7 +16,7 @@ from graft.engine.backlog.moves import SHELF_RULES
 from graft.engine.backlog.waits import Waits, waits_of
 from graft.engine.backlog.window import BATCH_FRACTION, Waiter, Window
 from graft.engine.calls import function_of
-from graft.engine.commands import ShelveRuns, WakeRuns
+from graft.engine.commands import ShelveRuns, StartRun, WakeRuns
 from graft.engine.engine import TICK_MS
 from graft.engine.graph import Requirements, Uses
 from graft.engine.operations import releases
@@ -89,11 +89,20 @@ class Policy:
         # The wide runs that were examined since the last review, and whether each has changed again.
         self._wide: dict[int, bool] = {}
         self._review_at = 0
+        self._has_tenants = False  # among the runs that were examined
 
     @property
     def is_needed(self) -> bool:
         """True if `commands` should be called after each entry. With few runs, it costs nothing."""
         return self.state.shelf.touched is not None or self._has_many_runs()
+
+    def may_overlook(self, start: StartRun, count: int) -> bool:
+        """Return whether a start can wait for a later round, if it follows `count` others since the last one.
+
+        Its run stays in memory meanwhile. That lets it overtake no run on disk, because the window holds older ones
+        of at least the same priority, and any entry that starts one of those causes a round. But tenants take turns.
+        """
+        return count + 1 < self._size // BATCH_FRACTION and not (start.tenant or self._has_tenants)
 
     def _has_many_runs(self) -> bool:
         s = self.state
@@ -170,6 +179,7 @@ class Policy:
         if len(waits.steps) > WIDE_STEPS:
             self._wide[no] = False
 
+        self._has_tenants |= bool(run.tenant)
         waiters = _waiters(run, waits)
         if not waiters and self._size and not run.paused and self._ends_soon(waits):
             return

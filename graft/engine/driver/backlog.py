@@ -7,6 +7,7 @@ from functools import partial
 
 from graft.engine import Applied, Engine
 from graft.engine.backlog import policy
+from graft.engine.commands import Command, StartRun
 from graft.engine.driver.engine_time import RETRY_SECONDS, EngineTime
 from graft.engine.driver.orders import Order, ProposeCommand
 from graft.interfaces import Clock
@@ -27,10 +28,20 @@ class Backlog:
         """Forget all choices, at the start or the end of a term."""
         self._policy = policy.Policy(self._engine.state, policy.WINDOW)
         self._in_flight: set[int] = set()
-        # The last entry that was applied before the latest round, or -1 if another round is needed in any case.
+        # The last entry that needs no further round, or -1 if another round is needed in any case.
         self._seen = -1
+        self._overlooked = 0  # the starts since the latest round that have not caused another
         self._not_before = -math.inf
         self._due_at = math.inf
+
+    def before_apply(self, index: int, command: Command) -> None:
+        """Leave a start to a round that is due soon. Otherwise each would be followed by an entry that shelves it."""
+        if type(command) is not StartRun or self._seen != self._engine.applied:
+            return
+        is_due_soon = self._due_at <= self._clock.monotonic() + policy.REVIEW_MS / 1000
+        if is_due_soon and self._policy.may_overlook(command, self._overlooked):
+            self._overlooked += 1
+            self._seen = index
 
     @property
     def has_more(self) -> bool:
@@ -38,8 +49,8 @@ class Backlog:
 
     @property
     def is_moving(self) -> bool:
-        """True while a round of commands is in flight, or waits to be repeated."""
-        return bool(self._in_flight) or self._clock.monotonic() < self._not_before
+        """True while a round of commands is in flight, or waits for more starts or to be repeated."""
+        return bool(self._in_flight or self._overlooked) or self._clock.monotonic() < self._not_before
 
     @property
     def next_deadline(self) -> float:
@@ -50,6 +61,7 @@ class Backlog:
 
     def poll(self) -> list[Order]:
         now = self._clock.monotonic()
+        self._overlooked = 0
         if self._in_flight or not self._policy.is_needed:
             return []
         if self.is_stopped:

@@ -10,7 +10,7 @@ expressions and fires timers, between `start_term` and `end_term`.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from operator import attrgetter
 from pathlib import Path
@@ -29,6 +29,7 @@ from graft.engine.commands import (
     RegisterMember,
     RenewHolds,
     ReportJobs,
+    StartRuns,
     SucceedAttempts,
     decode_command,
     encode_command,
@@ -49,12 +50,14 @@ from graft.engine.driver.orders import (
     StopAttempt,
     SubmitCommand,
 )
+from graft.engine.driver.start_batches import merge_starts
 from graft.engine.effects import Announced, PlansReleased, ReleaseReduced
 from graft.engine.records import ANY_EXECUTOR
 from graft.engine.scheduler.concurrency_keys import run_owner
 from graft.errors import Rejected, RunConflict, too_old
 from graft.ids import StepKey
 from graft.raft.driver import RaftDriver
+from graft.raft.driver.proposals import Proposal
 from graft.security.keys.file_keys import file_key
 from graft.storage.failures import translate
 from graft.worker import Assignment, Outcome
@@ -222,6 +225,7 @@ class Host:
         self.driver.refuse_newer()
         self.driver.instruments = environment.instruments
         self.driver.object_with(self._check_admission)
+        self.driver.merge_with(self._merge_proposals)
         self.driver.on_state_written = self._apply_backpressure
         self.orchestrator = orchestrator = Orchestrator(
             environment,
@@ -365,6 +369,11 @@ class Host:
         if version < since:
             return too_old(version, since)
         return self.admission_check(command)
+
+    def _merge_proposals(self, proposals: list[Proposal], max_entry_bytes: int) -> Iterable[Proposal]:
+        if self.driver.version < StartRuns.since_version:
+            return proposals
+        return merge_starts(proposals, max_entry_bytes)
 
     # Serving
 

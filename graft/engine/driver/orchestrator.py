@@ -142,6 +142,7 @@ class Orchestrator:
 
     def apply(self, index: int, command: Command) -> Applied:
         self.attempts.applied(command)
+        self.backlog.before_apply(index, command)
         applied = self._loader.apply(index, command)
         self.scheduler.applied(command)
         return applied

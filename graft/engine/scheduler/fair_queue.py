@@ -441,6 +441,8 @@ class FairQueue:
 
     def steps_in(self, line: QueueLine, enough: int | None = None) -> list[StepKey]:
         """Return the steps of a line in arrival order. With `enough`, stop after the run that reaches that count."""
+        if self.only is not None:
+            return [self.only[1]] if self.only[0] == line else []
         number = self._numbers[line]
         entries: list[tuple[int, StepKey]] = []
         for priority, run in self._runs_in(number):

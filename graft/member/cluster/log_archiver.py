@@ -20,6 +20,7 @@ from graft.engine import Happened
 from graft.engine.commands import AddLogChunks
 from graft.engine.driver.host import Host
 from graft.engine.driver.observer import MemberObserver
+from graft.engine.run_counts import QUEUED
 from graft.errors import GraftError
 from graft.plan.artifacts import stored_file
 from graft.service.bundles import Replicate
@@ -59,6 +60,7 @@ class LogArchiver(MemberObserver):
         self._origin = ""  # that `_offsets` belongs to
         self._backlog: list[str] = []  # runs that were found on disk and have yet to join `_changed`
         self._snapshots = -1  # the number installed when `_backlog` was listed
+        self._next_run = host.engine.state.meta.next_run  # the number of the first run that has had no events
         self._errors = 0
         self._lock = trio.Lock()
         host.observers.append(self)
@@ -68,7 +70,15 @@ class LogArchiver(MemberObserver):
         return self._host.driver.version >= AddLogChunks.since_version
 
     def run_changed(self, batch: Happened) -> None:
+        if batch.run >= self._next_run:
+            self._next_run = batch.run + 1
+            run = self._host.engine.state.runs.get(batch.run)
+            if run is not None and run.activity == QUEUED:
+                return  # It has logged nothing, and its first attempt is another event.
         self._changed[batch.run_id] = None
+
+    def state_replaced(self) -> None:
+        self._next_run = self._host.engine.state.meta.next_run
 
     def run_removed(self, run_id: str, plans: Sequence[str] = ()) -> None:
         self._changed.pop(run_id, None)

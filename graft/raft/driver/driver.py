@@ -32,7 +32,7 @@ from graft.raft.driver.bootstrap import Founding, open_member
 from graft.raft.driver.lanes import Transaction
 from graft.raft.driver.loop_lag import LagMonitor
 from graft.raft.driver.overlay import Overlay
-from graft.raft.driver.proposals import ErrorCallback, ResultCallback
+from graft.raft.driver.proposals import ErrorCallback, Merge, ResultCallback
 from graft.raft.driver.replica import Replica
 from graft.raft.driver.requests import StateRead
 from graft.raft.driver.state_machine import StateMachine
@@ -305,6 +305,10 @@ class RaftDriver:
     def object_with(self, objection: Callable[[Any], Exception | None]) -> None:
         """Install a check that can reject a client's command, by returning an error, before it is proposed."""
         self._replica.admission_check = objection
+
+    def merge_with(self, merge: Merge) -> None:
+        """Install a function that can merge the proposals that wait for the log at the same time."""
+        self._replica.merge = merge
 
     def propose(
         self,

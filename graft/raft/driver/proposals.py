@@ -12,7 +12,7 @@ lost, it waits until this member can propose it again.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 import msgspec
@@ -34,6 +34,10 @@ class Proposal(msgspec.Struct, frozen=True, eq=False):
     data: bytes
     done: ResultCallback | None
     rejected: ErrorCallback | None
+
+
+Merge = Callable[[list[Proposal], int], Iterable[Proposal]]
+"""A function of some proposals and the largest entry size, which returns equivalent proposals in the same order."""
 
 
 class _Appended(msgspec.Struct, frozen=True):
@@ -77,12 +81,15 @@ class Proposals:
             return Rejected("too many requests are waiting for the disk", reason="overloaded", hint="try again later")
         return None
 
-    def take(self, limit: int) -> list[ev.Event]:
+    def take(self, limit: int, merge: Merge) -> list[ev.Event]:
         """Dequeue up to `limit` proposals as events for the core."""
-        events: list[ev.Event] = []
-        while self._waiting and len(events) < limit:
+        taken: list[Proposal] = []
+        while self._waiting and len(taken) < limit:
             proposal = self._waiting.popleft()
             self._pending_bytes -= len(proposal.data)
+            taken.append(proposal)
+        events: list[ev.Event] = []
+        for proposal in merge(taken, self._max_entry_bytes) if len(taken) > 1 else taken:
             self._requests += 1
             self._submitted[self._requests] = proposal
             events.append(ev.Proposed(self._requests, proposal.data))

@@ -36,6 +36,7 @@ from graft.raft.driver.loop_lag import LagMonitor
 from graft.raft.driver.overlay import Overlay
 from graft.raft.driver.proposals import (
     ErrorCallback,
+    Merge,
     Proposal,
     Proposals,
     ResultCallback,
@@ -116,6 +117,7 @@ class Replica:
         self._is_closing = False
         self.is_leader = False
         self.admission_check: Callable[[Any], Exception | None] = lambda command: None
+        self.merge: Merge = lambda proposals, max_entry_bytes: proposals
 
     @property
     def applied(self) -> int:
@@ -185,7 +187,7 @@ class Replica:
             events.append(ev.DeadlinePassed())
             self._proposals.is_stalled = False
         if self._can_propose:
-            events += self._proposals.take(MAX_SLICE_ENTRIES)
+            events += self._proposals.take(MAX_SLICE_ENTRIES, self.merge)
         return self.run_core(events)
 
     def _take_events(self) -> list[ev.Event]:
@@ -266,7 +268,7 @@ class Replica:
         self._requests.on_applied(self._applier.applied)
         events: list[ev.Event] = [ev.EntriesApplied(self._applier.delivered)]
         if self._can_propose and not self.is_sole_voter:  # follow-up proposals carry the new commit index
-            events += self._proposals.take(MAX_SLICE_ENTRIES)
+            events += self._proposals.take(MAX_SLICE_ENTRIES, self.merge)
         return self.run_core(events)
 
     def stop(self) -> None:

@@ -1,5 +1,7 @@
 """A member that shelves and wakes the runs of an app."""
 
+import math
+
 import pytest
 
 from graft.api.starts import Start
@@ -59,3 +61,28 @@ async def test_a_full_store_leaves_the_backlog_on_disk(tmp_path, monkeypatch):
             await workers.connect("A")
             assert count_shelved(engine) == 9
         await drain(engine, workers)
+
+
+@pytest.mark.parametrize(("tenant", "most_in_memory"), [(None, 27), ("acme", 24)])
+async def test_consecutive_starts_are_shelved_together_unless_tenants_take_turns(
+    tmp_path, monkeypatch, tenant, most_in_memory
+):
+    """The window holds 16 runs and 8 guests, and its batch is 4."""
+    monkeypatch.setattr(policy, "WINDOW", 16)
+    monkeypatch.setattr(policy, "REVIEW_MS", 3_600_000)
+    async with open_engine(tmp_path) as engine:
+        workers = FakeWorkers(engine, engine.host)
+        await workers.connect("A")
+        await workers.leave("A")
+        start = Start(order_plan(), {}, "app:shop/A", tenant=tenant)
+        backlog = engine.host.orchestrator.backlog
+        for _ in range(28):
+            await engine.start_run(start)
+        await until(lambda: count_shelved(engine))
+
+        in_memory = []
+        for _ in range(32):
+            await engine.start_run(start)
+            await until(lambda: not backlog.has_more and backlog.next_deadline < math.inf)
+            in_memory.append(len(engine.host.engine.state.runs))
+    assert (min(in_memory), max(in_memory)) == (24, most_in_memory)

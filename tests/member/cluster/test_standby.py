@@ -170,6 +170,20 @@ async def test_logs_are_not_flushed_until_those_from_before_a_restart_are(tmp_pa
         nursery.cancel_scope.cancel()
 
 
+async def test_the_logs_of_a_run_are_not_searched_before_it_has_had_a_slot(tmp_path, monkeypatch):
+    searched = set()
+    monkeypatch.setattr(LogStore, "sizes", lambda store, run_id: searched.add(run_id) or {})
+    async with primary(tmp_path) as cluster:
+        a = cluster["a"]
+        a.member.host.environment = evolve(a.member.host.environment, log_directory=tmp_path / "logs")
+        (tmp_path / "logs").mkdir()
+        archiver = LogArchiver(a.member.host, replicate=None)
+        await cluster.start("[nodes.a]\nrun = 'true'\nruns_on = { gpu = 'none' }\n", a, "queued")
+        await cluster.end(a, await cluster.start("[nodes.a]\nrun = 'true'\n", a, "finished"))
+        await archiver.flush()
+    assert searched == {"finished"}
+
+
 @pytest.mark.slow
 async def test_busy_leader_hands_over_without_an_election_timeout(tmp_path, steady_clock):
     steady_clock.max_busy_seconds = 0.05
