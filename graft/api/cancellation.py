@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING
 
 from graft.api.operations import Cancel
-from graft.api.runs import RunSummary
 from graft.errors import RunConflict, UnknownRun
 from graft.statuses import FINAL
+
+if TYPE_CHECKING:
+    from graft.api.runs import RunSummary
 
 
 def check_id_type(id: object, types: tuple[type, ...]) -> None:
