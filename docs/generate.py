@@ -464,7 +464,7 @@ PYTHON_API = {
         ("Run handles and failures", "graft", "Run AsyncRun RunFailed RunCancelled RunBlocked"),
         ("Talking to a run", "graft", "signal_with_start asignal_with_start request_with_start arequest_with_start"),
         ("State, streams and rejections", "graft", "PublishedState StreamItem RequestRejected"),
-        ("Apps", "graft", "App"),
+        ("Apps", "graft", "App PreparedCall"),
     ),
     "client": (
         ("Connecting to a cluster", "graft.client", "Client Start Message Started"),
@@ -522,6 +522,7 @@ NOT_CONSTRUCTED = (
     "RequestRejected",
     "Planned",
     "PlayedRun",
+    "PreparedCall",
     "StepRejected",
     "StepFailed",
     "StepTimedOut",

@@ -123,6 +123,7 @@ if TYPE_CHECKING:
     from graft_dsl.python import template as template
     from graft_dsl.python import until as until
     from graft_dsl.python import value as value
+    from graft_dsl.python.prepared_calls import PreparedCall as PreparedCall
 
 sys.meta_path.append(AliasImporter())
 
@@ -151,6 +152,7 @@ _MODULES = {
     "register_codec": "graft.values",
     "step": "graft.async_flows.inline_steps",
     "RequestRejected": "graft.errors",
+    "PreparedCall": "graft_dsl.python.prepared_calls",
     **dict.fromkeys(("PublishedState", "StreamItem"), "graft.api.interaction"),
     **dict.fromkeys(("Request", "publish", "requests"), "graft.async_flows.interaction"),
     **dict.fromkeys(("FlowInfo", "info", "now", "patched", "random", "restart", "uuid4"), "graft.async_flows.api"),

@@ -20,6 +20,7 @@
     +-- Unreachable
     +-- Denied
     +-- RequestRejected
+    +-- IncompleteBatch
     +-- graft.RunFailed, graft.RunBlocked
 
 A failed step's error is recorded in the run as a `graft.plan.ErrorRecord`, which `graft.RunFailed` carries.
@@ -27,8 +28,9 @@ A failed step's error is recorded in the run as a `graft.plan.ErrorRecord`, whic
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from enum import StrEnum
+from typing import Any
 
 
 class GraftError(Exception):
@@ -143,6 +145,39 @@ class RunConflict(UsageError):
 
 class RequestRejected(GraftError):
     """A flow answered a request with `reject`. `message` is its reason."""
+
+
+class IncompleteBatch(GraftError):
+    """`enqueue_many` could not start every call. Each position in the batch is in one of the first four attributes.
+
+    Attributes:
+        accepted: The handles of the calls that have a run, by position.
+        refused: The errors of the calls that Graft has refused, by position.
+        unknown: The positions of the calls that may have a run, since they got no definite response.
+        unsent: The positions of the calls that were not sent.
+        remaining: The calls that were not accepted, in order. Passing them to `enqueue_many` starts none twice.
+        failure: The error that has stopped the sending, or None if calls were only refused.
+    """
+
+    def __init__(
+        self,
+        message: str,
+        *,
+        hint: str | None = None,
+        accepted: Mapping[int, Any] | None = None,
+        refused: Mapping[int, Exception] | None = None,
+        unknown: Sequence[int] = (),
+        unsent: Sequence[int] = (),
+        remaining: Sequence[Any] = (),
+        failure: Exception | None = None,
+    ) -> None:
+        super().__init__(message, hint=hint)
+        self.accepted = dict(accepted or {})
+        self.refused = dict(refused or {})
+        self.unknown = list(unknown)
+        self.unsent = list(unsent)
+        self.remaining = list(remaining)
+        self.failure = failure
 
 
 class ExpressionError(GraftError):

@@ -33,6 +33,16 @@ class GraftRuntime(Runtime[Task[..., Any], FlowFunction, FlowFile, Planned[Any]]
 
         return aenqueue(as_flow(target), args, kwargs, options)
 
+    def enqueue_many(self, target: Any, calls: Iterable[Any], options: Mapping[str, Any]) -> object:
+        from graft.sdk.batches.enqueueing import enqueue_many
+
+        return enqueue_many(as_flow(target), calls, options)
+
+    def aenqueue_many(self, target: Any, calls: Iterable[Any], options: Mapping[str, Any]) -> Awaitable[Any]:
+        from graft.sdk.batches.enqueueing import aenqueue_many
+
+        return aenqueue_many(as_flow(target), calls, options)
+
     def validators_of(self, flow: FlowFunction) -> object:
         from graft.use_cases.flows.validated_params import validators_of
 

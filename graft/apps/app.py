@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     from graft.apps.relay import Relay
     from graft.apps.targets import Targets
     from graft.apps.worker_thread import Loop
+    from graft.sdk.batches.calls import Calls
     from graft.sdk.handles import AsyncRun
     from graft.worker.python.invocation import AroundStep
     from graft_dsl.python.steps import FlowFunction
@@ -315,6 +316,14 @@ class App:
         from graft.sdk.enqueueing import start_enqueued
 
         return await start_enqueued(waiter, flow, params, options)
+
+    async def _start_batch(
+        self, waiter: Waiter, flow: FlowFunction, calls: Calls, connection: object
+    ) -> list[AsyncRun]:
+        """Start the runs for `enqueue_many`. The app of a framework overrides this too."""
+        from graft.sdk.batches.starting import start_batch
+
+        return await start_batch(waiter, flow, calls, connection)
 
     def guest(self, loop: Loop, *, is_guarded: bool = False) -> Guest:
         """Describe this release to a worker that runs async tasks on `loop`."""

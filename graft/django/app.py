@@ -32,6 +32,8 @@ from graft.django.discovery import declare_backends, import_modules, parse_disco
 from graft.django.other_databases import DependentStart, decide_starts
 from graft.django.task_modules import TaskModules
 from graft.django.transactions import (
+    OneStart,
+    Starts,
     check_is_committed,
     commit_starts_in_test_case,
     mark_uncommitted,
@@ -41,7 +43,7 @@ from graft.django.transactions import (
 from graft.errors import UsageError
 from graft.sdk.app_tests import ActiveTest, active_tests
 from graft.sdk.database_drivers import adapt
-from graft.sdk.outbox.table import create_table, delete_token, recipient_at
+from graft.sdk.outbox.table import create_table, delete_tokens, recipient_at
 from graft.sdk.simulations import is_played
 from graft.sdk.waiters import BLOCKING, Waiter, complete
 from graft.usercode.calling_step import calling_run
@@ -50,6 +52,7 @@ from graft.usercode.start_warnings import call_site, called_from
 if TYPE_CHECKING:
     from graft.apps.attachment import ReleaseOffer
     from graft.apps.relay import Relay
+    from graft.sdk.batches.calls import Calls
     from graft.sdk.handles import AsyncRun
     from graft.use_cases.enqueued_calls import EnqueuedCall
     from graft.use_cases.location import Location
@@ -159,28 +162,39 @@ class App(generic.App):
         """Start a run for `enqueue`, or tie its start to the caller's transaction."""
         options = dict(options)
         connection = options.pop("connection", None)
+        [handle] = await self._start_or_defer(waiter, OneStart(flow, params, options), connection)
+        return handle
+
+    async def _start_batch(
+        self, waiter: Waiter, flow: FlowFunction, calls: Calls, connection: object
+    ) -> list[AsyncRun]:
+        """Start the runs for `enqueue_many`, or tie their starts to the caller's transaction."""
+        from graft.django.batches import ManyStarts
+
+        return await self._start_or_defer(waiter, ManyStarts(flow, calls), connection) if calls else []
+
+    async def _start_or_defer(self, waiter: Waiter, starts: Starts, connection: object) -> list[AsyncRun]:
         if connection is not None:
             self._check_connection(connection)
         site = call_site()
 
-        def start() -> AsyncRun | None:
+        def start() -> list[AsyncRun] | None:
             with called_from(site):
-                return self._start_in_transaction(flow, params, options, connection is not None)
+                return self._start_in_transaction(starts, connection is not None)
 
         if waiter is not BLOCKING and _is_on_asyncio():
             # The transaction of async code belongs to the thread in which the ORM runs its queries.
-            handle = await sync_to_async(start)()
+            handles = await sync_to_async(start)()
         else:
-            handle = start()
-        if handle is None:
-            return await super().start_enqueued(waiter, flow, params, options)
-        handle._waiter = waiter
-        return handle
+            handles = start()
+        if handles is None:
+            return await starts.start(waiter)
+        for handle in handles:
+            handle._waiter = waiter
+        return handles
 
-    def _start_in_transaction(
-        self, flow: FlowFunction, params: dict[str, Any], options: Mapping[str, Any], needs_outbox: bool
-    ) -> AsyncRun | None:
-        """Use the outbox or wait for the commit. Return None if the run can start now."""
+    def _start_in_transaction(self, starts: Starts, needs_outbox: bool) -> list[AsyncRun] | None:
+        """Use the outbox or wait for the commit. Return None if the runs can start now."""
         self._discover()
         location = self.location
         if location.is_recording:
@@ -191,42 +205,38 @@ class App(generic.App):
         if test is not None and test.is_eager and all(map(_is_in_test_case, wrappers)):
             return None  # A `TestCase` never commits, and steps see its rows.
         if not (with_outbox or needs_outbox):
-            return start_on_commit(wrappers, location, flow, params, options) if wrappers else None
+            return start_on_commit(wrappers, location, starts) if wrappers else None
 
         outbox = connections[self.outbox_database]
         others = [wrapper for wrapper in open_transactions(is_tested=True) if wrapper is not outbox]
-        name = str(flow.options().get("name") or flow.function.__name__)
-        dependent = DependentStart(others, call_site(), params["task"] if name in self._backend_tasks else name)
+        name = str(starts.flow.options().get("name") or starts.flow.function.__name__)
+        if isinstance(starts, OneStart) and name in self._backend_tasks:
+            name = starts.params["task"]
+        dependent = DependentStart(others, call_site(), name)
         if test is not None and with_outbox:
-            handle = self._write_in_test(test, outbox, flow, params, options)
+            handles = self._write_in_test(test, outbox, starts)
         elif not (location.is_temporary or is_played(location) or any(map(_is_in_test_case, wrappers))):
-            handle = complete(super().start_enqueued(BLOCKING, flow, params, {**options, "connection": outbox}))
-            mark_uncommitted(outbox, handle._outbox_token)
+            handles = complete(starts.start(BLOCKING, outbox))
+            mark_uncommitted(outbox, [handle._outbox_token for handle in handles])
         elif with_outbox:  # Nothing would relay a row.
             dependent.watch(outbox)
-            return start_on_commit(with_outbox, location, flow, params, options, lambda: dependent.is_withdrawn)
+            return start_on_commit(with_outbox, location, starts, lambda: dependent.is_withdrawn)
         else:
             return None
-        dependent.watch(outbox, partial(_delete_row, outbox, handle._outbox_token))
-        return handle
+        dependent.watch(outbox, partial(_delete_rows, outbox, [handle._outbox_token for handle in handles]))
+        return handles
 
-    def _write_in_test(
-        self,
-        test: ActiveTest,
-        wrapper: BaseDatabaseWrapper,
-        flow: FlowFunction,
-        params: dict[str, Any],
-        options: Mapping[str, Any],
-    ) -> AsyncRun:
-        """Add a start to the outbox. It is relayed on commit, when the test settles, or when its handle is used."""
+    def _write_in_test(self, test: ActiveTest, wrapper: BaseDatabaseWrapper, starts: Starts) -> list[AsyncRun]:
+        """Add starts to the outbox. They are relayed on commit, when the test settles, or when a handle is used."""
         with self._test.exclusive_use():
             _create_outbox(wrapper)
-            handle = complete(super().start_enqueued(BLOCKING, flow, params, {**options, "connection": wrapper}))
+            handles = complete(starts.start(BLOCKING, wrapper))
         self._test.has_used_outbox = True
-        handle._relay = self._relay_in_test
+        for handle in handles:
+            handle._relay = self._relay_in_test
         if wrapper.in_atomic_block:
             wrapper.on_commit(lambda: complete(test.start(BLOCKING, partial(self._relay_in_test, BLOCKING))))
-        return handle
+        return handles
 
     async def _relay_in_test(self, waiter: Waiter) -> None:
         """Relay through the caller's connection, since no other sees the rows of a `TestCase`."""
@@ -465,8 +475,8 @@ def _create_outbox(wrapper: BaseDatabaseWrapper) -> None:
     create_table(adapt(wrapper, is_async=False, async_hint=""))
 
 
-def _delete_row(wrapper: BaseDatabaseWrapper, token: str) -> None:
-    delete_token(adapt(wrapper, is_async=False, async_hint=""), token)
+def _delete_rows(wrapper: BaseDatabaseWrapper, tokens: Sequence[str]) -> None:
+    delete_tokens(adapt(wrapper, is_async=False, async_hint=""), tokens)
 
 
 def _pool_sizes() -> Iterator[tuple[str, int]]:

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextvars import Context, copy_context
 from copy import deepcopy
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from django.conf import settings
 from django.db import connections
@@ -17,7 +17,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from graft.api.starts import new_run_id
 from graft.api.validation import validate_params, validate_run_id
 from graft.django.other_databases import decide_starts
-from graft.errors import UsageError
+from graft.errors import IncompleteBatch, UsageError
 from graft.plan.queueing import queueing_in
 from graft.platform.wall_clock import now_ms
 from graft.sdk.app_tests import active_tests
@@ -27,10 +27,11 @@ from graft.sdk.handles import AsyncRun
 from graft.sdk.in_steps import warn_if_step_is_repeated
 from graft.sdk.loading import already_loaded, load_flow
 from graft.sdk.params import prepare_params
-from graft.sdk.waiters import BLOCKING, complete
+from graft.sdk.waiters import BLOCKING, Waiter, complete
 from graft.usercode.active_simulations import simulations
 
 if TYPE_CHECKING:
+    from graft.programs.records import Program
     from graft.sdk.session import CallerSession
     from graft.use_cases.location import Location
     from graft_dsl.python.steps import FlowFunction
@@ -53,26 +54,26 @@ def _is_in_transaction(wrapper: BaseDatabaseWrapper, is_tested: bool) -> bool:
 
 
 @dataclass(frozen=True)
-class _UncommittedRow:
-    """A mark among a connection's `on_commit` callbacks, which Django drops when the row's transaction ends."""
+class _UncommittedRows:
+    """A mark among a connection's `on_commit` callbacks, which Django drops when the rows' transaction ends."""
 
-    token: str
+    tokens: Collection[str]
 
     def __call__(self) -> None:
         """Do nothing, since only its presence matters."""
 
 
-def mark_uncommitted(wrapper: BaseDatabaseWrapper, token: str) -> None:
-    """Remember that the open transaction has written an outbox row."""
+def mark_uncommitted(wrapper: BaseDatabaseWrapper, tokens: Collection[str]) -> None:
+    """Remember that the open transaction has written outbox rows."""
     # Without autocommit, callbacks do not follow the commits.
     if wrapper.in_atomic_block and wrapper.commit_on_exit:
-        wrapper.on_commit(_UncommittedRow(token))
+        wrapper.on_commit(_UncommittedRows(tokens))
 
 
 def check_is_committed(wrapper: BaseDatabaseWrapper, token: str, run_id: str) -> None:
     """Raise UsageError for a row of the caller's own transaction, which no relay can see while the caller waits."""
     if any(
-        isinstance(callback, _UncommittedRow) and callback.token == token for _, callback, _ in wrapper.run_on_commit
+        isinstance(callback, _UncommittedRows) and token in callback.tokens for _, callback, _ in wrapper.run_on_commit
     ):
         raise UsageError(
             f"run {run_id} was enqueued in this transaction, and starts only when that commits",
@@ -96,56 +97,104 @@ class _DeferredRun(AsyncRun[Any]):
         return super()._session
 
 
+class Address(NamedTuple):
+    """The id that a handle has until its start is made. `is_new` is True if that is certain to create the run."""
+
+    id: str
+    is_new: bool
+
+
+class Starts(Protocol):
+    """The starts of one call of `enqueue` or `enqueue_many`."""
+
+    @property
+    def flow(self) -> FlowFunction: ...
+
+    async def start(self, waiter: Waiter, connection: object = None) -> list[AsyncRun]:
+        """Start the runs, or write them to the outbox."""
+
+    def defer(self, program: Program, location: Location) -> tuple[Starts, list[Address]]:
+        """Validate the starts. Return a copy, since the caller may change its arguments, and the runs' addresses."""
+
+
+@dataclass(frozen=True)
+class OneStart:
+    """The `Starts` of `enqueue`."""
+
+    flow: FlowFunction
+    params: dict[str, Any]
+    options: Mapping[str, Any]
+
+    async def start(self, waiter: Waiter, connection: object = None) -> list[AsyncRun]:
+        return [await start_enqueued(waiter, self.flow, self.params, {**self.options, "connection": connection})]
+
+    def defer(self, program: Program, location: Location) -> tuple[Starts, list[Address]]:
+        submission = prepare_params(program, self.flow, self.params, {})
+        if submission.error is not None:
+            raise submission.error
+        validate_params(program.plan, {name: value for name, value in submission.params.items() if name in self.params})
+        queueing_in(self.options)
+        drawn_id = new_run_id(program.plan.name, now_ms(), secrets.randbits(20)) + secrets.token_hex(4)
+        options, address = fix_address(self.options, drawn_id)
+        return OneStart(self.flow, deepcopy(self.params), options), [address]
+
+
+def fix_address(options: Mapping[str, Any], drawn_id: str) -> tuple[Mapping[str, Any], Address]:
+    """Return the options of a deferred start, which now name its run, and the address for its handle."""
+    name = run_name(options.get("id"), options.get("alias"), options.get("coalesce"))
+    if name.is_generated:
+        return {**options, "id": GeneratedId(drawn_id)}, Address(drawn_id, is_new=True)
+    if name.id is not None:
+        validate_run_id(name.id)
+    # With `coalesce`, the drawn id only stands in for the real one until the commit.
+    return options, Address(name.address() if name.coalesce is None else drawn_id, is_new=False)
+
+
 def start_on_commit(
     wrappers: Sequence[BaseDatabaseWrapper],
     location: Location,
-    flow: FlowFunction,
-    params: dict[str, Any],
-    options: Mapping[str, Any],
+    starts: Starts,
     is_withdrawn: Callable[[], bool] = lambda: False,
-) -> AsyncRun:
-    """Start a run once all `wrappers` have committed. Invalid arguments raise now, while they can still roll back."""
+) -> list[AsyncRun]:
+    """Start runs once all `wrappers` have committed. Invalid arguments raise now, while they can still roll back."""
     # An empty context is outside the sandbox of a simulated task.
-    loaded = already_loaded(flow) or Context().run(load_flow, flow)
+    loaded = already_loaded(starts.flow) or Context().run(load_flow, starts.flow)
     plan = loaded.program.plan
-    submission = prepare_params(loaded.program, flow, params, {})
-    if submission.error is not None:
-        raise submission.error
-    validate_params(plan, {name: value for name, value in submission.params.items() if name in params})
-    queueing_in(options)
-    name = run_name(options.get("id"), options.get("alias"), options.get("coalesce"))
-    # With `coalesce`, this only stands in for the id until the commit.
-    address = new_run_id(plan.name, now_ms(), secrets.randbits(20)) + secrets.token_hex(4)
-    if name.is_generated:
-        options = {**options, "id": GeneratedId(address)}
-        if not simulations:
-            warn_if_step_is_repeated(plan.name)
-    elif name.coalesce is None:
-        address = name.address()
-    if name.id is not None:
-        validate_run_id(name.id)
+    deferred, addresses = starts.defer(loaded.program, location)
+    if not simulations and any(address.is_new for address in addresses):
+        warn_if_step_is_repeated(plan.name)
 
-    # The caller may change its arguments, or leave its trace's span, before the commit.
-    params = deepcopy(params)
+    # The caller may leave its trace's span before the commit.
     variables = copy_context()
-    handle = _DeferredRun(address, location, loaded, BLOCKING, is_app=True)
+    handles = [_DeferredRun(address.id, location, loaded, BLOCKING, is_app=True) for address in addresses]
     uncommitted = {wrapper.alias for wrapper in wrappers}
+
+    def record_start(position: int, started: AsyncRun) -> None:
+        handle = handles[position]
+        handle.id = started.id
+        handle.created = addresses[position].is_new or started.created
+        handle._location = started._location
+        handle.has_started = True
 
     def record_commit(alias: str) -> None:
         if alias not in uncommitted:
             return  # A recording test has called this already.
         _check_test_has_not_ended(location, plan.name)
         uncommitted.discard(alias)
-        if not uncommitted and not is_withdrawn():
-            started = variables.run(complete, start_enqueued(BLOCKING, flow, params, options))
-            handle.id = started.id
-            handle.created = name.is_generated or started.created
-            handle._location = started._location
-            handle.has_started = True
+        if uncommitted or is_withdrawn():
+            return
+        try:
+            started = variables.run(complete, deferred.start(BLOCKING))
+        except IncompleteBatch as error:
+            for position, run in error.accepted.items():
+                record_start(position, run._run)
+            raise
+        for position, handle in enumerate(started):
+            record_start(position, handle)
 
     for wrapper in wrappers:
         wrapper.on_commit(_CommitCallback(location, partial(record_commit, wrapper.alias)))
-    return handle
+    return list(handles)
 
 
 @dataclass(frozen=True)

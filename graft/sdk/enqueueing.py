@@ -24,19 +24,19 @@ def enqueue(flow: FlowFunction, args: tuple[Any, ...], kwargs: dict[str, Any], o
     if in_async_flow():
         hint = f"use `await {flow.function.__name__}.aenqueue(…)`, which is a step"
         raise UsageError("an async flow cannot call `enqueue`, since a replay would repeat it", hint=hint)
-    return Run(complete(_app_of(flow).start_enqueued(BLOCKING, flow, _params_of(flow, args, kwargs), options)))
+    return Run(complete(app_of(flow).start_enqueued(BLOCKING, flow, params_of(flow, args, kwargs), options)))
 
 
 def aenqueue(
     flow: FlowFunction, args: tuple[Any, ...], kwargs: dict[str, Any], options: Mapping[str, Any]
 ) -> Awaitable[AsyncRun]:
     """Return the coroutine that starts a run or, in an async flow, the step."""
-    params = _params_of(flow, args, kwargs)
+    params = params_of(flow, args, kwargs)
     if not in_async_flow():
-        return _app_of(flow).start_enqueued(EVENT_LOOP, flow, params, options)
+        return app_of(flow).start_enqueued(EVENT_LOOP, flow, params, options)
+    check_no_connection(options)
     options = dict(options)
-    if options.pop("connection", None) is not None:
-        raise UsageError("a flow cannot pass `connection`", hint="enqueue in the task that has the transaction")
+    options.pop("connection", None)
     from graft.async_flows.peers.api import enqueue_step  # lazy: most programs run no flow in their own process
 
     queue = options.pop("queue", None)
@@ -57,12 +57,18 @@ async def start_enqueued(
     return await _start(waiter, flow, params, name, given, None, queueing, connection=options.get("connection"))
 
 
-def _app_of(flow: FlowFunction) -> FlowOwner:
+def check_no_connection(options: Mapping[str, Any]) -> None:
+    """Raise UsageError if the function of a flow has passed a connection."""
+    if options.get("connection") is not None:
+        raise UsageError("a flow cannot pass `connection`", hint="enqueue in the task that has the transaction")
+
+
+def app_of(flow: FlowFunction) -> FlowOwner:
     assert flow.app is not None, "only the tasks and flows of an app can be enqueued"
     return flow.app
 
 
-def _params_of(flow: FlowFunction, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
+def params_of(flow: FlowFunction, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
     """Return the params for a call's arguments. Raises TypeError like the call itself."""
     if isinstance(flow, TaskFlow):
         return task_params(flow.task.function).from_call(args, kwargs)

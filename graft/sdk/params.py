@@ -53,3 +53,13 @@ def prepare_plain_params(program: Program, flow: object, params: Mapping[str, An
     if converted.typed:
         return None
     return Submission(converted.forms, {}, converted.error)
+
+
+def check_no_secrets(program: Program, params: Mapping[str, Any]) -> None:
+    """Raise InvalidParams if a start for the outbox has a secret param."""
+    for param in program.plan.root.params:
+        if param.secret and param.name in params:
+            raise InvalidParams(
+                f"the param `{param.name}` is secret, and the outbox would store it unencrypted",
+                hint="let the task look the secret up, or start the run without `connection`",
+            )

@@ -61,6 +61,19 @@ async def start_simulated(
     connection: object = None,
 ) -> AsyncRun:
     """Start a run in the simulation. Raises the errors of a real start."""
+    start = check_simulated(flow, params, name, given, queueing, message)
+    return await submit_simulated(waiter, start, location, flow, connection)
+
+
+def check_simulated(
+    flow: object,
+    params: Mapping[str, Any],
+    name: RunName,
+    given: LocationArguments,
+    queueing: Queueing,
+    message: Message | None = None,
+) -> TaskStart:
+    """Validate a start, and return it in the simulation's form."""
     _check_call(given)
     if message is not None and message.is_request:
         refuse()
@@ -78,7 +91,7 @@ async def start_simulated(
     values = {param: exported(value) for param, value in converted.typed.items() if param not in converted.forms}
     values = validate_params(program.plan, converted.forms | values)
     context = stored_context(capture_context(flow) if getattr(flow, "app", None) else {})
-    start = TaskStart(
+    return TaskStart(
         program.plan,
         str(program.base),
         values,
@@ -91,9 +104,15 @@ async def start_simulated(
         name.coalesce or "",
         default_digests(flow),
     )
+
+
+async def submit_simulated(
+    waiter: Waiter, start: TaskStart, location: Location, flow: object = None, connection: object = None
+) -> AsyncRun:
+    """Make a valid start. With a `connection`, it goes through the outbox of the app of `flow`."""
     if connection is None:
-        _crash_point(f"starts a run of `{program.plan.name}`")
-        outcome = simulation.start(start)
+        _crash_point(f"starts a run of `{start.plan.name}`")
+        outcome = simulations[-1].start(start)
         handle = SimulatedHandle(outcome.run_id, location, None, waiter)
         handle.created = outcome.created
         return handle

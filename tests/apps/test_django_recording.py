@@ -40,13 +40,16 @@ TESTS = """
     from django.test import SimpleTestCase, TestCase, TransactionTestCase
     from django.utils import timezone
 
-    from graft.errors import InvalidParams, UsageError
+    from graft.errors import IncompleteBatch, InvalidParams, UsageError
     from graft.testing import EnqueuedCall
     from jobs import app
     from mail.tasks import echo, send
 
     def values():
         return [next(iter(call.params.values())) for call in app.enqueued()]
+
+    async def enqueue_batch(value):
+        await echo.aenqueue_many([echo.prepare(value)])
 
     class InTransactions:
         databases = "__all__"
@@ -75,6 +78,31 @@ TESTS = """
                 self.assertEqual(values(), [*before, [1], 2])
                 self.assertEqual(app.enqueued()[-2].run_id, run.id)
 
+        def test_a_batch_follows_its_transaction(self):
+            for alias in ("default", "other"):
+                before = values()
+                with transaction.atomic(alias):
+                    echo.enqueue_many([echo.prepare("rolled back")])
+                    transaction.set_rollback(True, alias)
+                value = [1]
+                with transaction.atomic(alias):
+                    runs = echo.enqueue_many([echo.prepare(value), echo.using(id=alias).prepare(2)])
+                    value.append(2)
+                    with self.assertRaisesRegex(InvalidParams, r"calls.1.: "):
+                        echo.enqueue_many([echo.prepare(3), echo.prepare(lambda: 1)])
+                    async_to_sync(enqueue_batch)(4)
+                    self.assertEqual(values(), before)
+                self.assertEqual(values(), [*before, [1], 2, 4])
+                self.assertEqual([call.run_id for call in app.enqueued()[-3:-1]], [run.id for run in runs])
+
+        def test_a_batch_is_withdrawn_with_a_block_of_another_database(self):
+            with transaction.atomic():
+                with transaction.atomic("other"):
+                    echo.enqueue_many(map(echo.prepare, [1, 2]))
+                    transaction.set_rollback(True, "other")
+                echo.enqueue_many([echo.prepare(3)])
+            self.assertEqual(values(), [3])
+
         def test_a_call_keeps_its_options(self):
             with transaction.atomic():
                 echo.using(id="a", delay="1h", queue="bulk").enqueue(1)
@@ -94,7 +122,11 @@ TESTS = """
             self.assertEqual(values(), [2, 2])
 
     class Committing(InTransactions, TransactionTestCase):
-        pass
+        def test_a_commit_reports_an_incomplete_batch(self):
+            with self.assertRaises(IncompleteBatch) as raised, transaction.atomic("other"):
+                runs = echo.enqueue_many(map(echo.using(id="same").prepare, [1, 2]))
+            self.assertEqual((list(raised.exception.accepted), list(raised.exception.refused)), ([0], [1]))
+            self.assertEqual([run.created for run in runs], [True, None])
 
     class RolledBack(InTransactions, TestCase):
         def test_captured_callbacks_list_a_call_once(self):
@@ -155,6 +187,6 @@ def test_recording_under_the_test_runner(project, outbox):
     project.write("mail/tests.py", TESTS)
     framework = "django.tasks" if find_spec("django.tasks") else "django_tasks"
     report = project.python(RUNNER, DJANGO_SETTINGS_MODULE="conf", OUTBOX=str(outbox), FRAMEWORK=framework).stderr
-    assert "Ran 10 tests" in report
+    assert "Ran 15 tests" in report
     assert "Warning" not in report
     assert not project.data.exists()

@@ -331,6 +331,48 @@ def test_an_app_is_simulated_with_all_its_flows_and_tasks(tmp_path):
     assert (code, "`lossy` is not safe to retry" in out) == (1, True), out + err
 
 
+BATCHES = """
+import sqlite3
+import graft
+
+app = graft.App("batches", outbox=lambda: sqlite3.connect("shop.db"))
+
+def set_up():
+    sqlite3.connect("shop.db").executescript("CREATE TABLE mails (user); CREATE TABLE issues (id PRIMARY KEY)")
+
+@app.task
+def mail(user: int) -> None:
+    with sqlite3.connect("shop.db") as db:
+        db.execute("INSERT INTO mails SELECT ?1 WHERE ?1 NOT IN (SELECT user FROM mails)", [user])
+
+def publish(in_transaction):
+    calls = [mail.prepare(user) for user in (1, 2)]
+    with sqlite3.connect("shop.db") as db:
+        is_new = db.execute("INSERT OR IGNORE INTO issues VALUES (1)").rowcount
+        if is_new and in_transaction:
+            mail.using(connection=db).enqueue_many(calls)
+    if is_new and not in_transaction:
+        mail.enqueue_many(calls)
+
+@app.task
+def atomic() -> None:
+    publish(True)
+
+@app.task
+def lossy() -> None:
+    publish(False)
+"""
+
+
+@pytest.mark.release
+def test_the_simulator_crashes_a_task_during_its_batch(tmp_path):
+    (tmp_path / "batches.py").write_text(BATCHES)
+    (tmp_path / "pyproject.toml").write_text('[tool.graft.sim]\nsetup = "batches:set_up"\nflows.mail.skip = true\n')
+    _, out, err = graft_process("sim", "batches:app", "--real", "--seeds=8", "--json", cwd=tmp_path)
+    verdicts = json.loads(out.splitlines()[-1])["flows"]
+    assert verdicts == {"mail": "skipped", "atomic": "passed", "lossy": "failed"}, out + err
+
+
 OUTSIDE = """
 import subprocess
 import graft

@@ -111,13 +111,54 @@ def test_async_connections(bank, db):
             await post.using(connection=connection).aenqueue(1)
             await connection.rollback()
             run = await post.using(connection=connection).aenqueue(2)
+            [other] = await post.using(connection=connection).aenqueue_many([post.prepare(4)])
             await connection.commit()
             with pytest.raises(TransactionError, match="`aenqueue` takes an async connection"):
                 post.using(connection=connection).enqueue(3)
-        assert app.relay_outbox(db) == 1
-        return await run.result()
+        assert app.relay_outbox(db) == 2
+        return await run.result(), await other.result()
 
-    assert asyncio.run(main()) == 2
+    assert asyncio.run(main()) == (2, 4)
+
+
+def test_a_batch_is_one_statement_of_its_transaction(bank, db, monkeypatch):
+    with suppress(ZeroDivisionError), transaction(bank, db):
+        post.using(connection=db).enqueue_many(map(post.prepare, range(40)))
+        raise ZeroDivisionError
+    values = [1, "'\"\\\0 :now %s é😀", Decimal("1.10"), None]
+    statements = []
+    driver = type(adapt(db, is_async=False, async_hint=""))
+    with monkeypatch.context() as patch, transaction(bank, db):
+        execute = driver.execute
+        patch.setattr(driver, "execute", lambda *args: statements.append(args[1]) or execute(*args))
+        calls = [*map(echo.prepare, values), echo.using(id="007").prepare(), echo.using(alias="batch").prepare()]
+        runs = echo.using(connection=db).enqueue_many(calls)
+        assert bank.query("SELECT id FROM graft_outbox") == []
+    assert len(statements) == 1
+    assert bank.query("SELECT run_id FROM graft_outbox ORDER BY id")[:5] == [(run.id,) for run in runs[:5]]
+    with transaction(bank, db):
+        table.delete_tokens(adapt(db, is_async=False, async_hint=""), [runs.pop(4)._run._outbox_token])
+    assert app.relay_outbox(db) == 5
+    assert [run.result() for run in runs] == [*(((value,), {}, "ann") for value in values), ((), {}, "ann")]
+    assert all(run.created for run in runs)
+
+
+@on_sqlite
+def test_a_batch_with_a_bad_call_inserts_nothing(db):
+    with pytest.raises(InvalidParams, match=r"^calls\[1\]: the arguments take"):
+        echo.using(connection=db).enqueue_many([echo.prepare(1), echo.prepare("x" * (2 << 20))])
+    with pytest.raises(InvalidParams, match=r"^calls\[1\]: the param `pin` is secret"):
+        audit.using(connection=db).enqueue_many([audit.prepare(), audit.prepare("1234")])
+    assert db.execute("SELECT count(*) FROM graft_outbox").fetchall() == [(0,)]
+
+
+@on_sqlite
+def test_a_large_batch_takes_several_statements_and_a_failure_says_how_far_it_got(db):
+    db.execute("CREATE UNIQUE INDEX one_row_per_run ON graft_outbox (run_id)")
+    calls = [echo.using(id=id).prepare("x" * 1_000_000) for id in "abcdefa"]
+    with pytest.raises(sqlite3.IntegrityError, match=r"already inserted calls\[:4\]"):
+        echo.using(connection=db).enqueue_many(calls)
+    assert db.execute("SELECT run_id FROM graft_outbox ORDER BY id").fetchall() == [(id,) for id in "abcd"]
 
 
 @on_sqlite

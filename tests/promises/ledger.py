@@ -91,6 +91,7 @@ class AcknowledgedStart:
 class Ledger:
     history: list[str] = Factory(list)
     starts: list[AcknowledgedStart] = Factory(list)
+    batched_ids: set[str] = Factory(set)  # the ids that `enqueue_many` has sent, with or without a response
     executions: dict[str, list[Execution]] = Factory(lambda: defaultdict(list))  # by run, like the next three
     negative_checks: dict[str, list[float]] = Factory(lambda: defaultdict(list))
     requested_reruns: dict[str, list[float]] = Factory(lambda: defaultdict(list))  # by an operator
@@ -144,6 +145,12 @@ class Ledger:
             for execution in self.executions[start.run_id] if queue else ():
                 if execution.worker.queues and queue not in execution.worker.queues:
                     raise Violation("wrong queue", f"{execution.receipt} of {queue} ran on {execution.worker.name}")
+
+    def check_batches(self) -> None:
+        """Check that repeating the rest of a batch has left no run that its caller knows nothing about."""
+        for run_id in sorted(self.batched_ids - {start.run_id for start in self.starts}):
+            if self.executions[run_id]:
+                raise Violation("duplicate start", f"{run_id} has run, though no call of its batch has it as a handle")
 
     def check_repeats(self) -> None:
         """Check that each execution that has a predecessor was allowed."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Awaitable, Callable
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -19,6 +20,7 @@ from graft.api.deployed_flows import deployed_start
 from graft.errors import GraftError
 from graft.service.local import LocalService
 from tests.promises import tasks
+from tests.promises.batches import BatchCaller
 from tests.promises.ledger import ENDED, AcknowledgedStart, Ledger, Violation
 from tests.promises.virtual_time import now, run_in_virtual_time
 from tests.promises.world import AppProcess, World, open_world
@@ -40,8 +42,9 @@ MAX_CALM_SECONDS = 3000.0  # more than all tasks and their retries need, one aft
 class History:
     """The generator of a seed's actions. Each acts on the world as it is by then."""
 
-    def __init__(self, world: World, *, chooses_queues: bool = False) -> None:
+    def __init__(self, world: World, *, chooses_queues: bool = False, batches: BatchCaller | None = None) -> None:
         self._world = world
+        self._batches = batches
         self._chooses_queues = chooses_queues
         self._ledger = world.ledger
         self._rng = world.rng
@@ -76,6 +79,8 @@ class History:
             action = self._start if rng.random() < 0.6 else rng.choice(faults)
             self._world.nursery.start_soon(action)
             await trio.sleep(rng.choice(PAUSE_SECONDS))
+        if self._batches is not None:
+            self._batches.may_crash = False
         await trio.sleep(max(FAULT_SECONDS) + 1)
         # Sometimes no worker is left for a queue, whose runs must then be in the inbox.
         self._world.start_worker(f"r{self._release}", rng.choice(((), (), (), ("default",))))
@@ -98,6 +103,9 @@ class History:
 
     async def _start(self) -> None:
         rng = self._rng
+        if self._batches is not None and rng.random() < 0.3:
+            await self._start_batch(self._batches)
+            return
         self._count += 1
         task = rng.choice(self._tasks)
         params = {"seconds": rng.choice(TASK_SECONDS), "ending": rng.choice(ENDINGS), "polls": rng.random() < 0.3}
@@ -114,6 +122,20 @@ class History:
         if self._chooses_queues and rng.random() < 0.5:
             options["queue"] = rng.choice(CHOSEN_QUEUES)
         await self._send_start(task, params, options | {"nonce": self._count})
+
+    async def _start_batch(self, caller: BatchCaller) -> None:
+        rng = self._rng
+        task = rng.choice(self._tasks)
+        calls = []
+        for _ in range(rng.randint(2, 7)):
+            params = {"seconds": rng.choice(TASK_SECONDS[:3]), "ending": rng.choice(ENDINGS), "polls": False}
+            options = {}
+            if rng.random() < 0.4:
+                option = rng.choice(("id", "alias", "coalesce"))
+                options[option] = f"batched-{option}-{task}-{rng.randint(1, 2)}"
+                params = self._named.setdefault((option, options[option]), (task, params))[1]
+            calls.append((params, options))
+        await caller.enqueue(task, calls)
 
     async def _send_start(self, task: str, params: dict[str, Any], options: dict[str, Any]) -> None:
         """Send a start until it has a response, as a client does."""
@@ -245,6 +267,7 @@ async def check_when_calm(world: World) -> None:
     results = {run_id: (await service.get(run_id)).outputs["result"] for run_id in succeeded}
     ledger.check_repeats()
     ledger.check_queues()
+    ledger.check_batches()
     ledger.check_starts(statuses, results, listed)
 
 
@@ -279,8 +302,17 @@ def check_scenario(
 
 def check_seed(seed: int, directory: Path) -> Ledger:
     """Run a seed in the empty `directory`. Raises Violation."""
+
+    def scenario(world: World) -> Awaitable[None]:
+        batches = None
+        if seed % 4 == 0:
+            batches = BatchCaller(world)
+            patches.enter_context(batches.connected())
+        return History(world, chooses_queues=seed % 3 == 0, batches=batches).run()
+
     try:
-        return check_scenario(seed, directory, lambda world: History(world, chooses_queues=seed % 3 == 0).run())
+        with ExitStack() as patches:
+            return check_scenario(seed, directory, scenario)
     except Exception as error:
         error.add_note(f"To replay it: python -m tests.promises --seed {seed}")
         raise

@@ -31,6 +31,9 @@ async def correct() -> None:
     assert_type(await send.using(delay="1h", tenant="acme", priority=1).aenqueue(7), AsyncRun[str])
     assert_type(count.enqueue("a", "b", queue=1).result(), int)
     assert_type(welcome.using(id="welcome-7").enqueue(7), Run[bool])
+    assert_type(send.enqueue_many(send.prepare(user, "Hi") for user in (7, 8)), list[Run[str]])
+    assert_type(await send.using(priority=1).aenqueue_many([send.using(id="a").prepare(7)]), list[AsyncRun[str]])
+    assert_type(count.prepare("a", queue=1), graft.PreparedCall[int])
     graft.get_run("send-7", send)
 
 
@@ -42,4 +45,7 @@ async def mistakes() -> None:
     await send.using(delay="1h").aenqueue(7, subjetc="Tips")  # type: ignore[call-arg]
     send.using(dealy="1h")  # type: ignore[call-arg]
     count.enqueue(1)  # type: ignore[call-overload]
+    send.prepare("7")  # type: ignore[arg-type]
+    send.enqueue_many([(7, "Hi")])  # type: ignore[list-item]
+    send.enqueue_many([welcome.prepare(7)])  # type: ignore[list-item]
     welcome.enqueue("7")  # type: ignore[arg-type]

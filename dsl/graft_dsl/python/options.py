@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, Literal, NoReturn, TypedDict
 
 from graft.errors import UsageError
 from graft.plan.durations import Duration
 from graft.plan.queueing import Delay, Tenant
+from graft_dsl.python.prepared_calls import PreparedCall
 from graft_dsl.python.recording import in_async_flow, recording
 from graft_dsl.python.references import Misuse, Reference
 from graft_dsl.python.runtime import get_runtime
@@ -125,6 +126,18 @@ class Configured:
     def aenqueue(self, /, *args: Any, **kwargs: Any) -> Any:
         """Start a run like `enqueue`, under asyncio or Trio, or in an async flow."""
         return get_runtime().aenqueue(self.target, args, kwargs, self._start_options())
+
+    def prepare(self, /, *args: Any, **kwargs: Any) -> PreparedCall[Any]:
+        """Return a call with these arguments and options for `enqueue_many`. This starts nothing."""
+        return PreparedCall(self.target, args, kwargs, self._start_options())
+
+    def enqueue_many(self, calls: Iterable[PreparedCall[Any]], /) -> Any:
+        """Start a run for each call, with these options unless it has its own, and return their handles in order."""
+        return get_runtime().enqueue_many(self.target, calls, self._start_options())
+
+    def aenqueue_many(self, calls: Iterable[PreparedCall[Any]], /) -> Any:
+        """Start runs like `enqueue_many`, under asyncio or Trio, or in an async flow."""
+        return get_runtime().aenqueue_many(self.target, calls, self._start_options())
 
     def _start_options(self) -> Mapping[str, Any]:
         if not self.target.is_enqueueable:

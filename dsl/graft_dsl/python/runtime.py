@@ -35,6 +35,12 @@ class Runtime(Protocol[TaskT_contra, FlowT_contra, FileT_contra, StepT_contra]):
     ) -> Awaitable[Any]:
         """Return the coroutine, or in an async flow the step, that does so."""
 
+    def enqueue_many(self, target: Any, calls: Iterable[Any], options: Mapping[str, Any]) -> object:
+        """Start a run for each prepared call of an app's task or flow, and return their handles."""
+
+    def aenqueue_many(self, target: Any, calls: Iterable[Any], options: Mapping[str, Any]) -> Awaitable[Any]:
+        """Return the coroutine, or in an async flow the steps, that do so."""
+
     def validators_of(self, flow: FlowT_contra) -> object:
         """Return the targets of the steps that validate a flow's params, as attributes."""
 

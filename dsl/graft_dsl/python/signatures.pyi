@@ -10,12 +10,13 @@ Python's types cannot add keywords to a signature, so a call has these overloads
 """
 
 from asyncio import Future
-from collections.abc import Coroutine, Generator, Mapping
+from collections.abc import Coroutine, Generator, Iterable, Mapping
 from typing import Any, Generic, ParamSpec, Protocol, TypeAlias, TypeVar, Unpack, overload
 
 from graft import AsyncRun, Context, Run
 from graft_dsl.python.app_tasks import AppTask
 from graft_dsl.python.options import RunOptions, StepOptions
+from graft_dsl.python.prepared_calls import PreparedCall
 from graft_dsl.python.references import Reference
 from graft_dsl.python.steps import FlowFunction, Planned, Task
 
@@ -261,6 +262,12 @@ class _Start(_Target[P, Item]):
     async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> AsyncRun[Item]: ...
     @overload
     async def aenqueue(self: _TakesContext[Q], /, *args: Q.args, **kwargs: Q.kwargs) -> AsyncRun[Item]: ...
+    @overload
+    def prepare(self, /, *args: P.args, **kwargs: P.kwargs) -> PreparedCall[Item]: ...
+    @overload
+    def prepare(self: _TakesContext[Q], /, *args: Q.args, **kwargs: Q.kwargs) -> PreparedCall[Item]: ...
+    def enqueue_many(self, calls: Iterable[PreparedCall[Item]], /) -> list[Run[Item]]: ...
+    async def aenqueue_many(self, calls: Iterable[PreparedCall[Item]], /) -> list[AsyncRun[Item]]: ...
 
 class ConfiguredStart(ConfiguredCall[P, Result, Item], _Start[P, Item]):
     """The result of `using` for a flow or an app's task."""

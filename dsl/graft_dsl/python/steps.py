@@ -26,6 +26,7 @@ from graft_dsl.python.carried_variables import ScopeWatch, reject_carried, rejec
 from graft_dsl.python.carry import CarriedValues
 from graft_dsl.python.error_policy import read_error_policy
 from graft_dsl.python.options import Configured, RunOptions, StepOptions, without_using
+from graft_dsl.python.prepared_calls import PreparedCall
 from graft_dsl.python.recording import (
     Argument,
     AttachedCall,
@@ -537,6 +538,7 @@ class FlowOwner(Protocol):
     def flows(self) -> Mapping[str, FlowFunction]: ...
     def target_of(self, task: Callable[..., Any]) -> str: ...
     async def start_enqueued(self, waiter: Any, flow: FlowFunction, params: Any, options: Any) -> Any: ...
+    async def _start_batch(self, waiter: Any, flow: FlowFunction, calls: Any, connection: object) -> Any: ...
 
 
 class FlowFunction:
@@ -592,6 +594,28 @@ class FlowFunction:
     def aenqueue(self, /, *args: Any, **kwargs: Any) -> Any:
         """Start a run like `enqueue`, under asyncio or Trio, or in an async flow."""
         return self.using().aenqueue(*args, **kwargs)
+
+    def prepare(self, /, *args: Any, **kwargs: Any) -> Any:
+        """Return a call with these arguments for `enqueue_many`. This starts nothing."""
+        return self.using().prepare(*args, **kwargs)
+
+    def enqueue_many(self, calls: Iterable[PreparedCall[Any]], /) -> Any:
+        """Start a run for each result of `prepare`, and return their handles in order once all are durable.
+
+        Every call is validated before the first is sent.
+
+        Raises:
+            IncompleteBatch: If a call was refused, or Graft became unavailable. It has the calls to repeat.
+
+        Example::
+
+            runs = send.enqueue_many(send.prepare(user.id, "Welcome") for user in users)
+        """
+        return self.using().enqueue_many(calls)
+
+    def aenqueue_many(self, calls: Iterable[PreparedCall[Any]], /) -> Any:
+        """Start runs like `enqueue_many`, under asyncio or Trio, or in an async flow."""
+        return self.using().aenqueue_many(calls)
 
     def map(self, items: Any = _NO_ITEMS, /, *args: Any, **kwargs: Any) -> Planned[list[Any]]:
         """Run the sub-flow once per item. See `Task.map`."""

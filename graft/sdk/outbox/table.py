@@ -14,6 +14,8 @@ import zlib
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+import msgspec
+
 from graft.api.starts import TOKEN_PREFIX
 from graft.ids import OUTBOX_TABLE
 from graft.plan.app_problems import MAX_REFUSED_ROWS
@@ -42,6 +44,19 @@ _INDEXES: Final = {"due": "app, namespace, retry_at, id", "run": "run_id"}
 _INSERT: Final = (
     f"INSERT INTO {TABLE} (app, namespace, token, flow, run_id, payload, created_at) "
     "VALUES (:app, :namespace, :token, :flow, :run_id, :payload, :now)"
+)
+# Many rows travel as one JSON parameter, so the statement is the same for any number, and meets no limit on parameters.
+_INSERT_SELECTED: Final = (
+    f"INSERT INTO {TABLE} (app, namespace, created_at, token, flow, run_id, payload) "
+    "SELECT CAST(:app AS TEXT), CAST(:namespace AS TEXT), CAST(:now AS BIGINT), "
+)
+_INSERT_MANY_POSTGRESQL: Final = (
+    f"{_INSERT_SELECTED} item->>0, item->>1, item->>2, item->>3 "
+    "FROM json_array_elements(CAST(CAST(:rows AS TEXT) AS JSON)) WITH ORDINALITY AS items (item, n) ORDER BY n"
+)
+_INSERT_MANY_SQLITE: Final = (
+    f"{_INSERT_SELECTED} json_extract(value, '$[0]'), json_extract(value, '$[1]'), json_extract(value, '$[2]'), "
+    "json_extract(value, '$[3]') FROM json_each(:rows) ORDER BY key"
 )
 _SELECT_ROWS: Final = (
     f"SELECT token, flow, run_id, payload, id, refusals, error FROM {TABLE} WHERE app = :app AND namespace = :namespace"
@@ -129,8 +144,19 @@ async def _create(driver: Driver) -> None:
 
 async def insert(driver: Driver, recipient: Recipient, row: Row) -> None:
     """Add a row in the caller's transaction. Creating the table there would abort a concurrent transaction."""
+    await _insert(driver, _INSERT, {**recipient._asdict(), **row._asdict()})
+
+
+async def insert_many(driver: Driver, recipient: Recipient, rows: Sequence[Row]) -> None:
+    """Add rows like `insert`, in their order and with one statement."""
+    statement = _INSERT_MANY_POSTGRESQL if driver.is_postgresql else _INSERT_MANY_SQLITE
+    items = msgspec.json.encode([(row.token, row.flow, row.run_id, row.payload) for row in rows])
+    await _insert(driver, statement, {**recipient._asdict(), "rows": items.decode()})
+
+
+async def _insert(driver: Driver, statement: str, parameters: dict[str, Any]) -> None:
     try:
-        await driver.execute(_INSERT, {**recipient._asdict(), **row._asdict(), "now": int(time.time())})
+        await driver.execute(statement, parameters | {"now": int(time.time())})
     except Exception as error:
         if not is_error(error, _NO_TABLE):
             raise
@@ -203,6 +229,15 @@ def delete(driver: Driver, rows: Sequence[Row]) -> None:
 def delete_token(driver: Driver, token: str) -> bool:
     """Delete the row with a token, and return whether there was one."""
     return bool(_execute(driver, f"DELETE FROM {TABLE} WHERE token = :token", token=token).rowcount)
+
+
+def delete_tokens(driver: Driver, tokens: Sequence[str]) -> None:
+    """Delete the rows with these tokens. No index covers them, so this scans the table only once."""
+    if driver.is_postgresql:
+        listed = "SELECT json_array_elements_text(CAST(CAST(:tokens AS TEXT) AS JSON))"
+    else:
+        listed = "SELECT value FROM json_each(:tokens)"
+    _execute(driver, f"DELETE FROM {TABLE} WHERE token IN ({listed})", tokens=msgspec.json.encode(tokens).decode())
 
 
 def mark_refused(driver: Driver, row: Row, error: str, retry_seconds: int | None) -> None:

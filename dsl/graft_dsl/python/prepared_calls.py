@@ -1,0 +1,32 @@
+"""The record by which `enqueue_many` gets the arguments and the options of each call.
+
+Tuples and dicts were rejected for this. Each could be one argument or several, and no type checker could compare them
+with the function's signature.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any, Generic, TypeVar
+
+R_co = TypeVar("R_co", covariant=True)
+
+
+@dataclass(frozen=True, eq=False)
+class PreparedCall(Generic[R_co]):
+    """A call for `enqueue_many`, as returned by `prepare`. It refers to its arguments, and does not copy them.
+
+    Attributes:
+        target: The task or flow.
+        args: The positional arguments.
+        kwargs: The keyword arguments.
+        options: The options of `using`.
+    """
+
+    target: Any
+    args: tuple[Any, ...]
+    kwargs: dict[str, Any]
+    options: Mapping[str, Any]
+    # The id that an incomplete batch has drawn for this call. A repetition uses it again, and so finds its own run.
+    _drawn_id: str = field(default="", repr=False)

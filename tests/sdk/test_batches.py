@@ -1,0 +1,150 @@
+"""`enqueue_many` against a server: its log entries, its limits, and what it reports when it fails midway."""
+
+import socket
+from contextlib import asynccontextmanager
+
+import pytest
+import trio
+from attrs import evolve
+
+import graft
+from graft.errors import IncompleteBatch, NoRoom, Unreachable
+from graft.sdk.batches import sending
+from graft.service.local import LocalService
+from graft.transport.proto import graft_pb2 as pb
+from graft.transport.rate_limits import RatePolicy
+from graft.transport.statuses import encode_error
+from tests.support import servers
+from tests.support.servers import open_engine, open_services
+
+app = graft.App("mail")
+impatient = graft.App("impatient", connect_timeout=0.1)
+
+
+@app.task
+def send(value) -> None: ...
+
+
+@app.flow(concurrency={"limit": 1})
+async def in_turn(value: int) -> None: ...
+
+
+@impatient.task
+def hurry(value) -> None: ...
+
+
+@pytest.fixture
+def serve(tmp_path, monkeypatch):
+    """Return a function that opens the apps' server. `intercept(request, handle)` answers each start."""
+
+    @asynccontextmanager
+    async def open_server(intercept=lambda request, handle: handle()):
+        def wrap(name, handler):
+            if name != "StartMany":
+                return handler
+            return lambda request, caller: intercept(request, lambda: handler(request, caller))
+
+        async with open_engine(tmp_path) as engine, open_services(engine, wrap=wrap) as address:
+            monkeypatch.setenv("GRAFT_SERVER", address)
+            try:
+                yield engine
+            finally:
+                await trio.to_thread.run_sync(graft.shutdown)
+
+    return open_server
+
+
+async def run_ids(engine):
+    return sorted(run.run_id for run in await LocalService(engine).list())
+
+
+async def test_a_batch_takes_few_log_entries(serve):
+    async with serve() as engine:
+        await send.aenqueue(0)
+        before = engine.host.driver.applied
+        runs = await send.aenqueue_many(map(send.prepare, range(600)))
+        assert engine.host.driver.applied - before <= 60
+        assert len({run.id for run in runs}) == 600
+        assert all(run.created for run in runs)
+
+
+async def test_a_rate_limit_slows_a_batch_down(serve, monkeypatch):
+    monkeypatch.setattr(servers, "QUICK", evolve(servers.QUICK, rates=RatePolicy((5, 50))))
+    async with serve():
+        assert len(await send.aenqueue_many(map(send.prepare, range(40)))) == 40
+
+
+@pytest.mark.parametrize(
+    ("calls", "sizes"),
+    [
+        ([send.prepare(1)] * 5, [3, 2]),
+        ([send.prepare("x" * 400), send.prepare(bytes(40)), send.prepare("x" * 2000), send.prepare(1)], [2, 1, 1]),
+        ([send.using(coalesce=key).prepare(1) for key in "abab"], [2, 2]),
+        ([in_turn.prepare(1), in_turn.prepare(2)], [1, 1]),
+    ],
+)
+async def test_chunks_are_bounded_and_keep_the_order_of_related_calls(monkeypatch, calls, sizes):
+    chunks = []
+
+    async def send_starts(waiter, location, starts, uploads, report):
+        chunks.append(len(starts))
+        for index, start in enumerate(starts):
+            report(index, sending.StartOutcome(start.run_id, created=True))
+
+    monkeypatch.setattr(sending, "send_starts", send_starts)
+    monkeypatch.setattr(sending, "MAX_CHUNK_STARTS", 3)
+    monkeypatch.setattr(sending, "MAX_CHUNK_BYTES", 1500)
+    await calls[0].target.aenqueue_many(calls)
+    assert chunks == sizes
+
+
+@pytest.mark.parametrize("name", [{}, {"id": "one"}, {"alias": "one"}, {"coalesce": "one"}])
+async def test_a_call_without_a_definite_response_is_unknown_and_is_not_started_twice(serve, monkeypatch, name):
+    monkeypatch.setattr(sending, "MAX_CHUNK_STARTS", 1)
+    requests = []
+
+    async def hide_second_reply(request, handle):
+        requests.append(request)
+        reply = await handle()
+        if len(requests) != 2:
+            return reply
+        return pb.StartReply(run_id=request.run_id, error=encode_error(NoRoom("the store is nearly full")))
+
+    async with serve(hide_second_reply) as engine:
+        with pytest.raises(IncompleteBatch, match=r"1 may have been accepted \(call 1\), 1 not sent") as raised:
+            await send.aenqueue_many([send.prepare(0), send.using(**name).prepare(1), send.prepare(2)])
+        error = raised.value
+        assert (list(error.accepted), error.refused, error.unknown, error.unsent) == ([0], {}, [1], [2])
+        assert isinstance(error.failure, NoRoom)
+        runs = [error.accepted[0], *await send.aenqueue_many(error.remaining)]
+        assert await run_ids(engine) == sorted(run.id for run in runs)
+        assert [run.created for run in runs] == [True] * 3
+
+
+async def test_a_cancelled_batch_keeps_its_cancellation_and_notes_its_progress(serve, monkeypatch):
+    monkeypatch.setattr(sending, "MAX_CHUNK_STARTS", 1)
+    scope = trio.CancelScope()
+
+    async def cancel_at_second(request, handle):
+        if request.run_id == "b":
+            scope.cancel()
+            await trio.sleep_forever()
+        return await handle()
+
+    async with serve(cancel_at_second):
+        with scope, pytest.raises(trio.Cancelled, match=r"1 accepted .*1 may have been accepted .*1 not sent"):
+            await send.aenqueue_many(send.using(id=id).prepare(1) for id in "abc")
+
+
+def test_an_outage_stops_a_batch(monkeypatch):
+    monkeypatch.setattr(sending, "MAX_CHUNK_STARTS", 2)
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        monkeypatch.setenv("GRAFT_SERVER", f"127.0.0.1:{unused.getsockname()[1]}")
+        try:
+            with pytest.raises(IncompleteBatch, match="pass this error's `remaining`") as raised:
+                hurry.enqueue_many(map(hurry.prepare, range(3)))
+        finally:
+            graft.shutdown()
+    assert isinstance(raised.value.failure, Unreachable)
+    assert (raised.value.refused, raised.value.unknown, raised.value.unsent) == ({}, [0, 1], [2])
