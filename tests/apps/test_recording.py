@@ -13,6 +13,7 @@ import trio
 import graft
 from graft.errors import GraftError, InvalidParams, RunConflict, UsageError
 from graft.sdk.client_threads import client_threads
+from graft.sdk.direct.routes import routes
 from graft.sdk.processes import engines
 from graft.testing import EnqueuedCall
 from tests.support.postgresql import postgresql  # noqa: F401
@@ -81,6 +82,7 @@ def recording(monkeypatch, tmp_path):
 
     monkeypatch.setattr(engines, "submit", fail)
     monkeypatch.setattr(client_threads, "submit", fail)
+    monkeypatch.setattr(routes, "find", fail)
     monkeypatch.setenv("GRAFT_DATA", str(tmp_path / "real"))
     monkeypatch.delenv("GRAFT_SERVER", raising=False)
     monkeypatch.chdir(tmp_path)
