@@ -5,16 +5,16 @@ Importing the package itself does not load Trio or gRPC, which the library's sta
 
 from typing import TYPE_CHECKING
 
+from graft.api.starts import Message, Start
 from graft.lazy_imports import lazy_exports
 from graft.platform.windows import importing_posix_code
 
 if TYPE_CHECKING:
-    from graft.api.starts import Message, Start
     from graft.client.client import Client
     from graft.client.starts import Started
 
 __all__ = ["Client", "Message", "Start", "Started"]
-_export = lazy_exports(__name__, {"client": ["Client"], "starts": ["Message", "Start", "Started"]})
+_export = lazy_exports(__name__, {"client": ["Client"], "starts": ["Started"]})
 
 if not TYPE_CHECKING:  # A type checker that sees `__getattr__` accepts any misspelled name.
 

@@ -774,7 +774,7 @@ async def _run(
     except (Exception, GeneratorExit):
         raise
     except BaseException as interruption:  # Ctrl-C, or the cancellation of either event loop
-        unacknowledged = handle._awaited and handle._awaited.unacknowledged
+        unacknowledged = None if handle._awaited is None else handle._awaited.unacknowledged
         if name.is_generated and waiter is BLOCKING:
             complete(handle._session.abandon(handle.id, unacknowledged))
         elif name.is_generated:

@@ -81,7 +81,7 @@ async def send_starts(
         with nullcontext() if location.is_remote else suppress(Unreachable):
             sendable = await _upload_values(waiter, location, dict(unreported), uploads, report_once)
             if sendable:
-                route = routes.find(endpoint) or await _add_route(waiter, endpoint)
+                route = routes.find(*endpoint) or await _add_route(waiter, endpoint)
                 await Sender(waiter, route, location, sendable, report_once, awaited).send()
     if unreported:
         indexes = list(unreported)
@@ -113,10 +113,10 @@ async def _upload_values(
 async def _add_route(waiter: Waiter, endpoint: Endpoint) -> Route:
     location = endpoint.location
     if not location.is_remote:
-        return routes.add(endpoint, None)
+        return routes.add(*endpoint, None)
     if location.tls_cert:  # The files must not be read in an event loop.
-        return routes.add(endpoint, await waiter.share(endpoint, partial(waiter.compute, location.load_security)))
-    return routes.add(endpoint, location.load_security())
+        return routes.add(*endpoint, await waiter.share(endpoint, partial(waiter.compute, location.load_security)))
+    return routes.add(*endpoint, location.load_security())
 
 
 def _for_library(start: Start, outcome: StartOutcome | GraftError) -> StartOutcome | GraftError:

@@ -20,7 +20,6 @@ from graft.transport.headers import SupersededClusters
 from graft.transport.limits import Limits
 
 if TYPE_CHECKING:
-    from graft.sdk.client_threads import Endpoint
     from graft.security.tls import ClientSecurity
     from graft.use_cases.location import Location
 
@@ -36,6 +35,7 @@ class Route:
     """The members of a location, and the connections to them. It is thread-safe.
 
     Attributes:
+        socket_id: The identity of the socket of a data directory, as in `Endpoint`.
         addresses: The one in use comes first, and the one that failed most recently last.
         version: The cluster's version, once a start has needed it.
         checked_apps: The apps that have been looked for in a data directory.
@@ -45,9 +45,11 @@ class Route:
         is_shut_down: True after `graft.shutdown`. Calls in progress keep their route, and later ones get a new one.
     """
 
-    def __init__(self, endpoint: Endpoint, security: ClientSecurity | None, superseded: SupersededClusters) -> None:
-        location = endpoint.location
-        self.endpoint = endpoint
+    def __init__(
+        self, location: Location, socket_id: Hashable, security: ClientSecurity | None, superseded: SupersededClusters
+    ) -> None:
+        self.socket_id = socket_id
+        self._namespace = location.namespace
         self.addresses = (
             parse_addresses(location.servers) if location.is_remote else (f"unix:{location.data}/{SOCKET_NAME}",)
         )
@@ -64,7 +66,7 @@ class Route:
         self._lock = threading.RLock()  # A signal handler may make a call.
         self._shared: dict[Hashable, SharedStream] = {}  # by group
         self._idle: list[SharedStream] = []
-        self._streams: set[SharedStream] = set()  # all that are open
+        self._streams: dict[SharedStream, None] = {}  # all that are open
 
     def candidates(self) -> list[str]:
         """Return the address in use, and those that have not failed recently."""
@@ -91,7 +93,7 @@ class Route:
         with self._lock:
             if self._superseded_count != self._superseded.count():
                 self._superseded_count = self._superseded.count()
-                for earlier in self._streams:  # Only a new stream tells its member of the superseded clusters.
+                for earlier in list(self._streams):  # Only a new stream tells its member of the superseded clusters.
                     earlier.opened_at = -math.inf
             stream = self._shared.get(group)
             if stream is None or not self._accepts_calls(stream):
@@ -124,9 +126,9 @@ class Route:
         routes.close_unused()
         is_encrypted = self._security is not None and not address.startswith("unix:")
         connection = BareConnection(address, self._security, LIMITS, self._superseded)
-        stream = SharedStream(connection, self.endpoint.location.namespace, "https" if is_encrypted else "http")
+        stream = SharedStream(connection, self._namespace, "https" if is_encrypted else "http")
         with self._lock:
-            self._streams.add(stream)
+            self._streams[stream] = None
         return stream
 
     def close_unused(self) -> None:
@@ -134,7 +136,7 @@ class Route:
         if not self._lock.acquire(blocking=False):  # The caller may hold the lock of another route.
             return
         try:
-            streams = [stream for stream in self._streams if is_abandoned(stream.group)]
+            streams = [stream for stream in list(self._streams) if is_abandoned(stream.group)]
             streams += [stream for stream in self._idle if not self._is_fresh(stream)]
             self._idle = [stream for stream in self._idle if stream not in streams]
             for stream in streams:
@@ -171,7 +173,7 @@ class Route:
         return None
 
     def _close(self, stream: SharedStream) -> None:
-        self._streams.discard(stream)
+        self._streams.pop(stream, None)
         stream.connection.close()
 
 
@@ -184,19 +186,18 @@ class Routes:
         self._superseded: dict[Location, SupersededClusters] = {}
         self._pid = os.getpid()
 
-    def find(self, endpoint: Endpoint) -> Route | None:
+    def find(self, location: Location, socket_id: Hashable) -> Route | None:
         self._forget_if_forked()
-        route = self._routes.get(endpoint.location)
-        return route if route is not None and route.endpoint.socket_id == endpoint.socket_id else None
+        route = self._routes.get(location)
+        return route if route is not None and route.socket_id == socket_id else None
 
-    def add(self, endpoint: Endpoint, security: ClientSecurity | None) -> Route:
+    def add(self, location: Location, socket_id: Hashable, security: ClientSecurity | None) -> Route:
         """Return a new route, or one that another caller has just added."""
-        location = endpoint.location
         earlier = self._routes.get(location)
-        if earlier is not None and earlier.endpoint.socket_id != endpoint.socket_id:  # The directory has a new owner.
+        if earlier is not None and earlier.socket_id != socket_id:  # The directory has a new owner.
             self._routes.pop(location, None)
             earlier.shut_down()
-        return self._routes.setdefault(location, Route(endpoint, security, self.superseded(location)))
+        return self._routes.setdefault(location, Route(location, socket_id, security, self.superseded(location)))
 
     def superseded(self, location: Location) -> SupersededClusters:
         """Return the superseded clusters that the starts and the client thread of a location have learned of."""
