@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import subprocess
-import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -20,8 +19,9 @@ import pytest
 from tests.bench import async_workloads, restate_server
 from tests.bench.bench_deployed import CALLER, is_running, open_servers, run_batch
 from tests.bench.members import descendants
-from tests.chaos.fleet import ROOT
-from tests.compatibility.releases import PREVIOUS, check_out
+from tests.bench.rounds import TWIN
+from tests.bench.trees import python_of, tree_of, version_check
+from tests.compatibility.releases import PREVIOUS
 from tests.support.waiting import until_sync
 
 
@@ -61,12 +61,19 @@ class Running(NamedTuple):
         return run_batch(self.caller, flow, count)[0]
 
 
+def system_named(name: str) -> System:
+    """Return one of `SYSTEMS`, or its identical twin."""
+    system = SYSTEMS[name.removeprefix(TWIN)]
+    return system._replace(title=f"{system.title}, twin") if name.startswith(TWIN) else system
+
+
 def select_available(names: list[str]) -> list[str]:
     """Return the systems that can run here, and print how to get the others."""
     available = []
     for name in names:
-        if problem := _find_problem(SYSTEMS[name]):
-            print(f"Skipping {SYSTEMS[name].title}: {problem}")
+        system = system_named(name)
+        if problem := _find_problem(system):
+            print(f"Skipping {system.title}: {problem}")
         else:
             available.append(name)
     return available
@@ -77,12 +84,10 @@ def _find_problem(system: System) -> str:
         return "use `nox -s bench`, or install it with `pip install dbos`"
     if system.runner == "restate" and not restate_server.is_installed():
         return f"use `nox -s bench`, or install it with `{restate_server.INSTALL}`"
-    if system.release:
-        with tempfile.TemporaryDirectory() as directory:
-            try:
-                check_out(system.release, Path(directory))
-            except pytest.skip.Exception as reason:
-                return str(reason)
+    try:
+        tree_of(system.release)
+    except pytest.skip.Exception as reason:
+        return str(reason)
     return ""
 
 
@@ -94,7 +99,9 @@ def open_system(system: System, flows: tuple[str, ...] = ()) -> Iterator[Running
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(ignore_cleanup_errors=True)))
         code = directory / "code"
         code.mkdir()
-        python = _write_workload(system, code, directory / "release")
+        check = "" if system.runner in ("dbos", "restate") else version_check(system.release)
+        (code / "workload.py").write_text(system.source + check)
+        python = python_of(system.release)
         address = ""
         if system.has_server:
             deployed_flows = () if system.runner == "app" else flows  # An app registers its own.
@@ -109,19 +116,3 @@ def open_system(system: System, flows: tuple[str, ...] = ()) -> Iterator[Running
         others.update(*map(descendants, others))
         processes = set(descendants(os.getpid())) - others
     until_sync(lambda: not any(map(is_running, processes)))
-
-
-def _write_workload(system: System, code: Path, release_directory: Path) -> list[str]:
-    """Write `workload.py`, extract the system's release, and return the command that runs Python with it."""
-    python = [sys.executable]
-    root = ROOT
-    if system.release:
-        command = check_out(system.release, release_directory)
-        python = command[: command.index(sys.executable) + 1]
-        root = release_directory
-    source = system.source
-    if system.runner not in ("dbos", "restate"):
-        # Each process that imports the workload checks that it runs the intended version.
-        source += f"\nassert graft.__path__ == [{str(root / 'graft')!r}], graft.__path__\n"
-    (code / "workload.py").write_text(source)
-    return python

@@ -10,8 +10,8 @@ history   the cost of an await as the history grows to its limit
 idle      the CPU time of an idle local app, with its daemon and their helpers
 
 Steps are async functions that add one, and every result is checked. All systems have default settings and sync to
-disk. They take turns in each round, after one run of each flow, and the medians are reported. A system that is not
-installed is skipped.
+disk. Each round starts them afresh. They take turns after one run of each flow, and the medians are reported. An
+identical twin of the first system is the control. A system that is not installed is skipped.
 
 Only `speed` and `children` have rounds; the other parts are single measurements. `commits` does not count periodic
 checkpoints of the state. `memory` is the growth in proportional set size (PSS) of the caller and the engine. That
@@ -22,12 +22,9 @@ from __future__ import annotations
 
 import argparse
 import os
-import signal
 import time
-from collections import defaultdict
-from collections.abc import Collection
+from collections.abc import Sequence
 from contextlib import ExitStack
-from functools import partial
 from itertools import pairwise
 from statistics import median
 from typing import Final, NamedTuple
@@ -37,11 +34,26 @@ import trio
 from graft.client import Client
 from graft.plan.calls import MAX_CALLS
 from graft.storage import LOCK, read_lock_owner
-from tests.bench.async_systems import SYSTEMS, Running, System, open_system, select_available
+from tests.bench.async_systems import SYSTEMS, Running, System, open_system, select_available, system_named
 from tests.bench.async_workloads import MARK_EVERY
 from tests.bench.bench_deployed import memory_mib
 from tests.bench.deployed_caller import STEPS
 from tests.bench.members import cpu_seconds, descendants
+from tests.bench.rounds import (
+    TWIN,
+    Rounds,
+    add_selection,
+    end_progress,
+    format_speed_up,
+    format_twin,
+    in_turn,
+    positive,
+    prepare_process,
+    print_header,
+    print_row,
+    show_progress,
+    speed_up,
+)
 
 IDLE_SECONDS: Final = 30
 PARKED_BATCH: Final = 200
@@ -92,48 +104,64 @@ TARGETS: Final = {
 
 
 def speed(options: argparse.Namespace) -> None:
-    workloads = tuple(SPEED[name] for name in options.workloads)
-    seconds = time_workloads(workloads, select_available(options.systems), options.rounds)
-    print_header("System", *(f"{workload.title} ({workload.unit})" for workload in workloads))
-    for name, medians in seconds.items():
-        print_row(SYSTEMS[name].title, *(workload.format_figure(medians[workload]) for workload in workloads))
+    workloads = [SPEED[name] for name in options.workloads]
+    names = with_twin(select_available(options.systems))
+    seconds = time_workloads(workloads, names, options.rounds)
+    print_figures(seconds, names)
     print_header("Speed-up", *(workload.title for workload in workloads))
+    for name in names[:1]:
+        print_row(f"{SYSTEMS[name].title} over its twin", *(format_twin(rounds, name) for rounds in seconds.values()))
     for (name, baseline), targets in TARGETS.items():
-        if name in seconds and baseline in seconds:
+        if name in names and baseline in names:
             cells = [
-                format_speed_up(seconds[baseline][workload] / seconds[name][workload], targets.get(workload))
-                for workload in workloads
+                format_speed_up(speed_up(rounds, name, baseline), targets.get(workload))
+                for workload, rounds in seconds.items()
             ]
             print_row(f"{SYSTEMS[name].title} over {SYSTEMS[baseline].title}", *cells)
 
 
 def children(options: argparse.Namespace) -> None:
-    seconds = time_workloads(CHILDREN, select(options, "library", "dbos"), options.rounds)
-    for workload in CHILDREN:
-        cells = [f"{SYSTEMS[name].title} {medians[workload]:.2f} s" for name, medians in seconds.items()]
-        if len(seconds) == 2:
-            cells.append(f"speed-up {format_speed_up(seconds['dbos'][workload] / seconds['library'][workload], 1)}")
+    names = with_twin(select(options, "library", "dbos"))
+    for workload, rounds in time_workloads(CHILDREN, names, options.rounds).items():
+        cells = [f"{system_named(name).title} {median(rounds[name]):.2f} s" for name in names]
+        cells += [f"over its twin {format_twin(rounds, name)}" for name in names[:1]]
+        if {"library", "dbos"} <= rounds.keys():
+            cells.append(f"speed-up {format_speed_up(speed_up(rounds, 'library', 'dbos'), 1)}")
         print(f"{workload.title}: {'; '.join(cells)}")
 
 
-def time_workloads(workloads: tuple[Workload, ...], names: list[str], rounds: int) -> dict[str, dict[Workload, float]]:
-    """Return the median seconds of each system for each workload."""
+def with_twin(names: list[str]) -> list[str]:
+    """Add a twin of the first system, which takes its turns next to it."""
+    return [names[0], TWIN + names[0], *names[1:]] if names else []
+
+
+def time_workloads(workloads: Sequence[Workload], names: list[str], rounds: int) -> dict[Workload, Rounds]:
+    """Return the median seconds of a sample in each round."""
     flows = tuple(dict.fromkeys(["noop", *(workload.flow for workload in workloads)]))
-    samples = defaultdict(list)
-    with ExitStack() as stack:
-        systems = {}
-        for name in names:
-            systems[name] = stack.enter_context(open_system(SYSTEMS[name], flows))
-            for flow in flows:
-                systems[name].time_runs(flow)
-        for workload in workloads:
-            for index in range(rounds):
-                # Reversing the order shares out the effect of work that a system does after its turn.
-                for name in reversed(names) if index % 2 else names:
-                    systems[name].time_runs("noop")  # restarts whatever stopped while the system was idle
-                    for _ in range(workload.samples):
-                        samples[name, workload].append(systems[name].time_runs(workload.flow, workload.runs))
-    return {name: {workload: median(samples[name, workload]) for workload in workloads} for name in names}
+    seconds: dict[Workload, Rounds] = {workload: {name: [] for name in names} for workload in workloads}
+    for index in range(rounds):
+        with ExitStack() as stack:
+            systems = {}
+            for name in in_turn(names, index):
+                show_progress(f"Round {index + 1} of {rounds}: starting {name}")
+                systems[name] = stack.enter_context(open_system(system_named(name), flows))
+                for flow in flows:
+                    systems[name].time_runs(flow)
+            for workload in workloads:
+                for name, system in systems.items():
+                    show_progress(f"Round {index + 1} of {rounds}: {workload.title}, {name}")
+                    system.time_runs("noop")  # This restarts whatever stopped while the system was idle.
+                    samples = [system.time_runs(workload.flow, workload.runs) for _ in range(workload.samples)]
+                    seconds[workload][name].append(median(samples))
+    end_progress()
+    return seconds
+
+
+def print_figures(seconds: dict[Workload, Rounds], names: list[str]) -> None:
+    print_header("System", *(f"{workload.title} ({workload.unit})" for workload in seconds))
+    for name in names:
+        figures = [workload.format_figure(median(rounds[name])) for workload, rounds in seconds.items()]
+        print_row(system_named(name).title, *figures)
 
 
 def commits(options: argparse.Namespace) -> None:
@@ -150,17 +178,18 @@ def commits(options: argparse.Namespace) -> None:
 
 
 def count_commits(system: Running, flow: str) -> tuple[float, float]:
-    """Return the log entries and syncs of one run. A member syncs its log once per write batch."""
-
-    async def read_counters() -> tuple[float, float]:
-        async with Client(system.address) as client:
-            status = await client.status()
-        return status.last_index, status.metrics["graft_turn_entries_count"]
-
-    entries_before, syncs_before = trio.run(read_counters)
+    """Return the log entries and syncs of one run."""
+    entries_before, syncs_before = trio.run(read_commits, system.address)
     system.time_runs(flow)
-    entries, syncs = trio.run(read_counters)
+    entries, syncs = trio.run(read_commits, system.address)
     return entries - entries_before, syncs - syncs_before
+
+
+async def read_commits(address: str) -> tuple[float, float]:
+    """Return a member's log entries and syncs so far. It syncs its log once per write batch."""
+    async with Client(address) as client:
+        status = await client.status()
+    return status.last_index, status.metrics["graft_turn_entries_count"]
 
 
 def memory(options: argparse.Namespace) -> None:
@@ -216,48 +245,18 @@ def select(options: argparse.Namespace, *names: str) -> list[str]:
     return select_available([name for name in names if name in options.systems])
 
 
-def format_speed_up(ratio: float, target: float | None) -> str:
-    if target is None:
-        return f"{ratio:.2f}"
-    return f"{ratio:.2f} (target {target:g}{', missed' if ratio < target else ''})"
-
-
-def print_header(*titles: str) -> None:
-    print()
-    print_row(*titles)
-    print_row("---", *["---:"] * (len(titles) - 1))
-
-
-def print_row(*cells: str) -> None:
-    print(f"| {' | '.join(cells)} |", flush=True)
-
-
-def parse_names(known: Collection[str], text: str) -> list[str]:
-    """Return the comma-separated names in the order of `known`."""
-    names = text.split(",")
-    if unknown := set(names) - set(known):
-        raise argparse.ArgumentTypeError(f"no {', '.join(sorted(unknown))}; there are {', '.join(known)}")
-    return [name for name in known if name in names]
-
-
 def main() -> None:
     parts = {part.__name__: part for part in (speed, commits, memory, children, history, idle)}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"{', '.join(parts)} (default: all)")
-    for option, known in [("--systems", list(SYSTEMS)), ("--workloads", list(SPEED))]:
-        parser.add_argument(option, type=partial(parse_names, known), default=known, help=f"some of {', '.join(known)}")
-    parser.add_argument("--rounds", type=int, default=3)
+    add_selection(parser, "--systems", SYSTEMS)
+    add_selection(parser, "--workloads", SPEED)
+    parser.add_argument("--rounds", type=positive, default=3)
     parser.add_argument("--waiting", type=int, default=20_000, help="the number of waiting runs")
     options = parser.parse_args()
     if unknown := set(options.parts) - parts.keys():
         parser.error(f"no part {', '.join(sorted(unknown))}; there are {', '.join(parts)}")
-    if options.rounds < 1:
-        parser.error("--rounds must be at least 1")
-    for variable in [variable for variable in os.environ if variable.startswith("GRAFT_")]:
-        del os.environ[variable]
-    # Without cached bytecode, every process of the extracted release would compile its imports.
-    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # unwinding stops the servers
+    prepare_process()
     for name in options.parts or parts:
         parts[name](options)
 

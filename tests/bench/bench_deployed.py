@@ -30,6 +30,7 @@ import trio
 
 from graft.client import Client
 from tests.bench.members import descendants, free_addresses
+from tests.bench.rounds import end_progress, show_progress
 from tests.support.waiting import until, until_sync
 
 CALLER: Final = Path(__file__).with_name("deployed_caller.py")
@@ -140,7 +141,6 @@ def run_batch(caller: subprocess.Popen[str], flow: str, count: int) -> tuple[flo
         peak = max(peak, memory_mib())
     if not (line := caller.stdout.readline()):
         raise ChildProcessError(f"{count} runs of the flow `{flow}` failed")
-    print(f"  {count} runs of {flow}: {float(line):.2f} s", file=sys.stderr)
     return float(line), peak
 
 
@@ -159,6 +159,7 @@ def measure(system: System, counts: list[int], rounds: int) -> Iterator[tuple[in
         run_batch(caller, "noop", 1)
         for count in counts:
             if count <= MAX_PRIVATE_RUNS or not (system.members and system.syntax is GRAFT):
+                show_progress(f"{system.title}: {count:,} runs")
                 seconds, mib = run_batch(caller, "waiting", count)
                 rate = median(count / run_batch(caller, "noop", count)[0] for _ in range(rounds))
                 yield count, Figures(seconds, mib, rate)
@@ -206,12 +207,12 @@ def main() -> int:
     results: dict[int, dict[str, Figures]] = {count: {} for count in options.runs}
     failures = []
     for system in systems:
-        print(f"measuring: {system.title}", file=sys.stderr)
         try:
             for count, figures in measure(system, options.runs, options.rounds):
                 results[count][system.title] = figures
         except ChildProcessError as error:
             failures.append(f"{system.title}: {error}")
+    end_progress()
     print_table(results)
     print(*failures, sep="\n", file=sys.stderr)
     return bool(failures)

@@ -1,7 +1,8 @@
 """The programs that `bench_tasks` runs: one `workload.py` for each system.
 
 Each defines `enqueue`, `count_succeeded` and `is_idle`, and reads the address of its server from `BENCH_SERVER`. Its
-function `call` is the caller, which answers one request per line of its input.
+function `call` is the caller, which answers one request per line of its input. Graft's imports only what an app would,
+so that the cost of its first enqueue is that of a web process.
 """
 
 from typing import Final
@@ -11,6 +12,7 @@ import os
 import sys
 import time
 
+STARTED_AT = time.perf_counter()
 SERVER = os.environ["BENCH_SERVER"]
 CONCURRENCY = int(os.environ["BENCH_CONCURRENCY"])
 EFFECTS = os.open("effects", os.O_WRONLY | os.O_APPEND)
@@ -22,6 +24,8 @@ def work(number):
 EFFECT_BYTES: Final = 27  # of each line that `work` writes
 
 _CALLER: Final = """
+IMPORT_SECONDS = time.perf_counter() - STARTED_AT
+
 def answer_requests():
     for line in sys.stdin:
         match line.split():
@@ -30,6 +34,12 @@ def answer_requests():
                 for number in range(int(first), int(end)):
                     enqueue(number)
                 print(time.perf_counter() - started, flush=True)
+            case ["enqueue_many", first, end]:
+                started = time.perf_counter()
+                enqueue_many(range(int(first), int(end)))
+                print(time.perf_counter() - started, flush=True)
+            case ["import"]:
+                print(IMPORT_SECONDS, flush=True)
             case ["idle"]:
                 print(int(is_idle()), flush=True)
             case ["succeeded"]:
@@ -38,8 +48,6 @@ def answer_requests():
 
 _GRAFT: Final = """
 import graft
-import trio
-from graft.client import Client
 
 app = graft.App("bench", server=SERVER, max_steps=CONCURRENCY)
 handles = {}
@@ -54,11 +62,18 @@ def call():
 def enqueue(number):
     handles[number] = job.enqueue(number)
 
+def enqueue_many(numbers):
+    handles.update(zip(numbers, job.enqueue_many(map(job.prepare, numbers)), strict=True))
+
 async def count_unfinished():
+    from graft.client import Client
+
     async with Client(SERVER) as client:
         return (await client.status()).live_runs
 
 def is_idle():
+    import trio
+
     return trio.run(count_unfinished) == 0
 
 def count_succeeded():

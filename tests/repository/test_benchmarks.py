@@ -1,0 +1,42 @@
+"""Smoke tests of the benchmarks of starts. For measurements, see docs/internals/benchmarks.md."""
+
+import re
+import subprocess
+import sys
+
+import pytest
+
+from tests.bench.rounds import format_twin
+from tests.chaos.fleet import ROOT
+
+
+def run_benchmark(name, *arguments):
+    command = [sys.executable, "-m", f"tests.bench.bench_{name}", *arguments]
+    finished = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=600)
+    assert finished.returncode == 0, finished.stderr
+    return finished.stdout
+
+
+def test_the_spread_of_a_twin_is_its_largest_difference_in_either_direction():
+    assert format_twin({"app": [10, 12, 10], "twin-app": [11, 10, 10]}, "app") == "1.00 (spread 20%)"
+
+
+@pytest.mark.release
+def test_counts_cover_each_operation_and_process():
+    output = run_benchmark("counts", "--samples", "4")
+    calls = r"[1-9][\d,]+"
+    for row in (
+        rf"Enqueue \| {calls} \| {calls} \| \d+ \| 1 \| 1 ",
+        rf"Job of `enqueue_many` \| {calls} \| {calls} \| \d+ \| 0\.\d+ \| 0\.\d+ ",
+        rf"Job, with its enqueue \| {calls} \| {calls} \| {calls} ",
+        rf"Await \| {calls} \| {calls} ",
+        rf"DAG step \| \S+ \| {calls} \| {calls} ",
+    ):
+        assert re.search(row, output), output
+
+
+@pytest.mark.release
+def test_starts_are_compared_with_their_targets():
+    output = run_benchmark("starts", "--workloads", "many,first,command", "--jobs", "5", "--rounds", "1")
+    for title in ("`enqueue_many`, over a loop", "First enqueue", "One-step `graft run`"):
+        assert re.search(rf"{title}.*\| (\d+\.\d\d \(target .*spread \d+%\)|not measured)", output), output
