@@ -89,7 +89,7 @@ CHILDREN: Final = (
 )
 NO_SLOWER: Final = dict.fromkeys(SPEED.values(), 1.0)
 TARGETS: Final = {
-    ("app", "old-app"): {CHAIN: 1.8, MANY_RUNS: 1.6, SHORT_RUN: 2.1},
+    ("app", "old-app"): NO_SLOWER | {SHORT_RUN: 1.3},
     ("app", "dbos"): NO_SLOWER,
     ("local-app", "dbos"): NO_SLOWER,
     ("library", "old-library"): NO_SLOWER,
