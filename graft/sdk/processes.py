@@ -14,7 +14,6 @@ from __future__ import annotations
 import atexit
 import itertools
 import os
-import select
 import shutil
 import socket
 import sys
@@ -29,6 +28,7 @@ from typing import IO, Final
 
 from graft.errors import UsageError
 from graft.platform.launcher import start_python
+from graft.platform.polling import poll_descriptors
 from graft.platform.terminal import terminal_variables
 from graft.sdk.messages import (
     CALL,
@@ -46,7 +46,7 @@ from graft.storage.lock import LOCK, read_lock_owner
 from graft.use_cases.location import Location
 
 MAX_WARM: Final = 3  # engines that stay alive without work
-DISCARD_MS: Final = 5000  # for a test's engine to close, before its process is killed instead of reused
+DISCARD_SECONDS: Final = 5.0  # for a test's engine to close, before its process is killed instead of reused
 MAX_DIAGNOSTIC_BYTES: Final = 4000
 
 
@@ -114,8 +114,10 @@ class _Connection:
                 self._waker.send(b"w")
 
     def _run(self) -> None:
-        unsent, received, poll = bytearray(), bytearray(), select.poll()
-        poll.register(self._wakeup, select.POLLIN)
+        unsent = bytearray()
+        received = bytearray()
+        channel = self._channel.fileno()
+        wakeup = self._wakeup.fileno()
         try:
             while self._is_open:
                 with self._lock:
@@ -123,21 +125,23 @@ class _Connection:
                         unsent += self._requests.popleft()
                     if not unsent:
                         self._flushed.set()
-                poll.register(self._channel, select.POLLIN | (select.POLLOUT if unsent else 0))
-                for fd, events in poll.poll():
-                    if fd == self._wakeup.fileno():
-                        self._wakeup.recv(READ_BYTES)
-                    elif events == select.POLLOUT:
-                        try:
-                            del unsent[: self._channel.send(unsent)]
-                        except BrokenPipeError:  # the engine is exiting, but may still reply to earlier requests
-                            unsent.clear()
-                    elif data := self._channel.recv(READ_BYTES):
-                        received += data
-                        while reply := pop_message(received):
-                            self._dispatch(*reply)
-                    else:
+                readable = poll_descriptors([channel, wakeup], None, writing=bool(unsent))
+                if wakeup in readable:
+                    self._wakeup.recv(READ_BYTES)
+                if channel in readable:
+                    data = self._channel.recv(READ_BYTES)
+                    if not data:
                         return
+                    received += data
+                    while reply := pop_message(received):
+                        self._dispatch(*reply)
+                elif unsent:
+                    try:
+                        del unsent[: self._channel.send(unsent)]
+                    except BlockingIOError:
+                        continue
+                    except BrokenPipeError:  # The engine is exiting, but may still reply to earlier requests.
+                        unsent.clear()
         except ConnectionError:
             return
         finally:
@@ -204,9 +208,8 @@ class EngineProcess:
         self._connection = None  # Its thread ends when the child closes the other end.
         with suppress(OSError):
             self.control.send(DISCARD)
-            poller = select.poll()
-            poller.register(self.control, select.POLLIN)
-            return bool(poller.poll(DISCARD_MS)) and self.control.recv(1) == DISCARD
+            has_replied = bool(poll_descriptors([self.control.fileno()], DISCARD_SECONDS))
+            return has_replied and self.control.recv(1) == DISCARD
         return False
 
     def submit(self, request: bytes, deliver: Deliver) -> Callable[[], None]:

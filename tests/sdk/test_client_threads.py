@@ -127,7 +127,7 @@ def test_a_patched_process_uses_an_engine_process_without_a_temporary_directory(
     def missing():
         raise FileNotFoundError
 
-    for name in ("epoll", "kqueue"):  # This is what `gevent.monkey.patch_all` does to them.
+    for name in ("epoll", "kqueue", "poll"):  # gevent removes the first two, and eventlet all three.
         monkeypatch.delattr(select, name, raising=False)
     monkeypatch.setattr(tempfile, "gettempdir", missing)
     flow = graft.App("shop", server=server).flow(echo)

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import select
 import threading
 from collections.abc import Hashable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Protocol
 
+from graft.platform.polling import poll_descriptors
 from graft.sdk.waiters import BLOCKING, Waiter, is_trio
 
 if TYPE_CHECKING:
@@ -52,7 +52,7 @@ def is_abandoned(group: Hashable) -> bool:
 
 
 class _Blocking:
-    """It looks up `select` and `threading` late, so that it is cooperative once gevent or eventlet has patched them."""
+    """It looks up `threading` late, so that it is cooperative once gevent or eventlet has patched that."""
 
     def __init__(self, group: Hashable) -> None:
         self.group = group
@@ -60,12 +60,7 @@ class _Blocking:
         self._asleep.acquire()
 
     async def wait_for(self, descriptor: int, is_write: bool, seconds: float) -> None:
-        if not hasattr(select, "poll"):
-            select.select([descriptor], [descriptor] if is_write else [], [], seconds)
-            return
-        poller = select.poll()
-        poller.register(descriptor, select.POLLOUT if is_write else select.POLLIN)
-        poller.poll(seconds * 1000)
+        poll_descriptors([descriptor], seconds, writing=is_write)
 
     async def sleep(self, seconds: float) -> None:
         self._asleep.acquire(timeout=seconds)
