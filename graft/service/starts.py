@@ -169,7 +169,7 @@ class StartOperations:
     async def _propose(self, start: Start, hash: str, by: str, backfill: int, follows: int) -> tuple[StartRun, Applied]:
         """Propose a start. Raises RunConflict if it is rejected, unless an existing run is the reason."""
         host = self._host
-        first_signal = start.message and self._first_signal(start, start.message, by)
+        first_signal = None if start.message is None else self._first_signal(start, start.message, by)
         keeps_pools = current_version(host.engine.state, start) is not None
         # The current release of an app owns its pools and its retention.
         retention = None if keeps_pools else start.retention

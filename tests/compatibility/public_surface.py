@@ -10,6 +10,7 @@ import re
 import subprocess
 import sys
 import tempfile
+from functools import cache
 from importlib import import_module
 from pathlib import Path
 
@@ -64,6 +65,15 @@ def signature_facts(path, function):
             yield f"python {path} requires {parameter.name}"
 
 
+@cache
+def resolve(module, name):
+    """Return what a name means in a module's annotations, even if it is imported only for type checkers."""
+    if hasattr(module, name):
+        return getattr(module, name)
+    found = re.search(rf"^    from (graft\S*) import .*\b{name}\b", inspect.getsource(module), re.MULTILINE)
+    return found and getattr(import_module(found[1]), name, None)
+
+
 def member_facts(path, cls, depth):
     """Describe a class's members and, `depth` levels down, those of the objects that they return."""
     for name in dir(cls):
@@ -77,7 +87,7 @@ def member_facts(path, cls, depth):
         annotations = getattr(getattr(member, "fget", member), "__annotations__", {})
         annotation = annotations.get("return") or inspect.get_annotations(owner).get(name, "")
         for word in re.findall(r"\w+", str(annotation)) if depth else ():
-            result = getattr(sys.modules[owner.__module__], word, None)
+            result = resolve(sys.modules[owner.__module__], word)
             if inspect.isclass(result) and is_ours(result) and result is not cls:
                 yield from member_facts(f"{path}.{name}", result, depth - 1)
 

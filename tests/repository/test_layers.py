@@ -27,6 +27,7 @@ BREACHES = [
     ("graft/member/cluster/__init__.py", "import graft.cli", "layers"),
     ("graft/testing/__init__.py", "import graft.cli", "layers"),
     ("graft/client/__init__.py", "import graft.engine.driver", "client"),
+    ("graft/sdk/starting.py", "import graft.raft", "callers"),
     ("graft/raft/driver/replica.py", "import graft.service", "drivers"),
     ("graft/engine/steps.py", "import graft.engine.driver", "driver-users"),
     ("graft/transport/__init__.py", "import trio_asyncio", "asyncio-bridge"),

@@ -10,7 +10,7 @@ from graft.api import exit_codes
 from graft.cli.render import styles
 from graft.engine.lifecycle import ENDING, RUN, STEP
 from graft.statuses import FINAL, PAUSES, REJECTION_REASONS, STATUSES, Pause
-from graft.transport import statuses as transport
+from graft.transport import server_statuses as transport
 from graft_dsl.checks.expression_types import RUN_STATUS, STATUS
 from graft_dsl.graphs import model
 

@@ -15,6 +15,7 @@ import trio
 from graft.api.runs import EventView
 from graft.client import link
 from graft.client.client import Client
+from graft.client.failover import is_transient
 from graft.errors import GraftError, UnknownRun, Unreachable
 from graft.service.grpc_adapter import workflow_handlers
 from graft.service.local import LocalService
@@ -160,6 +161,6 @@ async def _retry(request: Callable[[], Awaitable[T]], *, must_exist: bool = True
         try:
             return await request()
         except GraftError as error:
-            if not (link.is_transient(error) or (isinstance(error, UnknownRun) and not must_exist)):
+            if not (is_transient(error) or (isinstance(error, UnknownRun) and not must_exist)):
                 raise AssertionError(f"unexpected client error: {error.message}") from error
         await trio.sleep(RETRY_SECONDS)
