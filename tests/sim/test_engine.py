@@ -17,7 +17,7 @@ from graft.sim.engine.reference_model import FlatFlow
 from graft.sim.engine.runner import run_trial
 from graft.sim.engine.trial import KINDS, Trial, draw, loads
 from graft.sim.engine.world import EngineWorld
-from graft.sim.raft.bugbank.mutation import Bug, planted
+from graft.sim.raft.bugbank.mutation import Bug, edit, planted
 from tests.support.matrices import release_unless
 
 
@@ -68,6 +68,13 @@ QUICK = [bug for bug in BUGS if bug.name in ("21", "23", "25", "26", "27", "30")
 def test_a_planted_bug_of_the_engine_is_found(bug: Bug) -> None:
     seeds, _ = find_bug(bug, 1_000_000, 100)
     assert seeds
+
+
+@pytest.mark.parametrize("line", ["engine._rejection = None", "yield from _consequences(engine.state)"])
+def test_a_bug_in_merged_starts_is_found(line: str) -> None:
+    bug = Bug("merged", "a merged start differs from a single one", "", (edit("engine.engine:_starts", line, "pass"),))
+    with planted(bug):
+        assert any("check_merged_starts" in run_trial(draw(seed)).text for seed in range(150))
 
 
 def test_lowering_a_limit_below_current_usage_is_no_violation() -> None:

@@ -25,6 +25,7 @@ from graft.sim.engine.apps.replicas import check_replicas
 from graft.sim.engine.apps.world import AppWorld, vacancy_ms
 from graft.sim.engine.harness import load, load_and_apply, store
 from graft.sim.engine.injectors import answer_all, heal, inject, start_run
+from graft.sim.engine.merged_starts import check_merged_starts
 from graft.sim.engine.reference_model import FlatFlow
 from graft.sim.engine.trial import Trial
 from graft.sim.engine.world import EngineWorld, key_of
@@ -235,11 +236,20 @@ def _run_until_idle(world: EngineWorld) -> None:
 
 
 def check_replay(world: EngineWorld) -> None:
-    """Check that replaying the log gives the same state, with drains and reloads at different points."""
+    """Check that replaying the log gives the same state, with drains and reloads at different points.
+
+    At one point, a burst of starts is also tried on copies of the state.
+    """
     stored: dict[tuple[str, bytes], bytes] = {}
     engine, every = Engine(strict=True), world.trial.seed % 7 + 1
-    for index, data in enumerate(world.log, start=1):
-        load_and_apply(engine, stored, index, decode_command(data))
+    commands = [decode_command(data) for data in world.log]
+    rng = stream(world.trial.seed, "merged starts")
+    burst_index = rng.between(1, len(commands))
+    for index, command in enumerate(commands, start=1):
+        load_and_apply(engine, stored, index, command)
+        if index == burst_index:
+            store(engine, stored)
+            check_merged_starts(stored, commands[:index], rng)
         if index % every == 0:
             store(engine, stored)
             if index % 3 == 0:
