@@ -102,21 +102,17 @@ def has_footprint(assignment: Assignment) -> bool:
 
 
 class _RunMemory(NamedTuple):
-    """The state that the attempts of one generation of a run share."""
+    """The state that the attempts of one generation of a run share, if their flows have the same directory."""
 
-    functions: dict[tuple[str, Path, int], FileUse | None]
+    base: Path  # normalized
+    functions: dict[tuple[str, int], FileUse | None]
     # The references that are too large for the items of a map, each of which would otherwise walk them again.
     oversized: set[FileReference]
 
 
 @lru_cache(maxsize=256)
-def _memory(scratch: bytes, generation: int) -> _RunMemory:
-    return _RunMemory({}, set())
-
-
-@lru_cache(maxsize=256)
-def _normalized(base: Path) -> Path:
-    return Path(os.path.normpath(base))
+def _memory(scratch: bytes, generation: int, base: str) -> _RunMemory:
+    return _RunMemory(Path(os.path.normpath(base)), {}, set())
 
 
 @lru_cache(maxsize=1)
@@ -131,8 +127,8 @@ class FootprintRecorder:
         assignment = attempt.assignment
         self._attempt = attempt
         self._assignment = assignment
-        self._base = _normalized(assignment.base)
-        self._memory = _memory(assignment.workspace.scratch, assignment.token >> 32)
+        self._memory = _memory(assignment.workspace.scratch, assignment.token >> 32, str(assignment.base))
+        self._base = self._memory.base
         self._abandoned = AbandonFlag()
         self._command: CommandFiles | None = None
         self._function: PythonFunction | None = None
@@ -253,7 +249,9 @@ class FootprintRecorder:
         """Note the paths in what a function has returned."""
         from graft.worker.cache.function_inputs import named_paths
 
-        names = named_paths({"result": result}, {"result"}, MAX_ARGUMENT_VALUES)
+        names = list(named_paths({"result": result}, ("result",), MAX_ARGUMENT_VALUES))
+        if not names:
+            return
         with suppress(FileNotFoundError):  # The working directory has been deleted.
             self._returned = {os.path.abspath(name.value): not isinstance(name.value, str) for name in names}
 
@@ -261,6 +259,9 @@ class FootprintRecorder:
         """Return the encoded footprint, or nothing if the step has not started or its files cannot be read."""
         if not self._is_watching:
             return b""
+        if self._function is not None and not (self._before or self._returned or self._cached or self.observed):
+            # Most functions name no file, which leaves only their code.
+            return encode_footprint(() if self._code is None else (self._code,))
         uses: list[FileUse] | None = None
 
         async def collect() -> None:
@@ -413,7 +414,7 @@ class FootprintRecorder:
         assert isinstance(action, PythonAction)
         self._function = function
         # Importing the module again creates another function.
-        key = (action.target, self._base, id(function.function))
+        key = (action.target, id(function.function))
         try:
             if key not in self._memory.functions:
                 self._memory.functions[key] = self._describe_code(action.target)

@@ -9,7 +9,7 @@ import os
 import re
 import sys
 import textwrap
-from collections.abc import Container, Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping, Set
 from functools import lru_cache
 from itertools import islice
 from pathlib import Path, PurePath
@@ -65,7 +65,8 @@ def defaults_of(function: PythonFunction) -> dict[str, Any]:
     return {name: param.default for name, param in parameters.items() if param.default is not param.empty}
 
 
-def annotated_parameters(function: PythonFunction) -> set[str]:
+@lru_cache(maxsize=256)
+def annotated_parameters(function: PythonFunction) -> Set[str]:
     """Return the parameters whose annotation says whether they are paths."""
     return {name for name, param in function.params.items() if param.annotation not in (inspect.Parameter.empty, Any)}
 
@@ -91,6 +92,8 @@ class NamedPath(NamedTuple):
 def named_paths(arguments: Mapping[str, Any], typed: Container[str], limit: int | None = None) -> Iterator[NamedPath]:
     """Yield the values that may be paths, without any I/O. `limit` bounds the values searched in each argument."""
     for parameter, argument in arguments.items():
+        if argument is None or isinstance(argument, (int, float)):
+            continue
         is_typed = parameter in typed
         for name, value in dict.fromkeys(_leaves({parameter: argument}, limit)):
             if isinstance(value, PurePath) or (
@@ -140,7 +143,7 @@ def _leaves(values: Mapping[str, Any], limit: int | None = None) -> Iterator[tup
     for name, value in islice(pending, limit):
         if isinstance(value, (str, PurePath)):
             yield name, value
-        elif not isinstance(value, (int, float)) and id(value) not in visited:
+        elif value is not None and not isinstance(value, (int, float)) and id(value) not in visited:
             visited.add(id(value))
             pending += _members(name, value, limit)
 
