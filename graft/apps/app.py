@@ -251,7 +251,7 @@ class App:
 
     def _code_digest(self) -> str:
         """Return a digest of the flows' files, as they were imported, and of Graft's version."""
-        return default_release(self._source_digests)
+        return default_release(frozenset(self._source_digests))
 
     @property
     def directory(self) -> Path:

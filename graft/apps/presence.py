@@ -75,7 +75,9 @@ class Presence:
         return self._configured_location() if entry is None else entry.location
 
     def _configured_location(self) -> Location:
-        location = self.location_override or resolve_location(*self._app.location_arguments)
+        location = self.location_override
+        if location is None:
+            return resolve_location(*self._app.location_arguments)
         if location.is_remote:
             return evolve(location, connect_timeout_seconds=self._app.location_arguments.connect_timeout_seconds)
         return evolve(location, data=os.path.abspath(location.data))

@@ -6,8 +6,9 @@ import hashlib
 import inspect
 import linecache
 import marshal
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from contextlib import suppress
+from functools import lru_cache
 from typing import Any, Final
 
 from graft.version import __version__
@@ -30,9 +31,10 @@ def source_digest(function: Callable[..., Any]) -> bytes:
     return hashlib.sha256(source.strip().encode() or marshal.dumps(function.__code__)).digest()
 
 
-def default_release(digests: Iterable[bytes]) -> str:
+@lru_cache(maxsize=64)  # Each start asks for it.
+def default_release(digests: frozenset[bytes]) -> str:
     """Combine the digests of files. Neither their paths nor the order of their imports matters.
 
     Graft's version counts too, because the workers of one release must store values alike.
     """
-    return hashlib.sha256(__version__.encode() + b"".join(sorted(set(digests)))).hexdigest()[:DIGEST_LENGTH]
+    return hashlib.sha256(__version__.encode() + b"".join(sorted(digests))).hexdigest()[:DIGEST_LENGTH]

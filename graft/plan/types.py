@@ -644,6 +644,8 @@ _STRICT_ENCODER = json.JSONEncoder(allow_nan=False, ensure_ascii=False, default=
 
 def _check_json(value: Any) -> None:
     """Raise ValueError for non-finite numbers and lone surrogates, which JSON cannot represent."""
+    if isinstance(value, int) and value.bit_length() <= 64:  # Setting up the encoder costs more than the conversion.
+        return
     try:
         _STRICT_ENCODER.encode(value).encode()
     except UnicodeEncodeError:

@@ -107,7 +107,7 @@ def _convert_arguments(
     program: Program, flow: object, params: Mapping[str, Any], store: BlobPayloads | None
 ) -> ConvertedParams:
     """Convert the params of a task, which gets them as they are. Without the task itself, JSON is input to convert."""
-    from graft_dsl import coerce_params
+    from graft_dsl.params import coerce_params
 
     declared = {param.name: param for param in program.plan.root.params}
     encoder = Encoder(store, pickle=uses_pickle(program.plan), marks_defaults=True)
@@ -171,7 +171,7 @@ def _json_forms(
     program: Program, params: Mapping[str, Any], store: BlobPayloads | None
 ) -> tuple[dict[str, Any], dict[str, Any]]:
     """Return the params that have a JSON form, with defaults, and references to the others."""
-    from graft_dsl import coerce_params
+    from graft_dsl.params import coerce_params
 
     plan, plain, encoded = program.plan, {}, {}
     types = {param.name: param.type for param in plan.root.params if not param.secret}

@@ -6,8 +6,8 @@ import math
 import os
 import secrets
 import sys
-import traceback
 from collections.abc import Sequence
+from types import FrameType
 from typing import Any
 from uuid import UUID
 
@@ -87,12 +87,15 @@ def check_caller() -> None:
         )
     if recording.get() is not None:
         raise UsageError("a flow function cannot start a run", hint="call the other flow directly, as a sub-flow")
-    for frame, _ in traceback.walk_stack(sys._getframe()):
+    # `traceback.walk_stack` would also compute each line number, which is slow in a web framework's deep stack.
+    frame: FrameType | None = sys._getframe()
+    while frame is not None:
         if frame.f_globals.get("__name__") == "graft.usercode.importer":
             raise UsageError(
                 "this module starts a run when it is imported, and Graft imports it to load its tasks",
                 hint='move the call under `if __name__ == "__main__":`',
             )
+        frame = frame.f_back
 
 
 def location_arguments(

@@ -10,7 +10,7 @@ import inspect
 from collections import OrderedDict
 from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing, suppress
-from functools import partial
+from functools import lru_cache, partial
 from hashlib import sha256
 from itertools import islice
 from typing import Any, Final
@@ -51,6 +51,7 @@ from graft.transport.proto import graft_pb2 as pb
 from graft.transport.statuses import encode_error
 
 PLAN_CACHE_SIZE: Final = 256
+CALLER_CACHE_SIZE: Final = 256
 MAX_PAGE_SIZE: Final = 10_000  # runs or events
 MAX_REMOVED: Final = 1000  # runs per request
 CHUNK_BYTES: Final = 64 << 10  # small, because a few hundred chunks may be buffered for a client
@@ -95,10 +96,14 @@ def workflow_handlers(service: LocalService) -> Mapping[str, Any]:
         "Resume": lambda service, request: service.submit(Resume(request.run_id)),
     }
 
+    @lru_cache(maxsize=CALLER_CACHE_SIZE)
+    def service_for(user: str, grants: frozenset[str], namespace: str) -> LocalService:
+        return service.for_caller(user, roles_in(grants, namespace), namespace)
+
     async def prepare(request: Any, caller: Caller) -> LocalService:
         if (read := getattr(request, "read", pb.STALE)) != pb.STALE:
             await service.read_barrier(lease=read == pb.LEASE)
-        return service.for_caller(caller.display_name, roles_in(caller.roles, caller.namespace), caller.namespace)
+        return service_for(caller.display_name, caller.roles, caller.namespace)
 
     return _handlers("Workflows", Service, prepare, custom)
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterator, Mapping
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any, Final
 
 ROUTING_SERVICE: Final = "graft.routing"
@@ -23,6 +23,7 @@ Encoders = Mapping[str, tuple[int, Callable[[int, Any], bytes]]]
 Names = Mapping[int, str]
 
 
+@lru_cache(maxsize=1024)  # Most numbers are tags and short lengths.
 def _varint(number: int) -> bytes:
     data = bytearray()
     while number > 0x7F:

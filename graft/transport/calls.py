@@ -46,6 +46,7 @@ MAX_FOLLOW_UPS = 512  # second replies that one stream may be waiting for
 
 FollowUp = Callable[[], Awaitable[Any]]
 _follow_ups: ContextVar[list[FollowUp] | None] = ContextVar("follow_ups", default=None)  # of this task's request
+_is_lone_request: ContextVar[bool] = ContextVar("is_lone_request", default=False)
 
 
 def follow_up(produce: FollowUp) -> bool:
@@ -57,6 +58,17 @@ def follow_up(produce: FollowUp) -> bool:
     if accepted is not None:
         accepted.append(produce)
     return accepted is not None
+
+
+def claim_lone_request() -> bool:
+    """Return whether this task's streamed request is the server's only one, so that no batch is worth waiting for.
+
+    Only the first call can return True, so a handler that retries still lets other tasks run.
+    """
+    is_lone = _is_lone_request.get()
+    if is_lone:
+        _is_lone_request.set(False)
+    return is_lone
 
 
 @frozen
@@ -276,6 +288,7 @@ async def _produce_concurrently(
         nonlocal waiting_follow_ups
         follow_ups: list[FollowUp] = []
         _follow_ups.set(follow_ups if waiting_follow_ups < MAX_FOLLOW_UPS else None)
+        _is_lone_request.set(handler_slots.value == MAX_CONCURRENT_REQUESTS - 1)
         try:
             reply = await handler(pending.popleft(), caller)
         finally:

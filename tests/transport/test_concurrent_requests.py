@@ -13,7 +13,7 @@ import trio
 import trio.testing
 
 from graft.errors import GraftError, UnknownRun, Unreachable
-from graft.transport.calls import MAX_CONCURRENT_REQUESTS
+from graft.transport.calls import MAX_CONCURRENT_REQUESTS, claim_lone_request
 from graft.transport.channel import Channel, open_channel
 from graft.transport.framing import frame
 from graft.transport.proto import graft_pb2 as pb
@@ -65,6 +65,21 @@ async def test_replies_are_sent_in_completion_order() -> None:
             with trio.fail_after(60):
                 assert {reply.run_id async for reply in replies} == {"0", "2"}
         await until(lambda: not server.calls)
+
+
+async def test_only_a_request_without_company_is_lone_and_only_once() -> None:
+    manual = ManualHandler()
+    claims = []
+
+    async def handler(request: Any, caller: Any) -> Any:
+        claims.append((claim_lone_request(), claim_lone_request()))
+        return await manual.start_many(request, caller)
+
+    async with serve(handler) as (_, channel), channel.stream("Workflows", "StartMany", starts(1)):
+        await until(lambda: len(claims) == 1)
+        async with channel.stream("Workflows", "StartMany", starts(1)):
+            await until(lambda: len(claims) == 2)
+    assert claims == [(True, False), (False, False)]
 
 
 async def test_excess_requests_are_queued_in_order() -> None:

@@ -19,6 +19,7 @@ from graft.member.cluster.lease_times import LeaseTimes
 from graft.member.cluster.leases import Lease, LeaseGrantor
 from graft.member.cluster.submission import REQUEST_SECONDS, SubmissionQueue
 from graft.raft.driver import RaftDriver
+from graft.transport.calls import claim_lone_request
 from graft.transport.rpc import PeerRpc
 
 
@@ -75,6 +76,7 @@ class ClusterSubmitter:
 
     def __init__(self, host: Host, rpc: PeerRpc) -> None:
         self._driver, self._runtime = host.driver, TrioRuntime(host.driver)
+        self._host = host
         self.queue = SubmissionQueue(host, rpc, self._runtime)
         self._unsettled = 0
         self._flushed = trio.Event()
@@ -112,9 +114,12 @@ class ClusterSubmitter:
             results.append(result)
             finished.set()
 
-        request_id = self.queue.request(command, done, seconds)
+        # A lone request is written and applied in its own task, which saves two iterations of the event loop.
+        is_last = claim_lone_request() and not self._host.attempts.has_other_work
+        request_id = self.queue.request(command, done, seconds, is_last=is_last)
         try:
-            await finished.wait()
+            if not (is_last and results):
+                await finished.wait()
         finally:
             self.queue.abandon(request_id)
         if isinstance(results[0], Exception):

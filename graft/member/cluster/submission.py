@@ -62,6 +62,7 @@ class _Item:
     data: bytes = b""  # encoded when it is first queued
     abandoned: bool = False
     timeouts: int = 0  # consecutive, against the current leader
+    is_last: bool = False  # no other work could share its write batch
 
 
 @define(eq=False)
@@ -123,17 +124,17 @@ class SubmissionQueue:
         """Retry a command until the leader has applied it or rejected it permanently."""
         self._add(_Item(command, done))
 
-    def request(self, command: Command, done: Done, seconds: float = REQUEST_SECONDS) -> int:
+    def request(self, command: Command, done: Done, seconds: float = REQUEST_SECONDS, *, is_last: bool = False) -> int:
         """Submit a command with a timeout, and return an id for `abandon`.
 
         `done` is called once: with the result when this member has applied the command too, or with `Rejected` or
-        `NoQuorum`.
+        `NoQuorum`. With `is_last` (see `RaftDriver.propose`), that may happen before this returns.
         """
         request_id = next(self._request_ids)
         if self._is_stopped:
             done(stopping_error())
             return request_id
-        item = _Item(command, partial(self._finish_when_applied, request_id))
+        item = _Item(command, partial(self._finish_when_applied, request_id), is_last=is_last)
         self._requests[request_id] = _Request(item, done, seconds, self._runtime.now() + seconds)
         self._schedule_timeout_check()
         self._add(item)
@@ -262,7 +263,8 @@ class SubmissionQueue:
 
     def _propose(self, item: _Item) -> None:
         if not item.abandoned:
-            is_last = self._host.attempts.is_last(item.command)
+            is_last = item.is_last or self._host.attempts.is_last(item.command)
+            item.is_last = False  # A retry may have company.
             self._driver.propose(self._stamp(item.command), item.done, partial(self._rejected, item), is_last=is_last)
 
     def _stamp(self, command: Command) -> Command:

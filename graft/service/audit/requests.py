@@ -12,7 +12,7 @@ from __future__ import annotations
 import secrets
 from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping, Sequence
 from contextlib import aclosing, suppress
-from functools import partial
+from functools import cache, partial
 from typing import Any, Final, Self
 
 import msgspec
@@ -63,6 +63,8 @@ DETAILS: Final = (
     "allow_missing_files",
     "resume",
 )
+# The other fields here decide how those are recorded.
+_RELEVANT: Final = frozenset({*TARGETS, *DETAILS, "aliased_id", "coalesce", "error", "plan"})
 
 
 class AuditedRequest:
@@ -223,7 +225,13 @@ def _audit_call(trail: AuditTrail, method: str, request: Any, caller: Caller) ->
 
 
 def _fields(message: Any) -> dict[str, Any]:
-    return {field.name: value for field, value in message.ListFields()}
+    """Return the fields of a message that matter to its record and do not have their defaults."""
+    return {name: value for name in _relevant_names(message.DESCRIPTOR) if (value := getattr(message, name))}
+
+
+@cache
+def _relevant_names(descriptor: Any) -> tuple[str, ...]:
+    return tuple(field.name for _, field in sorted(descriptor.fields_by_number.items()) if field.name in _RELEVANT)
 
 
 class _PlanHead(msgspec.Struct):

@@ -89,6 +89,31 @@ async def test_a_leader_whose_log_is_full_does_not_spin(autojump_clock: object) 
     await keeps_calm(Driver(leads=True, leader="a", reason="overloaded"))
 
 
+class InlineDriver(Driver):
+    """A fake driver that applies a last proposal at once, and any other in a later iteration of the event loop."""
+
+    def propose(self, command: Command, done: Any, refused: Any, *, is_last: bool) -> None:
+        applied = Applied(0, is_last, None, ())
+        if is_last:
+            done(applied)
+        else:
+            trio.lowlevel.current_trio_token().run_sync_soon(done, applied)
+
+
+@pytest.mark.parametrize(("is_lone", "has_other_work"), [(True, False), (True, True), (False, False)])
+async def test_only_a_lone_request_to_an_idle_member_is_applied_without_yielding(
+    monkeypatch: pytest.MonkeyPatch, is_lone: bool, has_other_work: bool
+) -> None:
+    monkeypatch.setattr("graft.member.cluster.drivers.claim_lone_request", lambda: is_lone)
+    host = Host(InlineDriver(leads=True, leader="a", reason=""))
+    host.attempts = SimpleNamespace(is_last=lambda command: False, has_other_work=has_other_work)
+    submitter = ClusterSubmitter(cast(Any, host), PeerRpc("a", 1, Nowhere()))
+    is_inline = is_lone and not has_other_work
+    with trio.testing.assert_no_checkpoints() if is_inline else trio.testing.assert_checkpoints():
+        applied = await submitter.request(DrainMember("a", True))
+    assert applied.result is is_inline
+
+
 class EndingLeader:
     """A fake leader that rejects the first command as stopping, then accepts the retry as its successor."""
 
