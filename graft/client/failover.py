@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
-from typing import Final
+from typing import Final, TypeGuard
 
 from attrs import frozen
 
@@ -32,6 +32,8 @@ REROUTE_SECONDS: Final = 30.0  # how often a link in use looks for a nearer memb
 QUARANTINE_SECONDS: Final = 60.0
 """How long routing avoids a member after a failed request, since it may still pass health checks."""
 CALL_SECONDS: Final = 10.0  # the timeout of one attempt
+DELAY_SHARE: Final = 0.7
+"""The part of an attempt's timeout for which a rate limit may delay a start. More would look like an outage."""
 MAX_LONG_POLLS: Final = 100  # of the calls that a connection allows
 
 
@@ -97,12 +99,18 @@ def is_transient(error: GraftError) -> bool:
 def check_not_fatal(error: GraftError, address: str) -> None:
     """Raise Unreachable for a TLS failure that a retry cannot fix."""
     if isinstance(error, Denied) and error.reason in FATAL:
-        raise Unreachable(error.message, address=address, sent=False, hint=error.hint) from None
+        failure = Unreachable(error.message, address=address, sent=False, hint=error.hint)
+        failure.is_permanent = True
+        raise failure from None
+
+
+def is_rate_limited(error: GraftError) -> TypeGuard[Rejected]:
+    return isinstance(error, Rejected) and error.reason == RATE_LIMITED
 
 
 def rate_limit_delay(error: GraftError, remaining_seconds: float) -> float | None:
     """Return how long to wait before retrying on the same member, or None if the remaining time cannot help."""
-    if not (isinstance(error, Rejected) and error.reason == RATE_LIMITED):
+    if not is_rate_limited(error):
         return None
     seconds = error.retry_after or 1
     jitter = SystemEntropy().u64() / 2**64

@@ -24,7 +24,7 @@ from graft.api.starts import (
 )
 from graft.client.bundles import upload_start
 from graft.client.calls import ClientCalls
-from graft.client.failover import is_transient
+from graft.client.failover import DELAY_SHARE, is_transient
 from graft.client.start_requests import PlanEncodings, outcome_of, remember_plan, request_fields, required_version
 from graft.client.streams import first_error
 from graft.eager_waits import acquire, put, take
@@ -36,6 +36,7 @@ from graft.plan.start_context import TRACEPARENT
 from graft.transport.channel import Channel
 from graft.transport.compatibility import start_error
 from graft.transport.framing import frame
+from graft.transport.headers import MAX_DELAY_HEADER
 from graft.transport.peer_stream import PeerStream, StreamClosed
 from graft.transport.proto import graft_pb2 as pb
 
@@ -122,7 +123,8 @@ class StartStream:
                 pending.end(error)
 
     async def _use_stream(self) -> None:
-        async with self.channel.messages("Workflows", "StartMany") as stream, trio.open_nursery() as nursery:
+        headers = [(MAX_DELAY_HEADER, f"{DELAY_SHARE * self._seconds:g}")]
+        async with self.channel.messages("Workflows", "StartMany", headers) as stream, trio.open_nursery() as nursery:
             self._stream = stream
             stream.deliver_to(self._on_reply)
             stream.on_close = lambda: self._wakeup.set()

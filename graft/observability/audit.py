@@ -78,7 +78,9 @@ def log_audit_record(record: AuditRecord) -> None:
     elif record.reason in EVENTS:
         log.info("%s", record.text)
     else:
-        log.warning("rejected (%s): %s", record.reason, record.text)
+        log.warning(
+            "%s (%s): %s", "rejected" if record.outcome == DENIED else record.outcome, record.reason, record.text
+        )
 
 
 def json_fields(record: AuditRecord) -> dict[str, object]:

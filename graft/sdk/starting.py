@@ -23,6 +23,7 @@ from graft.sdk.client_threads import Endpoint
 from graft.sdk.direct.routes import Route, routes
 from graft.sdk.direct.sending import AwaitedRun, Report, Sender
 from graft.sdk.messages import id_conflict, shut_down_error
+from graft.sdk.tries import Tries
 from graft.sdk.waiters import Waiter
 from graft.security.keys import awaits_encryption
 from graft.storage.blobs.buffers import Blobs
@@ -60,11 +61,15 @@ async def send_starts(
     uploads: Blobs,
     report: Report,
     awaited: AwaitedRun | None = None,
+    *,
+    tries: Tries | None = None,
+    outwaits_limits: bool = False,
 ) -> None:
     """Send starts that have ids, and `report` the outcome or the refusal of each, with its index.
 
     `uploads` has the payloads of their params. If this raises, the starts that it has not reported may have been
-    accepted, and are safe to send again.
+    accepted, and are safe to send again. `tries` learns which, provided that no start has a message.
+    With `outwaits_limits`, a rate limit only delays them.
     """
     check_may_call(location)
     unreported = dict(enumerate(starts))
@@ -82,11 +87,27 @@ async def send_starts(
             sendable = await _upload_values(waiter, location, dict(unreported), uploads, report_once)
             if sendable:
                 route = routes.find(*endpoint) or await _add_route(waiter, endpoint)
-                await Sender(waiter, route, location, sendable, report_once, awaited).send()
+                sender = Sender(
+                    waiter,
+                    route,
+                    location,
+                    sendable,
+                    report_once,
+                    awaited,
+                    outwaits_limits=outwaits_limits,
+                    tries=tries,
+                )
+                await sender.send()
     if unreported:
         indexes = list(unreported)
-        outcomes = await session_at(location, waiter, is_app=False).start_for_app(list(unreported.values()), uploads)
+        session = session_at(location, waiter, is_app=False)
+        if tries is not None:
+            await session.send_values({})  # If the store cannot be opened, no start has been tried.
+            tries.begin(indexes)
+        outcomes = await session.start_for_app(list(unreported.values()), uploads)
         for index, outcome in zip(indexes, outcomes, strict=True):
+            if tries is not None and isinstance(outcome, GraftError):
+                tries.note_error(index, outcome)
             report_once(index, outcome)
 
 

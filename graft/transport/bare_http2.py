@@ -13,11 +13,12 @@ from typing import Final
 from attrs import Factory, define
 from hpack import Decoder, Encoder, HPACKError
 
-from graft.errors import GraftError, Unreachable
+from graft.errors import Denied, GraftError, Rejected, Unreachable
 from graft.transport.alerts import CERTIFICATE_REJECTED
 from graft.transport.framing import HEADER, describe_excess, frame
 from graft.transport.headers import Headers, SupersededClusters
 from graft.transport.limits import Limits
+from graft.transport.rate_limits import RATE_LIMITED
 from graft.transport.responses import PROXY_HINT, SHUTTING_DOWN, headers_error, trailers_error
 
 DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = 0, 1, 3, 4, 6, 7, 8, 9
@@ -49,6 +50,7 @@ class BareCall:
     unsent: bytearray = Factory(bytearray)
     ends_after_unsent: bool = False
     has_headers: bool = False
+    is_rest_unread: bool = False  # True if the server has ended it without acting on the unanswered requests
     incoming: bytearray = Factory(bytearray)  # the beginning of a reply
     unacknowledged: int = 0  # the bytes that have arrived since the last update of the window
 
@@ -194,14 +196,18 @@ class BareHttp2:
         headers = dict(fields)
         if call is None or headers.get(":status", "").startswith("1"):
             return
-        if not call.has_headers:
+        is_first = not call.has_headers
+        if is_first:
             call.has_headers = True
             self._superseded.record(fields)
             if (error := headers_error(headers, self._address)) is not None:
+                call.is_rest_unread = isinstance(error, Denied)
                 self._finish(call, error)
                 return
         if self._block_ends_stream:
-            self._finish(call, trailers_error(headers, self._address))
+            error = trailers_error(headers, self._address)
+            call.is_rest_unread = _leaves_rest_unread(error, is_first=is_first)
+            self._finish(call, error)
 
     def _on_settings(self, payload: bytes) -> None:
         for setting, value in _SETTING.iter_unpack(payload):
@@ -232,12 +238,18 @@ class BareHttp2:
                 self._refuse(call)
 
     def _refuse(self, call: BareCall) -> None:
+        call.is_rest_unread = not call.has_headers
         self._finish(call, Unreachable(f"{self._address}: {SHUTTING_DOWN}", address=self._address, sent=False))
 
     def _finish(self, call: BareCall, error: GraftError | None) -> None:
         del self._calls[call.id]
         call.error = error
         call.is_finished = True
+
+
+def _leaves_rest_unread(error: GraftError | None, *, is_first: bool) -> bool:
+    """Return whether a status is a denial before any response, or a rate limit, which waits for earlier replies."""
+    return (is_first and isinstance(error, Denied)) or (isinstance(error, Rejected) and error.reason == RATE_LIMITED)
 
 
 def _without_padding(flags: int, payload: bytes) -> bytes:

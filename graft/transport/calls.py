@@ -30,7 +30,7 @@ from graft.transport.lineage import Lineage
 from graft.transport.methods import METHODS, Method, allowed_roles, describe_requirement, may_call
 from graft.transport.rate_limits import RATE_LIMITED, RateLimiter
 from graft.transport.reflection import REFLECTION_METHODS, reflect
-from graft.transport.server_call import ServerCall
+from graft.transport.server_call import ServerCall, parse_max_delay
 from graft.transport.server_statuses import error_to_status, status_message
 from graft.transport.statuses import TRAILER, encode_error
 
@@ -172,6 +172,15 @@ class CallDispatcher:
                 self.audit(AuditRecord(error.reason, error.message, caller.address, caller.identity, roles, method))
             raise
 
+    async def _wait_for_rate(self, method: str, caller: Caller, max_seconds: float) -> None:
+        """Count a streamed request once the rate allows it. Raises Rejected if that would take over `max_seconds`."""
+        deadline = trio.current_time() + max_seconds
+        while delay := self._limiter.try_acquire(caller.rate_limit_key, trio.current_time()):
+            if trio.current_time() + delay > deadline:
+                self._check_rate(method, caller)
+                return
+            await trio.sleep(delay)
+
     def start(
         self, call: ServerCall, handler: Callable[..., Any], caller: Caller, seconds: float, release: Callable[[], None]
     ) -> None:
@@ -207,7 +216,12 @@ class CallDispatcher:
         if method.server_streaming:
             produce: Any = _produce
             if method.is_concurrent:
-                produce = partial(_produce_concurrently, self._limiter, self._handler_slots)
+                wait_for_rate = None
+                if self.limits.rates is not None and caller.rate_limit_key:
+                    wait_for_rate = partial(
+                        self._wait_for_rate, method.full_name, caller, parse_max_delay(call.headers)
+                    )
+                produce = partial(_produce_concurrently, wait_for_rate, self._handler_slots)
             await call.send_stream(partial(produce, handler, request, caller))
             call.finish(Status.OK)
         else:
@@ -266,7 +280,7 @@ async def _produce(function: StreamHandler, request: Any, caller: Caller, send: 
 
 
 async def _produce_concurrently(
-    limiter: RateLimiter,
+    wait_for_rate: Callable[[], Awaitable[None]] | None,
     handler_slots: trio.Semaphore,
     handler: UnaryHandler,
     requests: AsyncIterable[Any],
@@ -275,10 +289,12 @@ async def _produce_concurrently(
 ) -> None:
     """Handle each request in its own task. Handlers start in arrival order, and the first error fails the stream.
 
-    Requests beyond the caller's rate limit are delayed, since rejecting one would make the client resend the others.
-    All streams share `handler_slots`.
+    Requests beyond the caller's rate limit are delayed, since rejecting one makes the client resend the others. If a
+    delay is too long for the client, the stream ends after the replies to all earlier requests, so those without a
+    reply have had no effect. All streams share `handler_slots`.
     """
-    key = caller.rate_limit_key
+    is_first = True  # The opening of the stream has been counted in its place.
+    rejection: Rejected | None = None
     reply_slots = trio.Semaphore(MAX_CONCURRENT_REQUESTS)
     pending: deque[Any] = deque()  # not a task argument, because Trio may start tasks in any order
 
@@ -304,8 +320,13 @@ async def _produce_concurrently(
     try:
         async with trio.open_nursery() as nursery:
             async for request in requests:
-                while key and (delay := limiter.try_acquire(key, trio.current_time())):  # noqa: ASYNC110 - not a poll
-                    await trio.sleep(delay)
+                if wait_for_rate is not None and not is_first:
+                    try:
+                        await wait_for_rate()
+                    except Rejected as error:
+                        rejection = error
+                        break
+                is_first = False
                 # A free slot is taken without a checkpoint, so that a burst of requests shares a write batch.
                 await acquire(reply_slots)
                 await acquire(handler_slots)
@@ -313,3 +334,5 @@ async def _produce_concurrently(
                 nursery.start_soon(handle_next)
     except ExceptionGroup as group:
         raise group.exceptions[0] from None  # noqa: ASYNC123 - a stream has only one status
+    if rejection is not None:
+        raise rejection

@@ -31,7 +31,7 @@ from graft.transport.connections import (
     handshake_error,
     parse_address,
 )
-from graft.transport.headers import SupersededClusters, authority_of, request_headers
+from graft.transport.headers import Headers, SupersededClusters, authority_of, request_headers
 from graft.transport.health import CHECK
 from graft.transport.http2 import ACCEPT_ENCODING, GraftProtocol, Signal, StreamRefused
 from graft.transport.limits import Limits
@@ -371,7 +371,7 @@ class Channel:
         return self._streams < self._stream_limit() * 3 // 4
 
     @asynccontextmanager
-    async def messages(self, service: str, method: str) -> AsyncIterator[PeerStream]:
+    async def messages(self, service: str, method: str, headers: Headers | None = None) -> AsyncIterator[PeerStream]:
         """Open a low-overhead bidirectional stream for many small messages. Raises Rejected instead of queueing."""
         await self.ensure_connected()
         self._check_stream_limit()
@@ -380,7 +380,10 @@ class Channel:
         stream: PeerStream | None = None
         try:
             stream = PeerStream.open(
-                self._protocol, f"{service}/{method}", self._namespace, self._superseded.request_headers
+                self._protocol,
+                f"{service}/{method}",
+                self._namespace,
+                [*self._superseded.request_headers, *(headers or ())],
             )
             yield stream
             if stream.closed.is_set():

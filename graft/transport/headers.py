@@ -7,6 +7,8 @@ from typing import Final
 PACKAGE: Final = "graft.v1"
 HEALTH_PACKAGE: Final = "grpc.health.v1"
 SUPERSEDED_HEADER: Final = "graft-superseded"  # comma-separated cluster ids
+MAX_DELAY_HEADER: Final = "graft-max-delay"
+"""The seconds for which a rate limit may delay a streamed request. Beyond that, the server ends the stream."""
 
 Headers = list[tuple[str, str]]
 

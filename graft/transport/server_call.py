@@ -17,7 +17,7 @@ from h2.exceptions import H2Error
 
 from graft.transport import call_messages
 from graft.transport.call_stream import CallStream
-from graft.transport.headers import Headers
+from graft.transport.headers import MAX_DELAY_HEADER, Headers
 from graft.transport.http2 import GraftProtocol, response_headers
 from graft.transport.methods import Method
 
@@ -46,6 +46,14 @@ def parse_timeout(headers: Mapping[str, str]) -> float:
     if not seconds:
         raise GRPCError(Status.DEADLINE_EXCEEDED, "the deadline has already passed")
     return seconds
+
+
+def parse_max_delay(headers: Mapping[str, str]) -> float:
+    """Return for how many seconds a rate limit may delay a streamed request. Raises GRPCError if that is invalid."""
+    with suppress(ValueError):
+        if (seconds := float(headers.get(MAX_DELAY_HEADER, math.inf))) >= 0:
+            return seconds
+    raise GRPCError(Status.INVALID_ARGUMENT, f"the {MAX_DELAY_HEADER} header must be a number of seconds")
 
 
 def reject_stream(stream: Any, status: Status, text: str, http_status: int = 200) -> None:

@@ -32,7 +32,7 @@ class Stream:
         self._react = react
 
     @asynccontextmanager
-    async def messages(self, service: str, method: str) -> AsyncIterator[Stream]:
+    async def messages(self, service: str, method: str, headers: object) -> AsyncIterator[Stream]:
         yield self
 
     def deliver_to(self, take: Callable[[bytes], None]) -> None:
@@ -91,7 +91,7 @@ class Unopened(Stream):
     """A channel that never connects."""
 
     @asynccontextmanager
-    async def messages(self, service: str, method: str) -> AsyncIterator[Stream]:
+    async def messages(self, service: str, method: str, headers: object) -> AsyncIterator[Stream]:
         await trio.sleep_forever()
         yield self
 

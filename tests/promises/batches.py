@@ -79,7 +79,7 @@ class BatchCaller:
                 ledger.starts.append(AcknowledgedStart(run.id, run.created, options, sent_at))
                 ledger.note(f"{task}({batch[position].kwargs}) with {options} in a batch: {run.id}, {run.created}")
 
-    async def _send_starts(self, _waiter, _location, starts: list[Start], _uploads, report) -> None:
+    async def _send_starts(self, _waiter, _location, starts: list[Start], _uploads, report, tries, **_options) -> None:
         world = self._world
         server = world.server
         unanswered = set(range(len(starts)))
@@ -95,6 +95,8 @@ class BatchCaller:
                 world.nursery.start_soon(crash)
             elif index in unanswered:
                 unanswered.remove(index)
+                if isinstance(outcome, GraftError):
+                    tries.note_error(index, outcome)
                 report(index, outcome)
                 if not unanswered:
                     answered.set()
@@ -103,6 +105,7 @@ class BatchCaller:
             if world.server is server:
                 await world.interrupt_server(world.rng.choice(CRASH_SECONDS))
 
+        tries.begin(unanswered if server else ())
         for index, start in enumerate(starts if server else ()):
             world.ledger.batched_ids.add(start.run_id)
             server.nursery.start_soon(send, index, start)

@@ -6,11 +6,15 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 from attrs import evolve
+from grpclib.const import Status
+from grpclib.exceptions import GRPCError
 
 import graft
-from graft.errors import IncompleteBatch, NoRoom, Unreachable
+from graft.errors import Denied, GraftError, IncompleteBatch, NoQuorum, NoRoom, Rejected, RunConflict, Unreachable
 from graft.sdk.batches import sending
 from graft.service.local import LocalService
+from graft.transport.bare_connection import BareConnection
+from graft.transport.calls import CallDispatcher
 from graft.transport.proto import graft_pb2 as pb
 from graft.transport.rate_limits import RatePolicy
 from graft.transport.statuses import encode_error
@@ -86,7 +90,7 @@ async def test_a_rate_limit_slows_a_batch_down(serve, monkeypatch):
 async def test_chunks_are_bounded_and_keep_the_order_of_related_calls(monkeypatch, calls, sizes):
     chunks = []
 
-    async def send_starts(waiter, location, starts, uploads, report):
+    async def send_starts(waiter, location, starts, uploads, report, **options):
         chunks.append(len(starts))
         for index, start in enumerate(starts):
             report(index, sending.StartOutcome(start.run_id, created=True))
@@ -147,4 +151,103 @@ def test_an_outage_stops_a_batch(monkeypatch):
         finally:
             graft.shutdown()
     assert isinstance(raised.value.failure, Unreachable)
-    assert (raised.value.refused, raised.value.unknown, raised.value.unsent) == ({}, [0, 1], [2])
+    assert (raised.value.refused, raised.value.unknown, raised.value.unsent) == ({}, [], [0, 1, 2])
+    assert "may still take effect" not in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    ("variables", "message"),
+    [
+        ({"GRAFT_SERVER": "https://127.0.0.1:1"}, "not a server address"),
+        ({"GRAFT_SERVER": "127.0.0.1:1"} | {f"GRAFT_TLS_{name}": "gone" for name in ("CA", "CERT", "KEY")}, "gone"),
+        ({"GRAFT_DATA": "file/data"}, "not a directory"),
+    ],
+)
+def test_a_configuration_error_is_raised_as_by_enqueue(monkeypatch, tmp_path, variables, message):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "file").touch()
+    for name, value in variables.items():
+        monkeypatch.setenv(name, value)
+    try:
+        with pytest.raises(GraftError, match=message) as raised:
+            send.enqueue_many([send.prepare(1)])
+    finally:
+        graft.shutdown()
+    assert not isinstance(raised.value, IncompleteBatch)
+
+
+async def test_failed_tls_is_raised_as_by_enqueue(serve, monkeypatch):
+    def distrust(self):
+        raise Denied("its certificate is not trusted", reason="foreign_authority")
+
+    monkeypatch.setattr(BareConnection, "_exchange_prefaces", distrust)
+    async with serve():
+        with pytest.raises(Unreachable, match="not trusted"):
+            await send.aenqueue_many([send.prepare(1)])
+
+
+@pytest.mark.parametrize("allowed_streams", [0, 1])
+async def test_a_denial_rules_out_only_its_own_try(serve, monkeypatch, allowed_streams):
+    streams = []
+
+    def authorize(self, method, caller):
+        if method == "Workflows/StartMany":
+            streams.append(method)
+            if len(streams) > allowed_streams:
+                raise GRPCError(Status.PERMISSION_DENIED, "a viewer may not")
+
+    async def lose_reply(request, handle):
+        await handle()
+        raise GRPCError(Status.UNAVAILABLE, "lost")
+
+    monkeypatch.setattr(CallDispatcher, "authorize", authorize)
+    async with serve(lose_reply) as engine:
+        with pytest.raises(IncompleteBatch if allowed_streams else Denied, match="a viewer may not") as raised:
+            await send.aenqueue_many([send.prepare(1)])
+        assert len(await run_ids(engine)) == allowed_streams
+    if allowed_streams:
+        assert raised.value.unknown == [0]
+        assert raised.value.hint.startswith("resolve the cause")
+
+
+@pytest.mark.parametrize("lost_replies", [0, 1])
+async def test_a_refusal_rules_out_only_its_own_try(serve, lost_replies):
+    requests = []
+
+    async def refuse(request, handle):
+        requests.append(request)
+        if len(requests) <= lost_replies:
+            await handle()
+            raise GRPCError(Status.UNAVAILABLE, "lost")
+        return pb.StartReply(run_id=request.run_id, error=encode_error(RunConflict("the quota is reached")))
+
+    async with serve(refuse):
+        with pytest.raises(IncompleteBatch, match="the quota is reached") as raised:
+            await send.aenqueue_many([send.prepare(1)])
+    error = raised.value
+    assert (list(error.refused), error.unknown) == (([], [0]) if lost_replies else ([0], []))
+    assert error.hint.startswith("resolve the cause")
+
+
+async def test_a_stream_that_ends_at_a_rate_limit_rules_out_only_the_starts_without_a_reply(serve, monkeypatch):
+    streams = []
+
+    async def reject_second(self, method, caller, max_seconds):
+        raise Rejected("too many calls", reason="rate_limited", retry_after=1)
+
+    def deny_second_stream(self, method, caller):
+        streams.append(method)
+        if streams.count("Workflows/StartMany") > 1:
+            raise GRPCError(Status.PERMISSION_DENIED, "a viewer may not")
+
+    async def leave_in_doubt(request, handle):
+        await handle()
+        return pb.StartReply(run_id=request.run_id, error=encode_error(NoQuorum("no quorum")))
+
+    monkeypatch.setattr(servers, "QUICK", evolve(servers.QUICK, rates=RatePolicy((1000, 1000))))
+    monkeypatch.setattr(CallDispatcher, "_wait_for_rate", reject_second)
+    monkeypatch.setattr(CallDispatcher, "authorize", deny_second_stream)
+    async with serve(leave_in_doubt):
+        with pytest.raises(IncompleteBatch) as raised:
+            await send.aenqueue_many(map(send.prepare, range(3)))
+    assert (raised.value.unknown, raised.value.unsent) == ([0], [1, 2])

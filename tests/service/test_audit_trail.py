@@ -9,7 +9,7 @@ from attrs import evolve
 
 from graft.errors import NoQuorum, Rejected, UsageError
 from graft.member.embedded.engine import open_embedded
-from graft.observability.audit import CALLED, SIGNED_IN, AuditRecord, file_audit_sink
+from graft.observability.audit import CALLED, SIGNED_IN, AuditRecord, file_audit_sink, log_audit_record
 from graft.service.audit import trail as trail_module
 from graft.service.audit.requests import AuditedRequest
 from graft.service.audit.trail import AuditTrail
@@ -60,6 +60,20 @@ async def test_a_flood_of_denials_is_bounded_and_hides_nothing_else(tmp_path):
             trail(AuditRecord("role", "no", identity=f"user{number}"))
         await trail.flush()
         assert (len(stored(engine, "denials")), len(stored(engine))) == (101, 1)
+
+
+def test_a_summary_of_suppressed_records_keeps_their_outcome(caplog):
+    trail = AuditTrail(log_audit_record, "a", 100)
+    for outcome, count in (("unknown", 23), ("denied", 1), ("failed", 2)):
+        for _ in range(count):
+            trail(AuditRecord(CALLED, "Start", identity="ann", outcome=outcome))
+    caplog.clear()
+    trail.summarize_denials()
+    assert caplog.messages == [
+        "unknown (suppressed): 3 more requests may have taken effect",
+        "rejected (suppressed): 1 more requests were rejected",
+        "failed (suppressed): 2 more requests failed",
+    ]
 
 
 async def test_a_request_is_durable_before_it_is_carried_out_and_lists_every_target(tmp_path):

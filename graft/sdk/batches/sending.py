@@ -9,10 +9,11 @@ import msgspec
 from attrs import Factory, frozen
 
 from graft.api.starts import Start, StartOutcome, nonce_of, with_queueing
-from graft.errors import GraftError, Rejected, UsageError
+from graft.errors import GraftError, UsageError
 from graft.programs.task_defaults import default_digests
 from graft.sdk.functions import _set_alias_hint, _warn_if_absorbed
 from graft.sdk.starting import send_starts
+from graft.sdk.tries import Tries, is_about_start
 from graft.usercode.start_warnings import call_site, warn_of_other_params
 
 if TYPE_CHECKING:
@@ -71,14 +72,14 @@ async def send_batch(waiter: Waiter, batch: Batch, outcomes: Outcomes) -> None:
 async def _send_chunk(
     waiter: Waiter, batch: Batch, chunk: range, digests: Mapping[str, str], outcomes: Outcomes
 ) -> None:
+    tries = Tries()
+
     def report(index: int, outcome: StartOutcome | GraftError) -> None:
         position = chunk[index]
         if isinstance(outcome, StartOutcome):
-            outcomes.unknown.discard(position)
             _accept(batch, outcomes, position, outcome)
-        elif _rules_out_run(outcome):
+        elif is_about_start(outcome) and index not in tries.effective:
             _set_alias_hint(outcome, batch.starts[position].name.alias)
-            outcomes.unknown.discard(position)
             outcomes.refused[position] = outcome
         elif outcomes.failure is None:
             outcomes.failure = outcome
@@ -87,16 +88,10 @@ async def _send_chunk(
     for position in chunk:
         uploads |= _blobs_of(batch.starts[position])
     requests = [_request_for(batch, position, digests) for position in chunk]
-    outcomes.unknown.update(chunk)
-    await send_starts(waiter, batch.location, requests, uploads, report)
-
-
-def _rules_out_run(error: GraftError) -> bool:
-    """Return whether an error is about the start itself.
-
-    Any other, such as a full store, may be the response to a start that was resent after its first reply was lost.
-    """
-    return isinstance(error, UsageError) or (isinstance(error, Rejected) and error.reason == "too_large")
+    try:
+        await send_starts(waiter, batch.location, requests, uploads, report, tries=tries, outwaits_limits=True)
+    finally:
+        outcomes.unknown.update(chunk[index] for index in tries.effective if chunk[index] not in outcomes.accepted)
 
 
 def _accept(batch: Batch, outcomes: Outcomes, position: int, outcome: StartOutcome) -> None:

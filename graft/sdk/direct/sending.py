@@ -22,6 +22,7 @@ from graft.client.failover import (
     AddressErrors,
     backoff_seconds,
     check_not_fatal,
+    is_rate_limited,
     is_transient,
     rate_limit_delay,
 )
@@ -37,6 +38,7 @@ from graft.sdk.direct.selection import select_member
 from graft.sdk.direct.streams import TICK_SECONDS, Caller, Reply, Request, SharedStream
 from graft.sdk.messages import Outputs, unknown_app_warning
 from graft.sdk.outages import (
+    IN_DOUBT_HINT,
     PROBED_RUN,
     PROBES_PER_TIMEOUT,
     REPEAT_SECONDS,
@@ -45,6 +47,7 @@ from graft.sdk.outages import (
     no_response_error,
 )
 from graft.sdk.processes import notify
+from graft.sdk.tries import Tries
 from graft.sdk.waiters import BLOCKING, Waiter
 from graft.transport import bare_messages as messages
 from graft.transport.bare_http2 import BareCall
@@ -88,7 +91,10 @@ class AwaitedRun:
 
 
 class Sender:
-    """A call that sends starts, by their indexes for `report`. With `awaited`, there must be only one."""
+    """A call that sends starts, by their indexes for `report`. With `awaited`, there must be only one.
+
+    If it `outwaits_limits`, it waits for a rate limit for however long that takes.
+    """
 
     def __init__(
         self,
@@ -98,6 +104,9 @@ class Sender:
         starts: Mapping[int, Start],
         report: Report,
         awaited: AwaitedRun | None,
+        *,
+        outwaits_limits: bool = False,
+        tries: Tries | None = None,
     ) -> None:
         self._is_blocking = waiter is BLOCKING
         self._is_nested = getattr(_thread, "is_sending", False)
@@ -106,6 +115,8 @@ class Sender:
         self._location = location
         self._report = report
         self._awaited = awaited
+        self._tries = tries
+        self._outwaits_limits = outwaits_limits
         self._version = max(map(required_version, starts.values()))
         self._unanswered: dict[Request, tuple[int, Start]] = {}
         for index, start in starts.items():
@@ -118,7 +129,9 @@ class Sender:
         self._errors = AddressErrors()
         self._failures = 0
         self._progressed_at = self._called_at
+        self._attempts_from = self._called_at  # or the end of the latest wait for a rate limit, which is not silence
         self._was_sent = False
+        self._is_in_doubt = False  # True once an attempt has failed in a way that does not rule out a run
         self._is_outcome_due = False
         self._probe: BareCall | None = None
 
@@ -145,6 +158,12 @@ class Sender:
                 await self._try_next_member()
         except Unreachable as error:
             error.sent = error.sent or self._was_sent
+            if error.sent:
+                _add_doubt(error)
+            raise
+        except Rejected as error:
+            if self._is_in_doubt and is_rate_limited(error):
+                _add_doubt(error)
             raise
         finally:
             if self._is_blocking:
@@ -176,17 +195,21 @@ class Sender:
             seconds = self._pause_after(copy.copy(error), stream)
         finally:
             route.leave(stream, caller)
+            is_rest_unread = self._tries is not None and stream.is_rest_unread  # Its replies may arrive until then.
             while caller.replies:  # An interrupted call still reports what has been acknowledged.
                 self._handle_reply(*caller.replies.popleft())
+            if self._tries is not None:
+                self._tries.end(is_rest_unread=is_rest_unread)
         await self._sleep(seconds)
 
     def _pause_after(self, error: GraftError, stream: SharedStream) -> float:
         """Return the pause before the next attempt, or raise the error for the whole call."""
         check_not_fatal(error, stream.address)
-        if (delay := rate_limit_delay(error, self._deadline - time.monotonic())) is not None:
-            return delay
+        if is_rate_limited(error):
+            return self._pause_for_limit(error)
         if not is_transient(error):
             raise error from None
+        self._is_in_doubt = self._was_sent
         if stream.may_be_stale and stream.error is not None:  # The member has closed an idle connection.
             return 0.0
         if not self._failures:  # The time behind other starts does not count, as long as those have succeeded.
@@ -200,6 +223,18 @@ class Sender:
         if time.monotonic() >= self._deadline:
             raise self._errors.summary() from None
         return backoff_seconds(repeats)
+
+    def _pause_for_limit(self, error: Rejected) -> float:
+        """Return the pause until the rate limit allows another attempt, or raise the error if that is too late."""
+        now = time.monotonic()
+        deadline = math.inf if self._outwaits_limits else self._deadline
+        delay = rate_limit_delay(error, deadline - now)
+        if delay is None:
+            raise error from None
+        self._attempts_from = now + delay
+        if self._outwaits_limits:  # An outage after the pause still gets its retries.
+            self._progressed_at = self._attempts_from
+        return delay
 
     async def _sleep(self, seconds: float) -> None:
         deadline = time.monotonic() + seconds
@@ -222,6 +257,8 @@ class Sender:
             await self._warn_about_unknown_app(stream, caller, start)
         if self._awaited is not None:
             self._awaited.unacknowledged = start
+        if self._tries is not None:
+            self._tries.begin(index for index, _ in self._unanswered.values())
 
         # Such a start would hold one of the slots that all of a member's streams share, so it is a call of its own.
         may_wait = start.message is not None and start.alias and start.wait_seconds > 0
@@ -262,6 +299,8 @@ class Sender:
     def _handle_reply(self, request: Request, reply: Reply) -> GraftError | None:
         """Report a start, or return the error for which it has to be sent again."""
         error = start_error(reply.get("error", b""))
+        if error is not None and self._tries is not None and request in self._unanswered:
+            self._tries.note_error(self._unanswered[request][0], error)
         if error is not None and (is_transient(error) or _lacks_plan(error)):
             return error
         if request not in self._unanswered:  # This is an outcome that came too late.
@@ -370,7 +409,7 @@ class Sender:
     def _check_limits(self) -> float:
         """Return for how long no member has responded. Raises if that exceeds `connect_timeout` or `timeout`."""
         now = time.monotonic()
-        silence = now - max(self._called_at, self._route.responded_at)
+        silence = now - max(self._attempts_from, self._route.responded_at)
         servers = self._location.servers
         if now >= self._timeout_at and silence >= RESPONSE_SECONDS:
             raise no_response_error(servers)
@@ -387,6 +426,11 @@ class _CallerGaveUp(Exception):
 
     def __init__(self, error: GraftError) -> None:
         self.error = error
+
+
+def _add_doubt(error: GraftError) -> None:
+    if error.hint != IN_DOUBT_HINT:
+        error.hint = "\n  ".join(filter(None, [error.hint, IN_DOUBT_HINT]))
 
 
 def _lacks_plan(error: GraftError | None) -> bool:

@@ -14,13 +14,14 @@ from typing import Any, Final
 
 from attrs import Factory, define
 
+from graft.client.failover import CALL_SECONDS, DELAY_SHARE
 from graft.client.start_requests import remember_plan
 from graft.errors import GraftError, Unreachable
 from graft.sdk.direct.drivers import Driver
 from graft.transport.bare_connection import BareConnection
 from graft.transport.bare_http2 import BareCall
 from graft.transport.bare_messages import START_REPLY, START_REQUEST, decode_message, encode_message
-from graft.transport.headers import PACKAGE, Headers, authority_of, request_headers
+from graft.transport.headers import MAX_DELAY_HEADER, PACKAGE, Headers, authority_of, request_headers
 from graft.transport.namespacing import add_namespace
 
 TICK_SECONDS: Final = 0.05
@@ -28,6 +29,7 @@ TICK_SECONDS: Final = 0.05
 POLL_SECONDS: Final = 0.001  # for a connection that has no socket yet
 TIMEOUT_HEADER: Final = ("grpc-timeout", "120S")
 """It makes the member end a stream that an idle caller has left open behind a proxy, which answers pings itself."""
+MAX_DELAY_SECONDS: Final = DELAY_SHARE * CALL_SECONDS
 
 Reply = dict[str, Any]  # the fields of a `StartReply`
 
@@ -79,6 +81,7 @@ class SharedStream:
         self._scheme = scheme
         self._lock = threading.RLock()  # The collector may close an abandoned call at any point.
         self._reader: Caller | None = None
+        self._is_broken = False  # True if it may have lost a reply
         self._starts: BareCall | None = None
         self._plans: dict[str, None] = {}  # the hashes of those that the member has received
         # Replies are matched by run id, so only the first start with each id has been sent.
@@ -92,6 +95,14 @@ class SharedStream:
         if self._starts is not None and self._starts.is_finished:
             return self._starts.error or Unreachable(f"{self.address}: the stream has ended", address=self.address)
         return self.connection.error
+
+    @property
+    def is_rest_unread(self) -> bool:
+        """True if all replies have been delivered, and no member has acted on a start without one, or ever will."""
+        with self._lock:
+            if not self.connection.is_ready:
+                return self.connection.error is not None
+            return self._starts is not None and self._starts.is_rest_unread and not self._is_broken
 
     @property
     def is_usable(self) -> bool:
@@ -147,7 +158,8 @@ class SharedStream:
     def _queue(self, request: Request) -> None:
         http2 = self.connection.http2
         if self._starts is None:
-            self._starts = http2.open([*self._headers("Workflows/StartMany"), TIMEOUT_HEADER])
+            max_delay = MAX_DELAY_HEADER, f"{MAX_DELAY_SECONDS:g}"
+            self._starts = http2.open([*self._headers("Workflows/StartMany"), TIMEOUT_HEADER, max_delay])
         data = request.fields if remember_plan(self._plans, request.plan_hash) else request.with_plan()
         if request.run_id not in self._awaited:
             data += request.outcome_fields
@@ -204,6 +216,7 @@ class SharedStream:
                         caller.driver.wake()
 
     def _break(self, reason: str) -> None:
+        self._is_broken = True
         self.connection.error = Unreachable(f"{self.address}: {reason}", address=self.address)
 
     def _advance(self) -> None:

@@ -15,7 +15,7 @@ from graft.engine.commands import AppendAudit
 from graft.engine.driver.host import Host
 from graft.engine.records import CHAINS, CHAINS_SINCE, CHANGES, DENIALS, ORIGINAL_CHAINS
 from graft.errors import GraftError, NoQuorum, Rejected
-from graft.observability.audit import FAILED, REQUESTED, SUCCEEDED, Audit, AuditRecord, json_fields
+from graft.observability.audit import DENIED, FAILED, REQUESTED, SUCCEEDED, UNKNOWN, Audit, AuditRecord, json_fields
 from graft.service.audit.chains import chain_of
 
 WINDOW_SECONDS: Final = 60.0
@@ -31,12 +31,15 @@ COMMIT_SECONDS: Final = 5.0  # shorter than the client's timeout, so that it get
 FLUSH_SECONDS: Final = 1.0
 RETRY_SECONDS: Final = 0.5
 
+_SUMMARIES: Final = {DENIED: "were rejected", FAILED: "failed", UNKNOWN: "may have taken effect"}  # by outcome
+
 
 class DenialLimiter:
-    """A counter of denials by source, which is an identity or else a host."""
+    """A counter of denials and failed starts by source, which is an identity or else a host."""
 
     def __init__(self) -> None:
         self._counts = Counter[tuple[str, str]]()  # by host and identity
+        self._suppressed = Counter[tuple[tuple[str, str], str]]()  # by source and outcome
 
     def admit(self, record: AuditRecord) -> bool:
         """Count a denial, and return whether to record it individually."""
@@ -44,16 +47,20 @@ class DenialLimiter:
         if source not in self._counts and len(self._counts) >= (MAX_SOURCES if record.identity else MAX_HOSTS):
             source = ("", "")
         self._counts[source] += 1
-        return self._counts[source] <= MAX_PER_SOURCE
+        if self._counts[source] <= MAX_PER_SOURCE:
+            return True
+        self._suppressed[source, record.outcome] += 1
+        return False
 
     def end_window(self) -> list[AuditRecord]:
-        """Reset the counts, and return a summary for each source that exceeded the limit."""
-        counts, self._counts = self._counts, Counter()
-        return [
-            AuditRecord("suppressed", f"{count - MAX_PER_SOURCE} more requests were rejected", *source)
-            for source, count in counts.items()
-            if count > MAX_PER_SOURCE
+        """Reset the counts, and return a summary for each outcome that a source had beyond the limit."""
+        summaries = [
+            AuditRecord("suppressed", f"{count} more requests {_SUMMARIES[outcome]}", *source, outcome=outcome)
+            for (source, outcome), count in self._suppressed.items()
         ]
+        self._counts.clear()
+        self._suppressed.clear()
+        return summaries
 
 
 class AuditTrail:

@@ -2,6 +2,7 @@
 
 import pytest
 import trio
+from grpclib.exceptions import GRPCError
 
 from graft.api.starts import Start
 from graft.client import Client
@@ -11,6 +12,7 @@ from graft.transport.limits import Limits
 from graft.transport.proto import graft_pb2 as pb
 from graft.transport.rate_limits import RateLimiter, RatePolicy
 from graft.transport.server import open_server
+from graft.transport.server_call import parse_max_delay
 from tests.support.servers import plan_of
 from tests.support.teams import open_teams
 
@@ -48,6 +50,12 @@ async def test_a_stream_of_starts_is_slowed_down():
         started_at = trio.current_time()
         assert [result.error async for result in client.start_many([Start(plan, {})] * 10)] == [None] * 10
         assert trio.current_time() - started_at >= 0.39
+
+
+@pytest.mark.parametrize("value", ["soon", "-1", "nan"])
+def test_an_invalid_bound_on_the_delay_is_refused(value):
+    with pytest.raises(GRPCError, match="must be a number of seconds"):
+        parse_max_delay({"graft-max-delay": value})
 
 
 async def test_a_member_limits_grpc_http_and_sign_ins(tmp_path):
