@@ -5,6 +5,7 @@
     GraftError
     +-- UsageError
     |   +-- InvalidFlow, InvalidConfig, InvalidParams
+    |   |   +-- InvalidText
     |   +-- UnknownFlow, UnknownRun, RunConflict
     +-- ExpressionError
     |   +-- AbsentValue, BudgetExceeded
@@ -126,6 +127,23 @@ class InvalidParams(UsageError):
     """A run's params are missing, unknown or of the wrong type."""
 
 
+class InvalidText(UnicodeEncodeError, InvalidParams):
+    """An argument contains a lone surrogate, which cannot be stored. It is also an `InvalidParams`."""
+
+    __init__ = InvalidParams.__init__  # type: ignore[assignment]
+    __str__ = InvalidParams.__str__
+
+    @classmethod
+    def of(cls, subject: str, error: UnicodeEncodeError) -> InvalidText:
+        """Return the error for a value that `error` has failed to encode."""
+        hint = "pass bytes, or replace such characters with `text.encode(errors='replace').decode()`"
+        found = ascii(error.object[error.start : error.start + 1])
+        invalid = cls(f"{subject} is not valid Unicode text: it contains the lone surrogate {found}", hint=hint)
+        for name in ("encoding", "object", "start", "end", "reason"):
+            setattr(invalid, name, getattr(error, name))
+        return invalid
+
+
 class UnknownRun(UsageError):
     """No run has the given id, or the run has no step with the given path."""
 
@@ -154,7 +172,7 @@ class IncompleteBatch(GraftError):
         accepted: The handles of the calls that have a run, by position.
         refused: The errors of the calls that Graft has refused, by position.
         unknown: The positions of the calls that may have a run, since they got no definite response.
-        unsent: The positions of the calls that were not sent.
+        unsent: The positions of the calls that were not sent, or were turned away unread.
         remaining: The calls that were not accepted, in order. Passing them to `enqueue_many` starts none twice.
         failure: The error that has stopped the sending, or None if calls were only refused.
     """
@@ -347,9 +365,11 @@ class Unreachable(GraftError):
     Attributes:
         address: The member's address.
         sent: False if no connection was established. Otherwise the request may have taken effect.
+        is_permanent: True for a TLS failure that no retry can fix.
     """
 
     exit_code = 6
+    is_permanent = False
 
     def __init__(self, message: str, *, address: str, sent: bool = True, hint: str | None = None) -> None:
         super().__init__(message, hint=hint)

@@ -8,7 +8,7 @@ from contextvars import Context, copy_context
 from copy import deepcopy
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from django.conf import settings
 from django.db import connections
@@ -17,7 +17,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from graft.api.starts import new_run_id
 from graft.api.validation import validate_params, validate_run_id
 from graft.django.other_databases import decide_starts
-from graft.errors import IncompleteBatch, UsageError
+from graft.errors import GraftError, IncompleteBatch, UsageError
 from graft.plan.queueing import queueing_in
 from graft.platform.wall_clock import now_ms
 from graft.sdk.app_tests import active_tests
@@ -35,6 +35,8 @@ if TYPE_CHECKING:
     from graft.sdk.session import CallerSession
     from graft.use_cases.location import Location
     from graft_dsl.python.steps import FlowFunction
+
+MAX_LISTED_RUNS: Final = 5
 
 
 def open_transactions(*, is_tested: bool) -> list[BaseDatabaseWrapper]:
@@ -82,17 +84,20 @@ def check_is_committed(wrapper: BaseDatabaseWrapper, token: str, run_id: str) ->
 
 
 class _DeferredRun(AsyncRun[Any]):
-    """The handle of a run that starts on commit."""
+    """The handle of a run that starts on commit. `problem` completes "run ID …" if that has gone wrong."""
 
     has_started = False
+    problem = ""
 
     @property
     def _session(self) -> CallerSession:
+        if self.problem:
+            raise UsageError(f"run {self.id} {self.problem}")
         if not (self.has_started or self._location.is_recording):
             raise UsageError(
                 f"run {self.id} has not started: it was enqueued in a transaction, and starts only when that commits",
-                hint="use its handle after the `atomic` block; in a `TestCase`, also put that block inside "
-                "`self.captureOnCommitCallbacks(execute=True)`",
+                hint="use its handle after the `atomic` block, unless that has rolled back; in a `TestCase`, also put "
+                "that block inside `self.captureOnCommitCallbacks(execute=True)`",
             )
         return super()._session
 
@@ -188,12 +193,32 @@ def start_on_commit(
         except IncompleteBatch as error:
             for position, run in error.accepted.items():
                 record_start(position, run._run)
+            for position, refusal in error.refused.items():
+                handles[position].problem = f"has not started: it was refused after the commit: {refusal}"
+            for position in error.unknown:
+                handles[position].problem = f"may or may not have started after the commit: {error.failure}"
+            for position in error.unsent:
+                handles[position].problem = f"has not started: it could not be sent after the commit: {error.failure}"
+            raise
+        except BaseException as error:
+            for handle in handles:
+                handle.problem = f"has no usable handle: its start failed after the commit: {str(error) or repr(error)}"
             raise
         for position, handle in enumerate(started):
             record_start(position, handle)
 
+    def skip(alias: str) -> list[str]:
+        if alias not in uncommitted or is_withdrawn():
+            return []
+        for handle in handles:
+            handle.problem = "will not start: Django has skipped it, since an earlier `on_commit` callback has failed"
+        return [handle.id for handle in handles]
+
     for wrapper in wrappers:
-        wrapper.on_commit(_CommitCallback(location, partial(record_commit, wrapper.alias)))
+        callback = _CommitCallback(location, partial(record_commit, wrapper.alias), partial(skip, wrapper.alias))
+        wrapper.on_commit(callback)
+        if not isinstance(wrapper.run_and_clear_commit_hooks, _ReportingHooks):
+            wrapper.run_and_clear_commit_hooks = _ReportingHooks(wrapper)
     return list(handles)
 
 
@@ -203,9 +228,42 @@ class _CommitCallback:
 
     location: Location
     function: Callable[[], None]
+    skip: Callable[[], list[str]]  # gives up its starts unless they have been tried, and returns their ids
 
     def __call__(self) -> None:
         self.function()
+
+
+class _ReportingHooks:
+    """A replacement for one connection's `run_and_clear_commit_hooks`, which reports the starts that it drops.
+
+    Django drops the callbacks after one that raises. A callback cannot see those, since the list is detached first.
+    """
+
+    def __init__(self, wrapper: BaseDatabaseWrapper) -> None:
+        self._wrapper = wrapper
+        self._method = wrapper.run_and_clear_commit_hooks
+
+    def __call__(self) -> None:
+        callbacks = [item for _, item, _ in self._wrapper.run_on_commit if isinstance(item, _CommitCallback)]
+        try:
+            self._method()
+        except BaseException as error:
+            if ids := [id for callback in callbacks for id in callback.skip()]:
+                _report_skipped(error, ids)
+            raise
+
+
+def _report_skipped(error: BaseException, ids: Sequence[str]) -> None:
+    listed = ", ".join(ids[:MAX_LISTED_RUNS]) + (", …" if len(ids) > MAX_LISTED_RUNS else "")
+    text = (
+        f"the transaction has committed, but Django has skipped {len(ids)} later start{'s' if len(ids) > 1 else ''} "
+        f"of Graft ({listed}): enqueue those calls again, and use the outbox to prevent such a loss"
+    )
+    if isinstance(error, GraftError):
+        error.hint = text if error.hint is None else f"{error.hint}\n  {text}"
+    else:
+        error.add_note(text)
 
 
 def commit_starts_in_test_case(location: Location) -> None:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 from attrs import frozen
 
-from graft.errors import InvalidParams
+from graft.errors import InvalidParams, InvalidText
 from graft.expressions.dataflow import PlanDataflow, uses_pickle
 from graft.plan import Param
 from graft.plan.calls import is_async
@@ -116,16 +116,20 @@ def _convert_arguments(
     for name, value in params.items():
         try:
             stored = encoder.exact(value)
+            if name in declared and has_tags(stored):
+                typed[name] = _spill(stored, store, _summary_of(value))
+            elif (
+                name in declared and isinstance(flow, TaskFlow) and not _survives_as_json(flow, declared[name], stored)
+            ):
+                typed[name] = _spill(make_tag(HINT, type="builtins:object", value=stored), store, _summary_of(value))
+            else:
+                plain[str(name)] = stored
         except CodecError as error:
             raise InvalidParams(f"the argument `{name}`{error.path} {error.message}", hint=error.hint) from None
         except RecursionError:
             raise InvalidParams(f"the argument `{name}` contains itself or is nested too deeply") from None
-        if name in declared and has_tags(stored):
-            typed[name] = _spill(stored, store, _summary_of(value))
-        elif name in declared and isinstance(flow, TaskFlow) and not _survives_as_json(flow, declared[name], stored):
-            typed[name] = _spill(make_tag(HINT, type="builtins:object", value=stored), store, _summary_of(value))
-        else:
-            plain[str(name)] = stored
+        except UnicodeEncodeError as error:
+            raise InvalidText.of(f"the argument `{name}`", error) from None
     others = [param for param in declared.values() if param.name not in typed]
     return ConvertedParams(coerce_params(others if typed else program.plan, plain, from_text=False), typed, None)
 
@@ -192,6 +196,8 @@ def _json_forms(
             raise InvalidParams(f"the param `{name}`{error.path} {error.message}", hint=error.hint) from None
         except RecursionError:
             raise InvalidParams(f"the param `{name}` contains itself or is nested too deeply") from None
+        except UnicodeEncodeError as error:
+            raise InvalidText.of(f"the param `{name}`", error) from None
     declared = [param for param in plan.root.params if param.name not in encoded]
     return coerce_params(declared if encoded else plan, plain, from_text=False), encoded
 

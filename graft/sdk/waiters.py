@@ -82,6 +82,10 @@ class _Blocking:
     def __init__(self) -> None:
         self.reset()
 
+    def __reduce__(self) -> str:
+        """Pickle the only instance by name, so that handles can be pickled."""
+        return "BLOCKING"
+
     def reset(self) -> None:
         self._slots = threading.Semaphore(MAX_COMPUTATIONS)
 
@@ -105,6 +109,10 @@ class _Blocking:
 class _EventLoop:
     def __init__(self) -> None:
         self.reset()
+
+    def __reduce__(self) -> str:
+        """Pickle the only instance by name, so that handles can be pickled."""
+        return "EVENT_LOOP"
 
     def reset(self) -> None:
         self._lock, self._threads = threading.Lock(), 0

@@ -128,6 +128,30 @@ TESTS = """
             self.assertEqual((list(raised.exception.accepted), list(raised.exception.refused)), ([0], [1]))
             self.assertEqual([run.created for run in runs], [True, None])
 
+        def test_a_failed_start_reports_the_starts_that_django_skips(self):
+            with self.assertRaises(IncompleteBatch) as raised, transaction.atomic("other"):
+                earlier = echo.enqueue(0)
+                runs = echo.enqueue_many(map(echo.using(id="same").prepare, [1, 2]))
+                later = echo.enqueue(3)
+                with suppress(KeyError), transaction.atomic("other"):
+                    rolled_back = echo.enqueue(4)
+                    raise KeyError
+            self.assertEqual(values(), [0, 1])
+            self.assertRegex(raised.exception.hint, f"skipped 1 later start .*{later.id}")
+            self.assertNotIn(rolled_back.id, str(raised.exception))
+            self.assertNotIn(earlier.id, str(raised.exception))
+            self.assertRaisesRegex(UsageError, "was refused.*already has", runs[1].status)
+            self.assertRaisesRegex(UsageError, "will not start.*skipped", later.status)
+
+        def test_any_failed_callback_reports_the_starts_that_django_skips(self):
+            with self.assertRaises(ZeroDivisionError) as raised, transaction.atomic("other"):
+                transaction.on_commit(lambda: 1 / 0, "other")
+                later = echo.enqueue(1)
+            self.assertIn(later.id, raised.exception.__notes__[0])
+            with self.assertRaises(UsageError), transaction.atomic("other"):
+                runs = [echo.using(id="same").enqueue(value) for value in (1, 2)]
+            self.assertRaisesRegex(UsageError, "failed after the commit.*already has", runs[1].status)
+
     class RolledBack(InTransactions, TestCase):
         def test_captured_callbacks_list_a_call_once(self):
             with self.captureOnCommitCallbacks(execute=True):
@@ -187,6 +211,6 @@ def test_recording_under_the_test_runner(project, outbox):
     project.write("mail/tests.py", TESTS)
     framework = "django.tasks" if find_spec("django.tasks") else "django_tasks"
     report = project.python(RUNNER, DJANGO_SETTINGS_MODULE="conf", OUTBOX=str(outbox), FRAMEWORK=framework).stderr
-    assert "Ran 15 tests" in report
+    assert "Ran 17 tests" in report
     assert "Warning" not in report
     assert not project.data.exists()

@@ -1,6 +1,7 @@
 """`enqueue_many`: its arguments and options, in tests, steps, flows and simulations."""
 
 import asyncio
+import pickle
 import sqlite3
 from contextlib import closing, suppress
 from datetime import timedelta
@@ -224,3 +225,38 @@ def test_batches_of_flows_and_tasks_stay_in_a_simulation():
 
     played = play(fan_out, params={"values": []}, real=True, mock={fan_out: starts})
     assert sorted(other.result()[0] for other in played.others) == [1, 4, 5]
+
+
+@pytest.mark.parametrize("value", ["caf\udce9", ["caf\udce9"], {"caf\udce9": 1}, ("caf\udce9",)], ids=ascii)
+def test_a_lone_surrogate_is_refused_by_name(recording, value):
+    with closing(sqlite3.connect("batches.db")) as db:
+        for task in (echo, echo.using(connection=db)):
+            with pytest.raises(InvalidParams, match=r"^the argument `value` .*\\udce9"):
+                task.enqueue(value)
+            with pytest.raises(InvalidParams, match="lone surrogate"):
+                task.enqueue(1, other=value)
+            with pytest.raises(UnicodeEncodeError, match=r"^calls\[1\]: the argument `value` ") as raised:
+                task.enqueue_many([echo.prepare(0), echo.prepare(value)])
+    assert str(pickle.loads(pickle.dumps(raised.value))) == str(raised.value)
+    assert app.enqueued() == []
+
+
+@pytest.mark.parametrize("target", [echo, count])
+def test_an_incomplete_batch_survives_pickling(target):
+    with app.testing():
+        with pytest.raises(IncompleteBatch) as raised:
+            target.enqueue_many(map(target.using(id="same").prepare, [1, 2]))
+        error = pickle.loads(pickle.dumps(raised.value))
+        assert str(error) == str(raised.value)
+        assert error.accepted[0].result() == raised.value.accepted[0].result()
+        assert error.remaining[0]._drawn_id == raised.value.remaining[0]._drawn_id
+        with pytest.raises(IncompleteBatch, match="1 refused"):
+            target.enqueue_many(error.remaining)
+
+
+def test_an_async_generator_has_to_be_collected(recording):
+    async def calls():
+        yield echo.prepare(1)
+
+    with pytest.raises(TypeError, match=r"await echo.aenqueue_many\(\[call async for call in calls\]\)"):
+        asyncio.run(echo.aenqueue_many(calls()))

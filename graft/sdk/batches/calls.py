@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import AsyncIterable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace
 from typing import Any, Final
@@ -43,6 +43,11 @@ def collect_calls(flow: FlowFunction, calls: Iterable[object], options: Mapping[
             raise UsageError(f"`{option}` names one run, so it is not an option of `enqueue_many`", hint=hint)
     queueing_in(shared)
     if not isinstance(calls, Iterable):
+        if isinstance(calls, AsyncIterable):
+            raise TypeError(
+                "a batch does not take an async iterable; collect its calls first: "
+                f"`await {name}.aenqueue_many([call async for call in calls])`"
+            )
         raise TypeError(f"`enqueue_many` takes an iterable of `{name}.prepare(…)`, not {type(calls).__name__}")
 
     collected = []

@@ -7,16 +7,18 @@ from typing import Any, Final
 
 from attrs import Factory, define
 
-from graft.errors import IncompleteBatch
+from graft.client.failover import is_transient
+from graft.errors import Denied, GraftError, IncompleteBatch, Unreachable
 from graft.sdk.handles import Run
+from graft.sdk.outages import IN_DOUBT_HINT
 from graft.sdk.waiters import BLOCKING, Waiter
 from graft_dsl.python.prepared_calls import PreparedCall
 
 MAX_LISTED_RANGES: Final = 5
 
 _HOW_TO_REPEAT: Final = (
-    "pass this error's `remaining` to `enqueue_many`, which starts no call twice; "
-    "repeating the whole batch is safe only if each call has an `id`"
+    "resolve the cause of each error, and then pass this error's `remaining` to `enqueue_many`, which starts no call "
+    "twice; repeating the whole batch is safe only if each call has an `id`"
 )
 
 
@@ -29,7 +31,7 @@ class Outcomes:
         calls: The calls in a form that is safe to repeat.
         accepted: The handles of the runs.
         refused: The errors that rule out a run.
-        unknown: The calls that may have been sent, and have no definite response yet.
+        unknown: The calls of which some try may have reached a member without being refused.
         failure: The error that has stopped the batch, such as an outage.
     """
 
@@ -41,9 +43,13 @@ class Outcomes:
     failure: Exception | None = None
 
     def handles(self) -> list[Any]:
-        """Return a handle for each call. Raises IncompleteBatch."""
+        """Return a handle for each call. Raises IncompleteBatch, or the error that has kept it from beginning."""
         if len(self.accepted) == len(self.calls):
             return [self.accepted[position] for position in range(len(self.calls))]
+        if isinstance(self.failure, GraftError) and self.failure.hint:  # The batch knows this for each call.
+            self.failure.hint = self.failure.hint.removesuffix(IN_DOUBT_HINT).rstrip() or None
+        if self.failure is not None and not (self.accepted or self.refused or self.unknown or _is_outage(self.failure)):
+            raise self.failure
         lines = [self.describe()]
         if self.refused:
             first = min(self.refused)
@@ -55,7 +61,7 @@ class Outcomes:
             accepted = {position: Run(handle) for position, handle in accepted.items()}
         raise IncompleteBatch(
             "\n  ".join(lines),
-            hint=f"remove or correct the refused calls, and {_HOW_TO_REPEAT}" if self.refused else _HOW_TO_REPEAT,
+            hint=_HOW_TO_REPEAT,
             accepted=accepted,
             refused=dict(sorted(self.refused.items())),
             unknown=sorted(self.unknown),
@@ -77,6 +83,13 @@ class Outcomes:
     def _unsent(self) -> list[int]:
         sent = {*self.accepted, *self.refused, *self.unknown}
         return [position for position in range(len(self.calls)) if position not in sent]
+
+
+def _is_outage(error: Exception | None) -> bool:
+    """Return whether an error may pass without any change on the caller's side."""
+    if isinstance(error, Unreachable):
+        return not error.is_permanent
+    return isinstance(error, GraftError) and not isinstance(error, Denied) and is_transient(error)
 
 
 def _format_positions(positions: Sequence[int]) -> str:
