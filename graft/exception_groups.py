@@ -6,10 +6,10 @@ from typing import NoReturn
 
 
 def raise_unwrapped(error: BaseException) -> NoReturn:
-    """Raise a member of the group that is being handled.
+    """Raise an error that is inside the group, or another wrapper, that is being handled.
 
-    A plain `raise` would make the group the context of its own member. Code that follows the chain would never finish,
-    such as tblib, which Dask and Django's test runner install to pickle exceptions.
+    A plain `raise` would make the wrapper the context of its own content. Code that follows the chain would never
+    finish, such as tblib, which Dask and Django's test runner install to pickle exceptions.
     """
     context = error.__context__
     try:

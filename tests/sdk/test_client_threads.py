@@ -55,6 +55,13 @@ async def echo(value=None):
     return value
 
 
+def is_in_its_own_chain(error, seen=()):
+    """Django's test runner and Dask pickle all that an exception refers to, and never finish with a cycle."""
+    links = (error.__cause__, error.__context__, *error.args, *getattr(error, "exceptions", ()))
+    errors = [link for link in links if isinstance(link, BaseException)]
+    return error in seen or any(is_in_its_own_chain(link, (*seen, error)) for link in errors)
+
+
 def refuse(*args, **kwargs):
     raise AssertionError("the caller does not need this")
 
@@ -173,21 +180,20 @@ def test_a_timeout_bounds_the_wait_for_a_dead_or_silent_server(is_listening, mon
             with pytest.raises(TimeoutError, match="no response within the `timeout`") as caught:
                 call(timeout="20ms")
             assert isinstance(caught.value, Unreachable)
+            assert not is_in_its_own_chain(caught.value)
     copy = pickle.loads(pickle.dumps(caught.value))
     assert str(copy).endswith("repeat it with the id 'q'")
     assert copy.address == app.location.servers[0]
 
 
 def test_an_error_is_not_part_of_its_own_context():
-    """Django's test runner and Dask pickle the whole chain of an exception."""
-
     async def fail():
         async with open_background_nursery():
             raise Unreachable("refused", address="a:1")
 
     with pytest.raises(Unreachable) as caught:
         trio.run(fail)
-    assert caught.value.__context__ is None
+    assert not is_in_its_own_chain(caught.value)
 
 
 def test_the_calls_of_a_crashed_event_loop_are_answered():

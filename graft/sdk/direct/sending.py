@@ -28,6 +28,7 @@ from graft.client.failover import (
 )
 from graft.client.start_requests import PlanEncodings, outcome_of, request_fields, required_version
 from graft.errors import GraftError, Rejected, Unreachable, too_old
+from graft.exception_groups import raise_unwrapped
 from graft.plan.apps import split_app_base
 from graft.plan.spilled import decode_stored
 from graft.plan.tags import has_tags
@@ -190,7 +191,7 @@ class Sender:
             return
         except _CallerGaveUp as giving_up:
             route.fail_over(stream)  # Otherwise callers that are all impatient would never get past a silent member.
-            raise giving_up.error from None
+            raise_unwrapped(giving_up.error)
         except GraftError as error:
             seconds = self._pause_after(copy.copy(error), stream)
         finally:
