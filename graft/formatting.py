@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from datetime import datetime
 from typing import Any
 
-from graft.safe_text import json_text
+from graft.utilities.safe_text import json_text
 
 MAX_LISTED = 6
 PRETTY_COLUMNS = 88

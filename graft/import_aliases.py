@@ -30,6 +30,13 @@ MOVED = {
     "graft.sdk.library.exceptions": "graft.programs.exceptions",
     "graft.server": "graft.member.server",
     "graft.targets": "graft.usercode",
+    "graft.aliases": "graft.utilities.aliases",
+    "graft.eager_waits": "graft.utilities.eager_waits",
+    "graft.lazy_imports": "graft.utilities.lazy_imports",
+    "graft.safe_text": "graft.utilities.safe_text",
+    "graft.suggestions": "graft.utilities.suggestions",
+    "graft.syntax_trees": "graft.utilities.syntax_trees",
+    "graft.toml_parser": "graft.utilities.toml_parser",
     "graft_dsl.python.inline_steps": "graft.async_flows.inline_steps",
     "graft_dsl.python.interaction": "graft.async_flows.interaction",
     # Merged into other modules. They defined public records, which programs may have stored.

@@ -24,7 +24,6 @@ from graft.client.client import RETRY_SECONDS, Client
 from graft.client.failover import is_transient
 from graft.client.starts import retention_message
 from graft.errors import GraftError
-from graft.exception_groups import raise_unwrapped
 from graft.plan import encode
 from graft.plan.apps import APPS_SINCE, AppRelease
 from graft.plan.deployment import encode_schedule, encode_trigger
@@ -32,6 +31,7 @@ from graft.platform.system import SystemEntropy
 from graft.transport.call_stream import unwrap
 from graft.transport.channel import Channel
 from graft.transport.proto import graft_pb2 as pb
+from graft.utilities.exception_groups import raise_unwrapped
 from graft.worker.assignment import Assignment
 from graft.worker.hosts import app_wire
 from graft.worker.settings import WorkerSettings

@@ -26,7 +26,6 @@ from graft.apps import logger
 from graft.errors import GraftError, RunConflict, UnknownFlow
 from graft.plan.queueing import Queueing
 from graft.programs.task_defaults import default_digests
-from graft.safe_text import plain_text
 from graft.sdk.app_tests import active_tests, recorder_at
 from graft.sdk.calls import session_at
 from graft.sdk.database_drivers import Driver, TransactionError, adapt
@@ -35,6 +34,7 @@ from graft.sdk.outbox import table
 from graft.sdk.outbox.payloads import decode_payload
 from graft.sdk.outbox.tokens import has_generated_id
 from graft.sdk.waiters import BLOCKING, complete
+from graft.utilities.safe_text import plain_text
 
 if TYPE_CHECKING:
     from graft.programs.records import Program

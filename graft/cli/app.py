@@ -8,7 +8,7 @@ import click
 
 from graft.cli.overview import COMMANDS, PURPOSE, SECTIONS, VERSION, overview
 from graft.errors import UsageError
-from graft.suggestions import closest
+from graft.utilities.suggestions import closest
 
 PACKAGES = ("execution", "inspection", "authoring", "cluster", "setup")
 """The subpackage of `graft.cli.commands` for each of `SECTIONS`."""

@@ -22,9 +22,9 @@ from graft.engine.driver.state.reasons import display_reason
 from graft.errors import Denied, GraftError, InvalidParams, RunConflict
 from graft.plan.actions import WaitAction
 from graft.plan.types import render_type
-from graft.safe_text import plain_text
 from graft.use_cases.analysis.outline import node_at, run_nodes
 from graft.use_cases.interrupts import Interrupts
+from graft.utilities.safe_text import plain_text
 
 if TYPE_CHECKING:
     from graft.api.protocol import Service

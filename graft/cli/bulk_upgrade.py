@@ -14,7 +14,6 @@ from graft.api import exit_codes
 from graft.cli.render.terminal import note, out, out_json, warn
 from graft.formatting import counted
 from graft.plan.apps import split_app_base
-from graft.safe_text import plain_text
 from graft.use_cases.bulk_upgrades import (
     FINISHED,
     REFUSED,
@@ -27,6 +26,7 @@ from graft.use_cases.bulk_upgrades import (
 from graft.use_cases.flows.deployments import flow_directory
 from graft.use_cases.flows.validated_params import plan_for_cluster
 from graft.use_cases.live_checks import unfinished_app_runs, unfinished_runs
+from graft.utilities.safe_text import plain_text
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

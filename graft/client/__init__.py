@@ -6,8 +6,8 @@ Importing the package itself does not load Trio or gRPC, which the library's sta
 from typing import TYPE_CHECKING
 
 from graft.api.starts import Message, Start
-from graft.lazy_imports import lazy_exports
 from graft.platform.windows import importing_posix_code
+from graft.utilities.lazy_imports import lazy_exports
 
 if TYPE_CHECKING:
     from graft.client.client import Client

@@ -9,10 +9,10 @@ from typing import Any, BinaryIO
 import trio
 
 from graft.client.calls import ClientCalls
-from graft.eager_waits import put
 from graft.errors import StoreCorrupt
 from graft.transport.channel import Channel
 from graft.transport.proto import graft_pb2 as pb
+from graft.utilities.eager_waits import put
 
 
 def read_file(calls: ClientCalls, sha256: str, offset: int = 0) -> AsyncGenerator[bytes, None]:

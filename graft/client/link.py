@@ -38,7 +38,6 @@ from graft.client.failover import (
     rate_limit_delay,
     survey_seconds_left,
 )
-from graft.eager_waits import acquire
 from graft.errors import GraftError, Unreachable
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.transport.bare_messages import ROUTING_SERVICE, SERVING
@@ -46,6 +45,7 @@ from graft.transport.channel import Channel, open_channel
 from graft.transport.headers import SupersededClusters
 from graft.transport.health import HealthCheckRequest
 from graft.transport.limits import Limits
+from graft.utilities.eager_waits import acquire
 
 if TYPE_CHECKING:
     from graft.security.tls import ClientSecurity

@@ -22,10 +22,10 @@ from graft.api.wire import pack, unpack
 from graft.client.failover import is_transient
 from graft.client.link import Link
 from graft.client.streams import Pump, background_stream, poll_while_crowded, resumable_stream
-from graft.eager_waits import put
 from graft.errors import GraftError, NoQuorum
 from graft.transport.channel import Channel
 from graft.transport.proto import graft_pb2 as pb
+from graft.utilities.eager_waits import put
 
 POLL_SECONDS: Final = 2.0  # how often to check for new or recovered members while following
 MIN_FILES: Final = 4  # that a query may read on each member

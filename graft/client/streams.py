@@ -19,12 +19,12 @@ from graft.api.runs import EventView, RunSummary
 from graft.api.wire import decode_value, unpack
 from graft.client.failover import is_transient
 from graft.client.link import Link
-from graft.eager_waits import items, put
 from graft.errors import ExpressionError, GraftError, Rejected, UsageError
-from graft.exception_groups import raise_unwrapped
 from graft.statuses import FINAL
 from graft.transport.channel import Channel
 from graft.transport.proto import graft_pb2 as pb
+from graft.utilities.eager_waits import items, put
+from graft.utilities.exception_groups import raise_unwrapped
 
 BUFFER: Final = 256  # items
 POLL_SECONDS: Final = 0.1

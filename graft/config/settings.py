@@ -15,7 +15,6 @@ from typing import Any
 
 from attrs import frozen
 
-from graft.aliases import renamed_argument
 from graft.config.encryption import EncryptionSettings
 from graft.config.fields import (
     BYTES,
@@ -41,6 +40,7 @@ from graft.plan.deployment import RETAIN_PAYLOADS_SECONDS
 from graft.plan.peers import MAX_DESCENDANTS
 from graft.plan.pools import parse_rate
 from graft.plan.quantities import MAX_CPUS
+from graft.utilities.aliases import renamed_argument
 
 MIN_KEY_CHARS = 32
 MIB = 2**20

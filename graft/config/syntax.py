@@ -19,7 +19,7 @@ from typing import Any
 
 from attrs import frozen
 
-from graft.toml_parser import TomlError, parse_toml
+from graft.utilities.toml_parser import TomlError, parse_toml
 
 Path = tuple[str, ...]
 

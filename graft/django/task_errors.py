@@ -18,12 +18,12 @@ import msgspec
 
 from graft.api.runs import EventView, RunView
 from graft.plan import ErrorRecord
-from graft.safe_text import shorten
 from graft.sdk.calls import session_at
 from graft.sdk.waiters import BLOCKING, complete
 from graft.statuses import FINAL, GAVE_UP, MOVED, NOT_READY, RELEASE_GAVE_UP
 from graft.use_cases.location import Location
 from graft.usercode.raised_exceptions import as_raised
+from graft.utilities.safe_text import shorten
 
 ENGINE_ERROR: Final = "graft.RunFailed"  # the class of a failure without a recorded exception, such as a timeout
 MAX_TRACEBACK_BYTES: Final = 48 << 10  # as JSON, which leaves room in a chunk for the other fields and for redaction

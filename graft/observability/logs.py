@@ -13,7 +13,7 @@ from typing import Final
 
 from graft.config import Settings
 from graft.observability.correlation import request_id
-from graft.safe_text import one_line, plain_text
+from graft.utilities.safe_text import one_line, plain_text
 
 RUN_LOGGER: Final = "graft.runs"
 RUN_FIELDS: Final = ("namespace", "flow", "run_id", "step", "trace_id", "status", "error_type")  # passed as `extra`

@@ -31,7 +31,7 @@ import attrs
 from attrs import field, frozen
 
 from graft.plan.types import MAX_TYPE_DEPTH, Type, head, kind, one_of
-from graft.syntax_trees import parse_expression
+from graft.utilities.syntax_trees import parse_expression
 
 STORED_AS: Final = {
     **dict.fromkeys(("str", "Decimal", "Path", "UUID", "bytes", "time"), "string"),

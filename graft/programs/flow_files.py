@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from graft.errors import UsageError
-from graft.suggestions import closest
+from graft.utilities.suggestions import closest
 
 TESTS_SUFFIX = ".flowtest.toml"
 DEFAULT_NAME = "flow.toml"  # used when FLOW is a directory

@@ -20,7 +20,6 @@ import trio
 from graft.api import exit_codes
 from graft.api.protocol import Service
 from graft.errors import GraftError, Unreachable
-from graft.exception_groups import raise_unwrapped
 from graft.ids import HOOK_MARK
 from graft.namespaces import stored_name
 from graft.plan.memo import plan_memo
@@ -45,6 +44,7 @@ from graft.use_cases.connection import HOOK_SECONDS, OwnerService, run_in_loop, 
 from graft.use_cases.installation import has_installation_changed
 from graft.use_cases.interrupts import Interrupts
 from graft.use_cases.location import Location
+from graft.utilities.exception_groups import raise_unwrapped
 from graft.worker.hosts.__main__ import take_channel
 
 POLL_SECONDS: Final = 0.5

@@ -25,7 +25,6 @@ from graft.import_aliases import keep_released_names
 from graft.plan.durations import Duration, check_timeout
 from graft.plan.tags import escape, has_tags
 from graft.programs.results import ResultType
-from graft.safe_text import plain_text
 from graft.sdk.apps import apps_at, check_may_block
 from graft.sdk.arguments import message_of
 from graft.sdk.calls import outage_limit, request_limit, seconds_left, session_at
@@ -37,6 +36,7 @@ from graft.sdk.transfers import transfer_space
 from graft.sdk.waiters import BLOCKING, Waiter, complete, is_small_json
 from graft.use_cases.flows.values import payload_store
 from graft.usercode.replies import convert_reply, convert_state
+from graft.utilities.safe_text import plain_text
 from graft.values import Decoder
 from graft.values.defaults import changed_fields
 from graft.values.json_data import to_json

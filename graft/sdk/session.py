@@ -29,7 +29,6 @@ from graft.api.runs import APP_KINDS, BLOCKING_KINDS, END_CURSOR, EventView, Inb
 from graft.api.spilled_values import reported_params
 from graft.api.starts import Message, Start, StartOutcome, with_queueing, without_current_trace
 from graft.client.failover import is_transient
-from graft.eager_waits import EagerSemaphore
 from graft.errors import ErrorCode, GraftError, Rejected, RunConflict, UnknownFlow, UnknownRun, Unreachable, UsageError
 from graft.expressions.dataflow import may_return_pickles
 from graft.formatting import join_names
@@ -71,6 +70,7 @@ from graft.use_cases.flows.validated_params import OLD_CLUSTER, predates_validat
 from graft.use_cases.flows.values import download_payloads, earlier_params, load_params
 from graft.use_cases.location import Location
 from graft.use_cases.working_directory import directory_users, directory_warnings
+from graft.utilities.eager_waits import EagerSemaphore
 
 if TYPE_CHECKING:
     from graft.sdk.reachability import Reachability

@@ -22,7 +22,6 @@ import trio
 
 from graft.api.blob_fetch import Fetch, fetch_all, no_fetch, read_bundle
 from graft.api.bundles import DIRECTORIES_SINCE, BundledFile, decode_manifest, encode_manifest, split_base
-from graft.eager_waits import items_in_thread
 from graft.errors import StorageError, StoreCorrupt, UsageError
 from graft.ids import short_hash
 from graft.interfaces import BlobStore
@@ -31,6 +30,7 @@ from graft.service.maintenance.blob_collector import always_fresh
 from graft.service.runs import Runs
 from graft.storage.blobs import BlobDirectory
 from graft.storage.blobs.buffers import BlobBuffers
+from graft.utilities.eager_waits import items_in_thread
 
 if TYPE_CHECKING:
     from graft.api.bundle_contents import BundleContents, SentBundle

@@ -12,7 +12,7 @@ from graft.errors import UsageError, too_old
 from graft.namespaces import unqualified
 from graft.plan.named_queues import AppQueue, check_queue
 from graft.service.attribution import format_attribution
-from graft.suggestions import closest
+from graft.utilities.suggestions import closest
 
 
 class QueuePauses:

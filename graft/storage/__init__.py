@@ -5,7 +5,7 @@ Exports are lazy, so that readers do not import the write path.
 
 from typing import TYPE_CHECKING
 
-from graft.lazy_imports import lazy_exports
+from graft.utilities.lazy_imports import lazy_exports
 
 if TYPE_CHECKING:
     from graft.storage.check import WalkReport, verify

@@ -23,7 +23,7 @@ from attrs import asdict, evolve, frozen
 
 from graft.errors import StorageError, StoreHeld
 from graft.platform.processes import boot_id, start_time
-from graft.safe_text import one_line
+from graft.utilities.safe_text import one_line
 
 LOCK = "lock"  # file name within the data directory
 COMMAND_LENGTH = 120

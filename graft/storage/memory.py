@@ -8,7 +8,6 @@ from contextlib import contextmanager
 from threading import Lock
 from typing import Self
 
-from graft.aliases import renamed_argument
 from graft.errors import StorageError
 from graft.interfaces import TABLES, Change, Dump, LogBounds, LogEntry, Switch, Usage, WriteBatch
 from graft.storage.batches import (
@@ -23,6 +22,7 @@ from graft.storage.batches import (
     purge_end,
 )
 from graft.storage.records import EMPTY, corrupt_entry_error
+from graft.utilities.aliases import renamed_argument
 
 
 class MemoryStore:

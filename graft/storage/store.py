@@ -27,7 +27,6 @@ from zlib import crc32
 import lmdb
 import msgspec
 
-from graft.aliases import renamed_argument
 from graft.errors import StorageError, StoreCorrupt, StoreFull, SyncFailed
 from graft.interfaces import TABLES, Change, Dump, LogBounds, LogEntry, Switch, Usage, WriteBatch
 from graft.platform.files import sync_directory
@@ -75,6 +74,7 @@ from graft.storage.records import (
     pack_checksum,
 )
 from graft.storage.segment_log import SegmentLog, Watermark
+from graft.utilities.aliases import renamed_argument
 
 if TYPE_CHECKING:
     from graft.storage.reads import TableReader, Transaction

@@ -5,8 +5,8 @@ Importing the package itself does not load Trio, asyncio, grpclib or protobuf.
 
 from typing import TYPE_CHECKING
 
-from graft.lazy_imports import lazy_exports
 from graft.transport.limits import Limits
+from graft.utilities.lazy_imports import lazy_exports
 
 if TYPE_CHECKING:
     from graft.transport.memory import MemoryNetwork, MemoryTransport

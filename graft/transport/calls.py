@@ -16,7 +16,6 @@ from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 from grpclib.metadata import encode_metadata
 
-from graft.eager_waits import acquire
 from graft.errors import GraftError, Rejected
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.observability.audit import Audit, AuditRecord, RepeatFilter
@@ -33,6 +32,7 @@ from graft.transport.reflection import REFLECTION_METHODS, reflect
 from graft.transport.server_call import ServerCall, parse_max_delay
 from graft.transport.server_statuses import error_to_status, status_message
 from graft.transport.statuses import TRAILER, encode_error
+from graft.utilities.eager_waits import acquire
 
 log = logging.getLogger(__name__)
 

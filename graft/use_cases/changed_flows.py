@@ -21,7 +21,6 @@ from graft.plan.calls import is_async
 from graft.plan.migration import align_plan
 from graft.plan.placement import with_executor
 from graft.platform.files import read_file
-from graft.syntax_trees import parse_module
 from graft.use_cases.analysis.changes import MAX_FLOWS, bundled_files
 from graft.use_cases.analysis.exclusions import as_selected
 from graft.use_cases.analysis.outline import walk_nodes
@@ -30,6 +29,7 @@ from graft.use_cases.flows.loading import compile_flow
 from graft.use_cases.flows.pinning import project_modules
 from graft.usercode.by_value.files import is_by_value
 from graft.usercode.importer import source_of
+from graft.utilities.syntax_trees import parse_module
 from graft.worker.cache.imported_modules import target_modules
 from graft_dsl.grammar.names import flow_name
 

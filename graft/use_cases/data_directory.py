@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 
 from graft.errors import UnknownRun, UsageError
 from graft.ids import RUN_ID
-from graft.suggestions import closest
 from graft.use_cases.location import DEFAULT_DATA_DIRECTORY
+from graft.utilities.suggestions import closest
 
 if TYPE_CHECKING:
     from graft.api.runs import RunView

@@ -13,8 +13,8 @@ from attrs import frozen
 from graft.api.deployments import DeploymentView
 from graft.api.protocol import RunReader
 from graft.errors import UnknownFlow
-from graft.safe_text import plain_text
 from graft.use_cases.analysis.deployment_changes import read_source
+from graft.utilities.safe_text import plain_text
 
 CONTEXT_LINES: Final = 3
 MAX_DIFF_LINES: Final = 2000

@@ -22,7 +22,7 @@ from types import FrameType, TracebackType
 from typing import Any
 
 from graft.api import exit_codes
-from graft.safe_text import plain_text
+from graft.utilities.safe_text import plain_text
 from graft.worker.processes.fork_signals import reset_signals_in_forks
 
 SIGNALS = (signal.SIGINT, signal.SIGTERM)

@@ -13,7 +13,7 @@ from graft.api.operations import Resume
 from graft.errors import GraftError, UnknownRun, UsageError
 from graft.platform.wall_clock import now_ms
 from graft.statuses import FINAL
-from graft.suggestions import closest
+from graft.utilities.suggestions import closest
 
 if TYPE_CHECKING:
     from graft.api.deployments import Deploy, ScheduleView

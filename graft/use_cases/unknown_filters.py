@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from graft.api.run_query import RunQuery, comparison
 from graft.statuses import BAD
-from graft.suggestions import closest
+from graft.utilities.suggestions import closest
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader

@@ -5,7 +5,7 @@ Names are imported lazily, because many flows have no Python steps.
 
 from typing import TYPE_CHECKING
 
-from graft.lazy_imports import lazy_exports
+from graft.utilities.lazy_imports import lazy_exports
 
 if TYPE_CHECKING:
     from graft.usercode.context import Context

@@ -30,11 +30,11 @@ from pathlib import Path
 from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, Final
 
-from graft.syntax_trees import parse_module
 from graft.usercode.functions import PythonFunction
 from graft.usercode.importer import source_of
 from graft.usercode.node_classes import NodeClass
 from graft.usercode.source_tracking import pinned_source
+from graft.utilities.syntax_trees import parse_module
 
 _LOADS: Final = ("LOAD_GLOBAL", "LOAD_NAME", "LOAD_DEREF", "LOAD_FAST", "STORE_FAST_LOAD_FAST")
 

@@ -27,11 +27,11 @@ from types import CodeType, FunctionType, MemberDescriptorType
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
-from graft.syntax_trees import parse_module
 from graft.usercode.context import Context
 from graft.usercode.functions import PythonFunction
 from graft.usercode.node_classes import NodeClass
 from graft.usercode.source_tracking import is_project_code
+from graft.utilities.syntax_trees import parse_module
 
 MAX_DEPTH: Final = 4  # nesting of helper calls
 PURE_FUNCTIONS: Final = (str, int, len, format, Path, PurePath, os.fspath, os.getcwd, Path.cwd)

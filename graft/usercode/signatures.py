@@ -27,13 +27,13 @@ from graft.plan.python_types import (
     unwrap_annotation,
 )
 from graft.plan.signature import Signature, TaskOperand
-from graft.syntax_trees import parse_module
 from graft.usercode.annotations import type_tree
 from graft.usercode.functions import PythonFunction, resolve
 from graft.usercode.importer import TargetProblem
 from graft.usercode.node_result import NodeResult
 from graft.usercode.secret import Secret
 from graft.usercode.structuring import UNIONS
+from graft.utilities.syntax_trees import parse_module
 from graft.values.classes import subclasses
 from graft.values.registry import builtin_codecs, registered
 

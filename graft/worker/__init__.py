@@ -5,7 +5,7 @@ Names are imported lazily, so that `graft logs` does not import Trio.
 
 from typing import TYPE_CHECKING
 
-from graft.lazy_imports import lazy_exports
+from graft.utilities.lazy_imports import lazy_exports
 
 if TYPE_CHECKING:
     from graft.api.logs import LogLine

@@ -20,8 +20,8 @@ from graft.plan.calls import is_function
 from graft.plan.error_types import UNUSABLE_RESULT
 from graft.plan.state import MAX_STATE_BYTES, StateField, validate_update
 from graft.plan.tags import TAG, escape, exported, may_hold_tags, view
-from graft.safe_text import shorten
 from graft.statuses import WARNING_PREFIX, OutcomeStatus
+from graft.utilities.safe_text import shorten
 from graft.values.json_data import encode_json
 from graft.worker.assignment import Assignment, Outcome, Settle, Timer, retries_by_name
 from graft.worker.chunks import Emitter

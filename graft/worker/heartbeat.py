@@ -18,7 +18,7 @@ from typing import Final
 import msgspec
 import trio
 
-from graft.safe_text import one_line
+from graft.utilities.safe_text import one_line
 
 MAX_TEXT: Final = 200  # characters in a progress message
 MAX_PARTIAL: Final = 4096  # bytes in an incomplete line

@@ -7,7 +7,7 @@ from contextlib import aclosing
 import pytest
 import trio
 
-from graft.eager_waits import acquire, items, put, take
+from graft.utilities.eager_waits import acquire, items, put, take
 
 
 async def test_ready_operations_do_not_checkpoint() -> None:

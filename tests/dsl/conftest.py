@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from graft.toml_parser import READS_TOML_1_1
+from graft.utilities.toml_parser import READS_TOML_1_1
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

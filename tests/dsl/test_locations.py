@@ -8,7 +8,7 @@ import pytest
 import tomli
 from hypothesis import example
 
-from graft.toml_parser import READS_TOML_1_1
+from graft.utilities.toml_parser import READS_TOML_1_1
 from graft_dsl.toml.locations import Offset, TomlSource
 from graft_dsl.toml.path_index import PathIndex
 from graft_dsl.toml.syntax import string_offsets

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import tomli
 
-from graft.toml_parser import READS_TOML_1_1
+from graft.utilities.toml_parser import READS_TOML_1_1
 from graft_dsl import TEMPLATES, json_schema, reference_page
 from graft_dsl.editor.key_tables import complete
 from graft_dsl.grammar.keys import MODIFIERS, keys_of

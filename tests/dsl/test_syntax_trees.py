@@ -5,7 +5,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from graft.syntax_trees import parse_expression, parse_module
+from graft.utilities.syntax_trees import parse_expression, parse_module
 
 SOURCE = "[" + "a + 1, " * 2000 + "]"  # Building its tree starts a garbage collection.
 

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from graft import toml_parser
+from graft.utilities import toml_parser
 
 pytestmark = [pytest.mark.pure, pytest.mark.skipif(sys.version_info >= (3, 15), reason="tomllib reads TOML 1.1")]
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from graft.syntax_trees import parse_module
+from graft.utilities.syntax_trees import parse_module
 from tests.support.programs import find_program
 from tests.support.terminals import graft_process
 

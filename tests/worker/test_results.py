@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from graft.safe_text import shorten
+from graft.utilities.safe_text import shorten
 from graft.worker.failures import StepFailure
 from graft.worker.results import decode_json, encode_result
 

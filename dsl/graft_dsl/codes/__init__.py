@@ -5,7 +5,7 @@ The tests compile each code's failing and corrected example.
 
 from __future__ import annotations
 
-from graft.aliases import renamed_argument
+from graft.utilities.aliases import renamed_argument
 from graft_dsl.codes import edges, expressions, python, types, values
 from graft_dsl.codes.code import Code
 

@@ -16,7 +16,7 @@ from graft.expressions.text import spec_problem
 from graft.expressions.trees import CONSTANTS, NODE_FIELDS, WORDS, node_text
 from graft.plan.quantities import MAX_INT_BITS
 from graft.plan.sim_settings import KEY, StepMeasure, measure_variable
-from graft.syntax_trees import parse_expression
+from graft.utilities.syntax_trees import parse_expression
 from graft_dsl.expressions import syntax_errors
 from graft_dsl.expressions.parsed import Parsed, Problem, Span, Tree, sort_problems
 from graft_dsl.expressions.scanner import (

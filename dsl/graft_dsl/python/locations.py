@@ -18,7 +18,7 @@ from attrs import define, field, frozen
 
 from graft.plan.python_types import ANY, PythonType
 from graft.plan.signature import Signature
-from graft.syntax_trees import parse_module
+from graft.utilities.syntax_trees import parse_module
 from graft_dsl.diagnostics import DiagnosticReport, Part, Severity, SourceLocation
 from graft_dsl.python.recording import CallSite
 from graft_dsl.python.sources import Position, span_of

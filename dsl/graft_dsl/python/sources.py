@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import Any
 
-from graft.syntax_trees import parse_module
+from graft.utilities.syntax_trees import parse_module
 
 Definition = ast.FunctionDef | ast.AsyncFunctionDef
 Position = tuple[int, int, int, int]  # line, end line, column, end column; columns count bytes from 0

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from graft.toml_parser import parse_toml
+from graft.utilities.toml_parser import parse_toml
 from graft_dsl.diagnostics import DiagnosticReport
 from graft_dsl.toml.large_integers import report_large_integers
 from graft_dsl.toml.locations import Offset, TomlSource

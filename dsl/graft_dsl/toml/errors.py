@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
-from graft.toml_parser import TomlError
+from graft.utilities.toml_parser import TomlError
 from graft_dsl.diagnostics import At, DiagnosticReport, NoteAt
 from graft_dsl.grammar.foreign_syntax import find_confusable
 from graft_dsl.suggest import quoted

@@ -11,7 +11,7 @@ The output is parsed and compared with the input, so formatting cannot change a 
 from __future__ import annotations
 
 from graft.errors import InvalidFlow
-from graft.toml_parser import parse_toml
+from graft.utilities.toml_parser import parse_toml
 from graft_dsl.diagnostics import DiagnosticReport, render
 from graft_dsl.reader.files import normalize_source
 from graft_dsl.toml.document import parse_document

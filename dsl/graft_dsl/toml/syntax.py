@@ -15,7 +15,7 @@ from typing import Literal
 
 from attrs import define, field
 
-from graft.toml_parser import TomlError, parse_toml
+from graft.utilities.toml_parser import TomlError, parse_toml
 
 _SPACE = re.compile(r"[ \t]*")
 _TRIVIA = re.compile(r"(?:[ \t\n]++|#[^\n]*+)*+")

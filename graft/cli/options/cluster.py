@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, TypeVar
 from graft.cli.read_session import run_async
 from graft.cli.render.terminal import out, out_json
 from graft.errors import Unreachable
-from graft.safe_text import plain_text
 from graft.use_cases.location import Location
+from graft.utilities.safe_text import plain_text
 
 if TYPE_CHECKING:
     from graft.api.membership import ChangeResult

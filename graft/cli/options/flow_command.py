@@ -20,10 +20,10 @@ from graft.cli.options.env_file import ENV_FILE, load_env_files
 from graft.cli.options.location import NAMESPACE
 from graft.cli.options.params import Flags, build_flags, flag_name
 from graft.errors import GraftError, InvalidFlow, UsageError
-from graft.safe_text import plain_text
 from graft.use_cases.flows.loading import ALLOW_OUTSIDE, compile_flow, is_deployed_name
 from graft.use_cases.interrupts import Interrupts
 from graft.usercode.environments import ENV_FILE_VARIABLE
+from graft.utilities.safe_text import plain_text
 from graft.worker.logs.records import capture_logging
 
 if TYPE_CHECKING:

@@ -155,7 +155,7 @@ def read_params_file(
 
 
 def _toml(text: str) -> dict[str, Any]:
-    from graft.toml_parser import parse_toml
+    from graft.utilities.toml_parser import parse_toml
 
     return parse_toml(text)
 

@@ -18,9 +18,9 @@ from graft.cli.render.table import print_table
 from graft.cli.render.terminal import out
 from graft.engine.driver.state.reasons import display_reason
 from graft.plan.quantities import render_amount
-from graft.safe_text import plain_text
 from graft.statuses import FINAL, MANUAL, PARKED, PEER
 from graft.use_cases.cluster.members import member_health
+from graft.utilities.safe_text import plain_text
 
 if TYPE_CHECKING:
     from graft.api.membership import MemberView

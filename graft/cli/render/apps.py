@@ -16,7 +16,7 @@ from graft.cli.render.table import print_table
 from graft.cli.render.terminal import Paint, out
 from graft.plan.apps import start_worker_hint
 from graft.plan.named_queues import serve_queues_hint
-from graft.safe_text import plain_text
+from graft.utilities.safe_text import plain_text
 
 RELEASE_COLUMNS: Final = ("APP", "RELEASE", "SINCE", "RUNNING", "LIVE RUNS", "PARKED")
 WORKER_COLUMNS: Final = ("WORKER", "APP", "RELEASE", "MEMBER", "SINCE", "RUNNING")

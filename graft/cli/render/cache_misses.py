@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Final
 
 from graft.api.json_records import walk_steps
 from graft.errors import GraftError
-from graft.safe_text import plain_text
 from graft.statuses import CACHED
 from graft.use_cases.analysis.outline import node_at, plan_path, run_nodes
+from graft.utilities.safe_text import plain_text
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader

@@ -30,7 +30,7 @@ from graft.api import exit_codes
 from graft.cli.render.terminal import OUTPUT, OutputClosed, Paint, note, redirect_to_devnull
 from graft.errors import GraftError, InvalidFlow, RunConflict, UsageError
 from graft.platform.windows import UNSUPPORTED, is_windows
-from graft.safe_text import plain_text
+from graft.utilities.safe_text import plain_text
 
 if TYPE_CHECKING:
     from graft_dsl import Diagnostic

@@ -10,8 +10,8 @@ import secrets
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING
 
-from graft.safe_text import one_line
 from graft.use_cases.analysis.failures import error_title
+from graft.utilities.safe_text import one_line
 
 if TYPE_CHECKING:
     from graft.plan import ErrorRecord

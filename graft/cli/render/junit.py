@@ -10,10 +10,10 @@ from graft.cli.render.counterexamples import ReportedRun
 from graft.cli.render.simulation_summary import Assessment, summary_lines
 from graft.cli.render.terminal import Paint
 from graft.plan.sim_settings import Simulation
-from graft.safe_text import plain_text
 from graft.sim.flow.counterexamples import format_counterexample
 from graft.sim.flow.invariants import RULES
 from graft.use_cases.files import write_file
+from graft.utilities.safe_text import plain_text
 
 
 def write_junit(

@@ -21,7 +21,7 @@ from graft.cli.render import styles
 from graft.cli.render.board import Board, label_of, render_row
 from graft.cli.render.styles import Span
 from graft.platform import terminal
-from graft.safe_text import one_line
+from graft.utilities.safe_text import one_line
 
 MARGIN = 4  # lines reserved for the header, footer and prompt
 MIN_ROWS, MAX_ROWS = 3, 40

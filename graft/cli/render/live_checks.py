@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from graft.api.inspection import FINISHED, INCOMPATIBLE, NO_HISTORY, REPLAYED, UNCHECKED
 from graft.formatting import counted, join_names
-from graft.safe_text import plain_text
+from graft.utilities.safe_text import plain_text
 
 if TYPE_CHECKING:
     from graft.use_cases.live_checks import LiveReport

@@ -13,7 +13,7 @@ from graft.api.timestamps import iso
 from graft.cli.render.styles import Span
 from graft.cli.render.table import print_table
 from graft.platform.wall_clock import now_ms
-from graft.safe_text import plain_text
+from graft.utilities.safe_text import plain_text
 
 COLUMNS: Final = ("QUEUE", "APP", "LENGTH", "OLDEST", "RUNNING", "WORKERS", "STATE")
 

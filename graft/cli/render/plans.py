@@ -11,9 +11,9 @@ import attrs
 from graft.cli.render.styles import Span
 from graft.formatting import format_value, join_names, truncate
 from graft.plan import Plan
-from graft.safe_text import plain_text
 from graft.use_cases.analysis.outline import caught_by, describe_node, stage_numbers, walk
 from graft.use_cases.analysis.plan_diff import PlanChange
+from graft.utilities.safe_text import plain_text
 
 if TYPE_CHECKING:
     from graft.use_cases.analysis.cache_forecast import Forecast, StepForecast

@@ -14,9 +14,9 @@ from graft.cli.render.terminal import Paint, out
 from graft.engine.driver.state.reasons import display_title
 from graft.formatting import status_label
 from graft.ids import LOCAL_MEMBER
-from graft.safe_text import one_line, plain_text
 from graft.statuses import STATUSES
 from graft.use_cases.analysis.failures import error_title
+from graft.utilities.safe_text import one_line, plain_text
 
 if TYPE_CHECKING:
     from graft.plan import ErrorRecord

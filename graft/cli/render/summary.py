@@ -31,7 +31,6 @@ from graft.plan.calls import NEEDS_KEYS, REQUEST_PREFIX, sending_command
 from graft.plan.partial_runs import outputs_of
 from graft.plan.tags import displayed
 from graft.plan.undo_blocks import undone_path
-from graft.safe_text import plain_text
 from graft.statuses import (
     ANSWERS,
     APPROVAL,
@@ -51,6 +50,7 @@ from graft.use_cases.analysis.outline import run_nodes
 from graft.use_cases.analysis.step_details import GROUP_LINES, failed_attempt_tail
 from graft.use_cases.analysis.unchecked_steps import find_unchecked_steps
 from graft.use_cases.analysis.unschedulable import is_unplaceable
+from graft.utilities.safe_text import plain_text
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader

@@ -20,7 +20,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import IO, Any, Final
 
-from graft.safe_text import UNSAFE, json_text, plain_text
+from graft.utilities.safe_text import UNSAFE, json_text, plain_text
 
 CODES: dict[str, int] = {
     "bold": 1,

@@ -16,12 +16,12 @@ from graft.errors import NotReady, UsageError, too_old
 from graft.namespaces import qualify
 from graft.plan.apps import APPS_SINCE, check_app_name, check_release
 from graft.plan.named_queues import NAMED_QUEUES_SINCE, parse_queues
-from graft.safe_text import one_line
 from graft.service.attribution import format_deployment_note
 from graft.service.grpc_adapter import decode_deploy
 from graft.service.runs import Runs
 from graft.transport.calls import Caller
 from graft.transport.proto import graft_pb2 as pb
+from graft.utilities.safe_text import one_line
 from graft.worker.hosts import app_wire
 
 MAX_STEPS: Final = 100_000  # of one worker

@@ -10,7 +10,7 @@ Names are imported lazily, because job runners import `store`.
 
 from typing import TYPE_CHECKING
 
-from graft.lazy_imports import lazy_exports
+from graft.utilities.lazy_imports import lazy_exports
 
 if TYPE_CHECKING:
     from graft.executors.dask.executor import open_executor

@@ -42,12 +42,12 @@ from graft.plan.actions import PythonAction
 from graft.plan.quantities import render_size
 from graft.platform.files import read_file
 from graft.platform.pem import is_pem_text
-from graft.syntax_trees import parse_module
 from graft.usercode.by_value.files import targets_in, task_file
 from graft.usercode.environments import ENV_FILE_VARIABLE, declarations
 from graft.usercode.environments.flow_base import base_directory, base_file
 from graft.usercode.environments.uv_settings import redact_credentials
 from graft.usercode.pinned_code import stored_files
+from graft.utilities.syntax_trees import parse_module
 from graft.worker.files.file_clock import is_current_tick
 from graft.worker.workspace import Workspace
 

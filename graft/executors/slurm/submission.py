@@ -17,7 +17,7 @@ from typing import Final
 from graft.executors.interface import Job, JobRejected
 from graft.executors.slurm.settings import Settings
 from graft.plan.quantities import CPU, MEMORY, ONE_CPU
-from graft.safe_text import one_line
+from graft.utilities.safe_text import one_line
 
 TAIL_BYTES: Final = 1000
 

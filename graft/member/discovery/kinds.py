@@ -9,10 +9,10 @@ from importlib.util import find_spec
 
 from attrs import evolve
 
-from graft.aliases import renamed_argument
 from graft.config import LEAVES, Settings, is_loopback
 from graft.errors import DiscoveryUnfit
 from graft.member.discovery.records import DiscoveryContext, PeerSource, PeerSourceFactory
+from graft.utilities.aliases import renamed_argument
 
 GROUP = "graft.discovery"
 SECTIONS = [leaf.path[1] for leaf in LEAVES.values() if leaf.path[0] == "discovery" and len(leaf.path) > 2]

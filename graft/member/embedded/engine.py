@@ -26,7 +26,6 @@ from graft.engine.records import Run
 from graft.engine.registries.deployments import app_of
 from graft.engine.registries.triggers import names_of
 from graft.errors import StorageError, UsageError
-from graft.exception_groups import raise_unwrapped
 from graft.ids import LOCAL_MEMBER
 from graft.interfaces import Store
 from graft.observability.audit import (
@@ -62,6 +61,7 @@ from graft.storage import LOCK, MemoryStore, keep_alive, last_alive, open_store
 from graft.storage.blobs import BlobDirectory
 from graft.storage.directory import FILES, LOGS
 from graft.storage.space import check_disk
+from graft.utilities.exception_groups import raise_unwrapped
 from graft.worker import WorkerSettings, open_hosted_worker
 from graft.worker.hosts.caller import CallerEnvironment
 from graft.worker.settings import HostSettings

@@ -30,7 +30,6 @@ from graft.engine.driver.host import AttemptRunner, Host
 from graft.engine.driver.state.cached_results import NeededKeys, cache_lookup
 from graft.engine.driver.state.view import StateView
 from graft.errors import StorageError
-from graft.exception_groups import raise_unwrapped
 from graft.ids import LOCAL_MEMBER, KeyParts, StepKey
 from graft.member.embedded.engine import RAFT_CONFIG, root_cause
 from graft.plan import Node, Plan
@@ -44,6 +43,7 @@ from graft.security.encryption import SecretCipher
 from graft.storage import MemoryStore
 from graft.storage.blobs import BlobDirectory
 from graft.storage.directory import FILES
+from graft.utilities.exception_groups import raise_unwrapped
 from graft.worker import Assignment, Outcome, Settle, WorkerSettings, open_hosted_worker
 from graft.worker.assignment import CacheHit, CacheLookup
 from graft.worker.cache.digests import DIGESTS

@@ -5,7 +5,7 @@ Exports are lazy, so that the sans-IO half can be used without importing Trio.
 
 from typing import TYPE_CHECKING
 
-from graft.lazy_imports import lazy_exports
+from graft.utilities.lazy_imports import lazy_exports
 
 if TYPE_CHECKING:
     from graft.raft.driver.bootstrap import Founding, adopt, is_of_many, sole_member

@@ -28,7 +28,6 @@ from graft.client.failover import (
 )
 from graft.client.start_requests import PlanEncodings, outcome_of, request_fields, required_version
 from graft.errors import GraftError, Rejected, Unreachable, too_old
-from graft.exception_groups import raise_unwrapped
 from graft.plan.apps import split_app_base
 from graft.plan.spilled import decode_stored
 from graft.plan.tags import has_tags
@@ -56,6 +55,7 @@ from graft.transport.bare_messages import decode_message, encode_message
 from graft.transport.compatibility import start_error
 from graft.transport.framing import describe_excess
 from graft.use_cases.location import RETRY_SECONDS, Location
+from graft.utilities.exception_groups import raise_unwrapped
 
 OUTCOME_SECONDS: Final = 1.0
 """How long a member waits for a run on the stream of its start. A session takes over then, and explains the delay."""

@@ -31,7 +31,6 @@ from graft.plan.sim_settings import (
     Mock,
     mock_table,
 )
-from graft.safe_text import one_line
 from graft.sim.flow.advice import Symptom
 from graft.sim.flow.arrivals import Arrivals
 from graft.sim.flow.coverage import Gap
@@ -43,6 +42,7 @@ from graft.sim.full.calls import TaskCall
 from graft.sim.full.comparison import Comparison, Difference, compare, excerpt
 from graft.sim.full.environment import FinishedRun, RunEnvironment, Script
 from graft.sim.full.snapshots import DELETED_FILES, NEW_FILES, Snapshot, has_timestamp, snapshot_file, snapshot_value
+from graft.utilities.safe_text import one_line
 
 SAMPLES: Final = 3
 SAMPLE_SEED: Final = 12  # its multiples are seeds that make no step slow

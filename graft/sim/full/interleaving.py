@@ -14,7 +14,6 @@ from typing import Final
 
 from attrs import evolve
 
-from graft.safe_text import one_line
 from graft.sim.flow.review.records import Tip
 from graft.sim.flow.task_faults import LATE_SIGNAL, SLOW_EFFECTS, SLOW_START
 from graft.sim.flow.world import FlowTrial, FlowWorld
@@ -22,6 +21,7 @@ from graft.sim.full.comparison import Difference, compare, words
 from graft.sim.full.environment import FinishedRun, RunEnvironment, Script
 from graft.sim.full.idempotency import SAMPLES, comparable_states
 from graft.sim.full.snapshots import snapshot_value
+from graft.utilities.safe_text import one_line
 
 _BETWEEN_STEPS: Final = (
     "read and write in one atomic step, hold an `asyncio.Lock` from the read to the write, or await the steps in order"

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from graft.safe_text import one_line
 from graft.sim.flow.review.records import Tip
 from graft.sim.flow.steps import known_name, task_name
 from graft.sim.flow.world import FlowTrial, FlowWorld
@@ -17,6 +16,7 @@ from graft.sim.full.comparison import Difference, compare
 from graft.sim.full.environment import FinishedRun, RunEnvironment, Script
 from graft.sim.full.idempotency import SAMPLES, comparable_states
 from graft.sim.full.interleaving import fault_free_run
+from graft.utilities.safe_text import one_line
 
 _SAME_KEY: Final = (
     "a call that fails may have taken effect, so create one idempotency key before the first call and pass it to "

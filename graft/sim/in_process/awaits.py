@@ -23,7 +23,7 @@ from graft.async_flows.pending import Sleep, StepCall
 from graft.async_flows.specs import BuiltIn, PeerCall
 from graft.async_flows.step_loop import StepLoop
 from graft.sim.flow.review.records import AwaitedStep, Handler
-from graft.syntax_trees import parse_module
+from graft.utilities.syntax_trees import parse_module
 
 MAX_INHERITED: Final = 50  # frames, since tasks may create each other without end
 MAX_SEARCHED: Final = 200  # awaits, for the one that precedes a `try`

@@ -141,7 +141,7 @@ def _reject_import(name: str, base: Path) -> NoReturn:
 
 def _flow_file(view: RunView) -> Path | None:
     """Return the file in the run's directory that defines its flow, or None unless there is exactly one."""
-    from graft.toml_parser import parse_toml
+    from graft.utilities.toml_parser import parse_toml
     from graft_dsl.grammar.names import flow_name
 
     if not is_directory_base(view.flow_base):

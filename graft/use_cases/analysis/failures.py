@@ -9,9 +9,9 @@ from graft.api.json_records import walk_steps
 from graft.api.runs import error_line
 from graft.engine.driver.state.reasons import plain_reason
 from graft.plan.undo_blocks import undone_path
-from graft.safe_text import plain_text
 from graft.statuses import BAD
 from graft.use_cases.analysis.outline import node_at, plan_path, run_nodes
+from graft.utilities.safe_text import plain_text
 
 if TYPE_CHECKING:
     from graft.api.runs import RunView, StepView

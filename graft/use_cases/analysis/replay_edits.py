@@ -16,8 +16,8 @@ from graft.plan.error_types import InvalidErrorType, canonical_type
 from graft.plan.types import problems, read_json, render_type
 from graft.sim.flow.replay import StepEdit
 from graft.sim.flow.steps import ERRORS
-from graft.suggestions import closest
 from graft.use_cases.analysis.outline import plan_path, run_nodes
+from graft.utilities.suggestions import closest
 
 if TYPE_CHECKING:
     from graft.api.runs import RunView

@@ -30,7 +30,6 @@ from graft.plan.placement import required_anchors
 from graft.plan.targets import omitted_nodes, with_targets
 from graft.plan.validators import validated_params, validator_name
 from graft.statuses import BAD
-from graft.suggestions import closest
 from graft.use_cases.analysis.changed_files import changed_files
 from graft.use_cases.analysis.changes import FileChange, changed_nodes, changed_results
 from graft.use_cases.analysis.outline import downstream_nodes, root_name
@@ -39,6 +38,7 @@ from graft.use_cases.analysis.reused_types import check_reused_types
 from graft.use_cases.analysis.run_records import RunRecords, read_records, state_updates
 from graft.use_cases.analysis.stale_steps import stale_warnings
 from graft.use_cases.analysis.unrecorded_files import changed_by_time
+from graft.utilities.suggestions import closest
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader

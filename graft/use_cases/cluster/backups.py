@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, BinaryIO
 from graft.errors import Unreachable, UsageError
 from graft.platform.disks import sync_file
 from graft.platform.files import sync_directory
-from graft.safe_text import plain_text
+from graft.utilities.safe_text import plain_text
 
 if TYPE_CHECKING:
     from graft.client import Client

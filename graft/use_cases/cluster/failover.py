@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from graft.errors import GraftError
-from graft.safe_text import plain_text
+from graft.utilities.safe_text import plain_text
 
 if TYPE_CHECKING:
     from graft.client import Client

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from graft.safe_text import plain_text
+from graft.utilities.safe_text import plain_text
 
 if TYPE_CHECKING:
     from graft.api.membership import MemberView

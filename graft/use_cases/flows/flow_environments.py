@@ -13,9 +13,9 @@ import msgspec
 
 from graft.errors import UsageError
 from graft.platform.launcher import python_command
-from graft.safe_text import plain_text
 from graft.usercode.environments.declarations import find_declaration, is_switched_off
 from graft.usercode.environments.header import Header, read_header
+from graft.utilities.safe_text import plain_text
 
 if TYPE_CHECKING:
     from graft.usercode.environments.selection import PythonEnvironment

@@ -24,7 +24,6 @@ from graft.plan import Plan, encode
 from graft.plan.corrections import without_corrections
 from graft.programs.task_plans import compile_task
 from graft.programs.tracing import inspection
-from graft.syntax_trees import parse_module
 from graft.use_cases.flows.python_flows import flow_builder, lazy_inspector
 from graft.usercode.by_value.files import targets_in, without_digests
 from graft.usercode.by_value.origins import (
@@ -36,6 +35,7 @@ from graft.usercode.by_value.origins import (
     project_file,
 )
 from graft.usercode.source_tracking import is_project_code
+from graft.utilities.syntax_trees import parse_module
 from graft_dsl import Compiled, compile_documents
 from graft_dsl.python.app_tasks import TaskFlow
 from graft_dsl.python.builder import build_object

@@ -16,12 +16,12 @@ from attrs import frozen
 from graft.errors import UsageError
 from graft.plan.sim_settings import Services
 from graft.programs.tracing import python_target
-from graft.toml_parser import TomlError, parse_toml
 from graft.use_cases.files import read_text
 from graft.use_cases.flows.flow_objects import base_of
 from graft.use_cases.flows.loading import compile_flow
 from graft.use_cases.simulation.service_literals import valid_services
 from graft.usercode.importer import did_you_mean
+from graft.utilities.toml_parser import TomlError, parse_toml
 from graft_dsl import Compiled
 from graft_dsl.python.steps import FlowFunction
 from graft_dsl.reader.sim_override import SIM, SimAdditions, merge_settings

@@ -21,7 +21,6 @@ from attrs import Factory, evolve, frozen
 
 from graft.api import exit_codes
 from graft.errors import UsageError
-from graft.safe_text import one_line
 from graft.sim.apps import load_django_project
 from graft.sim.flow.advice import Advice
 from graft.sim.flow.counterexamples import replay_command
@@ -42,6 +41,7 @@ from graft.use_cases.simulation.declarations import check_services, declared_ser
 from graft.use_cases.simulation.isolation import isolated, services_to_hide
 from graft.use_cases.simulation.other_flows import with_other_flows
 from graft.use_cases.simulation.recorded_mocks import RecordedMocks, apply_mocks
+from graft.utilities.safe_text import one_line
 
 if TYPE_CHECKING:
     from graft_dsl import Compiled

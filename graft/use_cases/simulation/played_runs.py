@@ -55,7 +55,6 @@ from graft.sim.flow.world import FlowTrial, Scenario
 from graft.sim.heap import MICRO
 from graft.sim.in_process.attempts import InlineAttempt, run_inline
 from graft.sim.in_process.program import Program, function_of
-from graft.suggestions import closest
 from graft.use_cases.flows.flow_objects import base_of, compile_in_process
 from graft.use_cases.simulation.app_settings import AppSettings, table_header
 from graft.use_cases.simulation.flow_mocks import FlowReplacer, MockableFlow, stand_in_flow, stand_in_task
@@ -69,6 +68,7 @@ from graft.usercode import Context
 from graft.usercode.event_loops import uses_asyncio
 from graft.usercode.functions import PythonFunction, inspect_function
 from graft.usercode.raised_exceptions import unwrap_group
+from graft.utilities.suggestions import closest
 from graft.values import CodecError, Decoder
 from graft.values.hints import is_json
 from graft.worker.assignment import Assignment, Outcome

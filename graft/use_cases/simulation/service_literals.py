@@ -14,9 +14,9 @@ from graft.plan.sim_settings import SERVICES, Services, is_service_variable
 from graft.platform.files import read_file
 from graft.programs.flow_files import find_flow
 from graft.programs.tracing import python_target
-from graft.syntax_trees import parse_module
-from graft.toml_parser import parse_toml
 from graft.usercode.importer import source_of
+from graft.utilities.syntax_trees import parse_module
+from graft.utilities.toml_parser import parse_toml
 
 MAX_HOPS: Final = 20  # from one name to the next, since definitions may be circular
 

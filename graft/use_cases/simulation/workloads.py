@@ -22,10 +22,10 @@ from graft.plan.calls import is_async
 from graft.sim.capacity import CapacityResult, CapacitySimulation, WorkloadAttempt, WorkloadRun, WorkloadStep
 from graft.sim.flow.cluster import ClusterSetup
 from graft.statuses import FINAL
-from graft.suggestions import closest
 from graft.use_cases.analysis.outline import has_async_flow
 from graft.use_cases.analysis.recordings import read_recording
 from graft.use_cases.files import read_text
+from graft.utilities.suggestions import closest
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader

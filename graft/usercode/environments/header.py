@@ -55,7 +55,7 @@ def _is_complete(lines: list[str], file: Path) -> bool:
     """Return whether the next line is outside any string. A step may embed a script that has its own header."""
     import tomllib
 
-    from graft.syntax_trees import parse_module
+    from graft.utilities.syntax_trees import parse_module
 
     text = "\n".join(lines)
     try:

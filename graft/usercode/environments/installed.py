@@ -144,7 +144,7 @@ class Installation:
 
 def read_lock(project: Path) -> dict[str, Any]:
     """Parse a project's lock file. Raises UsageError."""
-    from graft.toml_parser import parse_toml
+    from graft.utilities.toml_parser import parse_toml
 
     try:
         lock: dict[str, Any] = {"package": []} | parse_toml((project / LOCK_FILE).read_text("utf-8"))

@@ -13,7 +13,7 @@ from attrs import frozen
 
 from graft.errors import GraftError
 from graft.plan.tags import Body
-from graft.safe_text import one_line
+from graft.utilities.safe_text import one_line
 
 HEADER: Final = struct.Struct("<BI")  # the kind of message, and the size of its payload
 RANGE: Final = struct.Struct("<QI")  # the payload of `READ`: an offset and a size

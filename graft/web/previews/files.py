@@ -15,7 +15,7 @@ import msgspec
 from attrs import frozen
 
 from graft.plan.nesting import nests_deeper
-from graft.safe_text import plain_text
+from graft.utilities.safe_text import plain_text
 from graft.values.tables.protocol import PREVIEW_COLUMNS, PREVIEW_ROWS, PreviewColumn, TablePreview, shorten
 
 HEAD_BYTES: Final = 128 << 10

@@ -21,7 +21,7 @@ import msgspec
 from graft.plan.artifacts import is_stored, replace_stored
 from graft.plan.python_types import PythonType, annotated_type, part_type
 from graft.plan.tags import has_tags, tag_body, view
-from graft.syntax_trees import parse_module
+from graft.utilities.syntax_trees import parse_module
 from graft.worker.cache.file_references import FileReference, may_be_path, role_of
 
 if TYPE_CHECKING:

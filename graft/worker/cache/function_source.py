@@ -18,7 +18,7 @@ from typing import Final
 from attrs import frozen
 
 from graft.platform.files import read_file
-from graft.syntax_trees import parse_module
+from graft.utilities.syntax_trees import parse_module
 
 _INTROSPECTION: Final = ("__globals__", "f_globals", "getmodule", "modules", "import_module", "__import__")
 """Names that let any module reach the globals of another."""

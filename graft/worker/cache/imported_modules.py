@@ -18,10 +18,10 @@ from pathlib import Path
 from typing import Final
 
 from graft.platform.files import read_file
-from graft.syntax_trees import parse_module
 from graft.usercode.by_value.files import is_by_value, read_header
 from graft.usercode.importer import is_flow_directory, source_of
 from graft.usercode.source_tracking import is_project_code
+from graft.utilities.syntax_trees import parse_module
 from graft.worker.cache.digests import DIGESTS
 from graft.worker.cache.function_source import function_digest, is_self_contained
 from graft.worker.files.access import AbandonFlag

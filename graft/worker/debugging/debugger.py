@@ -15,7 +15,7 @@ from typing import Any, Final
 import trio
 
 from graft.platform.terminal import Terminal
-from graft.safe_text import one_line
+from graft.utilities.safe_text import one_line
 from graft.worker.attempt import RunningAttempt
 from graft.worker.logs.tracebacks import is_runtime_frame
 from graft.worker.python.current_step import PythonStep, calling_step

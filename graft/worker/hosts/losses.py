@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Final
 from graft.ids import StepKey
 from graft.namespaces import unqualified
 from graft.plan import ErrorRecord
-from graft.safe_text import shorten
 from graft.statuses import HOST_LOST, LOST_MEMBER
+from graft.utilities.safe_text import shorten
 from graft.worker.assignment import Assignment, Outcome
 from graft.worker.failures import DETAIL_CHARS, describe_stuck_flow, render_seconds
 from graft.worker.heartbeat import describe_missed_heartbeat

@@ -31,7 +31,6 @@ import trio
 import trio.lowlevel
 from msgspec.structs import replace
 
-from graft.exception_groups import raise_unwrapped
 from graft.ids import HOOK_MARK, StepKey
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.plan import ErrorRecord
@@ -41,6 +40,7 @@ from graft.platform.clocks import boottime
 from graft.platform.launcher import python_command
 from graft.statuses import HOST_WAIT
 from graft.usercode.raised_exceptions import unwrap_group
+from graft.utilities.exception_groups import raise_unwrapped
 from graft.worker.assignment import Assignment, Outcome, Settle
 from graft.worker.heartbeat import ProgressNote
 from graft.worker.hosts.caller import CallerEnvironment

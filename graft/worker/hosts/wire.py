@@ -44,8 +44,8 @@ from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
 from graft.plan.spilled import INLINE_BYTES, decode_stored
 from graft.plan.start_context import StoredContext
 from graft.plan.state import MAX_STATE_BYTES, validate_update
-from graft.safe_text import shorten
 from graft.statuses import SUSPENDED
+from graft.utilities.safe_text import shorten
 from graft.worker.assignment import (
     MAX_DEPENDENCY_BYTES,
     MAX_FOOTPRINT_BYTES,

@@ -11,7 +11,7 @@ import pytest
 
 from graft.cli.app import ALIASES, cli
 from graft.cli.overview import COMMANDS, FIRST_STEPS, OPTIONS
-from graft.suggestions import closest
+from graft.utilities.suggestions import closest
 from tests.support.commands import Graft
 
 CONTRACT = """

@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 import graft.cli
 from graft.cli.render import terminal
 from graft.cli.render.terminal import Paint, sanitize
-from graft.safe_text import json_text, plain_text
+from graft.utilities.safe_text import json_text, plain_text
 from tests.support.forking import graft_command
 from tests.support.terminals import Terminal
 

@@ -10,9 +10,9 @@ from graft.cli.options.cluster import call_cluster
 from graft.cli.options.location import location_options
 from graft.cli.options.timeouts import parse_timeout
 from graft.cli.render.terminal import note, out, out_json
-from graft.safe_text import plain_text
 from graft.use_cases.cluster.failover import fail_over
 from graft.use_cases.location import Location
+from graft.utilities.safe_text import plain_text
 
 
 @click.command("failover", short_help="Move a cluster to its standby region.")

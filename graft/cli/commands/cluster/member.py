@@ -27,7 +27,6 @@ from graft.engine.commands import PauseQueue
 from graft.errors import Denied, GraftError, Unreachable
 from graft.plan.apps import APPS_SINCE
 from graft.plan.quantities import render_size
-from graft.safe_text import plain_text
 from graft.use_cases.analysis.cluster_upgrade import (
     ClusterUpgrade,
     check_held_back,
@@ -37,6 +36,7 @@ from graft.use_cases.analysis.cluster_upgrade import (
 )
 from graft.use_cases.cluster.members import wait_until_ready
 from graft.use_cases.location import Location
+from graft.utilities.safe_text import plain_text
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

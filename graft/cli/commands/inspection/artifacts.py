@@ -16,11 +16,11 @@ from graft.cli.read_session import read_or_stale
 from graft.cli.render.table import print_table
 from graft.cli.render.terminal import note, out, out_json
 from graft.plan.quantities import render_size
-from graft.safe_text import plain_text
 from graft.use_cases.artifacts import artifact_matches, choose_destinations, download_artifact
 from graft.use_cases.data_directory import find_step
 from graft.use_cases.location import Location
 from graft.use_cases.runs import find_target
+from graft.utilities.safe_text import plain_text
 
 if TYPE_CHECKING:
     from graft.api.runs import ArtifactView

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 import click
 
 from graft.cli.render.terminal import note, out
-from graft.safe_text import plain_text
 from graft.use_cases.cluster.checks import (
     check_certificates,
     check_discovery,
@@ -16,6 +15,7 @@ from graft.use_cases.cluster.checks import (
     check_transport,
     check_worker_user,
 )
+from graft.utilities.safe_text import plain_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
