@@ -12,17 +12,12 @@ from graft.engine import errors
 from graft.engine.commands import AttemptSettled
 from graft.engine.graph import PlanGraph, added_graph
 from graft.engine.records import NONE, Scope, Step
+from graft.engine.replay_rules import ADDED_KEY_RULES
 from graft.engine.state import State
 from graft.plan import ErrorRecord
 from graft.plan.added_nodes import MAX_LEVELS, MAX_NODES
 
 DUPLICATE: Final = "a step with its idempotency key was already added"
-
-ADDITION_LIMIT_RULES: Final = 4
-"""The rules from which a step that adds too many nodes fails normally and does not update the shared state."""
-
-ADDED_KEY_RULES: Final = 9
-"""The rules from which an idempotency key is added once among the descendants of a step."""
 
 
 def decode_added(s: State, step: Step, command: AttemptSettled) -> PlanGraph | None:

@@ -17,11 +17,9 @@ import heapq
 from typing import Final
 
 from graft.engine.records import Scan, Step
+from graft.engine.replay_rules import BATCH_RULES
 from graft.engine.state import State, Timer
 from graft.ids import StepKey
-
-BATCH_RULES: Final = 11
-"""The rules from which an entry handles one batch of the steps that an event concerns, instead of all of them."""
 
 BATCH_SIZE: Final = 128  # changing it needs new rules
 PAUSE_MS: Final = 10  # from one batch to the next

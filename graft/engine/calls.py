@@ -57,6 +57,18 @@ from graft.engine.records import (
     template_key,
     value_key,
 )
+from graft.engine.replay_rules import (
+    CALL_DETAIL_RULES,
+    CONVERSION_RULES,
+    FLOW_WARNING_RULES,
+    HISTORY_VERSION_RULES,
+    LAST_CANCEL_RULES,
+    LATE_CALL_RULES,
+    PARKED_CALLEE_RULES,
+    PARKING_RULES,
+    RENAMED_REPEAT_RULES,
+    SET_ASIDE_RULES,
+)
 from graft.engine.scheduler import pools, shared_pools
 from graft.engine.state import State
 from graft.ids import StepKey
@@ -80,36 +92,8 @@ from graft.statuses import (
     WARNING_PREFIX,
 )
 
-RENAMED_REPEAT_RULES: Final = 11
-"""The rules from which a call can take the place of a removed one although its task has been renamed."""
-
 MAX_REASON: Final = 200
 """The most characters in the reason of a function's step."""
-PARKING_RULES: Final = 11
-"""The rules from which an exception can park a run, and a parked function records that its cleanup was skipped."""
-LAST_CANCEL_RULES: Final = 11
-"""The rules from which a wait returns its signal even if the function cancels it in its last activation."""
-PARKED_CALLEE_RULES: Final = 11
-"""From these rules on, a flow that another has called or started parks even if its code cannot make its first call.
-Failing it would undo the caller's steps."""
-
-SET_ASIDE_RULES: Final = 11
-"""The rules from which the signals that a function sets aside are recorded as discarded."""
-
-HISTORY_VERSION_RULES: Final = 10
-"""The rules from which a new history records its version."""
-
-FLOW_WARNING_RULES: Final = 10
-"""The rules from which the function of an async flow keeps its warning as the reason of its success."""
-
-CALL_DETAIL_RULES: Final = 10
-"""The rules from which a call records the details by which a retry keeps those that succeeded after the failure."""
-
-CONVERSION_RULES: Final = 10
-"""The rules from which the value that a message was converted to is recorded."""
-
-LATE_CALL_RULES: Final = 10
-"""The rules from which a call whose timeout is zero expires without starting."""
 
 
 def history_of(scope: Scope) -> History:

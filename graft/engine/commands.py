@@ -18,6 +18,7 @@ import msgspec
 from msgspec.structs import astuple
 
 from graft.engine.records import ClusterConfig, LastHeartbeat, PeerRun, ReleaseFlow, fields_decoder
+from graft.engine.replay_rules import FAIR_RULES
 from graft.errors import PlanError
 from graft.ids import KeyParts, StepKey
 from graft.plan import DeclaredPool, ErrorRecord, codec
@@ -43,11 +44,8 @@ OUTCOMES_SINCE: Final = {"skipped": 2, "deferred": 4}
 RULES: Final = 12
 """The latest version of the replay rules. A registration activates it, so older logs replay unchanged.
 
-Each rule is a constant named `*_RULES`, which is documented in the module that applies it.
+`graft.engine.replay_rules` lists what each version changes.
 """
-
-FAIR_RULES: Final = 3
-"""The rules from which priorities and fair queueing replace FIFO."""
 
 _RULES_SINCE: Final = {0: 2, 3: FAIR_RULES, 5: 4, 6: 5, 7: 6, 8: 7, 11: 8, 12: 9, 13: 10, 14: 11, 15: RULES}
 """The rules that each cluster version introduced."""

@@ -38,7 +38,6 @@ from graft.engine.backlog import rows as backlog_rows
 from graft.engine.backlog.shelf import ReadFailed
 from graft.engine.census import Census, Group, Topic
 from graft.engine.commands import (
-    FAIR_RULES,
     ActivateVersion,
     AddLogChunks,
     AddToken,
@@ -157,6 +156,7 @@ from graft.engine.registries import (
 )
 from graft.engine.registries.cache import Row
 from graft.engine.registries.deployments import NO_PLAN
+from graft.engine.replay_rules import FAIR_RULES, KEY_CHOICE_RULES
 from graft.engine.scheduler import admission, coalescing, pools, queue_timeout, ranking
 from graft.engine.scheduler.placement import explain_queued
 from graft.engine.scheduler.wait_index import PARKED, QUESTIONS, SLEEPS
@@ -318,7 +318,7 @@ class Engine:
         if command.inherited:
             s.write_value(run.no, 0, NONE, INHERITED, command.inherited)
         admission.start(s, run, command, overlap)
-        if s.meta.rules >= key_choice.KEY_CHOICE_RULES:
+        if s.meta.rules >= KEY_CHOICE_RULES:
             key_choice.require(s, run)
         if (first := command.first_signal) is not None:
             message = AnswerWait(

@@ -9,13 +9,11 @@ from __future__ import annotations
 from typing import Final
 
 from graft.engine.records import Scope, Step
+from graft.engine.replay_rules import ERROR_LOCATION_RULES
 from graft.engine.state import State
 from graft.plan import ErrorRecord
 
 _MARK: Final = "#"
-
-ERROR_LOCATION_RULES: Final = 6
-"""The rules from which the engine's own errors name their step."""
 
 
 def step_error(s: State, step: Step, type: str, title: str) -> ErrorRecord:

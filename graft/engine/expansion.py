@@ -11,10 +11,11 @@ add different nodes.
 from __future__ import annotations
 
 from graft.engine import steps
-from graft.engine.additions import ADDITION_LIMIT_RULES, check_limits, count_nodes
+from graft.engine.additions import check_limits, count_nodes
 from graft.engine.commands import AttemptSettled
 from graft.engine.graph import PlanGraph
 from graft.engine.records import ADDED, NONE, PARAMS, Scope, Step
+from graft.engine.replay_rules import ADDITION_LIMIT_RULES
 from graft.engine.scheduler import pools, shared_pools
 from graft.engine.state import State
 from graft.plan.added_nodes import GROUP

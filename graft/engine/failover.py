@@ -29,6 +29,7 @@ from graft.engine.operations import answers, key_choice, pause
 from graft.engine.operations.review import pause_suspect_saga
 from graft.engine.records import NONE, Failover, Run
 from graft.engine.registries import schedules
+from graft.engine.replay_rules import KEY_CHOICE_RULES, SUSPENDED_TIMEOUT_RULES
 from graft.engine.state import Section, State
 from graft.plan.calls import NEEDS_KEYS, NEW_KEYS, OLD_KEYS
 from graft.statuses import FINAL
@@ -84,9 +85,9 @@ def _suspect_run(s: State, run: int, command: ForceFailover) -> None:
     for member in sorted({step.member for step in live} - {""}):
         members.lose_attempts(s, member, run)
     pause_suspect_saga(s, s.runs[run], is_restore=command.is_restore)
-    if command.is_restore or s.meta.rules >= answers.SUSPENDED_TIMEOUT_RULES:
+    if command.is_restore or s.meta.rules >= SUSPENDED_TIMEOUT_RULES:
         answers.suspend_timeouts(s, run)
-    if command.is_restore or s.meta.rules >= key_choice.KEY_CHOICE_RULES:
+    if command.is_restore or s.meta.rules >= KEY_CHOICE_RULES:
         key_choice.require(s, s.runs[run])
 
 

@@ -11,13 +11,12 @@ from typing import Final
 
 from graft.engine import run_counts, threads, uncertainty
 from graft.engine.backlog import rows
-from graft.engine.commands import FAIR_RULES
 from graft.engine.graph import ELSEWHERE, Requirements
 from graft.engine.items import ends_batch
 from graft.engine.limits import step_timeout
 from graft.engine.operations import answers, key_choice, releases
-from graft.engine.operations.expiry import OLD_HISTORY_RULES
 from graft.engine.records import NONE, UNDO, BufferedAnswer, Run, Scope, Step, attempt_marker
+from graft.engine.replay_rules import FAIR_RULES, OLD_HISTORY_RULES
 from graft.engine.scheduler.concurrency import is_held_by_caller
 from graft.engine.scheduler.concurrency_keys import Owner, run_owner
 from graft.engine.scheduler.key_limits import limit_of

@@ -8,19 +8,12 @@ computed `timeout`.
 
 from __future__ import annotations
 
-from typing import Final
-
 from graft.engine.records import Scope, Step
+from graft.engine.replay_rules import ITEM_BATCH_RULES, PLAIN_COUNT_RULES
 from graft.engine.state import State
 
 BATCH = 1000
 """Items per batch. This affects replay, so only the simulator may change it."""
-
-ITEM_BATCH_RULES: Final = 7
-"""The rules from which a wide map creates its items in batches."""
-
-PLAIN_COUNT_RULES: Final = 7
-"""The rules from which a map counts its plain successes."""
 
 
 def is_held_back(s: State, scope: Scope) -> bool:

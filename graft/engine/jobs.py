@@ -19,6 +19,7 @@ from graft.engine.commands import ForgetJobs, JobReport
 from graft.engine.effects import CancelAttempt, StartAttempt
 from graft.engine.graph import JOB, Requirements
 from graft.engine.records import MOCK_EXECUTOR, JobRecord, Step, digest
+from graft.engine.replay_rules import PREEMPTION_RULES
 from graft.engine.retries import find_catch
 from graft.engine.state import State
 from graft.plan import ErrorRecord
@@ -28,9 +29,6 @@ from graft.statuses import INTERRUPTED, POD_DELETED, UNCERTAIN_PREFIX
 DETACHED: Final = "detached"  # an outcome: the member cannot track the job, which may still run
 UNCONFIRMED: Final = "executor.unconfirmed"  # the error of an uncertain step; it never reaches `retry` or `catch`
 MAX_DETACHMENTS: Final = 10  # before the step becomes uncertain
-
-PREEMPTION_RULES: Final = 9
-"""The rules from which a preempted job restarts, unless the flow handles the preemption."""
 
 
 def start(s: State, step: Step, executor: str) -> None:

@@ -7,18 +7,14 @@ regardless of how many came before. The loop's result is read from its last iter
 
 from __future__ import annotations
 
-from typing import Final
-
 from graft.engine import errors, steps
 from graft.engine.limits import scope_limit
 from graft.engine.records import Scope, Step
+from graft.engine.replay_rules import ITERATION_TIMEOUT_RULES
 from graft.engine.state import State
 from graft.plan import Repeat
 from graft.plan.computed_limits import REPEAT_EVERY, REPEAT_MAX
 from graft.statuses import BAD, BETWEEN_ITERATIONS
-
-ITERATION_TIMEOUT_RULES: Final = 6
-"""The rules from which a delayed iteration keeps its `queue_timeout`."""
 
 
 def start(s: State, scope: Scope) -> None:

@@ -10,7 +10,6 @@ from typing import Final
 
 from graft.engine import dispatch, reclaims, steps, uncertainty
 from graft.engine.commands import (
-    FAIR_RULES,
     AttemptSettled,
     DrainMember,
     ForgetMember,
@@ -20,10 +19,11 @@ from graft.engine.commands import (
     SetStandbys,
 )
 from graft.engine.records import Member
+from graft.engine.replay_rules import FAIR_RULES, WHOLE_RELEASE_RULES
 from graft.engine.scheduler import fairness, pools
 from graft.engine.state import State
 from graft.plan import ErrorRecord
-from graft.plan.apps import NO_WORKER, WHOLE_RELEASE_RULES
+from graft.plan.apps import NO_WORKER
 from graft.statuses import LOST_MEMBER, MAY_STILL_RUN
 
 MAX_PAST: Final = 8  # past incarnations remembered, to reject late registrations

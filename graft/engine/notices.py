@@ -13,10 +13,8 @@ from collections.abc import Iterable
 from typing import Final
 
 from graft.engine.records import NONE, Notice, Run, Step, noticed_key, run_key
+from graft.engine.replay_rules import NOTICE_RULES
 from graft.engine.state import State
-
-NOTICE_RULES: Final = 11
-"""The rules from which runs have notices."""
 
 MAX_NOTICES: Final = 100
 """The most notices of one run. One more stands for all the others, so that its record stays small."""

@@ -39,8 +39,8 @@ from graft.engine.commands import (
 from graft.engine.operations import answers, peers
 from graft.engine.records import alias_message_key, anomaly_key, id_key
 from graft.engine.registries import aliases, apps, cache, start_tokens, triggers
+from graft.engine.replay_rules import DOUBT_RULES, HOLD_RULES
 from graft.engine.state import State
-from graft.engine.steps import DOUBT_RULES
 from graft.plan.calls import decode_activation
 from graft.statuses import FINAL
 
@@ -73,7 +73,7 @@ def _live_alias(s: State, no: int) -> str:
 
 def _recipients(s: State, keys: list[bytes]) -> list[Want]:
     """Return the loads that show what has become of the messages with these keys."""
-    if s.meta.rules < aliases.HOLD_RULES:
+    if s.meta.rules < HOLD_RULES:
         return [Want("id", key) for key in keys if key not in s.known_ids]
     return [Want("recipient", key) for key in keys]
 

@@ -19,6 +19,7 @@ from graft.engine import steps
 from graft.engine.commands import AttemptSettled, ReclaimAttempt
 from graft.engine.effects import CancelAttempt, StartAttempt
 from graft.engine.records import NONE, Member, Step, attempt_marker
+from graft.engine.replay_rules import RATE_RECLAIM_RULES
 from graft.engine.scheduler import concurrency, pools
 from graft.engine.state import State
 from graft.ids import StepKey
@@ -27,9 +28,6 @@ from graft.plan.apps import release_of
 from graft.statuses import FINAL, LOST_MEMBER, RECLAIMED
 
 DETACHED: Final = "waiting for its worker to reconnect"
-
-RATE_RECLAIM_RULES: Final = 12
-"""The rules from which a pool with only a rate neither makes an attempt exclusive nor prevents its reclaim."""
 
 # The rejections of `ReclaimAttempt`.
 ENDED: Final = "the attempt has ended"

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from graft.engine.replay_rules import GATEWAY_ERROR_RULES, UNSTARTED_JOB_RULES, UNUSABLE_RESULT_RULES
 from graft.plan import Catch, ErrorRecord, Node, Retry
 from graft.plan.apps import NO_WORKER
 from graft.plan.error_types import EXECUTOR_ERRORS, NOTIFY_INVALID, SERVICE_UNREADY, UNUSABLE_RESULT, is_definite
@@ -17,7 +18,7 @@ DEFERRAL_BACKOFF = Retry(initial_ms=1000, factor=2.0, max_ms=60_000, jitter=Fals
 """The backoff of a step that reports that it cannot start yet."""
 
 GATEWAY_ERRORS: Final = ("http.502", "http.504")
-"""Errors that are uncertain only from `RULES` 6 onwards."""
+"""Errors that are uncertain only from `GATEWAY_ERROR_RULES` onwards."""
 
 CHECK_DELAY_MS: Final = 30_000
 """The default of `check_delay`. Any interruption, even a crash, can leave a request in flight."""
@@ -25,18 +26,6 @@ CHECK_DELAY_MS: Final = 30_000
 INTERRUPTED: Final = ErrorRecord("cancelled", "it was cancelled while it was running")
 
 SHORTAGE = "shortage"  # error type: the machine lacked the resources to start an attempt
-
-UNUSABLE_RESULT_RULES: Final = 8
-"""The rules from which an attempt with an unusable result has had its effect, and is not retried."""
-
-UNSTARTED_JOB_RULES: Final = 9
-"""The rules from which a job that never started has had no effect."""
-
-GATEWAY_ERROR_RULES: Final = 6
-"""The rules from which a gateway error leaves the effect of a request uncertain."""
-
-CHECKED_FAILURE_RULES: Final = 12
-"""The rules from which the check of a failed `once` step runs before the step is repeated."""
 
 _UNSENT_ERRORS: Final = ("http.connect", NOTIFY_INVALID, SERVICE_UNREADY, SHORTAGE, NO_WORKER)
 """The errors of attempts that have not sent a request or started a command."""

@@ -18,12 +18,10 @@ from operator import itemgetter
 from typing import Any, Final
 
 from graft.engine.records import MinuteCounts, Run, RunCounts, Step, run_key
+from graft.engine.replay_rules import COUNT_RULES
 from graft.engine.state import State
 from graft.plan.apps import split_app_base
 from graft.statuses import BAD, FINAL, UNPLACEABLE
-
-COUNT_RULES: Final = 11
-"""The rules from which runs are counted."""
 
 QUEUED: Final = "queued"
 RUNNING: Final = "running"

@@ -97,6 +97,16 @@ from graft.engine.records import (
     unassessed_key,
 )
 from graft.engine.registries import aliases, triggers
+from graft.engine.replay_rules import (
+    CONTAINED_ERROR_RULES,
+    ERROR_TYPE_RULES,
+    FINALLY_DEADLINE_RULES,
+    FINALLY_HANDLER_RULES,
+    HANDLER_ORDER_RULES,
+    LATE_FAILURE_RULES,
+    LATE_TIMEOUT_RULES,
+    TOLERATED_COUNT_RULES,
+)
 from graft.engine.retries import find_catch
 from graft.engine.scheduler import concurrency, fairness, ranking, shared_pools
 from graft.engine.scheduler.concurrency_keys import run_owner
@@ -123,31 +133,6 @@ from graft.statuses import (
 MAX_ERRORS: Final = 16  # errors stored in full; the failure count stays exact
 HOOKS: Final = {"succeeded": "success", "failed": "failure", "timed_out": "failure"}  # by final status
 FINALLY_MS: Final = 10 * 60_000  # the deadline of a scope's `finally`
-
-TOLERATED_COUNT_RULES: Final = 9
-"""The rules from which a run counts its tolerated failures."""
-
-FINALLY_HANDLER_RULES: Final = 6
-"""The rules from which `catch`, `on_failure` and `ends` apply in `finally`."""
-
-FINALLY_DEADLINE_RULES: Final = 6
-"""The rules from which the successors of a timed-out `finally` step get a new deadline."""
-
-HANDLER_ORDER_RULES: Final = 3
-"""The rules from which a step that has caught a failure still waits for its `after` steps."""
-
-LATE_TIMEOUT_RULES: Final = 3
-"""The rules from which a scope that is being cancelled ignores its timeout."""
-
-ERROR_TYPE_RULES: Final = 3
-"""The rules from which a scope stores errors of new types beyond `MAX_ERRORS`."""
-
-CONTAINED_ERROR_RULES: Final = 3
-"""The rules from which a scope's error excludes contained failures."""
-
-LATE_FAILURE_RULES: Final = 3
-"""The rules from which a failure during cancellation is listed after the timeout that caused it, and counts in a
-map."""
 
 
 def run_agenda(s: State) -> None:

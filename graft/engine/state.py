@@ -20,7 +20,6 @@ from msgspec.structs import astuple
 
 from graft.engine.backlog import rows as backlog_rows
 from graft.engine.backlog.shelf import Shelf, Unwritten
-from graft.engine.commands import FAIR_RULES
 from graft.engine.effects import Change, Effect, Happened, HistoryEvent
 from graft.engine.graph import BlockGraph, PlanGraph, QueueLine, Requirements, level_in
 from graft.engine.journal import Journal, NamedCall
@@ -65,6 +64,7 @@ from graft.engine.records import (
     run_key,
     value_key,
 )
+from graft.engine.replay_rules import FAIR_RULES, PAUSED_TIME_RULES, WHOLE_RELEASE_RULES
 from graft.engine.scheduler.concurrency_keys import KeyIndex, run_owner
 from graft.engine.scheduler.fair_queue import FairQueue, Rank
 from graft.engine.scheduler.placement import Placement
@@ -77,7 +77,7 @@ from graft.ids import ScopeKey, StepKey
 from graft.namespaces import unqualified
 from graft.plan import Node, Retry
 from graft.plan.actions import GroupAction
-from graft.plan.apps import SCHEME, WHOLE_RELEASE_RULES, AppRelease, release_of, slot_kind, split_app_base
+from graft.plan.apps import SCHEME, AppRelease, release_of, slot_kind, split_app_base
 from graft.plan.calls import is_function
 from graft.plan.hooks import flow_of
 from graft.plan.named_queues import group_kind, queue_of_node
@@ -108,9 +108,6 @@ Section = tuple[int, Callable[[], str | None]]
 _Named = TypeVar("_Named", bound=NamedRecord)
 _Key = TypeVar("_Key")
 _Item = TypeVar("_Item")
-
-PAUSED_TIME_RULES: Final = 6
-"""The rules from which a timeout that starts during a pause is not extended by it."""
 
 
 class IllegalTransition(AssertionError):

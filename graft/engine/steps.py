@@ -52,7 +52,7 @@ Traps
 * A timer stays in its heap until it is due. It fires only if its time still equals `Step.due`, `deadline` or `wake`, so
   clearing the field is what cancels it.
 * A test of `s.meta.rules` keeps old logs replaying to the same state. Its old branch is never dead code, and a change
-  of behaviour needs a new number (`graft.engine.commands.RULES`).
+  of behaviour needs a new rule (`graft.engine.replay_rules`).
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from graft.engine import batches, errors, items, jobs, possible_effects, shared_state, suspects, threads
-from graft.engine.additions import ADDITION_LIMIT_RULES, check_limits, decode_added
+from graft.engine.additions import check_limits, decode_added
 from graft.engine.commands import AttemptSettled, Decision
 from graft.engine.effects import CancelAttempt, Decide, StartAttempt
 from graft.engine.graph import (
@@ -96,8 +96,20 @@ from graft.engine.records import (
     value_key,
 )
 from graft.engine.registries import aliases
-from graft.engine.retries import (
+from graft.engine.replay_rules import (
+    ADDITION_LIMIT_RULES,
+    BATCH_RULES,
     CHECKED_FAILURE_RULES,
+    DOUBT_RULES,
+    FINISHING_RULES,
+    HOST_LOSS_RULES,
+    LOST_WORKER_RULES,
+    PARKED_TIMEOUT_RULES,
+    QUEUE_FIGURE_RULES,
+    RECLAIM_RULES,
+    UNCERTAIN_PARK_RULES,
+)
+from graft.engine.retries import (
     DEFERRAL_BACKOFF,
     INTERRUPTED,
     SHORTAGE,
@@ -158,37 +170,13 @@ REFUSED: Final = "refused"  # handle a step that the release of its app cannot c
 RESTART: Final = "again"
 """The `Step.ending` of a step that is being stopped in order to restart."""
 
-QUEUE_FIGURE_RULES: Final = 12
-"""The rules from which a retry records when it was queued, and a lane has the number and the age of its steps."""
-
-DOUBT_RULES: Final = 11
-"""The rules from which a negative check waits for `check_delay`, and a finished `once` step can be resolved."""
-
-FINISHING_RULES: Final = 11
-"""The rules from which a failing map lets its running `once` items finish."""
-
 FINISHING_MS: Final = 60_000  # the time that they get
-
-RECLAIM_RULES: Final = 11
-"""The rules from which a worker can reclaim an attempt (`graft.engine.reclaims`)."""
 
 GENERATION_BITS: Final = 32  # the position of the generation in a fencing token
 
 TIMEOUT_TITLE: Final = "total_timeout was over"
-LOST_WORKER_RULES: Final = 11
-"""From these rules on, a step that parks after losing the workers of its app keeps the error that names the last.
-An attempt whose child process has died counts as ended, since its worker has seen that."""
 
 LOST: Final = ErrorRecord("lost_member", "the member that ran it was lost")
-
-HOST_LOSS_RULES: Final = 10
-"""The rules from which the loss of a worker host is reported as such."""
-
-UNCERTAIN_PARK_RULES: Final = 6
-"""The rules from which an uncertain step that exceeds `max_lost` parks with its own error."""
-
-PARKED_TIMEOUT_RULES: Final = 6
-"""The rules from which a parked step is exempt from `total_timeout`."""
 
 
 def key_of(step: Step) -> StepKey:
@@ -427,7 +415,7 @@ def _sleep(s: State, step: Step, until: int, reason: str = SLEEPING) -> None:
 
 def clock_moved(s: State, by: int) -> None:
     """Adjust the `until` timers after the system clock jumped forward by `by` ms."""
-    is_batched = s.meta.rules >= batches.BATCH_RULES
+    is_batched = s.meta.rules >= BATCH_RULES
     if is_batched:
         s.meta.clock_jumps += by
     for step in batches.start_scan(s, SLEEPS):

@@ -11,6 +11,7 @@ from typing import Final
 
 from graft.engine.graph import JOB, BlockGraph
 from graft.engine.records import Failover, Meta, Run, Scope, Step
+from graft.engine.replay_rules import RETAINED_PAUSE_RULES
 from graft.engine.state import State
 from graft.plan import ErrorRecord, Node
 from graft.statuses import NOT_UNDONE
@@ -20,9 +21,6 @@ PAUSED: Final = "paused by a forced failover; see `graft failover --resume`"
 JOB_MAY_RUN: Final = "a job of the old primary may still be running, so the negative check does not count"
 MAY_BE_UNDONE: Final = "by a forced failover: the old primary may have undone its steps"
 FAILOVER_SHIFT: Final = 52  # a fencing token holds the number of forced failovers above this bit
-
-RETAINED_PAUSE_RULES: Final = 9
-"""The rules from which a flow that a forced failover paused stays paused when its schedules or triggers change."""
 
 
 def is_suspect(s: State, run: Run) -> bool:

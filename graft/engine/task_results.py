@@ -7,17 +7,13 @@ the outputs have to be spilled or refused.
 
 from __future__ import annotations
 
-from typing import Final
-
 from graft.engine import scopes
 from graft.engine.commands import Decision
 from graft.engine.records import NONE, Step
+from graft.engine.replay_rules import TASK_RESULT_RULES
 from graft.engine.state import State
 from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
 from graft.plan.spilled import INLINE_BYTES
-
-TASK_RESULT_RULES: Final = 11
-"""The rules from which the success of a task that was started alone also ends its run."""
 
 
 def conclude(s: State, step: Step, value: bytes | None) -> None:

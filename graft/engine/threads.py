@@ -21,12 +21,10 @@ from typing import Final
 
 from graft.engine.commands import AttemptId
 from graft.engine.records import NONE, Run, Step, attempt_marker
+from graft.engine.replay_rules import THREAD_RULES
 from graft.engine.state import State
 from graft.ids import StepKey
 from graft.statuses import AWAITS_THREAD, FINAL, HOLDS_END
-
-THREAD_RULES: Final = 11
-"""The rules from which retries and undos wait for abandoned threads."""
 
 RENEWAL_MS: Final = 5000  # the interval between renewals
 

@@ -36,6 +36,7 @@ from graft.engine import jobs, possible_effects, steps, suspects, threads
 from graft.engine.commands import AttemptId, AttemptSettled, RecordLateResult, ResolveStep
 from graft.engine.effects import CancelAttempt
 from graft.engine.records import NONE, OUT, Member, Scope, Step, attempt_marker, digest
+from graft.engine.replay_rules import DOUBT_RULES, INNER_ORPHAN_RULES
 from graft.engine.retries import check_delay_ms
 from graft.engine.state import State
 from graft.plan.apps import release_of
@@ -60,9 +61,6 @@ NOT_FOUND: Final = ("http.404", "http.410")
 CHECK_IN_PROGRESS: Final = "the check of the step is under way: it may know whether the step happened"
 IS_FUNCTION: Final = "the function of an async flow cannot be resolved: retry, upgrade or cancel its run"
 NOT_UNCERTAIN: Final = "the step is neither in doubt nor parked"
-
-INNER_ORPHAN_RULES: Final = 11
-"""Since these rules, the undo of a sub-flow waits for the orphans inside it."""
 
 
 def start_check(s: State, step: Step) -> None:
@@ -144,7 +142,7 @@ def _check_again(s: State, step: Step) -> None:
 def resolve(s: State, command: ResolveStep) -> str | None:
     """Apply a user's verdict on an uncertain or parked step."""
     step = s.steps.get((command.run, command.scope, command.ordinal))
-    if s.meta.rules >= steps.DOUBT_RULES and command.run in s.runs:
+    if s.meta.rules >= DOUBT_RULES and command.run in s.runs:
         s.edit(s.runs[command.run])  # If the run was loaded for this command, the next drain evicts it again.
         if step is not None and step.status in FINAL and _is_unresolved(s, step):
             _resolve_finished(s, step, command)

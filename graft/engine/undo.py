@@ -8,21 +8,15 @@ it succeeds.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Final
 
 from graft.engine import steps, uncertainty
 from graft.engine.graph import is_task
 from graft.engine.records import NONE, OUT, UNDO, UNDO_INPUTS, Scope, Step, value_key
+from graft.engine.replay_rules import REUSED_RESULT_RULES
 from graft.engine.state import State
 from graft.plan.calls import is_function
 from graft.plan.computed_limits import attached_limits
 from graft.statuses import FINALLY_FAILED, NOTHING_TO_UNDO, REUSED
-
-UNDO_CACHE_RULES: Final = 8
-"""The rules from which only pure steps are cached under a sub-flow's undo."""
-
-REUSED_RESULT_RULES: Final = 8
-"""The rules from which a reused result is not undone."""
 
 
 def start(s: State, scope: Scope, *, is_restart: bool = False) -> bool:

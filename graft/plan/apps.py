@@ -22,10 +22,6 @@ if TYPE_CHECKING:
 APPS_SINCE: Final = 13
 """The first cluster version that supports apps."""
 
-WHOLE_RELEASE_RULES: Final = 11
-"""From these rules on, a release has the flows, schedules and triggers of all its workers, and not only those of the
-latest. A step needs a worker that has its flow, and the pause of a schedule outlasts the removal of its flow."""
-
 APP_NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,62}")
 RELEASE_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._+-]{0,127}")
 SCHEME: Final = "app:"

@@ -8,8 +8,9 @@ from typing import Any
 
 import pytest
 
-from graft.engine.commands import FAIR_RULES, RegisterPlan, RemoveRuns, StartRun, SweepRun
+from graft.engine.commands import RegisterPlan, RemoveRuns, StartRun, SweepRun
 from graft.engine.invariants import check
+from graft.engine.replay_rules import FAIR_RULES
 from graft.engine.scheduler.fair_queue import AGING_INTERVAL, STARVATION_THRESHOLD, is_aging_start
 from graft.plan import Block, Concurrency, DeclaredPool, Node, Plan, Retry, encode
 from graft.plan.actions import GroupAction

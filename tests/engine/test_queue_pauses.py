@@ -4,6 +4,7 @@ import pytest
 from attrs import evolve
 
 from graft.engine import invariants, steps
+from graft.engine.backlog import moves
 from graft.engine.backlog.policy import STALL_MS
 from graft.engine.commands import PauseQueue, PauseRun, UnpauseRun, needed_version
 from graft.engine.driver.state.view import StateView
@@ -179,6 +180,7 @@ def test_runs_that_earlier_rules_have_shelved_count_too(monkeypatch):
     since = shop.wall
     with monkeypatch.context() as patch:
         patch.setattr(steps, "QUEUE_FIGURE_RULES", 99)
+        patch.setattr(moves, "QUEUE_FIGURE_RULES", 99)
         shop.shelve(*shop.fill(3))
     shop.timers(60_000)
     shop.shelve(*(shop.try_start().result for _ in range(2)))

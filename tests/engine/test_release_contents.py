@@ -5,8 +5,9 @@ from attrs import evolve
 from graft.engine.commands import PauseSchedule, RegisterMember, RegisterPlan, RegisterRelease, RemoveDeployment
 from graft.engine.effects import ReleaseReduced
 from graft.engine.records import ReleaseFlow
+from graft.engine.replay_rules import WHOLE_RELEASE_RULES
 from graft.plan import encode
-from graft.plan.apps import REPLAY, VACANCY_MS, WHOLE_RELEASE_RULES, missing_flow_slot, slot_kind
+from graft.plan.apps import REPLAY, VACANCY_MS, missing_flow_slot, slot_kind
 from graft.plan.deployment import DeclaredSchedule, DeclaredTrigger, encode_schedule, encode_trigger
 from tests.engine.test_releases import CHAIN, Shop, started
 

@@ -3,11 +3,11 @@
 from contextlib import closing
 
 from graft.engine import Engine
-from graft.engine.backlog.moves import SHELF_RULES
 from graft.engine.commands import RegisterMember, RegisterPlan, RegisterRelease, ShelveRuns, StartRun
 from graft.engine.driver.state.loader import Loader
 from graft.engine.driver.state.view import StateView
 from graft.engine.records import ReleaseFlow
+from graft.engine.replay_rules import SHELF_RULES
 from graft.interfaces import WriteBatch
 from graft.plan import encode
 from graft.plan.apps import app_base

@@ -32,8 +32,8 @@ from graft.engine.commands import ForgetJobs, JobReport, ReportJobs
 from graft.engine.driver.attempts import JobAttempt
 from graft.engine.driver.host import Host
 from graft.engine.driver.state.bounded_cache import LruCache
-from graft.engine.jobs import PREEMPTION_RULES
 from graft.engine.records import HOUR_MS, JobRecord
+from graft.engine.replay_rules import PREEMPTION_RULES
 from graft.engine.retries import SHORTAGE
 from graft.engine.scheduler.placement import has_executor
 from graft.errors import GraftError, NoQuorum, Rejected

@@ -19,6 +19,7 @@ from graft.engine.backlog import rows
 from graft.engine.backlog.waits import Line, Waits, line_of, waits_of
 from graft.engine.commands import ShelveRuns
 from graft.engine.records import LANE_KINDS, NONE, Lane, Run, ShelvedDeclaration, Shelving, run_key
+from graft.engine.replay_rules import QUEUE_FIGURE_RULES, SHELF_RULES
 from graft.engine.scheduler import queue_timeout
 from graft.engine.scheduler.concurrency_keys import Owner, run_owner
 from graft.engine.scheduler.key_limits import limit_of
@@ -26,9 +27,6 @@ from graft.engine.scheduler.wait_index import group_of
 from graft.engine.state import State, Timer
 from graft.plan.apps import release_of
 from graft.statuses import FINAL
-
-SHELF_RULES: Final = 11
-"""The rules from which runs can be shelved."""
 
 MAX_CALLERS: Final = 32
 """The most shelved runs that the news of another run wakes in its own entry. Changing it needs new rules."""
@@ -83,7 +81,7 @@ def _shelve(s: State, run: Run, waits: Waits) -> None:
         if line.kind == "slot":
             rank = rows.priority_part(waits.lines[line]) + rows.tenant_part(run.tenant)
             prefixes.append(rows.by_rank(lane.name) + rank)
-        if line.kind == "slot" and not line.is_function and s.meta.rules >= steps.QUEUE_FIGURE_RULES:
+        if line.kind == "slot" and not line.is_function and s.meta.rules >= QUEUE_FIGURE_RULES:
             times = [step.queued_at for step in waits.steps if line_of(s, step) == line]
             prefixes.append(rows.by_wait(lane.name) + rows.WAIT.pack(max(0, min(times)), len(times)))
             lane.extra_steps += len(times) - 1

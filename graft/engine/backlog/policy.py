@@ -12,7 +12,6 @@ from itertools import islice, takewhile
 from typing import Final, NamedTuple
 
 from graft.engine.backlog import rows
-from graft.engine.backlog.moves import SHELF_RULES
 from graft.engine.backlog.waits import Waits, waits_of
 from graft.engine.backlog.window import BATCH_FRACTION, Waiter, Window
 from graft.engine.calls import function_of
@@ -21,6 +20,7 @@ from graft.engine.engine import TICK_MS
 from graft.engine.graph import Requirements, Uses
 from graft.engine.operations import releases
 from graft.engine.records import Lane, Run
+from graft.engine.replay_rules import SHELF_RULES
 from graft.engine.state import State, app_requirements
 from graft.plan.apps import AppRelease, slot_kind
 from graft.plan.named_queues import DEFAULT_QUEUE, serving_kinds

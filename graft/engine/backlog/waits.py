@@ -8,15 +8,10 @@ from graft.engine import suspects
 from graft.engine.graph import Uses
 from graft.engine.limits import step_timeout
 from graft.engine.records import NONE, Run, Scope, Step
+from graft.engine.replay_rules import REVIEW_LANE_RULES
 from graft.engine.state import State
 from graft.plan.calls import is_function
 from graft.statuses import SIGNAL
-
-REVIEW_LANE_RULES: Final = 12
-"""The rules from which a run that waits for the review of a forced failover can be shelved.
-
-Otherwise a backlog would fill the memory after all, as the leader wakes its runs and each makes room for the next.
-"""
 
 _OPEN: Final = ("running", "cancelling")
 
@@ -59,6 +54,8 @@ def waits_of(s: State, run: Run) -> Waits | None:
         return None
     if not run.paused:
         return _find_waits(s, run)
+    # A run that waits for a review can be shelved. Otherwise a backlog would fill the memory after all, as the leader
+    # wakes its runs and each makes room for the next.
     if run.pause_note != suspects.MAY_BE_UNDONE or s.meta.rules < REVIEW_LANE_RULES:
         return None
     waits = _find_waits(s, run)

@@ -21,7 +21,7 @@ import msgspec
 from attrs import evolve
 from msgspec.structs import replace
 
-from graft.engine.calls import RENAMED_REPEAT_RULES, may_park, repeatable_calls
+from graft.engine.calls import may_park, repeatable_calls
 from graft.engine.commands import RULES, rules_for
 from graft.engine.driver.state.answers import received_signal
 from graft.engine.driver.state.interaction import published_fields, receiver_of, stored_reply, stored_request
@@ -32,6 +32,7 @@ from graft.engine.graph import plan_graph
 from graft.engine.journal import Entry, Journal
 from graft.engine.operations.interaction import request_number
 from graft.engine.records import ARGUMENTS, CONVERTED, NONE, RAISED, History, Scope, Step, value_key
+from graft.engine.replay_rules import PATCH_RULES, RENAMED_REPEAT_RULES
 from graft.errors import AbsentValue, PlanError
 from graft.ids import StepKey
 from graft.namespaces import unqualified
@@ -72,9 +73,6 @@ from graft.plan.spilled import decode_stored
 # The name of a call becomes part of a step's path, so it must be an identifier, possibly with hyphens.
 _NAME: Final = re.compile(r"[^\W\d][\w-]*")
 _encode: Final = msgspec.json.Encoder().encode
-
-PATCH_RULES: Final = 10
-"""The rules from which the answers of `graft.patched` are recorded."""
 
 
 def page_variable(page: JournalPage) -> dict[str, Any]:

@@ -36,9 +36,9 @@ from graft.engine.graph import PlanGraph
 from graft.engine.operations import joint_retries
 from graft.engine.operations.interaction import request_number
 from graft.engine.operations.peers import NO_WAIT, embedded_graph
-from graft.engine.operations.removal import EARLY_REMOVAL_RULES
 from graft.engine.records import END_TOPIC, STATE_TOPIC, PeerRun, Run, answer_key, digest
 from graft.engine.registries import aliases
+from graft.engine.replay_rules import EARLY_REMOVAL_RULES, JOINT_RETRY_RULES, START_OUTCOME_RULES
 from graft.engine.scheduler import coalescing
 from graft.errors import GraftError, InvalidParams, RequestRejected, RunConflict, UnknownFlow, UnknownRun, UsageError
 from graft.ids import StepKey
@@ -263,7 +263,7 @@ class _Call:
                 raise self._conflict_with(existing)
             if message is not None:
                 return self._send(peer, existing)
-            if match.only_in_passed and self._calls.engine.state.meta.rules >= aliases.START_OUTCOME_RULES:
+            if match.only_in_passed and self._calls.engine.state.meta.rules >= START_OUTCOME_RULES:
                 self._new = partial(self._new, found_other_params=True)
             return self._outcome(peer._replace(is_done=True))
 
@@ -500,7 +500,7 @@ class _Call:
         error = run.error and self._values.paths.resolve_error(run.no, run.error)
         cause = plain_reason(run.reason) if error is None else error.representative().title
         advice = "retry that run and then this one"
-        if self._values.rules >= joint_retries.JOINT_RETRY_RULES and is_failed_child(self._view, self._caller, run):
+        if self._values.rules >= JOINT_RETRY_RULES and is_failed_child(self._view, self._caller, run):
             advice = "retry this run, which retries that one too; if this run is parked, retry that one first"
         return self.failure(
             peers.FAILED,

@@ -34,6 +34,15 @@ from graft.engine.limits import step_timeout
 from graft.engine.operations import handover, interaction, key_choice
 from graft.engine.records import ANSWER, NONE, QUESTION, BufferedAnswer, Run, Step, answer_key, digest, value_key
 from graft.engine.registries import aliases
+from graft.engine.replay_rules import (
+    CONTESTED_SIGNAL_RULES,
+    EXPIRED_WAIT_RULES,
+    HELD_SIGNAL_RULES,
+    OVERDUE_TIMER_RULES,
+    SIGNAL_TYPE_RULES,
+    STALE_ANSWER_RULES,
+    SUSPENDED_TIMEOUT_RULES,
+)
 from graft.engine.scheduler import fairness
 from graft.engine.state import State, Timer
 from graft.ids import StepKey
@@ -48,27 +57,6 @@ NOT_WAITING: Final = "the step does not wait for an answer any more"
 TOO_LATE: Final = "the answer came too late: the step has timed out"
 CLOSED: Final = "its flow has closed that signal"
 TOO_MANY: Final = f"{MAX_BUFFERED} answers are kept for it already, and nothing has taken them"
-
-CONTESTED_SIGNAL_RULES: Final = 10
-"""The rules from which a run records a warning if several of its flows wait for the same signal at once."""
-
-EXPIRED_WAIT_RULES: Final = 10
-"""The rules from which a wait that starts with no time left expires at once."""
-
-SUSPENDED_TIMEOUT_RULES: Final = 9
-"""The rules from which a forced failover suspends the timeouts of waits, so that lost answers can be repeated."""
-
-STALE_ANSWER_RULES: Final = 8
-"""The rules from which retries and upgrades drop stale buffered answers."""
-
-HELD_SIGNAL_RULES: Final = 10
-"""The rules from which a wait that expires takes a signal that was held back for it."""
-
-OVERDUE_TIMER_RULES: Final = 8
-"""The rules from which overdue timers fire before an answer is accepted."""
-
-SIGNAL_TYPE_RULES: Final = 10
-"""The rules from which a wait that is not in the run's plan has its signal checked by a decision."""
 
 
 def action_of(s: State, step: Step) -> WaitAction:

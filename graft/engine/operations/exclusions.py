@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from typing import Final
 
 from graft.engine.graph import BlockGraph
 from graft.engine.records import Step
+from graft.engine.replay_rules import EXCLUSION_RULES
 from graft.engine.state import State
 from graft.plan.partial_runs import still_excluded
 from graft.statuses import NOT_SELECTED, REUSED
-
-EXCLUSION_RULES: Final = 11
-"""From these rules on, an excluded step stays skipped in later generations. Earlier ones rerun it like any other."""
 
 
 def is_excluded(s: State, graph: BlockGraph, step: Step) -> bool:

@@ -37,13 +37,11 @@ from graft.engine.records import (
     series_key,
     slot_key,
 )
+from graft.engine.replay_rules import OLD_HISTORY_RULES
 from graft.engine.state import State
 from graft.statuses import FINAL
 
 EXPIRED: Final = b""  # no JSON is empty
-
-OLD_HISTORY_RULES: Final = 10
-"""The rules from which a restart records what it leaves behind, so that this can expire."""
 
 
 class OldHistory(msgspec.Struct, frozen=True, array_like=True):

@@ -35,6 +35,7 @@ from graft.engine.records import (
     slot_key,
 )
 from graft.engine.registries import aliases
+from graft.engine.replay_rules import HOLD_RULES
 from graft.engine.state import State
 from graft.namespaces import unqualified
 from graft.plan.calls import REQUEST_PREFIX
@@ -56,7 +57,7 @@ _SLOTS: Final = (ANSWER, ALIASED, REQUEST)
 
 def message_accepted(s: State, run: Run, command: AnswerWait) -> None:
     """Track a message that a run has accepted, and take it from an earlier run that has left it unread."""
-    if not run.alias or s.meta.rules < aliases.HOLD_RULES:
+    if not run.alias or s.meta.rules < HOLD_RULES:
         return
     number = digest(command.id.encode())
     if (earlier := aliases.left_unread_by(s, run.alias, command.id)) is not None:

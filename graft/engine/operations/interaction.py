@@ -35,7 +35,7 @@ from graft.engine.records import (
     series_key,
     slot_key,
 )
-from graft.engine.registries.aliases import HOLD_RULES
+from graft.engine.replay_rules import HOLD_RULES
 from graft.engine.state import State
 from graft.plan.calls import Activation, describe_signal
 from graft.statuses import DISCARDED, WARNING_PREFIX

@@ -11,7 +11,7 @@ failing (`graft.engine.driver.peer_calls`). A grant names the generations of bot
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
@@ -19,9 +19,6 @@ from graft.engine.commands import GrantRetries
 from graft.engine.records import RETRY_GRANT, Run, slot_key
 from graft.engine.state import State
 from graft.plan import Plan
-
-JOINT_RETRY_RULES: Final = 11
-"""The rules from which the retry of a run extends to its children."""
 
 
 class Grant(NamedTuple):

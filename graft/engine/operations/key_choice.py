@@ -26,9 +26,6 @@ from graft.statuses import MANUAL, SIGNAL
 RENEWED: Final = "renewed"
 """The `KeyChoice.keys` of a run whose new keys are in use."""
 
-KEY_CHOICE_RULES: Final = 10
-"""The rules from which a suspect async run waits for a choice of idempotency keys."""
-
 
 def require(s: State, run: Run) -> None:
     """Make a suspect run with an async flow wait for a choice before its next message, once for each failover."""

@@ -7,17 +7,14 @@ cannot read results, so waking only makes the step `ready`. The leader then ends
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Final
 
 from graft.engine import batches, steps
 from graft.engine.backlog import moves
 from graft.engine.effects import Announced
 from graft.engine.records import NONE, REOPEN_TOPIC, ClosedSignal, Run, Step
+from graft.engine.replay_rules import REQUEST_CHANGE_RULES
 from graft.engine.scheduler.wait_index import peer_group
 from graft.engine.state import State
-
-REQUEST_CHANGE_RULES: Final = 10
-"""The rules from which a run counts the changes to the outcomes of its requests."""
 
 
 def wake(s: State, run: Run, topics: Iterable[int] | None = None) -> None:

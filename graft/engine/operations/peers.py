@@ -35,6 +35,7 @@ from graft.engine.records import (
 )
 from graft.engine.registries import aliases
 from graft.engine.registries.deployments import NO_PLAN
+from graft.engine.replay_rules import START_OUTCOME_RULES
 from graft.engine.scheduler import admission, coalescing, pools
 from graft.engine.state import State
 from graft.errors import ErrorCode
@@ -157,7 +158,7 @@ def apply(s: State, command: CallPeer, handlers: Handlers) -> str | None:
 
     # An operation on the step's own run may have cancelled it.
     _set_peer(s, step, peer)
-    if not command.was_done and s.meta.rules >= aliases.START_OUTCOME_RULES and _action_of(s, step).starts:
+    if not command.was_done and s.meta.rules >= START_OUTCOME_RULES and _action_of(s, step).starts:
         step.start_outcome = CREATED if command.start is not None else _describe_found(s, step, peer, command)
     if step.status != "ready":
         return None

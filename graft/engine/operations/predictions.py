@@ -12,12 +12,10 @@ from graft.engine import scopes, steps
 from graft.engine.calls import function_of
 from graft.engine.commands import AttemptSettled, Decision, Prediction
 from graft.engine.records import NONE, Scope, Step, attempt_marker
+from graft.engine.replay_rules import CONTINUED_RETURN_RULES
 from graft.engine.state import State
 from graft.plan.calls import FUNCTION_NAME
 from graft.plan.spilled import MARK
-
-CONTINUED_RETURN_RULES: Final = 11
-"""The rules from which the return of a continued function ends its flow without a decision on the outputs."""
 
 MAX_RETURNED_BYTES: Final = 900
 """The limit of such a result. Its outputs are then within every limit on size and nesting that the leader may have."""

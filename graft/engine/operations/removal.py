@@ -7,7 +7,6 @@ in bounded batches. The driver loads those rows first, so that they can be subtr
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
 
 from graft.engine import notices
 from graft.engine.commands import DropPlans, RemoveRuns, SweepRun
@@ -18,9 +17,6 @@ from graft.engine.registries.triggers import pinned_runs
 from graft.engine.scheduler import pools
 from graft.engine.state import State
 from graft.statuses import FINAL
-
-EARLY_REMOVAL_RULES: Final = 12
-"""The rules from which a task's run records that Graft generated its id, which allows its early removal."""
 
 
 def may_remove_early(s: State, run: Run) -> bool:

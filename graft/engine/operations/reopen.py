@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
-from typing import Final
 
 from graft.engine import calls, deferred_failures, items, loops, scopes, shared_state, steps, undo
 from graft.engine.additions import DUPLICATE
@@ -21,29 +20,21 @@ from graft.engine.operations.review import pause_suspect_saga
 from graft.engine.operations.rewind import ending_position, is_cleanup, later_results, rewind
 from graft.engine.records import NONE, OUT, UNDO, ClosedSignal, Run, Scope, Step, run_key, value_key
 from graft.engine.registries import aliases
+from graft.engine.replay_rules import (
+    CALL_KEY_RULES,
+    GENERATION_PAUSE_RULES,
+    KEY_CHOICE_RULES,
+    RENEWED_TIMEOUT_RULES,
+    REOPEN_LIMIT_RULES,
+    REOPENED_RACE_RULES,
+    REPEATED_FINALLY_RULES,
+    UNSTARTED_RULES,
+)
 from graft.engine.scheduler import admission, affinity, fairness, shared_pools
-from graft.engine.scheduler.concurrency import CALL_KEY_RULES, reserve_keys
+from graft.engine.scheduler.concurrency import reserve_keys
 from graft.engine.scheduler.concurrency_keys import run_owner
 from graft.engine.state import State
 from graft.statuses import FINAL, REOPENED
-
-UNSTARTED_RULES: Final = 11
-"""The rules from which a retry starts the function of an async run that was cancelled while it was queued."""
-
-GENERATION_PAUSE_RULES: Final = 2
-"""The rules from which the time between generations counts as a pause."""
-
-REOPENED_RACE_RULES: Final = 7
-"""The rules from which a scope that lost a race competes again after a retry."""
-
-REOPEN_LIMIT_RULES: Final = 3
-"""The rules from which concurrency limits apply to the steps that a retry reopens."""
-
-REPEATED_FINALLY_RULES: Final = 3
-"""The rules from which a retry repeats the `finally` steps that succeeded."""
-
-RENEWED_TIMEOUT_RULES: Final = 3
-"""The rules from which a retry renews the timeouts of the scopes that it reopens."""
 
 
 def retry(s: State, command: RetryRun) -> str | None:
@@ -124,7 +115,7 @@ def next_generation(
     peer_waits.reopen_signals(s, run, lambda closed: is_removed(s, run, closed))
     shared_state.rebuild(s, run)
     pause_suspect_saga(s, run)
-    if s.meta.rules >= key_choice.KEY_CHOICE_RULES:
+    if s.meta.rules >= KEY_CHOICE_RULES:
         key_choice.require(s, run)
     return rerun.cleanups
 

@@ -10,16 +10,12 @@ Every async flow counts as a saga. Its history does not show what it will call l
 
 from __future__ import annotations
 
-from typing import Final
-
 from graft.engine import scopes, suspects
 from graft.engine.operations import answers, pause, pause_start
 from graft.engine.records import Run
+from graft.engine.replay_rules import ASYNC_REVIEW_RULES, SUSPENDED_TIMEOUT_RULES
 from graft.engine.state import State
 from graft.statuses import MANUAL
-
-ASYNC_REVIEW_RULES: Final = 10
-"""The rules from which a suspect async run is paused for review, even if it has called no task with an undo."""
 
 
 def pause_suspect_saga(s: State, run: Run, *, is_restore: bool = False) -> None:
@@ -31,7 +27,7 @@ def pause_suspect_saga(s: State, run: Run, *, is_restore: bool = False) -> None:
         if run.paused:
             pause.unpause(s, run)  # some pauses end automatically
         pause_start.pause(s, run, MANUAL, MANUAL, note=suspects.MAY_BE_UNDONE)
-        if s.meta.rules >= answers.SUSPENDED_TIMEOUT_RULES:
+        if s.meta.rules >= SUSPENDED_TIMEOUT_RULES:
             answers.suspend_timeouts(s, run.no)
 
 

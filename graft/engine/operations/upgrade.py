@@ -24,6 +24,7 @@ from graft.engine.operations import pause as pausing
 from graft.engine.operations.exclusions import excluded_ordinals, is_excluded
 from graft.engine.operations.plan_change import ChangedNodes, incompatible_ordinals, switch_plan
 from graft.engine.records import NONE, PARAMS, UNDO, BufferedAnswer, Run, Scope, Step
+from graft.engine.replay_rules import UPGRADED_WAIT_RULES
 from graft.engine.scheduler import admission, shared_pools
 from graft.engine.state import State
 from graft.ids import StepKey
@@ -36,9 +37,6 @@ STATE_CHANGED: Final = "`state` of the flow has changed, and steps of the run ha
 KIND_CHANGED: Final = "a flow of the run has changed between `def` and `async def`: start a new run"
 VALIDATORS_CHANGED: Final = "an async flow has gained a param that Python code validates: start a new run"
 ORDINALS_CHANGED: Final = "the plan was made for a run that had another one"
-
-UPGRADED_WAIT_RULES: Final = 8
-"""The rules from which an upgrade renews the timeouts of waits."""
 
 
 def upgrade(s: State, run: Run, command: UpgradeRun) -> str | None:

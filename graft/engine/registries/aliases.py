@@ -18,6 +18,7 @@ from typing import Final
 from graft.engine import notices
 from graft.engine.commands import StartRun
 from graft.engine.records import ALIASED, AliasHold, Run, alias_key, alias_message_key, slot_key
+from graft.engine.replay_rules import HOLD_RULES, START_OUTCOME_RULES
 from graft.engine.state import State
 from graft.namespaces import unqualified
 from graft.statuses import BAD
@@ -29,12 +30,6 @@ PASSING: Final = "the last run with the alias is passing its unread messages to 
 FAILED: Final = "failed after it had answered a request, and a new run would not have its state"  # ends a rejection
 
 FAILED_NOTICE: Final = "failed_alias"
-
-HOLD_RULES: Final = 11
-"""The rules from which a finished run can hold its alias, and its unread messages do not count as delivered."""
-
-START_OUTCOME_RULES: Final = 12
-"""The rules from which a run records that it has begun, and a flow's call whether it has created its run."""
 
 
 def keys_of(command: StartRun) -> list[bytes]:

@@ -22,11 +22,12 @@ from graft.engine.commands import DeployFlow, RegisterRelease, RemoveDeployment
 from graft.engine.effects import PlansReleased, ReleaseReduced
 from graft.engine.records import App, DeployedVersion, Deployment, Release, ReleaseFlow
 from graft.engine.registries import deployments, schedules
+from graft.engine.replay_rules import WHOLE_RELEASE_RULES
 from graft.engine.scheduler import fairness, pools
 from graft.engine.state import State
 from graft.errors import PlanError
 from graft.namespaces import namespace_of, unqualified
-from graft.plan.apps import WHOLE_RELEASE_RULES, app_base, release_key, split_slot_kind
+from graft.plan.apps import app_base, release_key, split_slot_kind
 from graft.plan.deployment import DeclaredSchedule, DeclaredTrigger, decode_schedule, decode_trigger
 
 MAX_RELEASES: Final = 20

@@ -17,8 +17,9 @@ from attrs import frozen
 
 from graft.engine.commands import AttemptSettled, ForgetResults
 from graft.engine.records import RESULTS, VERSION, Meta, Step, digest, run_key
+from graft.engine.replay_rules import UNDO_CACHE_RULES
 from graft.engine.state import State
-from graft.engine.undo import UNDO_CACHE_RULES, is_under_undo
+from graft.engine.undo import is_under_undo
 from graft.ids import KeyParts
 
 NO_RUN: Final = run_key(0)

@@ -15,6 +15,7 @@ from attrs import evolve
 from graft.engine import suspects
 from graft.engine.commands import FireSchedule, PauseSchedule, RemoveSchedules, SetSchedules, StartRun
 from graft.engine.records import Schedule, ScheduleFiring, schedule_key
+from graft.engine.replay_rules import INHERITED_PAUSE_RULES
 from graft.engine.scheduler import concurrency
 from graft.engine.scheduler.admission import EXISTS
 from graft.engine.scheduler.concurrency import PROCEED, WAIT
@@ -41,9 +42,6 @@ OVERLAPS: Final[dict[str, Concurrency]] = {
     "queue": QUEUE,
     "cancel_running": Concurrency(when_full="cancel_running"),
 }
-
-INHERITED_PAUSE_RULES: Final = 9
-"""The rules from which a schedule inherits the pause of one that it replaces."""
 
 
 def declare(s: State, command: SetSchedules) -> str | None:

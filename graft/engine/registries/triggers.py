@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from graft.engine.commands import FireTrigger, ReportTrigger, StartRun, UpdateReceipts
 from graft.engine.records import Completion, Run, Trigger, TriggerFiring, id_key
+from graft.engine.replay_rules import FIRING_EVICTION_RULES
 from graft.engine.state import State
 from graft.engine.suspects import PAUSED, retain_pause
 from graft.namespaces import namespace_of, unqualified
@@ -33,9 +34,6 @@ IGNORED: Final = "ignored"
 FAILED: Final = "failed"  # leaves no receipt, so the event can be reported again after a fix
 DUPLICATE: Final = "duplicate"
 CHANGED: Final = "the flow was redeployed in the meantime"
-
-FIRING_EVICTION_RULES: Final = 9
-"""The rules from which a trigger forgets the firings with the most frequent outcome first."""
 
 
 def receipt_prefix(trigger: str) -> bytes:

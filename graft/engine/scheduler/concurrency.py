@@ -22,6 +22,7 @@ from graft.engine.backlog import moves
 from graft.engine.commands import Decision
 from graft.engine.graph import is_task, needs_decision
 from graft.engine.records import NONE, Run, Step
+from graft.engine.replay_rules import KEY_HANDOVER_RULES, NAMED_REPLACEMENT_RULES
 from graft.engine.scheduler.concurrency_keys import Owner, flow_key
 from graft.engine.scheduler.key_limits import called_flow, limit_of
 from graft.engine.state import State
@@ -29,16 +30,6 @@ from graft.plan import Concurrency
 
 PROCEED: Final = "proceed"
 WAIT: Final = "wait"
-
-CALL_KEY_RULES: Final = 10
-"""The rules from which a call from an async flow acquires the concurrency key of the flow that it calls, and a retry
-reopens a call only if its keys are free."""
-
-NAMED_REPLACEMENT_RULES: Final = 7
-"""The rules from which `cancel_running` names the newer run."""
-
-KEY_HANDOVER_RULES: Final = 5
-"""The rules from which a step hands its concurrency key to a copy of its node that it added."""
 
 
 def check_key(s: State, key: str, policy: Concurrency) -> str:

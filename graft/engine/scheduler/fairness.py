@@ -5,9 +5,9 @@ They are updated only under contention, so a lone run pays nothing.
 
 from __future__ import annotations
 
-from graft.engine.commands import FAIR_RULES
 from graft.engine.graph import QueueLine
 from graft.engine.records import Flow, Run
+from graft.engine.replay_rules import FAIR_RULES
 from graft.engine.scheduler import tenants
 from graft.engine.state import State
 

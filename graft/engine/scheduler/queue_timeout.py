@@ -8,22 +8,15 @@ A step without one still gives up after its `timeout` while the only members for
 
 from __future__ import annotations
 
-from typing import Final
-
 from graft.engine import errors
 from graft.engine.limits import step_timeout
 from graft.engine.records import Step
+from graft.engine.replay_rules import HOST_FAILURE_RULES, QUEUE_CAUSE_RULES
 from graft.engine.scheduler import pools
 from graft.engine.state import State
 from graft.plan import ErrorRecord
 from graft.plan.quantities import render_duration
 from graft.statuses import HOSTS_FAIL, UNPLACEABLE
-
-HOST_FAILURE_RULES: Final = 9
-"""The rules from which a step's `timeout` limits its wait for a worker host that has failed."""
-
-QUEUE_CAUSE_RULES: Final = 7
-"""The rules from which a `queue_timeout` error names its cause."""
 
 
 def start(s: State, step: Step) -> None:

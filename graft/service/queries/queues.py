@@ -11,7 +11,8 @@ from graft.engine import Engine, run_counts
 from graft.engine.census import Topic
 from graft.engine.driver.state.view import StateView
 from graft.engine.records import Run, RunCounts
-from graft.engine.run_counts import COUNT_RULES, MINUTE_MS, PERIOD_MINUTES, QUEUED, RUNNING, WAITING
+from graft.engine.replay_rules import COUNT_RULES
+from graft.engine.run_counts import MINUTE_MS, PERIOD_MINUTES, QUEUED, RUNNING, WAITING
 from graft.engine.state import State
 from graft.namespaces import belongs_to
 from graft.service.queries.missing_workers import no_worker_reason

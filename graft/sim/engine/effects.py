@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from attrs import evolve
 
 from graft.engine.records import NONE, Scope
-from graft.engine.retries import CHECKED_FAILURE_RULES
+from graft.engine.replay_rules import CHECKED_FAILURE_RULES
 from graft.engine.state import State
 from graft.ids import StepKey
 from graft.plan import ErrorRecord, Node

@@ -45,7 +45,6 @@ from graft.engine.commands import (
 from graft.engine.effects import StartAttempt
 from graft.engine.engine import HASH_KEY
 from graft.engine.graph import PlanGraph, added_graph, plan_graph
-from graft.engine.items import PLAIN_COUNT_RULES
 from graft.engine.journal import Journal, read_rows, template_graph
 from graft.engine.operations import handover
 from graft.engine.records import (
@@ -72,11 +71,12 @@ from graft.engine.records import (
     value_key,
 )
 from graft.engine.registries.cache import decode_result, is_result, result_key, value_key_of
+from graft.engine.replay_rules import PLAIN_COUNT_RULES, UNDO_CACHE_RULES
 from graft.engine.scheduler.placement import unmet_requirements
 from graft.engine.scheduler.slot_ledger import TOTAL
 from graft.engine.scopes import HOOKS
 from graft.engine.state import MASK, State
-from graft.engine.undo import UNDO_CACHE_RULES, is_under_undo
+from graft.engine.undo import is_under_undo
 from graft.ids import KeyParts, ScopeKey, StepKey
 from graft.plan import DeclaredPool, ErrorRecord, Plan, StateField, decode, encode
 from graft.plan.deployment import DeclaredSchedule, encode_schedule, scheduled_run_id

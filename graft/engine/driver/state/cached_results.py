@@ -12,7 +12,6 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from graft.engine import Engine
-from graft.engine.commands import AttemptSettled, rules_for
 from graft.engine.driver.state.bounded_cache import LruCache
 from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
@@ -26,6 +25,7 @@ from graft.engine.registries.cache import (
     result_key,
     value_key_of,
 )
+from graft.engine.replay_rules import NEEDED_KEY_RULES
 from graft.engine.state import State
 from graft.engine.undo import is_under_undo
 from graft.expressions import free_vars
@@ -46,7 +46,6 @@ NEEDS: Final = "needs:"
 """The prefix of these entries among the dependencies of a cached result."""
 
 MAX_POSITIONS: Final = 1024
-_RULES: Final = rules_for(AttemptSettled.field_versions["dependencies"])
 
 DELETE_BATCH_SIZE: Final = 200  # per command
 MAX_COMPARED: Final = 1000  # cached results examined to explain a miss
@@ -65,7 +64,7 @@ class NeededKeys:
         """Return an entry for each unread need that involves a cached step, if the node's key has the default parts."""
         if (
             node.cache is None
-            or self._engine.state.meta.rules < _RULES
+            or self._engine.state.meta.rules < NEEDED_KEY_RULES
             or not set(DEFAULT_PARTS) <= set(node.cache.key)
         ):
             return ()

@@ -39,7 +39,7 @@ from graft.engine.driver.state.values import Lookup, Values
 from graft.engine.effects import Decide
 from graft.engine.graph import PlanGraph, is_item, needs_decision
 from graft.engine.records import NONE
-from graft.engine.scheduler.concurrency import CALL_KEY_RULES
+from graft.engine.replay_rules import CALL_KEY_RULES
 from graft.errors import ExpressionError, InvalidParams, StorageError, UsageError
 from graft.expressions import Program, ProgramCache, compile_tree, render
 from graft.expressions.dataflow import NO_DATAFLOW, PlanDataflow, StepDataflow

@@ -55,8 +55,8 @@ from graft.engine.records import (
     template_key,
     value_key,
 )
-from graft.engine.registries.aliases import HOLD_RULES
 from graft.engine.registries.cache import KEY_BYTES, CachedResult, decode_result
+from graft.engine.replay_rules import HOLD_RULES
 from graft.errors import StoreCorrupt
 from graft.ids import HOOK_MARK, StepKey, hook_id, short_hash
 from graft.interfaces import Reader

@@ -12,8 +12,8 @@ from attrs import evolve
 
 from graft.api.inspection import RetryEffect
 from graft.engine.driver.state.failed_children import failed_children
-from graft.engine.operations.joint_retries import JOINT_RETRY_RULES
 from graft.engine.records import Run
+from graft.engine.replay_rules import JOINT_RETRY_RULES
 from graft.errors import Denied, RunConflict
 from graft.namespaces import unqualified
 from graft.service.queries.inspection.retries import check_cleanup, retry_effect

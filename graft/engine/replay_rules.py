@@ -1,0 +1,303 @@
+"""The table of replay rules: every numbered change of the engine's replicated behaviour.
+
+A log must replay to the same state on every member and in every later release. So the engine keeps its old behaviour
+next to the new one, and chooses by the version of the rules that is in force at that entry::
+
+    if s.meta.rules >= SHELF_RULES:
+        ...
+
+Each row is a name, the version from which the rule applies, and one sentence on what changes. A released row never
+changes its version. `docs/internals/replay-rules.md` is generated from the rows, and explains how to add one.
+
+The rows are plain integers instead of members of an enum, because the engine compares them on its hot paths.
+"""
+
+from typing import Final
+
+# Version 2
+
+GENERATION_PAUSE_RULES: Final = 2
+"""The time between generations counts as a pause."""
+
+# Version 3
+
+CONTAINED_ERROR_RULES: Final = 3
+"""A scope's error excludes contained failures."""
+
+ERROR_TYPE_RULES: Final = 3
+"""A scope stores errors of new types beyond `MAX_ERRORS`."""
+
+FAIR_RULES: Final = 3
+"""Priorities and fair queueing replace FIFO."""
+
+HANDLER_ORDER_RULES: Final = 3
+"""A step that has caught a failure still waits for its `after` steps."""
+
+LATE_FAILURE_RULES: Final = 3
+"""A failure during cancellation is listed after the timeout that caused it, and counts in a map."""
+
+LATE_TIMEOUT_RULES: Final = 3
+"""A scope that is being cancelled ignores its timeout."""
+
+RENEWED_TIMEOUT_RULES: Final = 3
+"""A retry renews the timeouts of the scopes that it reopens."""
+
+REOPEN_LIMIT_RULES: Final = 3
+"""Concurrency limits apply to the steps that a retry reopens."""
+
+REPEATED_FINALLY_RULES: Final = 3
+"""A retry repeats the `finally` steps that succeeded."""
+
+# Version 4
+
+ADDITION_LIMIT_RULES: Final = 4
+"""A step that adds too many nodes fails normally and does not update the shared state."""
+
+# Version 5
+
+KEY_HANDOVER_RULES: Final = 5
+"""A step hands its concurrency key to a copy of its node that it added."""
+
+# Version 6
+
+ERROR_LOCATION_RULES: Final = 6
+"""The engine's own errors name their step."""
+
+FINALLY_DEADLINE_RULES: Final = 6
+"""The successors of a timed-out `finally` step get a new deadline."""
+
+FINALLY_HANDLER_RULES: Final = 6
+"""`catch`, `on_failure` and `ends` apply in `finally`."""
+
+GATEWAY_ERROR_RULES: Final = 6
+"""A gateway error leaves the effect of a request uncertain."""
+
+ITERATION_TIMEOUT_RULES: Final = 6
+"""A delayed iteration keeps its `queue_timeout`."""
+
+PARKED_TIMEOUT_RULES: Final = 6
+"""A parked step is exempt from `total_timeout`."""
+
+PAUSED_TIME_RULES: Final = 6
+"""A timeout that starts during a pause is not extended by it."""
+
+UNCERTAIN_PARK_RULES: Final = 6
+"""An uncertain step that exceeds `max_lost` parks with its own error."""
+
+# Version 7
+
+ITEM_BATCH_RULES: Final = 7
+"""A wide map creates its items in batches."""
+
+NAMED_REPLACEMENT_RULES: Final = 7
+"""`cancel_running` names the newer run."""
+
+PLAIN_COUNT_RULES: Final = 7
+"""A map counts its plain successes."""
+
+QUEUE_CAUSE_RULES: Final = 7
+"""A `queue_timeout` error names its cause."""
+
+REOPENED_RACE_RULES: Final = 7
+"""A scope that lost a race competes again after a retry."""
+
+# Version 8
+
+OVERDUE_TIMER_RULES: Final = 8
+"""Overdue timers fire before an answer is accepted."""
+
+REUSED_RESULT_RULES: Final = 8
+"""A reused result is not undone."""
+
+SPILLING_RULES: Final = 8
+"""Large values can go to the blob store, and results can contain tags."""
+
+STALE_ANSWER_RULES: Final = 8
+"""Retries and upgrades drop stale buffered answers."""
+
+UNDO_CACHE_RULES: Final = 8
+"""Only pure steps are cached under a sub-flow's undo."""
+
+UNUSABLE_RESULT_RULES: Final = 8
+"""An attempt with an unusable result has had its effect, and is not retried."""
+
+UPGRADED_WAIT_RULES: Final = 8
+"""An upgrade renews the timeouts of waits."""
+
+# Version 9
+
+ADDED_KEY_RULES: Final = 9
+"""An idempotency key is added once among the descendants of a step."""
+
+FIRING_EVICTION_RULES: Final = 9
+"""A trigger forgets the firings with the most frequent outcome first."""
+
+HOST_FAILURE_RULES: Final = 9
+"""A step's `timeout` limits its wait for a worker host that has failed."""
+
+INHERITED_PAUSE_RULES: Final = 9
+"""A schedule inherits the pause of one that it replaces."""
+
+NEEDED_KEY_RULES: Final = 9
+"""A cache key with the default parts includes the keys of the cached steps that a step needs but does not read."""
+
+PREEMPTION_RULES: Final = 9
+"""A preempted job restarts, unless the flow handles the preemption."""
+
+RETAINED_PAUSE_RULES: Final = 9
+"""A flow that a forced failover paused stays paused when its schedules or triggers change."""
+
+SUSPENDED_TIMEOUT_RULES: Final = 9
+"""A forced failover suspends the timeouts of waits, so that lost answers can be repeated."""
+
+TOLERATED_COUNT_RULES: Final = 9
+"""A run counts its tolerated failures."""
+
+TYPE_HINT_RULES: Final = 9
+"""Results can contain type hints."""
+
+UNSTARTED_JOB_RULES: Final = 9
+"""A job that never started has had no effect."""
+
+# Version 10
+
+ASYNC_REVIEW_RULES: Final = 10
+"""A suspect async run is paused for review, even if it has called no task with an undo."""
+
+CALL_DETAIL_RULES: Final = 10
+"""A call records the details by which a retry keeps those that succeeded after the failure."""
+
+CALL_KEY_RULES: Final = 10
+"""A call from an async flow acquires the concurrency key of the flow that it calls, and a retry reopens a call only if
+its keys are free."""
+
+CONTESTED_SIGNAL_RULES: Final = 10
+"""A run records a warning if several of its flows wait for the same signal at once."""
+
+CONVERSION_RULES: Final = 10
+"""The value that a message was converted to is recorded."""
+
+EXPIRED_WAIT_RULES: Final = 10
+"""A wait that starts with no time left expires at once."""
+
+FLOW_WARNING_RULES: Final = 10
+"""The function of an async flow keeps its warning as the reason of its success."""
+
+HELD_SIGNAL_RULES: Final = 10
+"""A wait that expires takes a signal that was held back for it."""
+
+HISTORY_VERSION_RULES: Final = 10
+"""A new history of an async flow records its version."""
+
+HOST_LOSS_RULES: Final = 10
+"""The loss of a worker host is reported as such."""
+
+KEY_CHOICE_RULES: Final = 10
+"""A suspect async run waits for a choice of idempotency keys."""
+
+LATE_CALL_RULES: Final = 10
+"""A call whose timeout is zero expires without starting."""
+
+OLD_HISTORY_RULES: Final = 10
+"""The restart of an async flow records what its old history leaves behind, so that this can expire."""
+
+PATCH_RULES: Final = 10
+"""The answers of `graft.patched` are recorded."""
+
+REQUEST_CHANGE_RULES: Final = 10
+"""A run counts the changes to the outcomes of its requests."""
+
+SIGNAL_TYPE_RULES: Final = 10
+"""A wait that is not in the run's plan has its signal checked by a decision."""
+
+# Version 11
+
+BATCH_RULES: Final = 11
+"""A log entry handles one batch of the steps that an event concerns, instead of all of them."""
+
+CONTINUED_RETURN_RULES: Final = 11
+"""The return of a continued function ends its flow without a decision on the outputs."""
+
+COUNT_RULES: Final = 11
+"""Each flow counts its queued, running and waiting runs, and its recent starts and outcomes."""
+
+DOUBT_RULES: Final = 11
+"""A negative check waits for `check_delay`, and a finished `once` step can be resolved."""
+
+EXCLUSION_RULES: Final = 11
+"""An excluded step stays skipped in later generations, instead of being rerun like any other."""
+
+FINISHING_RULES: Final = 11
+"""A failing map lets its running `once` items finish."""
+
+HOLD_RULES: Final = 11
+"""A finished run can hold its alias, and its unread messages do not count as delivered."""
+
+INNER_ORPHAN_RULES: Final = 11
+"""The undo of a sub-flow waits for the orphans inside it."""
+
+JOINT_RETRY_RULES: Final = 11
+"""The retry of a run extends to its children."""
+
+LAST_CANCEL_RULES: Final = 11
+"""A wait returns its signal even if the function cancels it in its last activation."""
+
+LOST_WORKER_RULES: Final = 11
+"""A step that parks after losing the workers of its app keeps the error that names the last one, and an attempt whose
+child process has died counts as ended."""
+
+NOTICE_RULES: Final = 11
+"""A run records notices: problems that need a user's attention although it does not wait for one."""
+
+PARKED_CALLEE_RULES: Final = 11
+"""A flow that another has called or started parks even if its code cannot make its first call, because failing it would
+undo the caller's steps."""
+
+PARKING_RULES: Final = 11
+"""An exception can park a run, and a parked function records that its cleanup was skipped."""
+
+RECLAIM_RULES: Final = 11
+"""A worker can reclaim an attempt after it reconnects."""
+
+RENAMED_REPEAT_RULES: Final = 11
+"""A call can take the place of a removed one although its task has been renamed."""
+
+SET_ASIDE_RULES: Final = 11
+"""The signals that a function sets aside are recorded as discarded."""
+
+SHELF_RULES: Final = 11
+"""Runs can be shelved."""
+
+TASK_RESULT_RULES: Final = 11
+"""The success of a task that was started alone also ends its run."""
+
+THREAD_RULES: Final = 11
+"""Retries and undos wait for abandoned threads."""
+
+UNSTARTED_RULES: Final = 11
+"""A retry starts the function of an async run that was cancelled while it was queued."""
+
+WHOLE_RELEASE_RULES: Final = 11
+"""A release has the flows, schedules and triggers of all its workers instead of the latest, a step needs a worker that
+has its flow, and the pause of a schedule outlasts the removal of its flow."""
+
+# Version 12
+
+CHECKED_FAILURE_RULES: Final = 12
+"""The check of a failed `once` step runs before the step is repeated."""
+
+EARLY_REMOVAL_RULES: Final = 12
+"""A task's run records that Graft generated its id, which allows its early removal."""
+
+QUEUE_FIGURE_RULES: Final = 12
+"""A retry records when it was queued, and a lane has the number and the age of its steps."""
+
+RATE_RECLAIM_RULES: Final = 12
+"""A pool with only a rate neither makes an attempt exclusive nor prevents its reclaim."""
+
+REVIEW_LANE_RULES: Final = 12
+"""A run that waits for the review of a forced failover can be shelved."""
+
+START_OUTCOME_RULES: Final = 12
+"""A run with an alias or a `coalesce` key records that it has begun, and a flow's call to start a run records whether
+it created one."""
