@@ -28,10 +28,9 @@ from graft.plan import encode
 from graft.plan.apps import APPS_SINCE, AppRelease
 from graft.plan.deployment import encode_schedule, encode_trigger
 from graft.platform.system import SystemEntropy
-from graft.transport.call_stream import unwrap
 from graft.transport.channel import Channel
 from graft.transport.proto import graft_pb2 as pb
-from graft.utilities.exception_groups import raise_unwrapped
+from graft.utilities.exception_groups import raise_unwrapped, unwrap_group
 from graft.worker.assignment import Assignment
 from graft.worker.hosts import app_wire
 from graft.worker.settings import WorkerSettings
@@ -121,7 +120,7 @@ class Attachment:
                     await session.released.wait()
                     session = await self._reattach(nursery, state, request, session)
         except BaseExceptionGroup as group:
-            if isinstance(error := unwrap(group), GraftError):
+            if isinstance(error := unwrap_group(group), GraftError):
                 raise_unwrapped(error)
             raise
 

@@ -26,6 +26,7 @@ from graft.platform.interpreter import can_run_trio_thread
 from graft.platform.mounts import network_storage_warning
 from graft.sdk.waiters import BLOCKING, Waiter, is_trio
 from graft.use_cases.location import Location, LocationArguments
+from graft.utilities.exception_groups import first_error
 
 if TYPE_CHECKING:
     from graft.apps.attachment import Attachment, ReleaseOffer
@@ -193,7 +194,7 @@ class WorkerThread:
             if self._started.done():
                 logger.exception("The worker of the app %s failed", self._app.name)
             else:
-                self._started.set_exception(_root_cause(error))
+                self._started.set_exception(first_error(error))
         finally:
             if not self._started.done():
                 self._started.set_exception(GraftError(f"the app {self._app.name} was left before it had started"))
@@ -299,7 +300,3 @@ async def _wait_despite_cancellation(future: Future[None]) -> None:
             cancellation = error
     if cancellation is not None:
         raise cancellation
-
-
-def _root_cause(error: BaseException) -> BaseException:
-    return _root_cause(error.exceptions[0]) if isinstance(error, BaseExceptionGroup) else error

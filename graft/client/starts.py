@@ -26,7 +26,6 @@ from graft.client.bundles import upload_start
 from graft.client.calls import ClientCalls
 from graft.client.failover import DELAY_SHARE, is_transient
 from graft.client.start_requests import PlanEncodings, outcome_of, remember_plan, request_fields, required_version
-from graft.client.streams import first_error
 from graft.errors import ErrorCode, GraftError, Rejected, RunConflict, Unreachable, UsageError, too_old
 from graft.observability.current_trace import current_trace
 from graft.plan import Plan
@@ -39,6 +38,7 @@ from graft.transport.headers import MAX_DELAY_HEADER
 from graft.transport.peer_stream import PeerStream, StreamClosed
 from graft.transport.proto import graft_pb2 as pb
 from graft.utilities.eager_waits import acquire, put, take
+from graft.utilities.exception_groups import first_error
 
 LARGE_BYTES: Final = 1 << 20  # larger requests would delay the others
 IDLE_SECONDS: Final = 5.0  # the stream closes after a full interval without use

@@ -24,13 +24,12 @@ from graft.statuses import FINAL
 from graft.transport.channel import Channel
 from graft.transport.proto import graft_pb2 as pb
 from graft.utilities.eager_waits import items, put
-from graft.utilities.exception_groups import raise_unwrapped
+from graft.utilities.exception_groups import first_error, raise_unwrapped, unwrap_group
 
 BUFFER: Final = 256  # items
 POLL_SECONDS: Final = 0.1
 
 T = TypeVar("T")
-E = TypeVar("E", bound=Exception)
 Pump = Callable[[Channel, "trio.MemorySendChannel[T]"], Awaitable[None]]
 
 FIRST_PAGE: Final = 100  # small, so that reading the start of a long history is cheap
@@ -78,13 +77,6 @@ async def background_stream(
         scope.cancel()
 
 
-def first_error(group: BaseExceptionGroup[E]) -> E:
-    error: E | BaseExceptionGroup[E] = group
-    while isinstance(error, BaseExceptionGroup):
-        error = error.exceptions[0]
-    return error
-
-
 async def _retry_while_progressing(
     link: Link, attempt: Callable[[Channel, int], Awaitable[None]], progress: Callable[[], int]
 ) -> None:
@@ -116,11 +108,9 @@ def _root_error(group: BaseExceptionGroup[BaseException]) -> BaseException:
     A GraftError takes precedence over a simultaneous cancellation, as it would outside a group.
     """
     ours, others = group.split(GraftError)
-    is_ours = ours is not None and (others is None or others.split(trio.Cancelled)[1] is None)
-    leaf: BaseException | None = ours if is_ours else group
-    while isinstance(leaf, BaseExceptionGroup) and (is_ours or len(leaf.exceptions) == 1):
-        leaf = leaf.exceptions[0]
-    return leaf or group
+    if ours is not None and (others is None or others.split(trio.Cancelled)[1] is None):
+        return first_error(ours)
+    return unwrap_group(group)
 
 
 async def poll_while_crowded(channel: Channel, run: pb.GetRequest, read: Callable[[], Awaitable[None]]) -> bool:

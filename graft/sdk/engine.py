@@ -35,7 +35,6 @@ from graft.sdk.messages import (
     ReplyKind,
     caller_error,
     encode,
-    first_error,
     pop_message,
     receive_message,
 )
@@ -44,7 +43,7 @@ from graft.use_cases.connection import HOOK_SECONDS, OwnerService, run_in_loop, 
 from graft.use_cases.installation import has_installation_changed
 from graft.use_cases.interrupts import Interrupts
 from graft.use_cases.location import Location
-from graft.utilities.exception_groups import raise_unwrapped
+from graft.utilities.exception_groups import first_error, raise_unwrapped
 from graft.worker.hosts.__main__ import take_channel
 
 POLL_SECONDS: Final = 0.5

@@ -20,6 +20,7 @@ from attrs import Factory, frozen
 
 from graft.errors import GraftError, RunConflict, Unreachable
 from graft.storage.blobs.buffers import Blobs
+from graft.utilities.exception_groups import first_error
 
 if TYPE_CHECKING:
     from graft.api.starts import Message
@@ -137,10 +138,6 @@ def unknown_app_warning(app: str, data: str) -> str:
 
 def shut_down_error() -> GraftError:
     return GraftError("the client was shut down during this call")
-
-
-def first_error(error: Exception) -> Exception:
-    return first_error(error.exceptions[0]) if isinstance(error, ExceptionGroup) else error
 
 
 def caller_error(raised: Exception) -> Exception:

@@ -19,7 +19,6 @@ from graft.api.protocol import Service
 from graft.client.failover import is_transient
 from graft.client.streams import open_background_nursery
 from graft.errors import GraftError
-from graft.sdk.messages import first_error
 from graft.sdk.outages import (
     PROBED_RUN,
     PROBES_PER_TIMEOUT,
@@ -28,6 +27,7 @@ from graft.sdk.outages import (
     connect_timeout_error,
     no_response_error,
 )
+from graft.utilities.exception_groups import first_error
 
 T = TypeVar("T")
 

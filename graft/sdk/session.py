@@ -52,7 +52,6 @@ from graft.sdk.messages import (
     NeedsEngine,
     Outputs,
     ReplyKind,
-    first_error,
     id_conflict,
     unknown_app_warning,
 )
@@ -71,6 +70,7 @@ from graft.use_cases.flows.values import download_payloads, earlier_params, load
 from graft.use_cases.location import Location
 from graft.use_cases.working_directory import directory_users, directory_warnings
 from graft.utilities.eager_waits import EagerSemaphore
+from graft.utilities.exception_groups import first_error
 
 if TYPE_CHECKING:
     from graft.sdk.reachability import Reachability

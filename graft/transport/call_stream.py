@@ -27,13 +27,6 @@ Send = Callable[[Any], Awaitable[None]]
 Producer = Callable[[Send], Awaitable[None]]
 
 
-def unwrap(error: BaseException) -> BaseException:
-    """Unwrap exception groups that contain a single exception."""
-    while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
-        error = error.exceptions[0]
-    return error
-
-
 class CallStream(ABC):
     """One end of a call. One task may read while another writes."""
 

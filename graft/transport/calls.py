@@ -21,7 +21,7 @@ from graft.namespaces import DEFAULT_NAMESPACE
 from graft.observability.audit import Audit, AuditRecord, RepeatFilter
 from graft.observability.correlation import REQUEST_ID_HEADER, start_request
 from graft.security.roles import ROLES
-from graft.transport.call_stream import Send, unwrap
+from graft.transport.call_stream import Send
 from graft.transport.headers import SUPERSEDED_HEADER, Headers
 from graft.transport.health import CHECK, WATCH, Health
 from graft.transport.limits import Limits
@@ -33,6 +33,7 @@ from graft.transport.server_call import ServerCall, parse_max_delay
 from graft.transport.server_statuses import error_to_status, status_message
 from graft.transport.statuses import TRAILER, encode_error
 from graft.utilities.eager_waits import acquire
+from graft.utilities.exception_groups import unwrap_group
 
 log = logging.getLogger(__name__)
 
@@ -201,7 +202,7 @@ class CallDispatcher:
             if call.scope.cancelled_caught and trio.current_time() >= deadline:
                 call.finish(Status.DEADLINE_EXCEEDED, "deadline exceeded")
         except* Exception as group:  # While the server stops, an error may be grouped with a cancellation.
-            _send_error(call, unwrap(group))
+            _send_error(call, unwrap_group(group))
         finally:
             del self.running[call]
             call.close()

@@ -22,7 +22,7 @@ from graft.platform.system import SystemEntropy
 from graft.security.tls import ClientSecurity
 from graft.transport import call_messages
 from graft.transport.breaker import CircuitBreaker
-from graft.transport.call_stream import CallStream, Send, unwrap
+from graft.transport.call_stream import CallStream, Send
 from graft.transport.connections import (
     CLIENT_SOCKETS,
     check_member,
@@ -41,6 +41,7 @@ from graft.transport.namespacing import add_namespace
 from graft.transport.peer_stream import PeerStream, StreamClosed
 from graft.transport.responses import PROXY_HINT, STATUS_NAMES, headers_error, status_to_error, trailers_error
 from graft.transport.sockets import SocketTransport, Tls, dial, wait_any
+from graft.utilities.exception_groups import unwrap_group
 
 CODEC: Final = ReplyCodec()
 
@@ -102,7 +103,7 @@ class ClientCall(CallStream):
                     await self._open()
                     await self._write(data, self._send_last)
         except* Exception as group:  # While the channel closes, an error may be grouped with a cancellation.
-            self._finish(self._translate(unwrap(group)))
+            self._finish(self._translate(unwrap_group(group)))
 
     async def _open(self) -> None:
         """Queue the headers, as soon as the server allows another stream."""

@@ -2,12 +2,7 @@
 
 from __future__ import annotations
 
-
-def unwrap_group(error: BaseException) -> BaseException:
-    """Unwrap single-exception groups, as raised by nurseries, so that `catch` and `retry` see the exception."""
-    while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
-        error = error.exceptions[0]
-    return error
+from graft.utilities.exception_groups import unwrap_group
 
 
 def as_raised(error: BaseException) -> BaseException:

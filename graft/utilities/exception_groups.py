@@ -2,7 +2,23 @@
 
 from __future__ import annotations
 
-from typing import NoReturn
+from typing import NoReturn, TypeVar
+
+E = TypeVar("E", bound=BaseException)
+
+
+def first_error(error: E | BaseExceptionGroup[E]) -> E:
+    """Return the first exception in a group, however deeply it is nested. Any other error is returned as it is."""
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    return error
+
+
+def unwrap_group(error: BaseException) -> BaseException:
+    """Remove the groups around a single exception. A group of several is returned whole, so that none is lost."""
+    while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
+        error = error.exceptions[0]
+    return error
 
 
 def raise_unwrapped(error: BaseException) -> NoReturn:

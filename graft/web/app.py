@@ -23,6 +23,7 @@ from graft.observability.audit import CALLED, Audit, AuditRecord, RepeatFilter, 
 from graft.service.audit.requests import AUDITED, AuditedRequest
 from graft.service.audit.trail import AuditTrail
 from graft.transport.methods import describe_requirement, may_call
+from graft.utilities.exception_groups import unwrap_group
 from graft.web import idempotency
 from graft.web.backend import ANONYMOUS, Backend, Caller
 from graft.web.decoding import decode_body, decode_namespace, decode_parameters, read_body
@@ -209,10 +210,9 @@ async def _resolve_alias(call: Call, arguments: Mapping[str, Any]) -> str:
         return await run_id_of(reader, arguments["run_id"])
 
 
-def _client_error(route: Route, error: Exception) -> GraftError:
+def _client_error(route: Route, raised: Exception) -> GraftError:
     """Return the error to report. An unexpected one is logged, and its details are withheld."""
-    while isinstance(error, ExceptionGroup) and len(error.exceptions) == 1:
-        error = error.exceptions[0]
+    error = unwrap_group(raised)
     if isinstance(error, GraftError):
         return error
     log.error("%s %s failed", route.method, route.path, exc_info=error)

@@ -22,9 +22,8 @@ from graft.plan import Node
 from graft.plan.actions import Action, PythonAction
 from graft.plan.validators import is_validator
 from graft.usercode import Skip, TargetProblem
-from graft.usercode.raised_exceptions import unwrap_group
 from graft.usercode.source_tracking import is_edited
-from graft.utilities.exception_groups import raise_unwrapped
+from graft.utilities.exception_groups import raise_unwrapped, unwrap_group
 from graft.worker.assignment import Assignment, Outcome, Settle
 from graft.worker.attempt import RunningAttempt
 from graft.worker.cache.footprint_recorder import FootprintRecorder, has_footprint

@@ -50,7 +50,7 @@ from graft.plan.error_types import JOB_FAILED, JOB_REJECTED, PREEMPTED, is_defin
 from graft.security.keys.variables import without_master_key
 from graft.statuses import JOB_NEVER_STARTED, JOB_PREFIX, OUTAGE_PREFIX
 from graft.usercode.environments.flow_base import base_directory
-from graft.usercode.raised_exceptions import unwrap_group
+from graft.utilities.exception_groups import unwrap_group
 from graft.utilities.safe_text import shorten
 from graft.worker import Assignment, Outcome, Settle
 from graft.worker.assignment import JobHandle

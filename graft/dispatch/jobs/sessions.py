@@ -22,7 +22,7 @@ from graft.executors.jobs.transport import JobTransport
 from graft.executors.tracking.driver import Tracker, open_tracker
 from graft.executors.tracking.records import TrackerConfig
 from graft.storage.blobs import BlobDirectory
-from graft.usercode.raised_exceptions import unwrap_group
+from graft.utilities.exception_groups import unwrap_group
 from graft.worker.logs.store import LogStore
 
 STATE_DIRECTORY: Final = "executors"  # in the data directory

@@ -61,7 +61,7 @@ from graft.storage import LOCK, MemoryStore, keep_alive, last_alive, open_store
 from graft.storage.blobs import BlobDirectory
 from graft.storage.directory import FILES, LOGS
 from graft.storage.space import check_disk
-from graft.utilities.exception_groups import raise_unwrapped
+from graft.utilities.exception_groups import raise_unwrapped, unwrap_group
 from graft.worker import WorkerSettings, open_hosted_worker
 from graft.worker.hosts.caller import CallerEnvironment
 from graft.worker.settings import HostSettings
@@ -265,7 +265,7 @@ async def _open_engine(
                             _report_detached_jobs(host, notify)
                 nursery.cancel_scope.cancel()
         except BaseExceptionGroup as group:
-            raise_unwrapped(root_cause(group))
+            raise_unwrapped(unwrap_preferring_storage(group))
     finally:
         store.close()
 
@@ -295,12 +295,7 @@ async def _record_liveness(lock: Path) -> None:
         await trio.sleep(ALIVE_SECONDS)
 
 
-def root_cause(group: BaseExceptionGroup[BaseException]) -> BaseException:
+def unwrap_preferring_storage(group: BaseExceptionGroup[BaseException]) -> BaseException:
     """Unwrap an exception group, preferring a storage error because it causes the others."""
     storage, _ = group.split(StorageError)
-    if storage is not None:
-        group = storage
-    leaf: BaseException = group
-    while isinstance(leaf, BaseExceptionGroup) and len(leaf.exceptions) == 1:
-        leaf = leaf.exceptions[0]
-    return leaf
+    return unwrap_group(group if storage is None else storage)

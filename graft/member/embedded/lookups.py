@@ -31,7 +31,7 @@ from graft.engine.driver.state.cached_results import NeededKeys, cache_lookup
 from graft.engine.driver.state.view import StateView
 from graft.errors import StorageError
 from graft.ids import LOCAL_MEMBER, KeyParts, StepKey
-from graft.member.embedded.engine import RAFT_CONFIG, root_cause
+from graft.member.embedded.engine import RAFT_CONFIG, unwrap_preferring_storage
 from graft.plan import Node, Plan
 from graft.plan.artifacts import below_scratch, files_in, stored_hashes
 from graft.plan.computed_limits import MAX_PARALLEL
@@ -259,4 +259,4 @@ async def open_lookup_engine(data: Path, stored: StateView) -> AsyncIterator[Loo
                         host.stop_serving()
                 nursery.cancel_scope.cancel()
         except BaseExceptionGroup as group:
-            raise_unwrapped(root_cause(group))
+            raise_unwrapped(unwrap_preferring_storage(group))

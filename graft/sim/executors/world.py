@@ -25,6 +25,7 @@ from graft.sim.executors.engine import SimulatedExecutor, SimulatedJobStore
 from graft.sim.patches import patched
 from graft.sim.rng import stream
 from graft.sim.trace import Record
+from graft.utilities.exception_groups import first_error
 
 T = TypeVar("T")
 
@@ -70,9 +71,7 @@ def run_seed(seed: int, faults: Collection[str] | None = None) -> SeedResult:
         with patched([(_run, "_ALLOW_DETERMINISTIC_SCHEDULING", True), (_run, "_r", stream(seed, "tasks"))]):
             trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
     except ExceptionGroup as group:
-        error: Exception = group
-        while isinstance(error, ExceptionGroup):
-            error = error.exceptions[0]
+        error = first_error(group)
         violation = str(error) if isinstance(error, Violation) else f"no exception: {error!r}"
     kinds = Counter[str](verdict.kind for verdict in verdicts.values())
     return SeedResult(seed, violation, conditions.fired, kinds, conditions.trace.records())

@@ -60,7 +60,7 @@ from graft.sim.rng import SplitMix
 from graft.storage import MemorySnapshots
 from graft.storage.blobs.memory import MemoryBlobs
 from graft.transport.rpc_endpoint import RpcMessage
-from graft.usercode.raised_exceptions import unwrap_group
+from graft.utilities.exception_groups import unwrap_group
 from graft.worker import Assignment, Outcome, WorkerSettings, open_worker
 from graft.worker.attempt import RunningAttempt
 from graft.worker.python.exceptions import classify_exception

@@ -42,8 +42,8 @@ from graft.sim.services.runs import call_blocking
 from graft.storage.blobs import BlobDirectory
 from graft.usercode.event_loops import uses_asyncio
 from graft.usercode.functions import PythonFunction
-from graft.usercode.raised_exceptions import unwrap_group
 from graft.usercode.skip import Skip
+from graft.utilities.exception_groups import unwrap_group
 from graft.worker.attempt import RunningAttempt
 from graft.worker.failures import StepFailure, StepSkipped
 from graft.worker.kinds.commands import PreparedCommand, run_command

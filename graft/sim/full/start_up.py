@@ -38,7 +38,7 @@ from graft.sim.full.sources import StartUpSources
 from graft.sim.in_process.nondeterminism import imported_sources, reading_in_tasks, task_sources
 from graft.sim.patches import patched
 from graft.sim.rng import stream
-from graft.usercode.raised_exceptions import unwrap_group
+from graft.utilities.exception_groups import unwrap_group
 from graft.worker.python.invocation import AroundStep
 
 Confine = Callable[[str], AbstractContextManager[None]]

@@ -49,6 +49,7 @@ from graft.sim.patches import patched
 from graft.sim.raft.invariants import SharedLedger
 from graft.sim.rng import SplitMix, stream
 from graft.sim.store import SimulatedStore
+from graft.utilities.exception_groups import first_error
 
 LOADS: Final = (50_000, 300_000, 1_000_000)  # mean microseconds between client requests
 ELECTIONS: Final = (0.3, ELECTION_SECONDS, ELECTION_SECONDS)  # minimum election timeouts, in seconds
@@ -176,7 +177,7 @@ class TrioTier:
             try:
                 trio.run(self._run, begin, start_load, clock=clock)
             except BaseExceptionGroup as group:
-                raise _first(group) from None
+                raise first_error(group) from None
             if self._environment is not None and self._sandbox.violation is None:
                 self._environment.finish()
         if self._error is not None:
@@ -259,10 +260,3 @@ def _discarded_output() -> Iterator[None]:
                 os.dup2(null.fileno(), descriptor)
         with redirect_stdout(null), redirect_stderr(null):
             yield
-
-
-def _first(error: BaseException) -> BaseException:
-    """Return the first leaf of an exception group."""
-    while isinstance(error, BaseExceptionGroup):
-        error = error.exceptions[0]
-    return error

@@ -35,6 +35,7 @@ from graft.sim.in_process.program import Program
 from graft.sim.rng import stream
 from graft.usercode.functions import PythonFunction
 from graft.usercode.typed_arguments import convert_typed
+from graft.utilities.exception_groups import first_error
 from graft.values import CodecError, Decoder, Encoder
 from graft.worker.assignment import Assignment, Outcome
 from graft.worker.failures import StepFailure
@@ -183,9 +184,7 @@ class FlowFunctions:
     def error_location(self, run: int) -> str:
         """Return the innermost line of the project at which the first function of a run has failed, or ""."""
         error = next((error for key, error in self.errors.items() if key[0] == run), None)
-        while isinstance(error, BaseExceptionGroup):
-            error = error.exceptions[0]
-        frames = traceback.walk_tb(None if error is None else error.__traceback__)
+        frames = traceback.walk_tb(None if error is None else first_error(error).__traceback__)
         own = [(frame, line) for frame, line in frames if frame.f_globals.get("__name__") in self._program.modules]
         return f"{os.path.basename(own[-1][0].f_code.co_filename)}:{own[-1][1]}" if own else ""
 

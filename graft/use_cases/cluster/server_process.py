@@ -19,6 +19,7 @@ from graft.member.server.web import OpenWeb
 from graft.observability.audit import AUDIT_FILE, MAX_FILE_BYTES, Audit, file_audit_sink
 from graft.observability.logs import set_up_logging
 from graft.platform.system import tune_memory
+from graft.utilities.exception_groups import first_error
 
 log = logging.getLogger("graft.serve")
 
@@ -154,9 +155,5 @@ def root_cause(group: BaseExceptionGroup[BaseException]) -> BaseException:
     for kind in (StorageError, GraftError):
         matching, _ = group.split(kind)
         if matching is not None:
-            group = matching
-            break
-    leaf: BaseException = group
-    while isinstance(leaf, BaseExceptionGroup):
-        leaf = leaf.exceptions[0]
-    return leaf
+            return first_error(matching)
+    return first_error(group)

@@ -67,7 +67,7 @@ from graft.use_cases.simulation.service_literals import valid_services
 from graft.usercode import Context
 from graft.usercode.event_loops import uses_asyncio
 from graft.usercode.functions import PythonFunction, inspect_function
-from graft.usercode.raised_exceptions import unwrap_group
+from graft.utilities.exception_groups import unwrap_group
 from graft.utilities.suggestions import closest
 from graft.values import CodecError, Decoder
 from graft.values.hints import is_json

@@ -12,6 +12,7 @@ from graft.async_flows import current as current_flow
 from graft.platform.terminal import POST_MORTEM, Terminal
 from graft.usercode import Skip
 from graft.usercode.raised_exceptions import as_raised
+from graft.utilities.exception_groups import first_error
 from graft.worker.attempt import RunningAttempt
 from graft.worker.failures import StepFailure
 from graft.worker.logs.tracebacks import user_traceback
@@ -68,8 +69,8 @@ async def post_mortem(attempt: RunningAttempt, error: BaseException) -> None:
     from graft.worker.debugging.debugger import StepDebugger
 
     raised = error.exception if isinstance(error, StepFailure) else as_raised(error)
-    while isinstance(raised, BaseExceptionGroup):
-        raised = raised.exceptions[0]
+    if raised is not None:
+        raised = first_error(raised)
     if raised is None or isinstance(raised, (Skip, BdbQuit)) or attempt.scope.cancel_called:
         return
     if (traceback := user_traceback(raised)) is not None and attempt.python_step is not None:

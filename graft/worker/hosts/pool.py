@@ -39,8 +39,7 @@ from graft.plan.calls import needs_coroutine
 from graft.platform.clocks import boottime
 from graft.platform.launcher import python_command
 from graft.statuses import HOST_WAIT
-from graft.usercode.raised_exceptions import unwrap_group
-from graft.utilities.exception_groups import raise_unwrapped
+from graft.utilities.exception_groups import raise_unwrapped, unwrap_group
 from graft.worker.assignment import Assignment, Outcome, Settle
 from graft.worker.heartbeat import ProgressNote
 from graft.worker.hosts.caller import CallerEnvironment
