@@ -18,6 +18,7 @@ from graft.platform.wall_clock import now_ms
 from graft.use_cases.data_directory import require_data_directory
 from graft.use_cases.location import Location
 from graft.use_cases.stored_runs import StoredRuns
+from graft.utilities.coroutines import Suspended, run_sync
 
 FLUSH_TIMEOUT_SECONDS = 2.0  # time to wait for recent writes, which the owner flushes four times per second
 
@@ -115,11 +116,9 @@ def run_until_interrupted(main: Callable[[], Coroutine[Any, Any, None]]) -> None
 def _run_without_loop(body: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine that never suspends, without an event loop."""
     try:
-        body.send(None)
-    except StopIteration as done:
-        result: T = done.value
-        return result
-    raise GraftError("this command cannot run directly on a data directory")
+        return run_sync(body)
+    except Suspended:
+        raise GraftError("this command cannot run directly on a data directory") from None
 
 
 async def collect(lines: AsyncGenerator[T, None], predicate: Callable[[T], bool] = lambda _: True) -> list[T]:

@@ -10,7 +10,7 @@ import importlib
 import inspect
 import re
 import sys
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
@@ -19,12 +19,10 @@ from contextlib import (
     contextmanager,
     nullcontext,
 )
-from typing import Any, Final, Protocol, TypeVar, cast
+from typing import Any, Final, Protocol, cast
 
 from graft.errors import GraftError
 from graft.values.classes import class_name, instance_phrase
-
-T = TypeVar("T")
 
 LOCK_CREATION: Final = "SELECT pg_advisory_xact_lock(444300617332)"  # "graft" in ASCII
 BODY_HINT: Final = "return to commit, raise to roll back, and use a savepoint to roll back a part"
@@ -48,14 +46,6 @@ def is_error(error: Exception, signs: tuple[str, ...]) -> bool:
     if original.args and isinstance(fields := original.args[0], dict):  # pg8000 passes on those of the server's message
         return str(fields.get("C")).startswith(signs)
     return str(getattr(original, "sqlstate", None) or getattr(original, "pgcode", None) or original).startswith(signs)
-
-
-def run_sync(coroutine: Coroutine[Any, Any, T]) -> T:
-    try:
-        coroutine.send(None)
-    except StopIteration as stop:
-        return cast("T", stop.value)
-    raise AssertionError("a synchronous driver has suspended")
 
 
 async def resolve(value: Any) -> Any:

@@ -20,6 +20,7 @@ from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from graft.errors import GraftError
 from graft.programs.exceptions import RunFailed
+from graft.utilities.coroutines import run_sync
 
 T = TypeVar("T")
 
@@ -65,17 +66,13 @@ def is_small_json(value: Any) -> bool:
 
 
 def complete(coroutine: Awaitable[T]) -> T:
-    """Run a coroutine that waits only through `BLOCKING`."""
+    """Run a coroutine that waits only through `BLOCKING`, and raise Graft's errors without their frames."""
     try:
-        coroutine.__await__().send(None)
-    except StopIteration as stop:
-        result: T = stop.value
-        return result
+        return run_sync(coroutine)
     except GraftError as error:
         # Its message explains it, and the frames are only plumbing. The cause of a failed run is the user's exception.
         cause = error.__cause__ if isinstance(error, RunFailed) else None
         raise error.with_traceback(None) from cause
-    raise AssertionError("a blocking call was suspended")
 
 
 class _Blocking:

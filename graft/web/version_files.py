@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import trio
 
@@ -22,8 +22,7 @@ from graft.api.runs import RunView
 from graft.use_cases.analysis.deployment_changes import read_file
 from graft.use_cases.analysis.stale_steps import StaleSteps
 from graft.use_cases.retries import FindStale, VersionFiles
-
-T = TypeVar("T")
+from graft.utilities.coroutines import run_sync
 
 
 @asynccontextmanager
@@ -33,7 +32,7 @@ async def open_version_files(reader: RunReader) -> AsyncIterator[FindStale]:
     files = VersionFiles(cast("RunReader", _BlockingReader(reader)), Path(scratch.name), may_import=False)
 
     async def find_stale(run: RunView, version: Deploy) -> StaleSteps:
-        return await trio.to_thread.run_sync(lambda: _complete(files.find_stale(run, version)), limiter=limiter)
+        return await trio.to_thread.run_sync(lambda: run_sync(files.find_stale(run, version)), limiter=limiter)
 
     try:
         yield find_stale
@@ -56,11 +55,3 @@ class _BlockingReader:
 
     async def file(self, sha256: str) -> AsyncGenerator[bytes, None]:
         yield trio.from_thread.run(read_file, self._reader, sha256)
-
-
-def _complete(coroutine: Coroutine[Any, Any, T]) -> T:
-    try:
-        coroutine.send(None)
-    except StopIteration as done:
-        return cast("T", done.value)
-    raise AssertionError("the comparison awaited something other than its reader")

@@ -21,9 +21,10 @@ from graft import Retry
 from graft.apps.outbox_check import check_outbox
 from graft.engine.backlog import policy
 from graft.errors import InvalidParams
-from graft.sdk.database_drivers import adapt, run_sync
+from graft.sdk.database_drivers import adapt
 from graft.sdk.outbox import table
 from graft.service.maintenance.retention import Pruner
+from graft.utilities.coroutines import run_sync
 from tests.apps.attached import finished, result_of, step_of
 from tests.apps.harness import kill_owner
 from tests.apps.interfaces import AppTasks, DjangoTasks, open_cluster

@@ -19,7 +19,8 @@ import msgspec
 from graft.api.starts import TOKEN_PREFIX
 from graft.ids import OUTBOX_TABLE
 from graft.plan.app_problems import MAX_REFUSED_ROWS
-from graft.sdk.database_drivers import LOCK_CREATION, Driver, TransactionError, is_error, resolve, run_sync
+from graft.sdk.database_drivers import LOCK_CREATION, Driver, TransactionError, is_error, resolve
+from graft.utilities.coroutines import run_sync
 
 if TYPE_CHECKING:
     from graft.use_cases.location import Location

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from types import SimpleNamespace
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from graft.worker.assignment import Assignment
 from graft.worker.attempt import RunningAttempt
@@ -13,8 +13,6 @@ from graft.worker.logs.store import LogStore
 from graft.worker.secrets import SecretResolver
 from graft.worker.settings import WorkerSettings
 from graft.worker.worker_process import OwnedProcess
-
-T = TypeVar("T")
 
 _RESOURCES: Final[Any] = SimpleNamespace(
     is_inline=True,
@@ -42,13 +40,3 @@ class InlineAttempt(RunningAttempt):
     def timeout_clock(self) -> Callable[[], float]:
         limit_ms = self.assignment.node.timeout_ms
         return lambda: math.inf if limit_ms is None else limit_ms / 1000
-
-
-def run_inline(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Return the result of a worker's coroutine for an `InlineAttempt`."""
-    try:
-        coroutine.send(None)
-    except StopIteration as stop:
-        result: T = stop.value
-        return result
-    raise AssertionError(f"{coroutine} has blocked")

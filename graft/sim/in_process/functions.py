@@ -26,7 +26,7 @@ from graft.plan import Node
 from graft.plan.calls import EVENTS, JOURNAL, Activation, JournalPage, encode_activation, needs_coroutine
 from graft.plan.sim_settings import SLOW, VARIED, mock_table
 from graft.sim.flow.review.records import AwaitedStep
-from graft.sim.in_process.attempts import InlineAttempt, run_inline
+from graft.sim.in_process.attempts import InlineAttempt
 from graft.sim.in_process.awaits import AwaitLog
 from graft.sim.in_process.examples import example_error, example_of, is_vague, json_form
 from graft.sim.in_process.histories import History, Problem, SimulatedHost, controlled, replay
@@ -35,6 +35,7 @@ from graft.sim.in_process.program import Program
 from graft.sim.rng import stream
 from graft.usercode.functions import PythonFunction
 from graft.usercode.typed_arguments import convert_typed
+from graft.utilities.coroutines import run_sync
 from graft.utilities.exception_groups import first_error
 from graft.values import CodecError, Decoder, Encoder
 from graft.worker.assignment import Assignment, Outcome
@@ -136,7 +137,7 @@ class FlowFunctions:
                 return attempt.failed(StepFailure("replay", error.message))
             if report.status == "suspended":
                 return Outcome("suspended", adds=encode_activation(report.activation))
-            return run_inline(final_outcome(attempt, coroutine.host, report))
+            return run_sync(final_outcome(attempt, coroutine.host, report))
 
     def _coroutine(self, attempt: InlineAttempt, page: JournalPage) -> _Coroutine:
         assignment = attempt.assignment

@@ -53,7 +53,7 @@ from graft.sim.flow.runs import SimulatedRun
 from graft.sim.flow.steps import MockAttempt, failed, is_call, known_name, task_name
 from graft.sim.flow.world import FlowTrial, Scenario
 from graft.sim.heap import MICRO
-from graft.sim.in_process.attempts import InlineAttempt, run_inline
+from graft.sim.in_process.attempts import InlineAttempt
 from graft.sim.in_process.program import Program, function_of
 from graft.use_cases.flows.flow_objects import base_of, compile_in_process
 from graft.use_cases.simulation.app_settings import AppSettings, table_header
@@ -67,6 +67,7 @@ from graft.use_cases.simulation.service_literals import valid_services
 from graft.usercode import Context
 from graft.usercode.event_loops import uses_asyncio
 from graft.usercode.functions import PythonFunction, inspect_function
+from graft.utilities.coroutines import run_sync
 from graft.utilities.exception_groups import unwrap_group
 from graft.utilities.suggestions import closest
 from graft.values import CodecError, Decoder
@@ -301,7 +302,7 @@ class PlayedWorld(CaseWorld):
 
         bind = partial(bind_arguments, attempt, action, function, resolve_task)
         try:  # twice, because the function may mutate its arguments
-            (recorded, _), (bound, context) = (run_inline(bind()) for _ in "ab")
+            (recorded, _), (bound, context) = (run_sync(bind()) for _ in "ab")
         except StepFailure:
             if is_real or callable(mock):
                 raise
@@ -310,7 +311,7 @@ class PlayedWorld(CaseWorld):
         if mocked.error:
             return None
         if is_real and self._app.is_needed and not is_validator(node.name):
-            context = context or run_inline(make_context(attempt, function, bound))
+            context = context or run_sync(make_context(attempt, function, bound))
             value = self._call_in_app(function, action, bound, context, base)
         elif is_real:
             value = _complete(function.call(bound, context), lambda: uses_asyncio(function, base, action.event_loop))
@@ -321,7 +322,7 @@ class PlayedWorld(CaseWorld):
             value = mock
         else:
             return None
-        value = run_inline(unpack_result(attempt, function, value, resolve_task))
+        value = run_sync(unpack_result(attempt, function, value, resolve_task))
         returns = None if assignment.is_check and (value is False or value is None) else node.returns
         data = encode_result(value, returns, assignment.max_result_bytes)
         return Outcome("succeeded", data, state=attempt.state, adds=attempt.adds)
