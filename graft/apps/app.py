@@ -24,7 +24,7 @@ from graft.plan.apps import app_base, check_app_name, check_release
 from graft.plan.durations import Duration, to_seconds
 from graft.plan.named_queues import parse_queues
 from graft.plan.quantities import MAX_DURATION_MS, duration_ms
-from graft.plan.types import parse_duration
+from graft.plan.types import parse_duration_seconds
 from graft.sdk.app_tests import ActiveTest, active_tests, recorder_at
 from graft.sdk.arguments import Data, Server, location_arguments
 from graft.sdk.recorded_starts import Recorder
@@ -592,7 +592,7 @@ def parse_drain(drain: object) -> float:
     seconds = drain.total_seconds() if isinstance(drain, timedelta) else drain
     if isinstance(seconds, str):
         try:
-            seconds = parse_duration(seconds)
+            seconds = parse_duration_seconds(seconds)
         except ValueError as error:
             raise UsageError(f"`drain`: {error}") from None
     if isinstance(seconds, bool) or not isinstance(seconds, (int, float)) or not 0 <= seconds < math.inf:

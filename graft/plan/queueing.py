@@ -9,7 +9,7 @@ from uuid import UUID
 from graft.errors import UsageError
 from graft.plan.named_queues import check_queue
 from graft.plan.quantities import MAX_DURATION_MS
-from graft.plan.types import parse_duration
+from graft.plan.types import parse_duration_seconds
 
 QUEUEING_SINCE: Final = 14
 """The first cluster version that supports these options, apart from `queue`."""
@@ -102,7 +102,7 @@ def _parse_tenant(tenant: object) -> str:
 
 def _parse_delay(text: str) -> float | datetime:
     try:
-        return parse_duration(text)
+        return parse_duration_seconds(text)
     except ValueError:
         try:
             return datetime.fromisoformat(text)

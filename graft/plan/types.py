@@ -654,7 +654,7 @@ def _check_json(value: Any) -> None:
         raise ValueError("a number is infinite or too large, which JSON cannot hold") from None
 
 
-def parse_duration(text: str) -> float:
+def parse_duration_seconds(text: str) -> float:
     """Parse `"500ms"`, `"1h 30m"` or a plain number into seconds. Raises ValueError."""
     try:
         return duration_ms(text) / 1000
@@ -662,6 +662,9 @@ def parse_duration(text: str) -> float:
         raise ValueError(f"expected duration, got {_quote_input(text)}: {error}") from None
     except ValueError:
         return _number(text.strip(), "a duration such as 15m, 1h 30m or 500ms", text)
+
+
+parse_duration = parse_duration_seconds  # the released name
 
 
 def parse_size(text: str) -> int:
@@ -832,7 +835,7 @@ _READERS: dict[str, Callable[[str], Any]] = {
     "none": _none,
     "date": _iso_reader("date"),
     "datetime": _iso_reader("datetime"),
-    "duration": parse_duration,
+    "duration": parse_duration_seconds,
     "bytes": parse_size,
 }
 

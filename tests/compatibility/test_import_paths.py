@@ -87,6 +87,11 @@ def test_an_alias_has_the_objects_of_its_successor(released, current):
     assert all(getattr(alias, name) is getattr(successor, name) for name in names)
 
 
+def test_the_released_duration_parsers_keep_their_units():
+    assert import_module("graft.plan.types").parse_duration("2s") == 2
+    assert import_module("graft_dsl.grammar.units").parse_duration("2s") == 2000
+
+
 def test_a_missing_module_below_an_alias_is_reported_by_its_name():
     with pytest.raises(ModuleNotFoundError, match=r"'graft\.targets\.missing'"):
         import_module("graft.targets.missing")

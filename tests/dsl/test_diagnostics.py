@@ -12,7 +12,7 @@ from graft.errors import InvalidFlow
 from graft.plan.quantities import render_duration
 from graft_dsl import Diagnostic, compile_text, render
 from graft_dsl.diagnostics import Note, SourceLocation
-from graft_dsl.grammar.units import parse_duration, parse_percent, suggest_duration
+from graft_dsl.grammar.units import parse_duration_ms, parse_percent, suggest_duration
 from graft_dsl.suggest import closest, format_names, quoted
 
 
@@ -88,8 +88,8 @@ def test_diagnostics_are_in_source_order() -> None:
     [("500ms", 500), ("1.5h", 5_400_000), ("2d", 172_800_000), ("1h 30m", 5_400_000), ("0s", 0), ("1w", 604_800_000)],
 )
 def test_durations(text: str, millis: int) -> None:
-    assert parse_duration(text) == millis
-    assert parse_duration(render_duration(millis)) == millis
+    assert parse_duration_ms(text) == millis
+    assert parse_duration_ms(render_duration(millis)) == millis
 
 
 @pytest.mark.parametrize(
@@ -97,7 +97,7 @@ def test_durations(text: str, millis: int) -> None:
 )
 def test_malformed_durations(text: str) -> None:
     with pytest.raises(ValueError, match=r"."):
-        parse_duration(text)
+        parse_duration_ms(text)
 
 
 def test_suggestions_for_durations() -> None:

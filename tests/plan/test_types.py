@@ -19,7 +19,7 @@ from graft.plan.types import (
     infer,
     join,
     one_of,
-    parse_duration,
+    parse_duration_seconds,
     parse_size,
     parse_type,
     problems,
@@ -370,7 +370,7 @@ def test_user_json_is_parsed_strictly(text: str, message: str) -> None:
 
 
 def test_durations_and_sizes() -> None:
-    assert [parse_duration(text) for text in ("500ms", "90s", "1d", "1w", "2.5", "1h30m")] == [
+    assert [parse_duration_seconds(text) for text in ("500ms", "90s", "1d", "1w", "2.5", "1h30m")] == [
         0.5,
         90,
         86400,

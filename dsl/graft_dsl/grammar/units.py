@@ -15,9 +15,12 @@ _SPELLED = (
 _PERCENT = re.compile(r"\s*([0-9]{1,3})\s*%\s*")
 
 
-def parse_duration(text: str) -> int:
+def parse_duration_ms(text: str) -> int:
     """Parse a duration such as "1h 30m" to milliseconds, or raise ValueError."""
     return round(duration_ms(text))
+
+
+parse_duration = parse_duration_ms  # the released name
 
 
 def suggest_duration(text: str, unit: str = "s") -> str | None:
@@ -35,7 +38,7 @@ def suggest_rate(text: str) -> str | None:
     """Suggest a rate for a count per duration, such as "2/10s". It is never faster than the given one."""
     count, _, period = text.partition("/")
     try:
-        per_ms = Fraction(int(count), parse_duration(period))
+        per_ms = Fraction(int(count), parse_duration_ms(period))
     except (ValueError, ZeroDivisionError):
         return None
     counts = {unit: per_ms * size for unit, size in RATE_UNITS.items() if 1 <= per_ms * size <= MAX_RATE}

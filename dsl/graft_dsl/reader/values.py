@@ -60,7 +60,7 @@ from graft_dsl.grammar.shapes import (
     TypeText,
     describe_shape,
 )
-from graft_dsl.grammar.units import parse_duration, parse_percent, suggest_duration, suggest_rate
+from graft_dsl.grammar.units import parse_duration_ms, parse_percent, suggest_duration, suggest_rate
 from graft_dsl.suggest import format_names, quoted
 
 INVALID: Any = type("Bad", (), {"__repr__": lambda self: "BAD"})()
@@ -240,7 +240,7 @@ class ValueReader:
         if not isinstance(value, str) and not number:
             return self.report_wrong_type(shape, value, at)
         try:
-            millis = parse_duration(value if isinstance(value, str) else f"{value}s" if value == 0 else str(value))
+            millis = parse_duration_ms(value if isinstance(value, str) else f"{value}s" if value == 0 else str(value))
             if not millis and isinstance(shape, Duration) and shape.positive:
                 return self.report_zero_duration(value, at)
             return millis

@@ -26,7 +26,7 @@ from graft.engine.records import Run, run_key
 from graft.errors import UsageError
 from graft.formatting import duration
 from graft.plan.deployment import KEEP_ALL
-from graft.plan.types import parse_duration
+from graft.plan.types import parse_duration_seconds
 from graft.service.maintenance.quota_fill import IDLE_SECONDS, QuotaFill
 from graft.service.maintenance.removal_pacer import RemovalPacer
 from graft.service.maintenance.retention import REMOVAL_BATCH_SIZE, SUCCESSFUL_TASKS, Pruner
@@ -47,7 +47,7 @@ def _min_age_ms() -> int:
     if not (text := os.environ.get(MIN_AGE_VARIABLE)):
         return MIN_AGE_MS
     try:
-        return max(1, round(parse_duration(text) * 1000))
+        return max(1, round(parse_duration_seconds(text) * 1000))
     except (ValueError, OverflowError):
         raise UsageError(f"{MIN_AGE_VARIABLE} is not a duration: {text[:80]!r}", hint="use one such as 10s") from None
 

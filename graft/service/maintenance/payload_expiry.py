@@ -22,7 +22,7 @@ from graft.engine.driver.state.old_histories import due_histories, expiry_comman
 from graft.engine.records import Run
 from graft.errors import UsageError
 from graft.plan.deployment import RETAIN_PAYLOADS_SECONDS
-from graft.plan.types import parse_duration
+from graft.plan.types import parse_duration_seconds
 from graft.service.maintenance.retention import CHECKPOINT_INTERVAL, GRACE_MS, INTERVAL_SECONDS
 from graft.service.maintenance.store_space import SpaceMonitor
 from graft.storage.space import Level
@@ -39,7 +39,7 @@ def local_retention_ms(environment: Mapping[str, str] = os.environ) -> int:
     if not (text := environment.get(VARIABLE)):
         return RETAIN_PAYLOADS_SECONDS * 1000
     try:
-        return max(0, round(parse_duration(text) * 1000))
+        return max(0, round(parse_duration_seconds(text) * 1000))
     except (ValueError, OverflowError):
         raise UsageError(f"{VARIABLE} is not a duration: {text[:80]!r}", hint="use one such as 1h or 7d") from None
 

@@ -27,14 +27,14 @@ def command(members: int, data: str, restart: str) -> None:
     DIR/env` and then try `graft run flow.toml`, `graft member ls` or `kill -9 PID`. Dead members are restarted after a
     delay. Ctrl-C stops the cluster and preserves its data.
     """
-    from graft.plan.types import parse_duration
+    from graft.plan.types import parse_duration_seconds
 
     if not 1 <= members <= MAX_MEMBERS:
         raise UsageError(
             f"--members {members} is not between 1 and {MAX_MEMBERS}", hint="three members tolerate one failure"
         )
     try:
-        delay = parse_duration(restart)
+        delay = parse_duration_seconds(restart)
         if delay < 0:
             raise ValueError("must not be negative")
     except ValueError as error:
