@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import islice
 
+from graft.utilities.suggestions import most_similar
+
 MAX_CANDIDATES = 1000  # bounds the time spent on one suggestion
 MAX_LENGTH = 100
 
 
 def closest(name: str, known: Iterable[str]) -> str | None:
-    """Return the known name most similar to `name`, or None if none is close."""
+    """Return the other name most similar to `name`, ignoring case and `-` for `_`, or None if none is close."""
     if len(name) > MAX_LENGTH:
         return None
     max_length_difference = max(2, len(name) // 2)
@@ -24,10 +26,8 @@ def closest(name: str, known: Iterable[str]) -> str | None:
     normalized = name.lower().replace("-", "_")
     if normalized in folded:
         return folded[normalized]
-    from difflib import get_close_matches
-
-    matches = get_close_matches(normalized, folded, n=1, cutoff=0.65)
-    return folded[matches[0]] if matches else None
+    similar = most_similar(normalized, folded, min_similarity=0.65)
+    return None if similar is None else folded[similar]
 
 
 def with_article(noun: str) -> str:

@@ -12,7 +12,7 @@ from typing import Any
 from graft.apps.app import App
 from graft.errors import UsageError
 from graft.programs.start_up import import_error, set_up_django
-from graft.usercode.importer import did_you_mean
+from graft.utilities.suggestions import did_you_mean
 
 
 def load_app(target: str) -> App:

@@ -9,7 +9,6 @@ therefore walks the exception tree itself (see docs/decisions/0008).
 
 from __future__ import annotations
 
-import difflib
 from collections.abc import Iterator, Mapping
 from functools import cache
 from typing import Any, TypeVar, get_type_hints
@@ -26,6 +25,7 @@ from cattrs.gen import make_dict_structure_fn, override
 
 from graft.config.fields import META, Every, Seconds, SecretText, SettingSpec, Size, User
 from graft.plan import types
+from graft.utilities.suggestions import most_similar
 
 R = TypeVar("R")
 Path = tuple[str, ...]
@@ -209,9 +209,9 @@ def _violations(error: BaseException, path: Path, record: type) -> Iterator[Viol
 def _suggest_key(path: Path, cl: type, record: type) -> str | None:
     """Suggest a similar key, preferably from the same section."""
     name = path[-1].replace("-", "_").lower()
-    if close := difflib.get_close_matches(name, [field.name for field in attrs.fields(cl)], n=1):
-        return f"did you mean `{'.'.join((*path[:-1], close[0]))}`?"
+    if close := most_similar(name, [field.name for field in attrs.fields(cl)]):
+        return f"did you mean `{'.'.join((*path[:-1], close))}`?"
     known = {leaf.path[-1]: leaf.key for leaf in iter_settings(record)}
-    if close := difflib.get_close_matches(name, known, n=1, cutoff=0.8):
-        return f"did you mean `{known[close[0]]}`?"
+    if close := most_similar(name, known, min_similarity=0.8):
+        return f"did you mean `{known[close]}`?"
     return None

@@ -7,7 +7,6 @@ nothing in them may decide what the member connects to.
 
 from __future__ import annotations
 
-import difflib
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractAsyncContextManager
@@ -29,6 +28,7 @@ from graft.executors.interface import Executor
 from graft.executors.registry import BUILT_IN, load_type, type_names
 from graft.plan import Plan
 from graft.plan.placement import EXECUTOR_NAME, LOCAL_EXECUTORS, external_executors, misspelled_local
+from graft.utilities.suggestions import did_you_mean
 
 _COMMON_KEYS: Final = tuple(attrs.fields_dict(ExecutorSettings))
 
@@ -127,8 +127,8 @@ def unknown_executor(name: str, known: list[str], location: str = "the settings 
     known = list(dict.fromkeys((*LOCAL_EXECUTORS, *known)))
     table = name if EXECUTOR_NAME.fullmatch(name) else "NAME"
     hint = f"define `[executors.{table}]` in {location}, or use one of {', '.join(known)}"
-    if close := difflib.get_close_matches(name.lower(), known, n=1):
-        hint = f"did you mean `{close[0]}`? Otherwise, {hint}"
+    if suggestion := did_you_mean(name.lower(), known):
+        hint = f"{suggestion} Otherwise, {hint}"
     return InvalidConfig(f"unknown executor {name[:80]!r}", hint=hint)
 
 
@@ -174,8 +174,7 @@ def _structure(path: Keys, table: Any, file: Path | None) -> tuple[ExecutorDefin
     violations += own_violations
     known = [*_COMMON_KEYS, *own_keys]
     for key in (key for key in table if key not in known):
-        close = difflib.get_close_matches(key, known, n=1)
-        hint = f"did you mean `{close[0]}`?" if close else f"expected one of {', '.join(known)}"
+        hint = did_you_mean(key, known) or f"expected one of {', '.join(known)}"
         violations.append(Violation((key,), f"unknown setting for type `{type_name}`", hint))
     if common is None or violations:
         return None, [evolve(violation, path=(*path, *violation.path)) for violation in violations]

@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
 from graft.plan.types import Type, head, problems
+from graft.utilities.suggestions import most_similar
 
 MAX_KEY: Final = 80  # characters that are compared and shown
 MIN_SIMILARITY: Final = 0.75  # as `difflib` measures it
@@ -34,15 +35,13 @@ def key_path(path: str, key: str) -> str:
 
 def compare_keys(unknown: Iterable[str], omitted: Collection[str], path: str) -> Iterator[Misspelling]:
     """Yield the unknown keys of one record that resemble one of its omitted fields."""
-    from difflib import get_close_matches  # Most programs never get here.
-
     fields = {_normalize(name): name for name in omitted}
     for key in unknown if fields else ():
         normalized = _normalize(key)
         if normalized in fields:
             yield Misspelling(key_path(path, key), fields[normalized], is_certain=True)
-        elif matches := get_close_matches(normalized[:MAX_KEY], fields, 1, MIN_SIMILARITY):
-            yield Misspelling(key_path(path, key), fields[matches[0]], is_certain=False)
+        elif (similar := most_similar(normalized[:MAX_KEY], fields, min_similarity=MIN_SIMILARITY)) is not None:
+            yield Misspelling(key_path(path, key), fields[similar], is_certain=False)
 
 
 def _normalize(name: str) -> str:

@@ -19,6 +19,7 @@ from attrs import evolve
 from graft.errors import PlanError
 from graft.plan.calls import needs_coroutine
 from graft.plan.records import Node, Plan
+from graft.utilities.suggestions import most_similar
 
 LOCAL_EXECUTORS: Final = ("thread", "process")
 EXECUTOR_NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,62}")
@@ -49,9 +50,7 @@ def constrained_nodes(plan: Plan) -> Iterator[Node]:
 
 def misspelled_local(name: str) -> str | None:
     """Return the local executor that `name` closely resembles. Such names are reserved, so typos fail to compile."""
-    from difflib import get_close_matches
-
-    return next(iter(get_close_matches(name.lower(), LOCAL_EXECUTORS, n=1, cutoff=0.83)), None)
+    return most_similar(name.lower(), LOCAL_EXECUTORS, min_similarity=0.83)
 
 
 def with_executor(plan: Plan, executor: str) -> Plan:

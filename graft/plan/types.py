@@ -38,6 +38,7 @@ from typing import Any, NoReturn
 
 from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
 from graft.plan.quantities import TooLong, duration_ms, number_problem, size_bytes
+from graft.utilities.suggestions import most_similar
 
 Type = Any
 
@@ -579,10 +580,8 @@ class _Parser:
 
 
 def _suggestion(name: str) -> str:
-    from difflib import get_close_matches
-
     known = [*PLAIN, *_GENERIC, "enum"]
-    close = _ALIASES.get(name) or next(iter(get_close_matches(name.lower()[:40], known, n=1)), None)
+    close = _ALIASES.get(name) or most_similar(name.lower()[:40], known)
     return f"; did you mean `{close}`?" if close else f"; the types are {', '.join(known)}"
 
 

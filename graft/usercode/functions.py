@@ -17,12 +17,13 @@ from attrs import field, frozen
 from graft.plan.tags import has_tags
 from graft.usercode.context import Context
 from graft.usercode.function_calls import FunctionCall
-from graft.usercode.importer import TargetProblem, did_you_mean, import_target
+from graft.usercode.importer import TargetProblem, import_target
 from graft.usercode.node_classes import NodeClass, config_fields, inspect_class
 from graft.usercode.param_validators import ParamValidator
 from graft.usercode.secret import Secret, wrap_secrets
 from graft.usercode.structuring import IsInstance, converter, copy_json, restorer
 from graft.usercode.typed_arguments import convert_typed
+from graft.utilities.suggestions import did_you_mean
 from graft.values import Decoder
 from graft.values.classes import instance_phrase
 

@@ -25,6 +25,7 @@ from typing import Any
 from graft.usercode.by_value.files import is_by_value
 from graft.usercode.registry import registered_nodes
 from graft.usercode.source_tracking import is_project_code, loaded_sources, track_directory, track_loaded_modules
+from graft.utilities.suggestions import did_you_mean
 from graft.values.classes import unload_module
 
 DISTRIBUTION = "graft-flow"
@@ -293,11 +294,3 @@ def _no_such_name(target: str, module: str, name: str, owner: Any) -> TargetProb
         type="python.AttributeError",
         hint=did_you_mean(name, public),
     )
-
-
-def did_you_mean(name: str, known: Iterable[str]) -> str:
-    """Suggest the closest name in `known`, or return "" if none is close."""
-    from difflib import get_close_matches  # needed only for errors
-
-    matches = get_close_matches(name, known, 1)
-    return f"did you mean `{matches[0]}`?" if matches else ""

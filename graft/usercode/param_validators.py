@@ -22,10 +22,10 @@ from graft.plan.python_types import class_kind, field_annotations, field_values,
 from graft.plan.tags import escape_input, exported, has_tags, plain, tag_body
 from graft.plan.types import Type
 from graft.usercode.annotations import class_fields, type_tree
-from graft.usercode.importer import did_you_mean
 from graft.usercode.skip import Skip
 from graft.usercode.structuring import UNIONS, IsInstance, at_location, has_hooks, is_pydantic_type, validate_pydantic
 from graft.usercode.typed_arguments import TypedStructurer, check_changed_fields, classes_in
+from graft.utilities.suggestions import did_you_mean
 from graft.values import CodecError, Decoder, Encoder
 from graft.values.encoding import has_part
 from graft.values.params import unmarked

@@ -1,10 +1,28 @@
-"""Suggestions for misspelled names."""
+"""Suggestions for misspelled names. Every "did you mean" finds its name here.
+
+`closest` is for names that people abbreviate or that differ in few characters, such as commands, run ids and paths of
+steps. `most_similar` is for identifiers in files and code, where a whole word may be wrong or missing.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 
 LETTERS_PER_TYPO = 3  # one typo is allowed per this many letters
+
+
+def most_similar(word: str, known: Iterable[str], *, min_similarity: float = 0.6) -> str | None:
+    """Return the name that shares the most text with `word`, or None. Similarity is `difflib`'s ratio, from 0 to 1."""
+    from difflib import get_close_matches  # Most programs never get here.
+
+    matches = get_close_matches(word, known, n=1, cutoff=min_similarity)
+    return matches[0] if matches else None
+
+
+def did_you_mean(word: str, known: Iterable[str]) -> str:
+    """Return a hint with the most similar name, or "" if there is none."""
+    similar = most_similar(word, known)
+    return "" if similar is None else f"did you mean `{similar}`?"
 
 
 def closest(word: str, known: Iterable[str], *, limit: int = 1) -> list[str]:

@@ -48,6 +48,7 @@ from graft.plan.placement import with_executor
 from graft.plan.start_context import traceparent_of
 from graft.usercode.by_value.files import is_by_value, manifest_file
 from graft.usercode.environments.flow_base import base_code, base_directory, code_bundle
+from graft.utilities.suggestions import did_you_mean
 from graft.worker.assignment import Assignment, Outcome
 from graft.worker.workspace import Workspace
 
@@ -99,10 +100,7 @@ def _resolve_requests(
             known.setdefault(node.name, (plan, node))
     for request in requests:
         if request.name not in known:
-            from difflib import get_close_matches
-
-            matches = get_close_matches(request.name, known, 1)
-            hint = f"did you mean `{matches[0]}`?" if matches else f"nodes in scope: {', '.join([*known][:12])}"
+            hint = did_you_mean(request.name, known) or f"nodes in scope: {', '.join([*known][:12])}"
             raise InvalidAddition(f"unknown next node `{request.name}`\n{hint}")
         yield *known[request.name], request
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
-from difflib import get_close_matches
 from urllib.parse import quote
 
 from graft.api.deployments import (
@@ -25,6 +24,7 @@ from graft.namespaces import belongs_to, namespace_of, unqualified
 from graft.plan import Plan
 from graft.plan.apps import split_app_base
 from graft.plan.deployment import RunRetention, decode_schedule, decode_trigger
+from graft.utilities.suggestions import most_similar
 
 
 def trigger_views(view: StateView, flow: str, rules: Iterable[bytes]) -> tuple[TriggerView, ...]:
@@ -97,8 +97,8 @@ def find_deployment(view: StateView, name: str) -> Deployment:
     deployment = view.deployment(name)
     if deployment is None:
         names = [unqualified(other.name) for other in view.deployments() if belongs_to(namespace_of(name), other.name)]
-        similar = get_close_matches(unqualified(name)[:200], names, n=1)
-        hint = f"did you mean {similar[0]}?" if similar else "`graft flows` lists them, and `graft deploy` adds one"
+        similar = most_similar(unqualified(name)[:200], names)
+        hint = f"did you mean {similar}?" if similar else "`graft flows` lists them, and `graft deploy` adds one"
         raise UnknownFlow(f"there is no deployed flow {name[:80]}", hint=hint)
     return deployment
 

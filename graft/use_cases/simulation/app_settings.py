@@ -20,7 +20,7 @@ from graft.use_cases.files import read_text
 from graft.use_cases.flows.flow_objects import base_of
 from graft.use_cases.flows.loading import compile_flow
 from graft.use_cases.simulation.service_literals import valid_services
-from graft.usercode.importer import did_you_mean
+from graft.utilities.suggestions import did_you_mean
 from graft.utilities.toml_parser import TomlError, parse_toml
 from graft_dsl import Compiled
 from graft_dsl.python.steps import FlowFunction

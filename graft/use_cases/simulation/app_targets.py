@@ -32,6 +32,7 @@ from graft.use_cases.simulation.declarations import services_in_environment, url
 from graft.use_cases.simulation.isolation import call_isolated
 from graft.use_cases.simulation.service_literals import names_variable, read_services_of_module
 from graft.usercode import importer
+from graft.utilities.suggestions import did_you_mean
 from graft_dsl import Compiled
 from graft_dsl.python.app_tasks import TaskFlow
 from graft_dsl.python.steps import FlowFunction
@@ -94,7 +95,7 @@ class AppTarget:
         if flows is None:
             raise UsageError(f"{self.text} is not a `graft.App`")
         if name not in flows:
-            hint = importer.did_you_mean(name, flows) or None
+            hint = did_you_mean(name, flows) or None
             raise UsageError(f"{self.text} has no flow or task `{name}`", hint=hint)
         check_settings(self.settings, flows)
         base = self.variable.base.resolve()
@@ -119,7 +120,7 @@ def check_settings(settings: AppSettings, flows: Mapping[str, FlowFunction]) -> 
     known = Program().mentioned_names(functions).union(flows, (task.step_name for task in tasks))
     for name in sorted(settings.shared_mocks):
         if not {name, task_name(name)} & known:
-            hints = [importer.did_you_mean(name, known), f"a computed name belongs in {table_header('NAME')}"]
+            hints = [did_you_mean(name, known), f"a computed name belongs in {table_header('NAME')}"]
             problem = f"{FILE} mocks `{name}` in {table_header()}, but the app has no step of that name"
             raise UsageError(problem, hint="\n".join(filter(None, hints)))
 
