@@ -9,6 +9,8 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 SECTIONS = ("start", "write", "run", "test", "dags", "operate", "concepts", "migrate")
+CHANGELOGS = ("CHANGELOG.md", "docs/reference/earlier-releases.md")
+READERS = ("Flow authors", "Service developers", "Operators", "Test and simulation authors")
 SHELL_BLOCK = re.compile(r"^ *```sh\b(?! file=)[^\n]*\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
 SOURCE_BLOCK = re.compile(r"^ *```(?:python|toml|sh)\b.*?^ *```$", re.MULTILINE | re.DOTALL)
 SCAFFOLDING = re.compile(
@@ -64,7 +66,28 @@ def test_version_history_is_found(text: str) -> None:
     assert find_version_history(text)
 
 
+def read_releases() -> dict[str, str]:
+    """Return the text under each release's heading, in the changelog and in the reference."""
+    sections = [section for path in CHANGELOGS for section in (ROOT / path).read_text().split("\n## ")[1:]]
+    releases = dict(section.split("\n\n", 1) for section in sections)
+    releases.pop("Earlier releases", None)
+    return releases
+
+
 def test_changelog_lists_required_actions_first() -> None:
-    for release in (ROOT / "CHANGELOG.md").read_text().split("\n## ")[1:]:
-        headings = re.findall(r"^### (.+)", release, re.MULTILINE)
-        assert "Needs action" not in headings[1:], release.splitlines()[0]
+    for release, text in read_releases().items():
+        headings = re.findall(r"^### (.+)", text, re.MULTILINE)
+        assert "Needs action" not in headings[1:], release
+
+
+def test_every_release_opens_with_its_highlights() -> None:
+    assert [release for release, text in read_releases().items() if not text.startswith("- **")] == []
+
+
+def test_required_actions_are_grouped_by_reader() -> None:
+    for release, text in read_releases().items():
+        actions = text.partition("### Needs action\n")[2].partition("\n### ")[0]
+        introduction, *groups = actions.split("\n#### ")
+        assert "\n- " not in introduction, release
+        readers = [group.splitlines()[0] for group in groups]
+        assert readers == [reader for reader in READERS if reader in readers], release
