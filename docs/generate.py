@@ -12,6 +12,7 @@ readable in the repository, and a test checks that it is up to date.
 
 from __future__ import annotations
 
+import ast
 import inspect
 import pkgutil
 import re
@@ -19,6 +20,7 @@ import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from importlib import import_module
+from itertools import pairwise
 from pathlib import Path
 from textwrap import dedent
 from typing import Any
@@ -36,8 +38,8 @@ from graft.config.conversion import iter_settings, type_name
 from graft.config.executors import ExecutorSettings
 from graft.config.rendering import format_value
 from graft.config.units import format_size
-from graft.engine import lifecycle
-from graft.engine.commands import COMMANDS
+from graft.engine import lifecycle, replay_rules
+from graft.engine.commands import CLUSTER_VERSION, COMMANDS, rules_for
 from graft.engine.driver.host import MAX_WAITING_BYTES
 from graft.engine.scopes import FINALLY_MS
 from graft.expressions.budget import DEFAULT_BUDGET, MAX_VALUE_DEPTH
@@ -135,6 +137,18 @@ def rejection_reasons() -> str:
 def commands() -> str:
     rows = [(str(cls.tag), f"`{cls.__name__}`", (cls.__doc__ or "").strip().partition("\n")[0]) for cls in COMMANDS]
     return table(("tag", "command", "description"), rows)
+
+
+def replay_rule_table() -> str:
+    """Tabulate the replay rules. Their docstrings exist only in the source, because they are integers."""
+    rows = []
+    for pair in pairwise(ast.parse(inspect.getsource(replay_rules)).body):
+        match pair:
+            case ast.AnnAssign(target=ast.Name(id=name)), ast.Expr(value=ast.Constant(value=str(sentence))):
+                version = getattr(replay_rules, name)
+                since = min(number for number in range(1, CLUSTER_VERSION + 1) if rules_for(number) >= version)
+                rows.append((code(name), str(version), str(since), " ".join(sentence.split())))
+    return table(("rule", "version", "cluster version", "change"), rows)
 
 
 def join_rules() -> str:
@@ -502,7 +516,6 @@ VARIABLES = {
     "graft.state": "The run's shared state.",
     "graft.fn": "`fn.NAME(...)` calls an [expression function](expressions.md#functions).",
 }
-INTERNAL_MEMBERS = ("App.guest", "App.offer", "App.target_of")  # only Graft's workers and commands call these
 NOT_CONSTRUCTED = (
     "Run",
     "AsyncRun",
@@ -573,7 +586,7 @@ def document_members(cls: type) -> Iterator[str]:
     """Yield an entry for each public method and property, including inherited ones."""
     bases = [base for base in cls.__mro__ if base.__module__.startswith("graft")]
     for name in dict.fromkeys(name for base in bases for name in vars(base) if not name.startswith("_")):
-        if f"{cls.__name__}.{name}" in INTERNAL_MEMBERS or name.startswith("test_"):
+        if name not in dir(cls) or name.startswith("test_"):
             continue
         member = getattr(cls, name)
         if isinstance(member, property):
@@ -668,6 +681,7 @@ PARTS: dict[str, Callable[[], str]] = {
     **{f"python-api-{page}": partial(python_api, page) for page in PYTHON_API},
     "python-names": python_names,
     "refusals": rejection_reasons,
+    "replay-rules": replay_rule_table,
     "http-routes": http_routes,
     "roles": roles,
     "room": space_thresholds,

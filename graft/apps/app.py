@@ -1,6 +1,7 @@
 """`graft.App`: flows whose steps run in the processes that declare them.
 
 This module holds the declarations. `presence` has the state of an app that is entered, and `worker_thread` its worker.
+Members with a leading underscore are for the rest of Graft, and the others for users.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from contextlib import contextmanager
 from datetime import timedelta
 from pathlib import Path
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Self, TypeVar
 from uuid import UUID
 
 from graft.apps.presence import Presence
@@ -32,6 +33,7 @@ from graft.sdk.start_context import StartHook, check_start_hook
 from graft.sdk.waiters import BLOCKING, EVENT_LOOP, Waiter, complete
 from graft.use_cases.enqueued_calls import EnqueuedCall
 from graft.use_cases.location import Location
+from graft.utilities.aliases import RenamedMembers
 from graft_dsl.grammar.names import flow_name
 from graft_dsl.python.app_flows import AppFlowDecorator
 from graft_dsl.python.app_tasks import AppTaskDecorator, TaskFlow
@@ -56,7 +58,7 @@ Wrapper = TypeVar("Wrapper", bound="AroundStep")
 Hook = TypeVar("Hook", bound=StartHook)
 
 
-class App:
+class App(RenamedMembers):
     """A set of flows whose steps run in your own processes.
 
     A process that enters the app becomes one of its *workers*. Tasks are ordinary calls there, so they see its
@@ -98,6 +100,19 @@ class App:
             receipt = await graft.arun(order, {"cart": cart})
     """
 
+    # These internal members were released under public names.
+    _former_names: ClassVar[Mapping[str, str]] = {
+        "guest": "_worker_spec",
+        "location_arguments": "_location_arguments",
+        "offer": "_release_offer",
+        "presence": "_presence",
+        "relay": "_outbox_relay",
+        "simulated_wrappers": "_simulated_wrappers",
+        "start_enqueued": "_start_enqueued",
+        "start_hooks": "_start_hooks",
+        "target_of": "_target_of",
+    }
+
     def __init__(
         self,
         name: str,
@@ -129,7 +144,7 @@ class App:
         self.max_steps = max_steps
         self.queues = parse_queues(queues)
         self.drain_seconds = parse_drain(drain)
-        self.location_arguments = location_arguments(data, server, namespace, connect_timeout)
+        self._location_arguments = location_arguments(data, server, namespace, connect_timeout)
         self._release = release
         self._flow_defaults = {} if retention is None else {"retention": _check_retention(retention)}
         self._flows: dict[str, FlowFunction] = {}
@@ -140,8 +155,8 @@ class App:
         self._around_step: list[AroundStep] = []
         # From this, `play` learns whether the app's modules could read the URL of a real database.
         self._environment_at_import = dict(os.environ)
-        self.start_hooks: list[StartHook] = []
-        self.presence = Presence(self)
+        self._start_hooks: list[StartHook] = []
+        self._presence = Presence(self)
 
     def __repr__(self) -> str:
         return f"<graft.App {self.name}>"
@@ -172,7 +187,7 @@ class App:
     def _add_flow(self, flow: FlowFunction) -> None:
         from graft.use_cases.flows.flow_objects import base_of
 
-        if self.presence.is_entered:
+        if self._presence.is_entered:
             from graft.apps.namesakes import is_inspecting
 
             if is_inspecting.get():
@@ -229,11 +244,11 @@ class App:
         """
         check_start_hook(hook)
         self._check_not_entered("`on_start`")
-        self.start_hooks.append(hook)
+        self._start_hooks.append(hook)
         return hook
 
     def _check_not_entered(self, subject: str) -> None:
-        if self.presence.is_entered:
+        if self._presence.is_entered:
             raise UsageError(
                 f"{subject} is declared after the app {self.name} was entered",
                 hint="import every module that declares part of the app before entering it",
@@ -261,7 +276,7 @@ class App:
     @property
     def location(self) -> Location:
         """The data directory or cluster of the app's runs. It does not change while the app is entered."""
-        return self.presence.location()
+        return self._presence.location()
 
     # Runs
 
@@ -284,7 +299,7 @@ class App:
     async def _cancel(self, waiter: Waiter, id: object, reason: str, missing_ok: bool) -> None:
         from graft.apps.cancelling import handle_by_id
 
-        handle = await handle_by_id(waiter, id, self.location, self.location_arguments, self._find_outbox_token)
+        handle = await handle_by_id(waiter, id, self.location, self._location_arguments, self._find_outbox_token)
         if self.location.is_temporary:
             handle._relay = self._relay_in_test
         await handle.cancel(reason, missing_ok=missing_ok)
@@ -302,14 +317,14 @@ class App:
 
     # The interface to the worker and to commands
 
-    def target_of(self, task: Callable[..., Any]) -> str:
+    def _target_of(self, task: Callable[..., Any]) -> str:
         """Return the name by which the app's workers find a function. Raises UsageError if it has none."""
         from graft.apps.targets import Targets
 
         self._targets = self._targets or Targets(self._flows)
         return self._targets.target_of(task)
 
-    async def start_enqueued(
+    async def _start_enqueued(
         self, waiter: Waiter, flow: FlowFunction, params: dict[str, Any], options: Mapping[str, Any]
     ) -> AsyncRun:
         """Start a run for `enqueue`. The app of a framework overrides this to join the caller's transaction."""
@@ -325,7 +340,7 @@ class App:
 
         return await start_batch(waiter, flow, calls, connection)
 
-    def guest(self, loop: Loop, *, is_guarded: bool = False) -> Guest:
+    def _worker_spec(self, loop: Loop, *, is_guarded: bool = False) -> Guest:
         """Describe this release to a worker that runs async tasks on `loop`."""
         from graft.apps.process import Guest
 
@@ -341,11 +356,11 @@ class App:
         )
 
     @contextmanager
-    def simulated_wrappers(self, *, is_played: bool) -> Iterator[Sequence[AroundStep]]:
+    def _simulated_wrappers(self, *, is_played: bool) -> Iterator[Sequence[AroundStep]]:
         """Yield the `around_step` functions for one step of a simulation, or of `play` if it `is_played`."""
         yield tuple(self._around_step)
 
-    def offer(self) -> ReleaseOffer:
+    def _release_offer(self) -> ReleaseOffer:
         """Compile the flows, and describe this release to a cluster. Raises InvalidFlow or UsageError."""
         from graft.apps.attachment import ReleaseOffer
 
@@ -369,7 +384,7 @@ class App:
             self._deploys[name] = deploy
         return deploy
 
-    def relay(self, location: Location) -> Relay | None:
+    def _outbox_relay(self, location: Location) -> Relay | None:
         """Return the relay for a worker in `location`, or None if the app has no outbox."""
         if self.outbox is None:
             return None
@@ -390,18 +405,18 @@ class App:
     # Entering
 
     def __enter__(self) -> Self:
-        complete(self.presence.enter(BLOCKING))
+        complete(self._presence.enter(BLOCKING))
         return self
 
     def __exit__(self, *exception: object) -> None:
-        complete(self.presence.leave(BLOCKING))
+        complete(self._presence.leave(BLOCKING))
 
     async def __aenter__(self) -> Self:
-        await self.presence.enter(EVENT_LOOP)
+        await self._presence.enter(EVENT_LOOP)
         return self
 
     async def __aexit__(self, *exception: object) -> None:
-        await self.presence.leave(EVENT_LOOP)  # noqa: ASYNC102 - it shields itself
+        await self._presence.leave(EVENT_LOOP)  # noqa: ASYNC102 - it shields itself
 
     # Tests
 
@@ -535,7 +550,7 @@ class AppTest:
         await self._end(EVENT_LOOP)  # noqa: ASYNC102 - it shields itself
 
     async def _start(self, waiter: Waiter) -> None:
-        await self._app.presence.start_test(waiter, is_recording=self._is_recording)
+        await self._app._presence.start_test(waiter, is_recording=self._is_recording)
         location = self._app.location
         self._directory = location.data
         recorder = Recorder(self._app.name) if self._is_recording else None
@@ -544,7 +559,7 @@ class AppTest:
 
     async def _end(self, waiter: Waiter) -> None:
         try:
-            await self._app.presence.end_test(waiter)
+            await self._app._presence.end_test(waiter)
         finally:
             active_tests.pop(self._directory, None)
 

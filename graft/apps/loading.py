@@ -20,7 +20,7 @@ def load_app(target: str) -> App:
     app = load_object(target)
     if not isinstance(app, App):
         raise UsageError(f"{target} is not a `graft.App`", hint='name the variable in `app = graft.App("shop")`')
-    app.presence.load_modules()
+    app._presence.load_modules()
     return app
 
 

@@ -77,9 +77,9 @@ class Presence:
     def _configured_location(self) -> Location:
         location = self.location_override
         if location is None:
-            return resolve_location(*self._app.location_arguments)
+            return resolve_location(*self._app._location_arguments)
         if location.is_remote:
-            return evolve(location, connect_timeout_seconds=self._app.location_arguments.connect_timeout_seconds)
+            return evolve(location, connect_timeout_seconds=self._app._location_arguments.connect_timeout_seconds)
         return evolve(location, data=os.path.abspath(location.data))
 
     def _is_default(self, location: Location) -> bool:
@@ -88,7 +88,7 @@ class Presence:
             return False
         if self.location_override is not None:
             return self.location_override.data == DEFAULT_DATA_DIRECTORY
-        return self._app.location_arguments.data is None and not os.environ.get("GRAFT_DATA")
+        return self._app._location_arguments.data is None and not os.environ.get("GRAFT_DATA")
 
     def load_modules(self) -> None:
         """Import what a worker needs besides the app's module. Raises UsageError.
@@ -159,7 +159,7 @@ class Presence:
             if self._entry is not None:
                 hint = "enter `app.testing()` first, and only once at a time; the app can be entered inside it"
                 raise UsageError(f"the app {self._app.name} is already entered", hint=hint)
-            namespace = validate_namespace(self._app.location_arguments.namespace or current_namespace())
+            namespace = validate_namespace(self._app._location_arguments.namespace or current_namespace())
             data = f"graft-test-{secrets.token_hex(8)}" if is_recording else tempfile.mkdtemp(prefix="graft-test-")
             location = Location(data, namespace=namespace, is_temporary=True, is_recording=is_recording)
             self._register(location)

@@ -49,15 +49,15 @@ async def _work(
         with suppress(RuntimeError):  # The loop has closed.
             loop.call_soon_threadsafe(callback)
 
-    interrupts.listen(partial(schedule, task.cancel), app.presence.cancel_steps)
+    interrupts.listen(partial(schedule, task.cancel), app._presence.cancel_steps)
     async with AsyncExitStack() as stack:
         if lifespan is not None:
             await stack.enter_async_context(lifespan)
         logging.basicConfig(level=logging.INFO, format=LOG_FORMAT)  # This does nothing if the app has a handler.
-        if not app.presence.is_entered:  # The lifespan of a web application enters it.
+        if not app._presence.is_entered:  # The lifespan of a web application enters it.
             await stack.enter_async_context(app)
         # From here on the lifespan must exit normally, since its cleanup may not be in a `finally` block.
-        interrupts.listen(partial(schedule, stop_requested.set), app.presence.cancel_steps)
+        interrupts.listen(partial(schedule, stop_requested.set), app._presence.cancel_steps)
         queues = f"; queues: {', '.join(app.queues)}" if app.queues else ""
         notify(f"working for {app.name}, release {app.release}, at {describe_location(app.location)}{queues}")
         await stop_requested.wait()

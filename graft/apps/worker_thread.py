@@ -48,13 +48,13 @@ class Declarations(Protocol):
 
     name: str
     drain_seconds: float
-    location_arguments: LocationArguments
+    _location_arguments: LocationArguments
 
     @property
     def flows(self) -> Mapping[str, FlowFunction]: ...
-    def guest(self, loop: Loop, *, is_guarded: bool = False) -> Guest: ...
-    def offer(self) -> ReleaseOffer: ...
-    def relay(self, location: Location) -> Relay | None: ...
+    def _worker_spec(self, loop: Loop, *, is_guarded: bool = False) -> Guest: ...
+    def _release_offer(self) -> ReleaseOffer: ...
+    def _outbox_relay(self, location: Location) -> Relay | None: ...
 
 
 def current_loop() -> Loop:
@@ -185,7 +185,7 @@ class WorkerThread:
             if self._parent is not None:
                 trio.run(self._serve_parent, self._parent)
                 return
-            offer = self._app.offer()
+            offer = self._app._release_offer()
             if self._location.is_temporary:
                 offer = evolve(offer, flows=tuple(evolve(flow, schedules=()) for flow in offer.flows))
                 offer = evolve(offer, queues=())  # A temporary engine has no other worker.
@@ -203,7 +203,7 @@ class WorkerThread:
 
     async def _serve_parent(self, parent: ParentLink) -> None:
         async with trio.open_nursery() as nursery:
-            await nursery.start(parent.serve, self._app.guest(self.loop))
+            await nursery.start(parent.serve, self._app._worker_spec(self.loop))
             self._started.set_result(None)
             await self._wait_for(lambda: self._drain_seconds is not None)
             nursery.cancel_scope.cancel()
@@ -231,7 +231,7 @@ class WorkerThread:
         from graft.apps.connections import connect
         from graft.apps.worker import open_guest_worker
 
-        guest = self._app.guest(self.loop, is_guarded=self._location.is_temporary)
+        guest = self._app._worker_spec(self.loop, is_guarded=self._location.is_temporary)
         if self._location.is_temporary:
             guest = evolve(guest, test_directory=self._location.data)
         with tempfile.TemporaryDirectory(prefix="graft-app-", ignore_cleanup_errors=True) as directory:
@@ -245,7 +245,7 @@ class WorkerThread:
                     pool = ChildPool(self._children, attachment.worker_settings().file_dir)
                     await nursery.start(pool.run)
                     worker.relay = pool
-                if (relay := self._app.relay(self._location)) is not None:
+                if (relay := self._app._outbox_relay(self._location)) is not None:
                     attachment.refused_rows = lambda: relay.refused_rows
                     await nursery.start(relay.run, lambda: not self.unready_reason())
                 await nursery.start(attachment.run, worker)

@@ -14,7 +14,7 @@ import threading
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, nullcontext
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 import trio
 from asgiref.sync import ThreadSensitiveContext, sync_to_async
@@ -90,6 +90,8 @@ class App(generic.App):
             return Entry.objects.create(cents=cents).pk
     """
 
+    _former_names: ClassVar[Mapping[str, str]] = {**generic.App._former_names, "declare_once": "_declare_once"}
+
     def __init__(
         self, name: str, *, discover: bool | Sequence[str] = False, outbox: bool | str = False, **options: Any
     ) -> None:
@@ -120,10 +122,10 @@ class App(generic.App):
         self._has_discovered = True
 
     def _declare_backends(self) -> None:
-        if apps.ready and not self.presence.is_entered:
+        if apps.ready and not self._presence.is_entered:
             declare_backends(self)
 
-    def declare_once(self, function: Callable[..., Any], name: str, **options: Any) -> Any:
+    def _declare_once(self, function: Callable[..., Any], name: str, **options: Any) -> Any:
         """Return a task for a backend, of which Django creates one in each thread."""
         with self._backend_lock:
             if name not in self._backend_tasks:
@@ -133,13 +135,13 @@ class App(generic.App):
                 self._directory = directory
             return self._backend_tasks[name]
 
-    def cover_task_modules(self, app_module: str) -> None:
+    def _cover_task_modules(self, app_module: str) -> None:
         """Make the default release depend on the modules in which a backend's tasks are expected."""
         if self._release is None and self._task_modules is None:
             self._task_modules = TaskModules(app_module, self._modules)
             self._source_digests |= self._task_modules.digests
 
-    def release_covers(self, task_path: str) -> bool:
+    def _release_covers(self, task_path: str) -> bool:
         """Return whether an edit of a Django task makes a new release. A named release covers everything."""
         return self._task_modules is None or self._task_modules.covers(task_path)
 
@@ -156,7 +158,7 @@ class App(generic.App):
 
     # Transactions
 
-    async def start_enqueued(
+    async def _start_enqueued(
         self, waiter: Waiter, flow: FlowFunction, params: dict[str, Any], options: Mapping[str, Any]
     ) -> AsyncRun:
         """Start a run for `enqueue`, or tie its start to the caller's transaction."""
@@ -280,9 +282,9 @@ class App(generic.App):
             hint = "set `outbox` to the alias of its database, or leave `connection` out to start on commit"
             raise UsageError("`connection` is not Django's connection to the app's outbox", hint=hint)
 
-    def relay(self, location: Location) -> Relay | None:
+    def _outbox_relay(self, location: Location) -> Relay | None:
         """Return a worker's relay. A test relays by itself, since another connection may not see its rows."""
-        return None if location.is_temporary else super().relay(location)
+        return None if location.is_temporary else super()._outbox_relay(location)
 
     # Workers
 
@@ -301,7 +303,7 @@ class App(generic.App):
                 await sync_to_async(_release_connections)(shared)  # noqa: ASYNC102  asyncio cancels only once
 
     @contextmanager
-    def simulated_wrappers(self, *, is_played: bool) -> Iterator[Sequence[AroundStep]]:
+    def _simulated_wrappers(self, *, is_played: bool) -> Iterator[Sequence[AroundStep]]:
         """Yield the user's wrappers, inside the built-in one that suits the simulator's threads."""
         declared = self._around_step[self._built_in_wrappers :]
         if not is_played:
@@ -315,7 +317,7 @@ class App(generic.App):
         finally:
             test.stop_sharing()
 
-    def offer(self) -> ReleaseOffer:
+    def _release_offer(self) -> ReleaseOffer:
         """Describe this release like any app, and warn about the settings of databases that do not suit it."""
         if self._modules and not apps.ready:
             hint = "set DJANGO_SETTINGS_MODULE for a command, or enter the app after `django.setup()` has returned"
@@ -328,7 +330,7 @@ class App(generic.App):
             warning = sqlite_warning(self.outbox_database)
             if warning is not None and not warning.is_silenced():
                 logger.warning("%s %s", warning.msg, warning.hint)
-        return super().offer()
+        return super()._release_offer()
 
     def testing(self, *, eager: bool = False, record: bool = False) -> generic.AppTest:
         """Enter the app like `graft.App.testing`, with the databases of the current Django test."""

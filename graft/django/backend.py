@@ -114,7 +114,7 @@ class Backend(FRAMEWORKS[0].base_backend):  # type: ignore[misc]
         """Return the app's task for each queue, after declaring those that it lacks."""
         options = {name: self.options[name] for name in TASK_OPTIONS if name in self.options}
         return {
-            queue: self.app.declare_once(run_django_task, self._task_name(queue), queue=queue, **options)
+            queue: self.app._declare_once(run_django_task, self._task_name(queue), queue=queue, **options)
             for queue in sorted(self.queues)
         }
 

@@ -52,7 +52,7 @@ def declare_backends(app: Any) -> None:
             backend_class = import_string(params["BACKEND"])
             # The package imports our backend lazily, so there may be no class to compare with.
             if getattr(backend_class, "runs_on_graft", False) and (backend := backend_class(alias, params)).app is app:
-                backend.app.cover_task_modules(backend.app_module)
+                backend.app._cover_task_modules(backend.app_module)
                 # Compiling here blames an invalid option on the setting, instead of on a line of Graft.
                 for task in backend.declare_queues().values():
                     _compile_once(task.flow)

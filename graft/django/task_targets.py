@@ -82,4 +82,4 @@ def _release_hints(path: str, call: DjangoCall | None) -> list[str]:
     if call is None or call.backend not in backends:
         return []
     app = getattr(backends[call.backend], "app", None)
-    return [] if app is None or app.release_covers(path) else [_NOT_COVERED]
+    return [] if app is None or app._release_covers(path) else [_NOT_COVERED]

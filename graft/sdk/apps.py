@@ -40,13 +40,13 @@ def locate(flow: object, given: LocationArguments) -> Location:
     if not isinstance(flow, FlowFunction) or flow.app is None:
         return resolve_location(*given)
     if given.has_address:
-        return resolve_location(*given.with_defaults(flow.app.location_arguments))
+        return resolve_location(*given.with_defaults(flow.app._location_arguments))
     return with_options(flow.app.location, given)
 
 
 def declared_location(flow: object) -> LocationArguments | None:
     """Return the location that the app of a flow object was given, or None if it has no app."""
-    return flow.app.location_arguments if isinstance(flow, FlowFunction) and flow.app is not None else None
+    return flow.app._location_arguments if isinstance(flow, FlowFunction) and flow.app is not None else None
 
 
 def locate_app_file(program: Program, declared: LocationArguments, given: LocationArguments) -> Location:

@@ -24,7 +24,7 @@ def enqueue(flow: FlowFunction, args: tuple[Any, ...], kwargs: dict[str, Any], o
     if in_async_flow():
         hint = f"use `await {flow.function.__name__}.aenqueue(…)`, which is a step"
         raise UsageError("an async flow cannot call `enqueue`, since a replay would repeat it", hint=hint)
-    return Run(complete(app_of(flow).start_enqueued(BLOCKING, flow, params_of(flow, args, kwargs), options)))
+    return Run(complete(app_of(flow)._start_enqueued(BLOCKING, flow, params_of(flow, args, kwargs), options)))
 
 
 def aenqueue(
@@ -33,7 +33,7 @@ def aenqueue(
     """Return the coroutine that starts a run or, in an async flow, the step."""
     params = params_of(flow, args, kwargs)
     if not in_async_flow():
-        return app_of(flow).start_enqueued(EVENT_LOOP, flow, params, options)
+        return app_of(flow)._start_enqueued(EVENT_LOOP, flow, params, options)
     check_no_connection(options)
     options = dict(options)
     options.pop("connection", None)

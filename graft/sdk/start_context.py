@@ -27,7 +27,7 @@ def capture_context(flow: object) -> dict[str, str]:
         context.update(trace)
     context.update(sentry_trace())
     app = getattr(flow, "app", None)
-    for hook in () if app is None else app.start_hooks:
+    for hook in () if app is None else app._start_hooks:
         context.update(_call_hook(hook))
     context.pop(TASK_ORIGIN, None)
     if isinstance(flow, TaskFlow):

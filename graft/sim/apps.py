@@ -33,7 +33,7 @@ class SimulatedApp(Protocol):
 
     @property
     def flows(self) -> Mapping[str, object]: ...
-    def simulated_wrappers(self, *, is_played: bool) -> AbstractContextManager[Sequence[AroundStep]]: ...
+    def _simulated_wrappers(self, *, is_played: bool) -> AbstractContextManager[Sequence[AroundStep]]: ...
 
 
 def load_django_project() -> None:
@@ -89,7 +89,7 @@ def find_app(simulation: Simulation) -> SimulatedApp | None:
     for value in () if module is None else list(vars(module).values()):
         # Only types are inspected, because `isinstance` would evaluate a lazy object.
         app = as_app(value)
-        if hasattr(type(app), "simulated_wrappers") and app.name == simulation.app:
+        if hasattr(type(app), "_simulated_wrappers") and app.name == simulation.app:
             found: SimulatedApp = app
             return found
     return None

@@ -66,8 +66,8 @@ class Workers:
 
     async def start(self, connect, *, release="r1", max_steps=8, around_step=(), grace_ms=5000, queues=()):
         """Start a worker, and return it once it is registered."""
-        offer = evolve(self._app.offer(), release=release, max_steps=max_steps, queues=queues)
-        guest = self._app.guest(trio.lowlevel.current_trio_token())
+        offer = evolve(self._app._release_offer(), release=release, max_steps=max_steps, queues=queues)
+        guest = self._app._worker_spec(trio.lowlevel.current_trio_token())
         guest = evolve(guest, release=release, max_steps=max_steps, around_step=around_step, directory=self._directory)
         directory = self._directory / f"worker-{next(_numbers)}"
         directory.mkdir()

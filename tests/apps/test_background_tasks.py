@@ -257,7 +257,7 @@ def test_an_invalid_declaration_is_refused(function, options, message):
     def declare():
         other = graft.App("other")
         other.task(**options)(function)
-        other.offer()
+        other._release_offer()
 
     with pytest.raises((InvalidFlow, UsageError), match=message):
         declare()

@@ -207,7 +207,7 @@ def test_a_step_that_outlives_its_test_does_not_write_into_the_next(site):
         @graft.task
         def straggle():
             started.set()
-            while app.presence.is_entered:
+            while app._presence.is_entered:
                 finished.wait(0.01)
             finished.wait(0.3)
             Customer.objects.create(name="late")

@@ -150,7 +150,7 @@ def check(data, change="", *, is_remote=False):
     """Return the verdicts by run id."""
 
     async def main():
-        guest = make_app(data, change=change).guest(None, is_guarded=True)
+        guest = make_app(data, change=change)._worker_spec(None, is_guarded=True)
         if is_remote:
             with short_path(data) as path:
                 async with Client(f"unix:{path}") as client:
@@ -237,7 +237,7 @@ def test_the_runs_that_need_an_old_branch_are_named(data):
 
 def test_another_namespace_has_no_such_app(data):
     with stored_runs(str(data), namespace="other") as reader, pytest.raises(UnknownFlow, match="has never run"):
-        trio.run(check_app_runs, make_app(data).guest(None), reader, "other")
+        trio.run(check_app_runs, make_app(data)._worker_spec(None), reader, "other")
 
 
 SHOP = """

@@ -57,7 +57,7 @@ def shop(release, function=without_params, *, has_backup=False, **options):
 
 
 def start_of(app, params=None, flow=0):
-    deploy = app.offer().flows[flow]
+    deploy = app._release_offer().flows[flow]
     return Start(deploy.plan, params or {}, deploy.base, retention=deploy.retention)
 
 

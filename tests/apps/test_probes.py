@@ -92,11 +92,11 @@ def test_liveness_fails_while_an_event_loop_is_blocked(monkeypatch):
 
 
 def test_an_unusable_address_is_an_error():
-    with pytest.raises(UsageError, match="expected HOST:PORT"), probes.serve_probes("8080", app.presence):
+    with pytest.raises(UsageError, match="expected HOST:PORT"), probes.serve_probes("8080", app._presence):
         pass
     with (
-        probes.serve_probes("127.0.0.1:0", app.presence) as (address,),
+        probes.serve_probes("127.0.0.1:0", app._presence) as (address,),
         pytest.raises(GraftError, match="cannot listen"),
-        probes.serve_probes(address, app.presence),
+        probes.serve_probes(address, app._presence),
     ):
         pass

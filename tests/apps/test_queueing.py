@@ -66,7 +66,7 @@ def test_the_library_delays_each_kind_of_start():
 
 
 def test_the_retention_of_an_app_is_the_default_of_its_flows():
-    policies = [flow.retention for flow in app.offer().flows]
+    policies = [flow.retention for flow in app._release_offer().flows]
     assert policies == [RunRetention(age_ms=86_400_000), RunRetention(keep=5), KEEP_ALL]
 
 

@@ -89,7 +89,7 @@ def recording(monkeypatch, tmp_path):
     executed.clear()
     with app.testing(record=True):
         yield
-        assert app.presence.worker is None
+        assert app._presence.worker is None
     assert not executed
     assert not list(tmp_path.iterdir())
 
@@ -148,7 +148,7 @@ def test_async_code_records_even_if_it_enters_the_app(run):
         async with app.testing(record=True), app:
             handle = await broadcast.aenqueue(1)
             await graft.astart(publish, {"post": Post([], date(2026, 1, 2))})
-            assert app.presence.worker is None
+            assert app._presence.worker is None
             with pytest.raises(UsageError, match="needs an engine"):
                 await handle.result()
             return [call.name for call in await app.aenqueued()]

@@ -27,7 +27,7 @@ async def lifespan(_):
     seen.loop = asyncio.get_running_loop()
     seen.events = ["start"]
     async with app:
-        assert not app.presence.is_entered
+        assert not app._presence.is_entered
         yield
     seen.events.append("stop")
 

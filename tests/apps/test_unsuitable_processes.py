@@ -32,7 +32,7 @@ def test_entering_under_gevent_points_to_a_separate_worker(app, monkeypatch):
         monkeypatch.delattr(select, name, raising=False)
     with pytest.raises(UsageError, match=r"(?s)gevent.*graft worker"), app:
         pass
-    assert not app.presence.is_entered
+    assert not app._presence.is_entered
 
 
 @pytest.mark.slow

@@ -114,7 +114,7 @@ def test_undos_and_checks_follow_their_step_unless_they_have_a_queue():
         send.using(effect="once", check=recall)().undo(recall.using(queue="default"))
         echo().undo(recall)
 
-    first, second = other.offer().flows[0].plan.root.nodes
+    first, second = other._release_offer().flows[0].plan.root.nodes
     assert (first.queue, first.check.queue, first.undo.queue) == ("mail", "mail", "")
     assert (second.queue, second.undo.queue) == ("bulk", "bulk")
 
@@ -133,7 +133,7 @@ def test_an_invalid_queue_of_a_step_is_refused():
         send.using(queue="a b")()
 
     with pytest.raises(InvalidFlow, match="`queue` is invalid"):
-        other.offer()
+        other._release_offer()
 
 
 def test_a_simulation_serves_all_queues():

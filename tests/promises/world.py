@@ -186,7 +186,7 @@ class AppProcess:
 
     async def run(self) -> None:
         current_worker.set(self.life)
-        guest = self._world.app.guest(trio.lowlevel.current_trio_token())
+        guest = self._world.app._worker_spec(trio.lowlevel.current_trio_token())
         guest = evolve(guest, release=self.release, max_steps=self._max_steps)
         with self._scope:
             async with open_guest_worker(guest, self._attachment.worker_settings()) as worker:
@@ -242,7 +242,7 @@ class World:
 
     def __init__(self, app: graft.App, ledger: Ledger, rng: Random, directory: Path, nursery: trio.Nursery) -> None:
         self.app = app
-        self.offer = app.offer()
+        self.offer = app._release_offer()
         self.ledger = ledger
         self.rng = rng
         self.directory = directory

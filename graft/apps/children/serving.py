@@ -50,7 +50,7 @@ def serve_parent(channel: socket.socket, get_app: Callable[[Setup], App]) -> int
 def _work(app: App, parent: ParentLink) -> None:
     setup = parent.setup
     app.max_steps = 1
-    app.presence.location_override = setup.location
-    app.presence.parent = parent
+    app._presence.location_override = setup.location
+    app._presence.parent = parent
     lifespan = None if setup.lifespan is None else make_lifespan(setup.lifespan, load_object(setup.lifespan), app)
     run_worker(app, lifespan, _Disconnection(parent.closed), notify=lambda _: None)

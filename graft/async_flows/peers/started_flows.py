@@ -98,7 +98,7 @@ class _Compilation:
             compiled = self._compile_file(str(flow.path) if isinstance(flow, FlowFile) else flow)
             plan = _relative_to(self._base, compiled)
         elif flow.app is not None and self._recorder is None:
-            compiled = self._compile_object(flow, flow.app.directory, flow.app.target_of, flow.app.name)
+            compiled = self._compile_object(flow, flow.app.directory, flow.app._target_of, flow.app.name)
             plan = compiled.plan
             base = app_base(flow.app.name, flow.app.release)
         else:

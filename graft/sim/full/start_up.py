@@ -81,7 +81,7 @@ class StartUp:
             _started[key] = self.view
         self.view = _started.get(key)
         if self._app is not None:  # The lifespan may have added wrappers.
-            with self._app.simulated_wrappers(is_played=False) as wrappers:
+            with self._app._simulated_wrappers(is_played=False) as wrappers:
                 self.wrappers = wrappers
 
     def start_run(self, cleanup: ExitStack, confine: Confine) -> None:

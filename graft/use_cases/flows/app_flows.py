@@ -62,4 +62,4 @@ def _describe_or_error(target: PythonTarget, name: str) -> AppFlow | GraftError:
     if is_package_file and (plan.hooks or not flow.is_async):  # Otherwise the plan names no module.
         hint = f"write PACKAGE.{target.module}:{flow.function.__name__}, as its workers import it, or just {name}"
         return UsageError(f"{target.display_name} is part of a package, and defines a flow of an app", hint=hint)
-    return AppFlow(plan, Path(app_base(app.name, app.release)), app.location_arguments)
+    return AppFlow(plan, Path(app_base(app.name, app.release)), app._location_arguments)

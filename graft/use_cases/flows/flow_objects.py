@@ -117,7 +117,7 @@ def compile_object(flow: FlowFunction) -> Compiled:
         UsageError: A task cannot be pickled or stored.
     """
     if flow.app is not None:
-        return compile_in_process(flow, flow.app.directory, flow.app.target_of)
+        return compile_in_process(flow, flow.app.directory, flow.app._target_of)
     base, tasks = base_of(flow), []
 
     def target(task: Any) -> str:

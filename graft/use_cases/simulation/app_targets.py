@@ -75,7 +75,7 @@ class AppTarget:
                 load_django_project()
                 module = importer.import_module(self.text, variable.module, variable.base)
                 app: Any = getattr(module, variable.name, None)
-                if not hasattr(type(app), "start_enqueued"):
+                if not hasattr(type(app), "_start_enqueued"):
                     return None
                 with importing(self.text):  # A Django app now discovers its modules.
                     return dict(app.flows)

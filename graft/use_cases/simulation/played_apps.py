@@ -52,5 +52,5 @@ class PlayedApp(ExitStack):
         if self._app is None:
             yield ()
             return
-        with self._app.simulated_wrappers(is_played=True) as wrappers:
+        with self._app._simulated_wrappers(is_played=True) as wrappers:
             yield wrappers

@@ -98,7 +98,7 @@ def _load(target: str, no_python: bool, allow_outside: bool) -> Compiled | App:
             subject = load_object(target)
             if not isinstance(subject, App):
                 raise
-            subject.presence.load_modules()
+            subject._presence.load_modules()
         return subject
 
 
@@ -137,7 +137,7 @@ def _compiled_flows(target: str, subject: Compiled | App | None) -> list[tuple[s
 
     with redirect_stdout(sys.stderr):
         flows = [(f"{target}: {name}", compile_object(flow)) for name, flow in subject.flows.items()]
-        subject.offer()
+        subject._release_offer()
         problems = _check_tasks(subject.directory, next(iter(subject.flows.values())).function.__module__)
     name, first = flows[0]
     flows[0] = (name, with_diagnostics(first, problems))
@@ -149,7 +149,7 @@ def _check_runs(target: str, subject: Compiled | App | None, location: Location)
 
     if subject is None or isinstance(subject, Compiled):
         return _check_flow_runs(target, subject, location)
-    location = with_app_location(click.get_current_context(), location, subject.location_arguments)
+    location = with_app_location(click.get_current_context(), location, subject._location_arguments)
     # The output of the app's flows must not mix with the report.
     with redirect_stdout(sys.stderr):
         return _check_app_runs(subject, location)
@@ -162,7 +162,7 @@ def _check_app_runs(app: App, location: Location) -> list[RunCheck]:
     from graft.cli.read_session import FLUSH_TIMEOUT_SECONDS, run_async, stored_runs
 
     async def main() -> list[RunCheck]:
-        guest = app.guest(None, is_guarded=True)
+        guest = app._worker_spec(None, is_guarded=True)
         if location.is_remote:
             async with location.client() as client:
                 return await check_app_runs(guest, client, location.namespace)

@@ -123,8 +123,8 @@ def command(
             preloader = Preloader()
         with nullcontext() if preloader is None else preloader.watching():
             app = load_app(target)
-        app.presence.location_override = with_app_location(ctx, location, app.location_arguments)
-        if app.presence.is_entered and (queues or processes):
+        app._presence.location_override = with_app_location(ctx, location, app._location_arguments)
+        if app._presence.is_entered and (queues or processes):
             option = "--queue" if queues else "--processes"
             hint = "let the worker or its --lifespan enter the app"
             raise UsageError(f"{option} cannot apply, because importing {target} enters the app", hint=hint)
@@ -145,11 +145,11 @@ def command(
                     raise
             setup = Setup(target, lifespan, import_path, app.location, app.release, app._code_digest())
             options = PoolOptions(processes, max_tasks, setup, environment, directory, stop_with, template)
-            app.presence.children = options
+            app._presence.children = options
         if probes is not None:
             from graft.apps.probes import serve_probes
 
-            addresses = stack.enter_context(serve_probes(probes, app.presence))
+            addresses = stack.enter_context(serve_probes(probes, app._presence))
             note(f"serving /livez and /readyz on {', '.join(addresses)}")
         manager = None if lifespan is None else make_lifespan(lifespan, load_object(lifespan), app)
         run_worker(app, manager, interrupts, note)

@@ -1,0 +1,86 @@
+"""An app shows only its public members, and the internal ones that were released keep working."""
+
+import rlcompleter
+from abc import ABC
+from unittest import mock
+
+import pytest
+
+import graft
+
+PUBLIC = """
+    aadvance acancel advance aenqueued around_step aruns asettle cancel directory drain_seconds enqueued flow flows
+    location max_steps name on_start outbox queues relay_outbox release runs settle task testing
+"""
+
+
+def double(number: int) -> int:
+    return 2 * number
+
+
+@pytest.fixture(params=["generic", "django"])
+def app_class(request):
+    if request.param == "generic":
+        return graft.App
+    pytest.importorskip("django")
+    from graft.django import App
+
+    return App
+
+
+def test_dir_and_completion_show_only_the_public_members(app_class):
+    app = app_class("shop")
+    expected = set(PUBLIC.split())
+    if app_class is not graft.App:
+        expected.add("outbox_database")
+    assert {name for name in dir(app) if not name.startswith("_")} == expected
+    completions = rlcompleter.Completer({"app": app}).attr_matches("app.")
+    assert {text.removeprefix("app.").rstrip("()") for text in completions} == expected
+
+
+def test_released_names_reach_the_members_of_the_apps_own_class(app_class):
+    app = app_class("shop")
+    for released, current in app_class._former_names.items():
+        assert getattr(app, released) == getattr(app, current)
+
+
+def test_released_members_can_be_called_and_assigned():
+    app = graft.App("shop", release="r1")
+    app.task(double)
+    assert app.guest(None).release == app.offer().release == graft.App.offer(app).release == "r1"
+    assert app.relay(app.location) is None
+    app.start_hooks = hooks = []
+    app.on_start(dict)
+    assert hooks == [dict]
+
+
+def test_a_subclass_can_override_a_released_member():
+    seen = []
+
+    class Auditing:
+        async def start_enqueued(self, waiter, flow, params, options):
+            seen.append(params)
+            return await super().start_enqueued(waiter, flow, params, options)
+
+    class FrameworkApp(Auditing, graft.App, ABC):
+        pass
+
+    class ProjectApp(FrameworkApp):
+        async def start_enqueued(self, waiter, flow, params, options):
+            return await super().start_enqueued(waiter, flow, {"number": params["number"] + 1}, options)
+
+    app = ProjectApp("shop")
+    task = app.task(double)
+    with app.testing(record=True):
+        task.enqueue(1)
+        assert [call.params for call in app.enqueued()] == seen == [{"number": 2}]
+
+
+def test_a_released_member_of_an_app_can_be_mocked():
+    app = graft.App("shop")
+    task = app.task(double)
+    with app.testing(record=True):
+        with mock.patch.object(app, "start_enqueued", side_effect=KeyError), pytest.raises(KeyError):
+            task.enqueue(1)
+        task.enqueue(2)
+        assert [call.params for call in app.enqueued()] == [{"number": 2}]
