@@ -36,6 +36,8 @@ MAY_SLEEP = (
 # Code that simulations never run: sockets and step processes.
 NOT_SIMULATED = ("graft/transport/", "graft/worker/processes/supervisor.py", "graft/worker/hosts/isolation.py")
 
+REPLAY_RULES = "/engine/replay_rules.py"  # the table, below its package
+
 PLACEHOLDER = re.compile(r"\{[A-Za-z_][\w.]*\}")
 
 Violations = dict[str, str]
@@ -142,6 +144,50 @@ def unnamed_rules(tree: Tree) -> Violations:
     return violations
 
 
+def stray_rules(tree: Tree) -> Violations:
+    """Find replay rules outside their table: by their name, or because the version in force is compared with them."""
+    known = {"RULES", *_replay_rules(tree)}
+    violations = {}
+    for name, module in tree.modules.items():
+        if name.endswith(REPLAY_RULES) or "rules" not in tree.sources[name].lower():
+            continue
+        for node in ast.walk(module):
+            match node:
+                case ast.Assign(targets=[target], value=value) | ast.AnnAssign(target=target, value=value):
+                    if _name_of(target).endswith("_RULES") and not _is_collection(value):
+                        violations[f"{name}:{node.lineno}"] = ast.unparse(node)
+                case ast.Compare():
+                    for operands in pairwise([node.left, *node.comparators]):
+                        constants = {text for text in map(_name_of, operands) if text.isupper()}
+                        if any(map(_is_rules, operands)) and constants - known:
+                            violations[f"{name}:{node.lineno}"] = ast.unparse(node)
+    return violations
+
+
+def unused_rules(tree: Tree) -> Violations:
+    """Find replay rules that no comparison uses. One in the simulator does not count, as it only checks the engine."""
+    unused = _replay_rules(tree)
+    for name, module in tree.modules.items():
+        if "/sim/" in name or "_RULES" not in tree.sources[name]:
+            continue
+        for node in ast.walk(module):
+            if isinstance(node, ast.Compare):
+                for operand in (node.left, *node.comparators):
+                    unused.pop(_name_of(operand), None)
+    return {name: f"line {row.lineno}" for name, (row, _) in unused.items()}
+
+
+def malformed_rules(tree: Tree) -> Violations:
+    """Find rows of the replay rules that lack the usual name, a literal version, or exactly one sentence."""
+    violations = {}
+    for name, (row, text) in _replay_rules(tree).items():
+        has_version = isinstance(row, ast.AnnAssign) and row.value is not None and _has_bare_number(row.value)
+        is_one_sentence = text.endswith(".") and not re.search(r"\.\s", text)
+        if not (name.endswith("_RULES") and has_version and is_one_sentence):
+            violations[name] = f"line {row.lineno}"
+    return violations
+
+
 def strongly_connected(edges: dict[str, set[str]]) -> list[set[str]]:
     """Return the strongly connected components that have at least two nodes."""
 
@@ -166,11 +212,34 @@ def _is_hashed_by_address(node: ast.ClassDef) -> bool:
     return not head or any("eq=False" in part for part in head)
 
 
-def _is_rules(node: ast.expr) -> bool:
+def _replay_rules(tree: Tree) -> dict[str, tuple[ast.stmt, str]]:
+    """Return the assignment and the docstring of each row in the table of replay rules."""
+    (table,) = (module for name, module in tree.modules.items() if name.endswith(REPLAY_RULES))
+    rows: dict[str, tuple[ast.stmt, str]] = {}
+    for row, following in pairwise([*table.body, ast.Pass()]):
+        match row:
+            case ast.Assign(targets=[target]) | ast.AnnAssign(target=target):
+                text = ast.literal_eval(following.value) if isinstance(following, ast.Expr) else ""
+                rows[_name_of(target)] = (row, text)
+    return rows
+
+
+def _name_of(node: ast.expr) -> str:
     match node:
         case ast.Name(id=name) | ast.Attribute(attr=name):
-            return name == "rules" or name.endswith("_rules")
-    return False
+            return name
+    return ""
+
+
+def _is_rules(node: ast.expr) -> bool:
+    name = _name_of(node)
+    return name == "rules" or name.endswith("_rules")
+
+
+def _is_collection(node: ast.expr | None) -> bool:
+    if isinstance(node, ast.Call):
+        return _name_of(node.func) == "frozenset"
+    return isinstance(node, ast.Tuple | ast.List | ast.Set | ast.Dict)
 
 
 def _has_bare_number(node: ast.expr) -> bool:
@@ -193,4 +262,7 @@ RULES = {
     "missing_f_prefixes": Rule("no part of an f-string lacks its `f`", missing_f_prefixes),
     "address_sets": Rule("no set is ordered by addresses, so that a seed has one simulation", address_sets),
     "unnamed_rules": Rule("a `*_RULES` constant names each behaviour that the replay rules gate", unnamed_rules),
+    "stray_rules": Rule("every replay rule is a row of graft/engine/replay_rules.py", stray_rules),
+    "unused_rules": Rule("every row of graft/engine/replay_rules.py gates a behaviour", unused_rules),
+    "malformed_rules": Rule("a replay rule is `NAME_RULES: Final = VERSION` and one sentence", malformed_rules),
 }

@@ -33,6 +33,25 @@ PLANTED = {
         "one.py": "s.meta.rules >= 9\n3 < rules < FAIR_RULES\nold_rules in (7, 8)\n",
         "two.py": "s.meta.rules >= FAIR_RULES\nlen(rules) > 1\n",
     },
+    "stray_rules": {
+        "engine/replay_rules.py": "FAIR_RULES: Final = 3\n",
+        "one.py": "NEW_RULES: Final = 12\n_RULES = rules_for(11)\ns.meta.rules >= NEW_SINCE\n",
+        "two.py": "FAIR_RULES <= s.meta.rules < RULES\nA_RULES = ('a',)\nB_RULES = frozenset({'b'})\n",
+    },
+    "unused_rules": {
+        "engine/replay_rules.py": "FAIR_RULES: Final = 3\nIMPORTED_RULES: Final = 4\nCHECKED_RULES: Final = 5\n",
+        "one.py": "from {top}.engine.replay_rules import FAIR_RULES, IMPORTED_RULES\nrules < FAIR_RULES\n",
+        "sim/two.py": "rules < CHECKED_RULES\n",
+    },
+    "malformed_rules": {
+        "engine/replay_rules.py": (
+            "GOOD_RULES: Final = 3\n'It calls `graft.now`.'\n"
+            "NAMELESS: Final = 3\n'One.'\n"
+            "MOVING_RULES: Final = RULES\n'One.'\n"
+            "LONG_RULES: Final = 3\n'One. Two.'\n"
+            "SILENT_RULES: Final = 3\n"
+        ),
+    },
 }
 VIOLATIONS = {
     "import_cycles": ["{top}.a"],
@@ -40,6 +59,9 @@ VIOLATIONS = {
     "missing_f_prefixes": ["one.py:{b}"],
     "address_sets": ["one.py:Lone", "one.py:Plain"],
     "unnamed_rules": ["{top}/one.py:1", "{top}/one.py:2", "{top}/one.py:3"],
+    "stray_rules": ["{top}/one.py:1", "{top}/one.py:2", "{top}/one.py:3"],
+    "unused_rules": ["CHECKED_RULES", "IMPORTED_RULES"],
+    "malformed_rules": ["LONG_RULES", "MOVING_RULES", "NAMELESS", "SILENT_RULES"],
 }
 
 
