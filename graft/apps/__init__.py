@@ -1,6 +1,6 @@
-"""`graft.App`, which makes the user's own process a worker. Graft is a guest there, and leaves the process as it is.
+"""`graft.App`, which makes the user's own process a worker, and otherwise leaves that process as it is.
 
-The member's side is `graft.dispatch.apps`. See docs/internals/apps.md and docs/internals/guest-workers.md.
+The member's side is `graft.dispatch.apps`. See docs/internals/apps.md and docs/internals/app-workers.md.
 """
 
 import logging

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from graft.api.deployments import Deploy
     from graft.api.runs import RunView
     from graft.apps.attachment import ReleaseOffer
-    from graft.apps.process import Guest
+    from graft.apps.process import WorkerSpec
     from graft.apps.relay import Relay
     from graft.apps.targets import Targets
     from graft.apps.worker_thread import Loop
@@ -340,11 +340,11 @@ class App(RenamedMembers):
 
         return await start_batch(waiter, flow, calls, connection)
 
-    def _worker_spec(self, loop: Loop, *, is_guarded: bool = False) -> Guest:
+    def _worker_spec(self, loop: Loop, *, is_guarded: bool = False) -> WorkerSpec:
         """Describe this release to a worker that runs async tasks on `loop`."""
-        from graft.apps.process import Guest
+        from graft.apps.process import WorkerSpec
 
-        return Guest(
+        return WorkerSpec(
             self.name,
             self.release,
             self.flows,

@@ -45,15 +45,15 @@ ExceptionInfo = tuple[type[BaseException], BaseException, TracebackType | None]
 class _CopyingFactory:
     """A record factory that also writes the records of one worker's steps to their logs."""
 
-    def __init__(self, guest: object) -> None:
+    def __init__(self, app_worker: object) -> None:
         self.previous = logging.getLogRecordFactory()
-        self.guest: object = guest  # None once the worker has closed
+        self.app_worker: object = app_worker  # None once the worker has closed
 
     def __call__(self, *args: Any, **kwargs: Any) -> logging.LogRecord:
         record = self.previous(*args, **kwargs)
         step = running_step()
         # `logging.makeLogRecord` creates a record without a name, and fills it in later.
-        if step is not None and self.guest is not None and step.guest is self.guest and record.name:
+        if step is not None and self.app_worker is not None and step.app_worker is self.app_worker and record.name:
             # The app's handlers report a bad format string. They also must not get the text that formatting caches.
             with suppress(Exception):
                 step.log.note(_FORMATTER.format(copy.copy(record)), "log")
@@ -61,16 +61,16 @@ class _CopyingFactory:
 
 
 @contextmanager
-def copy_records(guest: object) -> Iterator[None]:
+def copy_records(app_worker: object) -> Iterator[None]:
     """Copy the log records of a worker's steps to the logs of those steps."""
-    factory = _CopyingFactory(guest)
+    factory = _CopyingFactory(app_worker)
     logging.setLogRecordFactory(factory)
     try:
         yield
     finally:
-        factory.guest = None
+        factory.app_worker = None
         # If another factory has been chained to this one meanwhile, this one stays and only passes records on.
-        while isinstance(current := logging.getLogRecordFactory(), _CopyingFactory) and current.guest is None:
+        while isinstance(current := logging.getLogRecordFactory(), _CopyingFactory) and current.app_worker is None:
             logging.setLogRecordFactory(current.previous)
 
 

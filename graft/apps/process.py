@@ -63,7 +63,7 @@ _BINDING_ERROR: Final = "python.TypeError"  # the type with which a worker repor
 
 
 @frozen
-class Guest:
+class WorkerSpec:
     """A release of an app, and how its steps run in this process."""
 
     app: str
@@ -77,12 +77,12 @@ class Guest:
     test_directory: str = ""  # the store of its runs, under `app.testing()`
 
 
-class GuestProcess:
+class BorrowedProcess:
     """A `WorkerProcess` that leaves the process as it is. It is created and used on the worker's Trio thread."""
 
-    def __init__(self, guest: Guest) -> None:
-        self._guest = guest
-        self.app_code = Targets(guest.flows)
+    def __init__(self, spec: WorkerSpec) -> None:
+        self._spec = spec
+        self.app_code = Targets(spec.flows)
         self._is_closing = False
         self._failed_scopes = FailedScopes()
         self._warned_sites: set[str] = set()
@@ -90,13 +90,13 @@ class GuestProcess:
         # The app's loop under the name of its library. For the other library, Graft provides one.
         self._loops: dict[str, EventLoop] = {"trio": TrioLoop(trio.lowlevel.current_trio_token())}
         self._library = "asyncio"
-        if isinstance(guest.loop, trio.lowlevel.TrioToken):
+        if isinstance(spec.loop, trio.lowlevel.TrioToken):
             self._library = "trio"
-            self._loops["trio"] = TrioLoop(guest.loop)
-        elif guest.loop is not None:
-            self._loops["asyncio"] = AsyncioLoop(guest.loop)
+            self._loops["trio"] = TrioLoop(spec.loop)
+        elif spec.loop is not None:
+            self._loops["asyncio"] = AsyncioLoop(spec.loop)
         prefer_imported_modules()
-        if guest.is_guarded:
+        if spec.is_guarded:
             guard_connections()
 
     def close(self) -> None:
@@ -110,13 +110,13 @@ class GuestProcess:
         given = attempt.assignment
         isolate_scopes(given)
         settle = attempt.settle
-        attempt.assignment = replace(given, base=_base_in(self._guest.directory, given.base))
+        attempt.assignment = replace(given, base=_base_in(self._spec.directory, given.base))
         attempt.settle = lambda _, outcome: settle(given, outcome)
         try:
             check_node(given.node)
         except UsageError as error:
             raise StepFailure(REPLAY, error.message, error.hint or "") from None
-        await check_origin(given, self._guest.flows.get(given.flow))
+        await check_origin(given, self._spec.flows.get(given.flow))
         action = given.node.action
         if isinstance(action, PythonAction):
             module = action.target.partition(":")[0]
@@ -130,8 +130,8 @@ class GuestProcess:
     def load_function(self, attempt: RunningAttempt, action: PythonAction) -> PythonFunction:
         if attempt.python_step is None:
             attempt.python_step = PythonStep(attempt, attempt.resources.supervisor, run_of(attempt.assignment))
-            attempt.python_step.guest = self._guest
-            attempt.python_step.test_directory = self._guest.test_directory
+            attempt.python_step.app_worker = self._spec
+            attempt.python_step.test_directory = self._spec.test_directory
             current.set(attempt.python_step)
         return self._resolve(action, attempt.assignment.node)
 
@@ -144,20 +144,20 @@ class GuestProcess:
             raise failure from None
 
     def adopt_flow(self, step: PythonStep, execution: Execution) -> None:
-        step.guest = self._guest
-        execution.loop.is_guarded = self._guest.is_guarded
+        step.app_worker = self._spec
+        execution.loop.is_guarded = self._spec.is_guarded
 
     def cache_key_parts(self, node: Node) -> KeyParts:
         """Tie a result to this release, unless the key has a constant, which is the user's own version."""
         assert node.cache is not None
         if any(isinstance(part, tuple) and part[0] == "const" for part in node.cache.key):
             return ()
-        return (("release", hashlib.sha256(f"{self._guest.app}/{self._guest.release}".encode()).digest()),)
+        return (("release", hashlib.sha256(f"{self._spec.app}/{self._spec.release}".encode()).digest()),)
 
     async def report(self, attempt: RunningAttempt, outcome: Outcome) -> None:
         await log_warnings(attempt, self._warned_sites)
         self._failed_scopes.pass_on(attempt, outcome)
-        await log_failure(attempt, outcome, self._guest.release)
+        await log_failure(attempt, outcome, self._spec.release)
 
     async def _run_python(self, attempt: RunningAttempt, action: PythonAction) -> Any:
         load = partial(self.load_function, attempt, action)
@@ -186,9 +186,9 @@ class GuestProcess:
                 raise StepFailure(_BINDING_ERROR, problems[0], "\n".join(problems[1:]))
             await _check_forwarding(function, bound)
             wrappers = None
-            if self._guest.around_step and not is_validator(attempt.assignment.node.name):
+            if self._spec.around_step and not is_validator(attempt.assignment.node.name):
                 context = context or await make_context(attempt, function, bound)
-                wrappers = Wrappers(self._guest.around_step, context)
+                wrappers = Wrappers(self._spec.around_step, context)
             await prepare_call(attempt, function, bound, context if function.context else None)
             if not function.is_async:
                 step.slot = step.slot or ThreadSlot(attempt.resources.thread_slots)

@@ -20,7 +20,7 @@ import trio
 
 from graft.api.inspection import FINISHED, INCOMPATIBLE, NeededFunction, RunCheck, TrialInput
 from graft.apps.targets import Targets
-from graft.apps.worker import open_guest_worker
+from graft.apps.worker import open_app_worker
 from graft.engine.records import NONE
 from graft.expressions import ProgramCache
 from graft.namespaces import qualify
@@ -43,7 +43,7 @@ from graft.worker.settings import WorkerSettings
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader
-    from graft.apps.process import Guest
+    from graft.apps.process import WorkerSpec
     from graft.worker.worker import Worker
 
 CONCURRENT_RUNS: Final = 8
@@ -52,14 +52,14 @@ BATCH_RUNS: Final = 64
 """The number of runs after which the copies of their large values are deleted."""
 
 
-async def check_app_runs(guest: Guest, reader: RunReader, namespace: str) -> list[RunCheck]:
+async def check_app_runs(spec: WorkerSpec, reader: RunReader, namespace: str) -> list[RunCheck]:
     """Return the verdict on each unfinished run of an app. Raises UnknownFlow if the app has never run there."""
-    run_ids = await unfinished_app_runs(reader, guest.app)
+    run_ids = await unfinished_app_runs(reader, spec.app)
     checks: list[RunCheck] = []
     with TemporaryDirectory(prefix="graft-check-") as directory:
         blobs = BlobDirectory(Path(directory, "files"))
-        async with open_guest_worker(guest, WorkerSettings(file_dir=blobs.directory)) as worker:
-            checker = _Checker(guest, worker, reader, namespace, blobs)
+        async with open_app_worker(spec, WorkerSettings(file_dir=blobs.directory)) as worker:
+            checker = _Checker(spec, worker, reader, namespace, blobs)
             for start in range(0, len(run_ids), BATCH_RUNS):
                 checks += await check_runs(run_ids[start : start + BATCH_RUNS], checker.check, CONCURRENT_RUNS)
                 blobs.remove(blobs.hashes(), math.inf)
@@ -69,9 +69,11 @@ async def check_app_runs(guest: Guest, reader: RunReader, namespace: str) -> lis
 class _Checker:
     """The checks of one command."""
 
-    def __init__(self, guest: Guest, worker: Worker, reader: RunReader, namespace: str, blobs: BlobDirectory) -> None:
-        self._release = AppRelease(guest.app, guest.release)
-        self._targets = Targets(guest.flows)
+    def __init__(
+        self, spec: WorkerSpec, worker: Worker, reader: RunReader, namespace: str, blobs: BlobDirectory
+    ) -> None:
+        self._release = AppRelease(spec.app, spec.release)
+        self._targets = Targets(spec.flows)
         self._worker = worker
         self._reader = reader
         self._namespace = namespace

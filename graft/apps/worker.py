@@ -8,18 +8,18 @@ from contextlib import asynccontextmanager
 from attrs import evolve
 
 from graft.apps.logs import copy_records
-from graft.apps.process import Guest, GuestProcess
+from graft.apps.process import BorrowedProcess, WorkerSpec
 from graft.worker.python.current_step import running_step
 from graft.worker.settings import WorkerSettings
 from graft.worker.worker import Worker, open_worker
 
 
 @asynccontextmanager
-async def open_guest_worker(guest: Guest, settings: WorkerSettings) -> AsyncIterator[Worker]:
+async def open_app_worker(spec: WorkerSpec, settings: WorkerSettings) -> AsyncIterator[Worker]:
     """Open the worker of an app. This runs under Trio, in a thread other than that of the app's own loop."""
-    process = GuestProcess(guest)
-    settings = evolve(settings, capture_print=False, threads=guest.max_steps)
-    with copy_records(guest):
+    process = BorrowedProcess(spec)
+    settings = evolve(settings, capture_print=False, threads=spec.max_steps)
+    with copy_records(spec):
         async with open_worker(settings, process=process) as worker:
             try:
                 yield worker
@@ -27,9 +27,9 @@ async def open_guest_worker(guest: Guest, settings: WorkerSettings) -> AsyncIter
                 process.close()
 
 
-def running_guest() -> Guest | None:
-    """Return the app whose step or flow function the calling thread or task is running, if any."""
+def running_worker_spec() -> WorkerSpec | None:
+    """Return the spec of the app's worker for which the calling thread or task is running a step, if any."""
     step = running_step()
-    if step is None or step.is_finished or not isinstance(step.guest, Guest):
+    if step is None or step.is_finished or not isinstance(step.app_worker, WorkerSpec):
         return None
-    return step.guest
+    return step.app_worker

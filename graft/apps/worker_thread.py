@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from graft.apps.attachment import Attachment, ReleaseOffer
     from graft.apps.children.parent import ParentLink
     from graft.apps.children.pool import PoolOptions
-    from graft.apps.process import Guest
+    from graft.apps.process import WorkerSpec
     from graft.apps.relay import Relay
     from graft_dsl.python.steps import FlowFunction
 
@@ -52,7 +52,7 @@ class Declarations(Protocol):
 
     @property
     def flows(self) -> Mapping[str, FlowFunction]: ...
-    def _worker_spec(self, loop: Loop, *, is_guarded: bool = False) -> Guest: ...
+    def _worker_spec(self, loop: Loop, *, is_guarded: bool = False) -> WorkerSpec: ...
     def _release_offer(self) -> ReleaseOffer: ...
     def _outbox_relay(self, location: Location) -> Relay | None: ...
 
@@ -127,10 +127,10 @@ class WorkerThread:
         loop = current_loop()
         if self.loop is not None:
             return self.loop is loop
-        from graft.apps.worker import running_guest
+        from graft.apps.worker import running_worker_spec
 
-        guest = running_guest()
-        return loop is not None and guest is not None and guest.app == self._app.name
+        spec = running_worker_spec()
+        return loop is not None and spec is not None and spec.app == self._app.name
 
     def unready_reason(self) -> str:
         """Return why the worker gets no steps, or an empty string. Any thread may call this."""
@@ -229,15 +229,15 @@ class WorkerThread:
     async def _serve(self, offer: ReleaseOffer) -> None:
         from graft.apps.attachment import Attachment
         from graft.apps.connections import connect
-        from graft.apps.worker import open_guest_worker
+        from graft.apps.worker import open_app_worker
 
-        guest = self._app._worker_spec(self.loop, is_guarded=self._location.is_temporary)
+        spec = self._app._worker_spec(self.loop, is_guarded=self._location.is_temporary)
         if self._location.is_temporary:
-            guest = evolve(guest, test_directory=self._location.data)
+            spec = evolve(spec, test_directory=self._location.data)
         with tempfile.TemporaryDirectory(prefix="graft-app-", ignore_cleanup_errors=True) as directory:
             attachment = Attachment(offer, partial(connect, self._location), Path(directory))
             self._attachment = attachment
-            async with open_guest_worker(guest, attachment.worker_settings()) as worker, trio.open_nursery() as nursery:
+            async with open_app_worker(spec, attachment.worker_settings()) as worker, trio.open_nursery() as nursery:
                 nursery.start_soon(self._drain_when_stopped, attachment, nursery.cancel_scope)
                 if self._children is not None:
                     from graft.apps.children.pool import ChildPool

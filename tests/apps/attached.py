@@ -12,7 +12,7 @@ import trio
 from attrs import define, evolve
 
 from graft.apps.attachment import Attachment
-from graft.apps.worker import open_guest_worker
+from graft.apps.worker import open_app_worker
 from graft.client import Client
 from graft.dispatch.apps.handler import attach
 from graft.member.embedded.engine import open_embedded
@@ -67,8 +67,8 @@ class Workers:
     async def start(self, connect, *, release="r1", max_steps=8, around_step=(), grace_ms=5000, queues=()):
         """Start a worker, and return it once it is registered."""
         offer = evolve(self._app._release_offer(), release=release, max_steps=max_steps, queues=queues)
-        guest = self._app._worker_spec(trio.lowlevel.current_trio_token())
-        guest = evolve(guest, release=release, max_steps=max_steps, around_step=around_step, directory=self._directory)
+        spec = self._app._worker_spec(trio.lowlevel.current_trio_token())
+        spec = evolve(spec, release=release, max_steps=max_steps, around_step=around_step, directory=self._directory)
         directory = self._directory / f"worker-{next(_numbers)}"
         directory.mkdir()
         worker = RunningWorker(Attachment(offer, connect, directory), directory, trio.CancelScope(), trio.Event())
@@ -76,7 +76,7 @@ class Workers:
         async def serve(task_status):
             settings = evolve(worker.attachment.worker_settings(), stop_grace_ms=grace_ms)
             with worker.scope:
-                async with open_guest_worker(guest, settings) as runner:
+                async with open_app_worker(spec, settings) as runner:
                     await worker.attachment.run(runner, task_status)
             worker.exited.set()
 

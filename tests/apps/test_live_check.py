@@ -150,13 +150,13 @@ def check(data, change="", *, is_remote=False):
     """Return the verdicts by run id."""
 
     async def main():
-        guest = make_app(data, change=change)._worker_spec(None, is_guarded=True)
+        spec = make_app(data, change=change)._worker_spec(None, is_guarded=True)
         if is_remote:
             with short_path(data) as path:
                 async with Client(f"unix:{path}") as client:
-                    return await check_app_runs(guest, client, "default")
+                    return await check_app_runs(spec, client, "default")
         with stored_runs(str(data), DEFAULT_TIMEOUT_SECONDS) as reader:
-            return await check_app_runs(guest, reader, "default")
+            return await check_app_runs(spec, reader, "default")
 
     return {verdict.run_id: verdict for verdict in trio.run(main)}
 

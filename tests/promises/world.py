@@ -17,7 +17,7 @@ from attrs import evolve
 
 import graft
 from graft.apps.attachment import Attachment
-from graft.apps.worker import open_guest_worker
+from graft.apps.worker import open_app_worker
 from graft.dispatch.apps.handler import attach
 from graft.dispatch.apps.workers import AppWorkers
 from graft.dispatch.stages import Pipeline
@@ -186,10 +186,10 @@ class AppProcess:
 
     async def run(self) -> None:
         current_worker.set(self.life)
-        guest = self._world.app._worker_spec(trio.lowlevel.current_trio_token())
-        guest = evolve(guest, release=self.release, max_steps=self._max_steps)
+        spec = self._world.app._worker_spec(trio.lowlevel.current_trio_token())
+        spec = evolve(spec, release=self.release, max_steps=self._max_steps)
         with self._scope:
-            async with open_guest_worker(guest, self._attachment.worker_settings()) as worker:
+            async with open_app_worker(spec, self._attachment.worker_settings()) as worker:
                 try:
                     await self._attachment.run(worker)
                 except GraftError as error:

@@ -1,1 +1,1 @@
-"""The child processes of `graft worker --processes`. See `docs/internals/guest-workers.md`."""
+"""The child processes of `graft worker --processes`. See `docs/internals/app-workers.md`."""

@@ -16,8 +16,8 @@ import trio
 from msgspec.structs import replace
 
 from graft.apps.children.messages import FROM_PARENT, READ_BYTES, KeepResult, RunWait, Setup, TimerStarted
-from graft.apps.process import Guest
-from graft.apps.worker import open_guest_worker
+from graft.apps.process import WorkerSpec
+from graft.apps.worker import open_app_worker
 from graft.ids import StepKey
 from graft.plan.apps import AppRelease
 from graft.worker.assignment import Assignment, Outcome, Timer
@@ -65,16 +65,16 @@ class ParentLink:
             with self._sending, suppress(OSError):  # `serve` notices that the parent is gone.
                 self._channel.sendall(frame)
 
-    async def serve(self, guest: Guest, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def serve(self, spec: WorkerSpec, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Run the parent's attempts until it closes the socket."""
         settings = WorkerSettings(file_dir=self.setup.file_dir, stop_grace_ms=ENDLESS_GRACE_MS)
         try:
-            async with open_guest_worker(guest, settings) as worker:
+            async with open_app_worker(spec, settings) as worker:
                 self.send(wire.Ready())
                 task_status.started()
                 while data := await self._receive():
                     for message in self._frames.feed(data):
-                        self._handle(message, worker, guest)
+                        self._handle(message, worker, spec)
         finally:
             if not self.closed.done():
                 self.closed.set_result(None)
@@ -86,10 +86,10 @@ class ParentLink:
         except ConnectionError:
             return b""
 
-    def _handle(self, message: wire.Message, worker: Worker, guest: Guest) -> None:
+    def _handle(self, message: wire.Message, worker: Worker, spec: WorkerSpec) -> None:
         match message:
             case wire.Start():
-                self._start(message, worker, guest)
+                self._start(message, worker, spec)
             case KeepResult(number):
                 if number in self._attempts:
                     worker.keep_result(*self._attempts[number])
@@ -98,11 +98,11 @@ class ParentLink:
             case _:
                 self._receiver.handle(message)
 
-    def _start(self, start: wire.Start, worker: Worker, guest: Guest) -> None:
+    def _start(self, start: wire.Start, worker: Worker, spec: WorkerSpec) -> None:
         number = start.number
         assignment = replace(
             self._receiver.read(start, partial(self._report_waiting, number)),
-            app=AppRelease(guest.app, guest.release),
+            app=AppRelease(spec.app, spec.release),
             forward_log=lambda lines: self.send(app_wire.Log(number, lines)),
             on_timer=partial(self._report_timer, number),
             on_run_wait=lambda is_waiting: self.send(RunWait(number, is_waiting)),

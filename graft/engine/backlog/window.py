@@ -29,18 +29,18 @@ class Window:
     """The runs in memory that wait for the same slots and pools.
 
     Up to `size` of them are *admitted*: they precede the whole backlog, or it was their turn to leave it. Half as
-    many *guests* may stay too if nothing on disk precedes them, so that an urgent run or a new tenant never waits for a
-    refill. Only admitted runs delay a refill, so a stream of guests cannot starve the backlog.
+    many *extras* may stay too if nothing on disk precedes them, so that an urgent run or a new tenant never waits for a
+    refill. Only admitted runs delay a refill, so a stream of extras cannot starve the backlog.
     """
 
     def __init__(self, size: int, now: int) -> None:
         self._size = size
         self.batch = max(1, size // BATCH_FRACTION)
         self.admitted: dict[int, Waiter] = {}
-        self.guests: dict[int, Waiter] = {}
+        self.extras: dict[int, Waiter] = {}
         # The priorities of the admitted runs whose flow function is running. They too delay a refill.
         self.activating: dict[int, bytes] = {}
-        # The guests that have not been compared with the backlog yet.
+        # The extras that have not been compared with the backlog yet.
         self._arrivals: set[int] = set()
         # The runs that could go to disk as far as this window is concerned.
         self.surplus: set[int] = set()
@@ -53,28 +53,28 @@ class Window:
 
     @property
     def is_empty(self) -> bool:
-        return not (self.admitted or self.guests or self.surplus)
+        return not (self.admitted or self.extras or self.surplus)
 
     def add(self, shelf: Shelf, lanes: Sequence[Lane], run: int, waiter: Waiter, *, was_admitted: bool) -> bool:
         """Add a run, and return whether it is admitted."""
         if was_admitted or (len(self.admitted) < self._size and _precedes(shelf, lanes, run, waiter)):
             self.admitted[run] = waiter
             return True
-        self.guests[run] = waiter
+        self.extras[run] = waiter
         self._arrivals.add(run)
         return False
 
     def remove(self, run: int) -> None:
         self.admitted.pop(run, None)
-        self.guests.pop(run, None)
+        self.extras.pop(run, None)
         self._arrivals.discard(run)
         self.surplus.discard(run)
 
     def trim(self, shelf: Shelf, lanes: Sequence[Lane]) -> list[int]:
         """Add to `surplus` the runs that are too many, or would overtake the backlog, and return them."""
-        surplus = _beyond(self.admitted, 2 * self._size + self.batch) + _beyond(self.guests, self._size // 2)
+        surplus = _beyond(self.admitted, 2 * self._size + self.batch) + _beyond(self.extras, self._size // 2)
         arrivals = sorted(self._arrivals.difference(surplus))
-        surplus += [run for run in arrivals if _overtakes(shelf, lanes, run, self.guests[run])]
+        surplus += [run for run in arrivals if _overtakes(shelf, lanes, run, self.extras[run])]
         self._arrivals.clear()
         for run in surplus:
             self.remove(run)

@@ -58,7 +58,7 @@ def owning_step() -> PythonStep | None:
     if step is None:
         step = thread_owner()
         return None if step is None or step.is_finished else step
-    if step.guest is not None:
+    if step.app_worker is not None:
         return None
     if step.is_finished:
         raise PermissionError(errno.EPERM, "the step was stopped and can no longer start processes")

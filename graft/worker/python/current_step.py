@@ -47,7 +47,7 @@ class PythonStep:
         self.processes: StepProcesses | None = None
         self.is_called = False  # its module has been imported
         self.shares_host = False  # its function was called in a host with `hosts = "shared"`
-        self.guest: object = None  # the `graft.apps.worker.Guest` that runs it, if an app does
+        self.app_worker: object = None  # the `graft.apps.process.WorkerSpec` of its worker, if an app runs it
         self.test_directory = ""  # the store of its run, under `app.testing()`
         self.start_context: StoredContext = ()  # for the runs that it starts
         self.note_run_wait: Callable[[bool], None] = lambda is_waiting: None  # see `RunningAttempt`
@@ -86,7 +86,7 @@ def calling_step() -> PythonStep | None:
     The hooks that another worker has installed in this process must leave the steps of an app alone.
     """
     step = running_step() or thread_owner()
-    return step if step is not None and step.guest is None else None
+    return step if step is not None and step.app_worker is None else None
 
 
 def call_for_step(step: PythonStep, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:

@@ -67,7 +67,7 @@ async def test_a_full_store_leaves_the_backlog_on_disk(tmp_path, monkeypatch):
 async def test_consecutive_starts_are_shelved_together_unless_tenants_take_turns(
     tmp_path, monkeypatch, tenant, most_in_memory
 ):
-    """The window holds 16 runs and 8 guests, and its batch is 4."""
+    """The window holds 16 runs and 8 extras, and its batch is 4."""
     monkeypatch.setattr(policy, "WINDOW", 16)
     monkeypatch.setattr(policy, "REVIEW_MS", 3_600_000)
     async with open_engine(tmp_path) as engine:

@@ -1,1 +1,1 @@
-"""Children that are forks of the worker, for `graft worker --preload`. See `docs/internals/guest-workers.md`."""
+"""Children that are forks of the worker, for `graft worker --preload`. See `docs/internals/app-workers.md`."""

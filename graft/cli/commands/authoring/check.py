@@ -162,12 +162,12 @@ def _check_app_runs(app: App, location: Location) -> list[RunCheck]:
     from graft.cli.read_session import FLUSH_TIMEOUT_SECONDS, run_async, stored_runs
 
     async def main() -> list[RunCheck]:
-        guest = app._worker_spec(None, is_guarded=True)
+        spec = app._worker_spec(None, is_guarded=True)
         if location.is_remote:
             async with location.client() as client:
-                return await check_app_runs(guest, client, location.namespace)
+                return await check_app_runs(spec, client, location.namespace)
         with stored_runs(location.data, FLUSH_TIMEOUT_SECONDS, namespace=location.namespace) as reader:
-            return await check_app_runs(guest, reader, location.namespace)
+            return await check_app_runs(spec, reader, location.namespace)
 
     rows = _check_outbox(app, location)
     return with_rows(run_async(main), rows)

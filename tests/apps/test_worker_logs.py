@@ -14,7 +14,7 @@ import pytest
 from graft.plan import DeclaredSecret
 from graft.plan.actions import RunAction
 from graft.plan.records import Retry
-from tests.apps.guests import open_guest
+from tests.apps.worker_bench import open_app_bench
 from tests.support.attempts import value
 
 logger = logging.getLogger("shop")
@@ -48,7 +48,7 @@ def failures(caplog):
 @pytest.mark.parametrize("function", [logs, logs_on_loop])
 async def test_a_record_reaches_the_apps_handlers_and_the_steps_log(tmp_path, caplog, function):
     handlers = list(logging.root.handlers)
-    async with open_guest(tmp_path) as bench, open_guest(tmp_path / "other"):
+    async with open_app_bench(tmp_path) as bench, open_app_bench(tmp_path / "other"):
         assert logging.root.handlers == handlers
         value(await bench.step(function))
         logger.warning("outside")
@@ -58,11 +58,11 @@ async def test_a_record_reaches_the_apps_handlers_and_the_steps_log(tmp_path, ca
 
 async def test_leaving_restores_the_record_factory_but_keeps_a_later_one(tmp_path):
     original = logging.getLogRecordFactory()
-    async with open_guest(tmp_path):
+    async with open_app_bench(tmp_path):
         pass
     assert logging.getLogRecordFactory() is original
     try:
-        async with open_guest(tmp_path):
+        async with open_app_bench(tmp_path):
             chained = logging.getLogRecordFactory()
 
             def later(*args, **kwargs):
@@ -75,7 +75,7 @@ async def test_leaving_restores_the_record_factory_but_keeps_a_later_one(tmp_pat
 
 
 async def test_only_a_final_failure_is_an_error(tmp_path, caplog):
-    async with open_guest(tmp_path) as bench:
+    async with open_app_bench(tmp_path) as bench:
         await bench.step(declines, retry=Retry(2), attempt=1)
         await bench.step(declines, retry=Retry(2), attempt=2)
         await bench.step(declines, retry=Retry(2, never=("python.ValueError",)))
@@ -89,7 +89,7 @@ async def test_only_a_final_failure_is_an_error(tmp_path, caplog):
 
 
 async def test_a_failure_that_goes_to_an_async_flow_is_a_warning_unless_the_step_parks(tmp_path, caplog):
-    async with open_guest(tmp_path) as bench:
+    async with open_app_bench(tmp_path) as bench:
         for options in ({}, {"retry": Retry(1, then="pause")}):
             await bench.step(declines, is_awaited=True, **options)
         await bench.step(hangs, is_awaited=True, effect="once", timeout_ms=1)
@@ -99,7 +99,7 @@ async def test_a_failure_that_goes_to_an_async_flow_is_a_warning_unless_the_step
 
 async def test_secrets_stay_out_of_a_logged_failure(tmp_path, caplog, monkeypatch):
     monkeypatch.setenv("SHOP_TOKEN", "hunter2-hunter2")
-    async with open_guest(tmp_path) as bench:
+    async with open_app_bench(tmp_path) as bench:
         bench.secrets["token"] = DeclaredSecret("token", "env", "SHOP_TOKEN")
         await bench.step(leaks)
     (record,) = failures(caplog)
@@ -118,7 +118,7 @@ async def test_sentry_gets_errors_unless_its_logging_integration_does(tmp_path, 
         capture_message=lambda message, level: events.append(level),
     )
     monkeypatch.setitem(sys.modules, "sentry_sdk", sentry)
-    async with open_guest(tmp_path) as bench:
+    async with open_app_bench(tmp_path) as bench:
         await bench.step(declines, retry=Retry(2))
         await bench.step(declines)
         await bench.do(RunAction("exit 3"))

@@ -21,7 +21,7 @@ from graft.use_cases.flows.flow_objects import compile_in_process
 from graft.usercode import TargetProblem
 from graft.values import Encoder
 from graft.worker.assignment import CacheHit
-from tests.apps.guests import open_guest
+from tests.apps.worker_bench import open_app_bench
 from tests.support.attempts import const, error, value
 
 calls = []
@@ -134,7 +134,7 @@ async def test_a_script_that_is_also_imported_gets_the_classes_of_the_imported_c
     script.__spec__ = __spec__
     script.Cart = make_dataclass("Cart", ["count"])
     monkeypatch.setitem(sys.modules, "__main__", script)
-    async with open_guest(tmp_path) as bench:
+    async with open_app_bench(tmp_path) as bench:
         bench.values["cart"] = Encoder(None).exact(Cart(1))
         arguments = ("dict", (("const", "cart"), ("var", "cart")))
         assert value(await bench.do(PythonAction(f"{__name__}:is_cart", arguments, role="call"))) is True
@@ -145,7 +145,7 @@ async def test_a_module_is_imported_when_it_is_first_needed(tmp_path, monkeypatc
     (tmp_path / "broken_shop.py").write_text("raise SystemExit('no settings')\n")
     monkeypatch.syspath_prepend(tmp_path)
     try:
-        async with open_guest(tmp_path) as bench:
+        async with open_app_bench(tmp_path) as bench:
             assert value(await bench.step("lazy_shop:answer")) == 42
             (tmp_path / "lazy_shop.py").write_text("def answer():\n    return 'edited'\n")
             assert value(await bench.step("lazy_shop:answer")) == 42
@@ -168,7 +168,7 @@ async def test_a_module_is_imported_when_it_is_first_needed(tmp_path, monkeypatc
     ],
 )
 async def test_a_step_that_the_release_cannot_start_fails_as_replay(tmp_path, target, arguments, message):
-    async with open_guest(tmp_path) as bench:
+    async with open_app_bench(tmp_path) as bench:
         failure = error(await bench.step(target, arguments))
     assert failure.type == "replay"
     assert message in failure.title
@@ -176,14 +176,14 @@ async def test_a_step_that_the_release_cannot_start_fails_as_replay(tmp_path, ta
 
 
 async def test_errors_of_user_code_are_ordinary_failures(tmp_path):
-    async with open_guest(tmp_path, flows={"order": order}) as bench:
+    async with open_app_bench(tmp_path, flows={"order": order}) as bench:
         assert error(await bench.step(mistyped)).type == "python.TypeError"
         action = PythonAction("__app__:order.validators.count", const({"count": -1}))
         assert error(await bench.do(action, path="params@count")).type == "python.TypeError"
 
 
 async def test_the_validator_of_a_removed_param_accepts_it(tmp_path):
-    async with open_guest(tmp_path, flows={"order": order}) as bench:
+    async with open_app_bench(tmp_path, flows={"order": order}) as bench:
         action = PythonAction("__app__:order.validators.coupon", const({"coupon": "free"}))
         assert value(await bench.do(action, path="params@coupon")) == "free"
 
@@ -214,7 +214,7 @@ async def test_a_cached_result_is_private_to_its_release_unless_the_key_has_a_ve
     cache = {}
     results = []
     for release in ("r1", "r1", "r2"):
-        async with open_guest(tmp_path, release=release) as bench:
+        async with open_app_bench(tmp_path, release=release) as bench:
             assignment = bench.assign(PythonAction(f"{__name__}:charge", const({"amount": 1})), cache=Cache(1000, key))
             outcome = await bench.start(replace(assignment, recall=lambda key, reply: reply(cache.get(key)))).wait()
         cache[outcome.cache_key] = CacheHit(outcome.value, "earlier")

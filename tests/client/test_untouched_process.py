@@ -19,7 +19,7 @@ async def test_the_client_the_library_the_language_and_the_plugin_patch_nothing(
     certificates = generate_dev_certificates(tmp_path / "certs", "demo", ["a"])
     security, files = ServerSecurity(certificates.members["a"], "demo"), certificates.clients["operator"]
     (directory := tmp_path / "program").mkdir()
-    program = [sys.executable, "-P", Path(__file__).with_name("guest_program.py")]
+    program = [sys.executable, "-P", Path(__file__).with_name("untouched_process.py")]
     async with open_engine(tmp_path) as engine, open_services(engine, security=security) as address:
         command = [*program, address, files.certificate, files.key, files.authority]
         process = await trio.run_process(command, cwd=directory, capture_stdout=True, capture_stderr=True, check=False)

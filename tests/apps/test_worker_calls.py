@@ -17,10 +17,10 @@ import pytest
 import sniffio
 import trio
 
-from graft.apps.worker import running_guest
+from graft.apps.worker import running_worker_spec
 from graft.plan.actions import RunAction
 from graft.worker.python.library_hooks import hook_libraries
-from tests.apps.guests import app_loop, open_guest
+from tests.apps.worker_bench import app_loop, open_app_bench
 from tests.support.attempts import error, value
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, never, until
 
@@ -105,7 +105,7 @@ def total():
 
 
 def current_app():
-    return running_guest().app
+    return running_worker_spec().app
 
 
 def start_sleeper():
@@ -114,25 +114,25 @@ def start_sleeper():
 
 
 async def test_async_tasks_run_on_the_apps_loop_and_others_in_threads(tmp_path, app):
-    async with open_guest(tmp_path, loop=app.loop) as bench:
+    async with open_app_bench(tmp_path, loop=app.loop) as bench:
         assert value(await bench.step(async_thread_name)) == app.thread.name
         assert value(await bench.step(decorated_thread_name)) == app.thread.name
         assert value(await bench.step(thread_name)) not in (app.thread.name, thread_name())
 
 
 async def test_without_a_loop_async_tasks_run_on_a_background_asyncio_loop(tmp_path):
-    async with open_guest(tmp_path) as bench:
+    async with open_app_bench(tmp_path) as bench:
         assert value(await bench.step(library)) == "asyncio"
 
 
 @pytest.mark.parametrize("declared", ["asyncio", "trio"])
 async def test_a_task_gets_the_library_that_it_declares(tmp_path, app, declared):
-    async with open_guest(tmp_path, loop=app.loop) as bench:
+    async with open_app_bench(tmp_path, loop=app.loop) as bench:
         assert value(await bench.step(library, event_loop=declared)) == declared
 
 
 async def test_a_task_sees_patches(tmp_path):
-    async with open_guest(tmp_path) as bench:
+    async with open_app_bench(tmp_path) as bench:
         with mock.patch(f"{__name__}.price", return_value=21):
             assert value(await bench.step(total)) == 42
             assert value(await bench.step(f"{__name__}:price")) == 21
@@ -140,14 +140,14 @@ async def test_a_task_sees_patches(tmp_path):
 
 
 async def test_a_step_knows_its_app(tmp_path):
-    async with open_guest(tmp_path) as bench:
+    async with open_app_bench(tmp_path) as bench:
         assert value(await bench.step(current_app)) == "shop"
-        assert running_guest() is None
+        assert running_worker_spec() is None
 
 
 @pytest.mark.parametrize("name", ["SystemExit", "KeyboardInterrupt"])
 async def test_an_exit_fails_the_step_and_leaves_the_loop_running(tmp_path, app, name):
-    async with open_guest(tmp_path, loop=app.loop) as bench:
+    async with open_app_bench(tmp_path, loop=app.loop) as bench:
         for function in (raises, raises_in_thread):
             assert error(await bench.step(function, {"name": name})).type == f"python.{name}"
         assert value(await bench.step(async_thread_name)) == app.thread.name
@@ -155,7 +155,7 @@ async def test_an_exit_fails_the_step_and_leaves_the_loop_running(tmp_path, app,
 
 @pytest.mark.parametrize("function", [wait_forever, returns_coroutine])
 async def test_cancellation_reaches_an_async_task(tmp_path, app, function):
-    async with open_guest(tmp_path, loop=app.loop) as bench:
+    async with open_app_bench(tmp_path, loop=app.loop) as bench:
         pending = bench.begin(function)
         await until(shared.started.is_set)
         pending.cancel()
@@ -164,13 +164,13 @@ async def test_cancellation_reaches_an_async_task(tmp_path, app, function):
 
 
 async def test_a_timeout_reaches_an_async_task(tmp_path, app):
-    async with open_guest(tmp_path, loop=app.loop) as bench:
+    async with open_app_bench(tmp_path, loop=app.loop) as bench:
         assert (await bench.step(wait_forever, timeout_ms=20)).status == "timed_out"
         assert shared.events == ["cleaned up"] * shared.started.is_set()
 
 
 async def test_a_loop_that_shuts_down_loses_its_steps(tmp_path, app):
-    async with open_guest(tmp_path, loop=app.loop) as bench:
+    async with open_app_bench(tmp_path, loop=app.loop) as bench:
         pending = bench.begin(wait_forever, effect="once")
         await until(shared.started.is_set)
         app.close()
@@ -182,7 +182,7 @@ async def test_a_loop_that_shuts_down_loses_its_steps(tmp_path, app):
 
 async def test_a_loop_that_is_closed_without_running_does_not_hang_a_step(tmp_path):
     loop = asyncio.SelectorEventLoop()  # trio-asyncio, once imported, refuses `new_event_loop` under Trio
-    async with open_guest(tmp_path, loop=loop) as bench:
+    async with open_app_bench(tmp_path, loop=loop) as bench:
         cancelled = bench.begin(wait_forever, effect="once")
         dropped = bench.begin(wait_forever)
         await until(lambda: len(loop._ready) == 2)
@@ -193,7 +193,7 @@ async def test_a_loop_that_is_closed_without_running_does_not_hang_a_step(tmp_pa
 
 
 async def test_a_thread_is_abandoned_after_the_grace_period(tmp_path):
-    async with open_guest(tmp_path, grace_ms=1) as bench:
+    async with open_app_bench(tmp_path, grace_ms=1) as bench:
         pending = bench.begin(blocks)
         await until(shared.started.is_set)
         pending.cancel()
@@ -207,7 +207,7 @@ async def blocks_in_thread():
 
 @pytest.mark.parametrize("function", [blocks, blocks_in_thread])
 async def test_a_once_step_settles_only_when_its_thread_returns(tmp_path, function):
-    async with open_guest(tmp_path, grace_ms=1) as bench:
+    async with open_app_bench(tmp_path, grace_ms=1) as bench:
         pending = bench.begin(function, effect="once")
         await until(shared.started.is_set)
         pending.cancel()
@@ -219,7 +219,7 @@ async def test_a_once_step_settles_only_when_its_thread_returns(tmp_path, functi
 
 
 async def test_closing_neither_waits_for_a_once_thread_nor_settles_it(tmp_path):
-    async with open_guest(tmp_path, grace_ms=1) as bench:
+    async with open_app_bench(tmp_path, grace_ms=1) as bench:
         pending = bench.begin(blocks, effect="once")
         await until(shared.started.is_set)
     assert pending.outcome is None
@@ -227,7 +227,7 @@ async def test_closing_neither_waits_for_a_once_thread_nor_settles_it(tmp_path):
 
 
 async def test_max_steps_limits_threads(tmp_path):
-    async with open_guest(tmp_path, max_steps=1) as bench:
+    async with open_app_bench(tmp_path, max_steps=1) as bench:
         first = bench.begin(blocks)
         await until(shared.started.is_set)
         second = bench.begin(price)
@@ -238,7 +238,7 @@ async def test_max_steps_limits_threads(tmp_path):
 
 async def test_output_and_subprocesses_are_left_alone(tmp_path, capsys):
     hook_libraries()  # as another kind of worker in this process would
-    async with open_guest(tmp_path) as bench:
+    async with open_app_bench(tmp_path) as bench:
         value(await bench.step(start_sleeper))
     with shared.child as child:
         assert child.poll() is None
@@ -247,7 +247,7 @@ async def test_output_and_subprocesses_are_left_alone(tmp_path, capsys):
 
 
 async def test_a_command_runs_in_the_apps_directory(tmp_path):
-    async with open_guest(tmp_path) as bench:
+    async with open_app_bench(tmp_path) as bench:
         assert value(await bench.do(RunAction("pwd -P"))) == os.fspath(tmp_path)
 
 
@@ -303,7 +303,7 @@ async def async_reads_tenant(fails):
 @pytest.mark.parametrize("function", [reads_tenant, async_reads_tenant])
 async def test_managers_nest_in_order_where_the_task_runs(tmp_path, app, function):
     managers = [swallowing("a"), async_swallowing("b"), swallowing("c"), async_swallowing("d")]
-    async with open_guest(tmp_path, loop=app.loop, around_step=managers) as bench:
+    async with open_app_bench(tmp_path, loop=app.loop, around_step=managers) as bench:
         assert value(await bench.step(function, {"fails": False})) == shared.thread
     assert shared.async_thread == app.thread.name
     assert shared.events == [
@@ -319,7 +319,7 @@ async def test_managers_nest_in_order_where_the_task_runs(tmp_path, app, functio
 @pytest.mark.parametrize("function", [reads_tenant, async_reads_tenant])
 async def test_every_manager_sees_a_failure_and_none_can_hide_it(tmp_path, app, function):
     managers = [swallowing("a"), async_swallowing("b"), swallowing("c")]
-    async with open_guest(tmp_path, loop=app.loop, around_step=managers) as bench:
+    async with open_app_bench(tmp_path, loop=app.loop, around_step=managers) as bench:
         assert error(await bench.step(function, {"fails": True})).title == "ValueError: declined"
     assert [event for event in shared.events if "saw" in event] == [f"{name} saw the error" for name in "cba"]
 
@@ -333,7 +333,7 @@ async def test_an_error_of_a_manager_fails_the_step(tmp_path, function, when):
             yield
         raise OSError(when)
 
-    async with open_guest(tmp_path, around_step=[transaction]) as bench:
+    async with open_app_bench(tmp_path, around_step=[transaction]) as bench:
         assert error(await bench.step(function, {"fails": False})).title == f"OSError: {when}"
     assert len(shared.events) == (when == "exit")
 
@@ -345,7 +345,7 @@ async def test_a_manager_stays_open_while_a_returned_coroutine_runs(tmp_path):
             yield
         shared.events.append("exit")
 
-    async with open_guest(tmp_path, around_step=[around]) as bench:
+    async with open_app_bench(tmp_path, around_step=[around]) as bench:
         pending = bench.begin(returns_coroutine)
         await until(shared.started.is_set)
         pending.cancel()
@@ -357,5 +357,5 @@ async def test_an_undecorated_generator_is_explained(tmp_path):
     def around(ctx):
         yield
 
-    async with open_guest(tmp_path, around_step=[around]) as bench:
+    async with open_app_bench(tmp_path, around_step=[around]) as bench:
         assert "decorate it with `@contextmanager`" in error(await bench.step(price)).title

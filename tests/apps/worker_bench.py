@@ -12,9 +12,9 @@ import trio
 from attrs import define
 from msgspec.structs import replace
 
-from graft.apps.process import Guest
+from graft.apps.process import WorkerSpec
 from graft.apps.targets import Targets
-from graft.apps.worker import open_guest_worker
+from graft.apps.worker import open_app_worker
 from graft.plan.actions import PythonAction
 from graft.worker import WorkerSettings
 from tests.support.attempts import Bench, const
@@ -24,7 +24,7 @@ LONG_GRACE_MS = 4000 * int(DEFAULT_TIMEOUT_SECONDS)
 
 
 @define
-class GuestBench(Bench):
+class AppBench(Bench):
     """A bench whose steps are functions of the test's own module."""
 
     def begin(self, function, arguments=None, *, event_loop="auto", is_awaited=False, **node):
@@ -37,16 +37,16 @@ class GuestBench(Bench):
 
 
 @asynccontextmanager
-async def open_guest(directory, *, release="r1", flows=None, grace_ms=LONG_GRACE_MS, **options):
-    guest = Guest("shop", release, flows or {}, directory, **options)
+async def open_app_bench(directory, *, release="r1", flows=None, grace_ms=LONG_GRACE_MS, **options):
+    spec = WorkerSpec("shop", release, flows or {}, directory, **options)
     settings = WorkerSettings(directory / "logs", directory / "files", stop_grace_ms=grace_ms)
-    async with open_guest_worker(guest, settings) as worker:
-        yield GuestBench(worker, Path())
+    async with open_app_worker(spec, settings) as worker:
+        yield AppBench(worker, Path())
 
 
 @define
 class AppLoop:
-    """An event loop of the app, in its own thread. `loop` is the value for `Guest.loop`."""
+    """An event loop of the app, in its own thread. `loop` is the value for `WorkerSpec.loop`."""
 
     loop: object
     thread: threading.Thread
