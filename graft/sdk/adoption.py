@@ -1,4 +1,4 @@
-"""Resuming the runs that are interrupted after a host has called `graft.resume_runs`.
+"""Resuming the runs that are interrupted after a caller has called `graft.resume_runs`.
 
 During a rolling restart, the old process still starts runs after the new one is up, and interrupts them when it exits.
 Nothing announces that, so the engine polls. The poll also reveals that the owner of the data directory has exited,

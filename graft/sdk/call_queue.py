@@ -1,4 +1,4 @@
-"""The queue through which the host's threads pass calls to a client thread."""
+"""The queue through which the caller's threads pass calls to a client thread."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class CallQueue:
         self._wake: Callable[[], object] = lambda: None
         self._is_closed = False
 
-    # The host's side
+    # The caller's side
 
     def put(self, pending: PendingCall) -> bool:
         """Add a call, or return False if the queue has closed."""

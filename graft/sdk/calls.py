@@ -1,4 +1,4 @@
-"""The host's calls of a `CallerSession`, which lives in a client thread or in an engine process.
+"""The caller's calls of a `CallerSession`, which lives in a client thread or in an engine process.
 
 A client thread serves servers, and the runs of apps in a data directory that another process owns. An engine process
 serves the rest, and whatever a client thread has had to give up. Every call is idempotent, so it is simply repeated.
@@ -92,7 +92,7 @@ def check_may_call(location: Location) -> None:
 
 
 def endpoint_of(location: Location, *, is_app: bool | None) -> Endpoint | None:
-    """Return the endpoint to which the host can connect, or None if a call needs an engine process."""
+    """Return the endpoint to which the caller can connect, or None if a call needs an engine process."""
     if location.is_remote:
         return Endpoint(location)
     if is_app is False or location.is_temporary or engines.is_owner(location):

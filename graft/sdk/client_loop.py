@@ -1,4 +1,4 @@
-"""The event loop of a client thread, which serves the host's calls over one connection."""
+"""The event loop of a client thread, which serves the caller's calls over one connection."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from graft.storage.owner_socket import short_path
 from graft.use_cases.location import RETRY_SECONDS, Location
 from graft.use_cases.server_client import ServerClient
 
-CLOSE_SECONDS: Final = RETRY_SECONDS  # for the calls that change something, once the host has shut down
+CLOSE_SECONDS: Final = RETRY_SECONDS  # for the calls that change something, once the caller has shut down
 
 
 def serve_calls(location: Location, queue: CallQueue) -> None:
@@ -38,7 +38,7 @@ def serve_calls(location: Location, queue: CallQueue) -> None:
 async def _serve(client: Client, location: Location, queue: CallQueue) -> None:
     async with client, trio.open_nursery() as background:
         client._call.link.superseded = routes.superseded(location)
-        session = CallerSession(client, location, {}, set(), background, is_in_host=True)
+        session = CallerSession(client, location, {}, set(), background, is_in_caller=True)
         async with trio.open_nursery() as calls:
             await _Dispatcher(session, location, queue, calls).run()
             calls.cancel_scope.relative_deadline = CLOSE_SECONDS
@@ -56,7 +56,7 @@ class _Dispatcher:
         self._waits: dict[PendingCall, trio.CancelScope] = {}
         self._closed = trio.Event()
         self._is_used = False
-        # An engine process refuses an owner that ignores the host's master key.
+        # An engine process refuses an owner that ignores the caller's master key.
         self._needs_engine = not location.is_remote and awaits_encryption(Path(location.data))
 
     async def run(self) -> None:

@@ -1,7 +1,7 @@
-"""The host's client threads: one for each server, or owner of a data directory, that it calls.
+"""The caller's client threads: one for each server, or owner of a data directory, that it calls.
 
 A thread runs Trio with an ordinary client (`client_loop`). Outside the main thread, Trio installs no signal handler and
-no wakeup descriptor. The thread also imports the client, so that the first call does not block the host's event loop.
+no wakeup descriptor. The thread also imports the client, so that the first call does not block the caller's event loop.
 
 We rejected sending calls over the stream of an app's worker. A process that has not entered the app has none, and the
 member would need a second place for authorization, auditing and rate limits.
@@ -44,7 +44,7 @@ def find_endpoint(location: Location) -> Endpoint | None:
 
 
 class ClientThreads:
-    """The client threads of this host. It is thread-safe, and a forked host starts without any."""
+    """The client threads of this caller. It is thread-safe, and a forked caller starts without any."""
 
     def __init__(self) -> None:
         self.reset()

@@ -1,7 +1,7 @@
-"""A process that compiles one flow file for a host, which must neither fork nor import the flow's modules.
+"""A process that compiles one flow file for a caller, which must neither fork nor import the flow's modules.
 
 It reads the target from standard input, and writes a `LoadedFlow` or an error to standard output, with the files that
-it read. The host reuses the result until one of them changes.
+it read. The caller reuses the result until one of them changes.
 """
 
 from __future__ import annotations

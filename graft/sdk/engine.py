@@ -1,4 +1,4 @@
-"""The engine process of a host. Its standard input is the control socket (see `processes`)."""
+"""The engine process of a caller. Its standard input is the control socket (see `processes`)."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ from graft.utilities.exception_groups import first_error, raise_unwrapped
 from graft.worker.hosts.__main__ import take_channel
 
 POLL_SECONDS: Final = 0.5
-BLOCKED_SECONDS: Final = 3.0  # how long a step may block the event loop after the host has exited
+BLOCKED_SECONDS: Final = 3.0  # how long a step may block the event loop after the caller has exited
 
 
 class _Connection:
@@ -103,7 +103,7 @@ class _Engine:
         self._is_closing = threading.Event()
 
     async def run(self, interrupts: Interrupts) -> bool:
-        """Serve the location, and return whether the host has discarded it and this process can serve another."""
+        """Serve the location, and return whether the caller has discarded it and this process can serve another."""
         with self._until_discarded:
             await self._open_and_serve(interrupts)
             return False
@@ -136,7 +136,7 @@ class _Engine:
             return error.exit_code
 
     def _read_control(self, token: trio.lowlevel.TrioToken) -> None:
-        """Accept calls. This is a thread so that it notices the host's exit even if a step blocks the event loop."""
+        """Accept calls. This is a thread so that it notices the caller's exit even if a step blocks the event loop."""
         with suppress(trio.RunFinishedError):
             with suppress(ConnectionError):
                 while (message := socket.recv_fds(self._control, 1, 1))[0]:
@@ -159,7 +159,7 @@ class _Engine:
             self._control.shutdown(socket.SHUT_RD)
 
     async def _serve(self, service: Service) -> int:
-        """Serve calls until the control socket closes. If the owner exits, the host repeats its calls."""
+        """Serve calls until the control socket closes. If the owner exits, the caller repeats its calls."""
         self._service = service
         answered = self._answered
         if self._directory is None and not self._location.is_remote:
@@ -211,7 +211,7 @@ class _Engine:
         return exit_codes.SUCCEEDED
 
     def _notify_at_exit(self, text: str) -> None:
-        """Show a message in the host, which has no call left to receive it."""
+        """Show a message in the caller, which has no call left to receive it."""
         with suppress(OSError):
             self._control.sendall(NOTICE + " ".join(text.splitlines()).encode(errors="replace") + b"\n")
 
@@ -240,7 +240,9 @@ class _Engine:
         async def handle(call_id: int, payload: bytes) -> None:
             await self._handle(session, partial(connection.reply, call_id), payload, waits[call_id])
             if waits.pop(call_id).cancelled_caught and is_reading:
-                await connection.reply(call_id, "result", None)  # its caller has left, but the host counts open calls
+                await connection.reply(
+                    call_id, "result", None
+                )  # nothing waits for it, but the caller counts open calls
 
         try:
             async with trio.open_nursery() as nursery:
@@ -274,7 +276,7 @@ class _Engine:
 
 
 def _inherit(setup: EngineSetup) -> None:
-    """Give this process the state that it would have if the host had only just started it."""
+    """Give this process the state that it would have if the caller had only just started it."""
     os.environ.clear()
     os.environ.update(setup.variables)
     os.chdir(setup.directory)
@@ -302,4 +304,4 @@ def main() -> None:
     control.setblocking(True)
     with suppress(KeyboardInterrupt), Interrupts() as interrupts:
         run_in_loop(partial(_run_engines, control, interrupts), interrupts)
-    signal.alarm(math.ceil(BLOCKED_SECONDS))  # a thread that a task left behind must not keep the host waiting
+    signal.alarm(math.ceil(BLOCKED_SECONDS))  # a thread that a task left behind must not keep the caller waiting

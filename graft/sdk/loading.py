@@ -22,7 +22,7 @@ from graft.programs.param_checks import param_types
 from graft.programs.records import Program
 from graft.programs.results import ResultType
 from graft.sdk.messages import pop_message
-from graft.sdk.processes import child_arguments, host_state, notify
+from graft.sdk.processes import caller_state, child_arguments, notify
 from graft_dsl.python.app_tasks import AppTask
 from graft_dsl.python.steps import FlowFile, FlowFunction
 
@@ -89,7 +89,7 @@ def load_flow(flow: object) -> LoadedFlow:
     if isinstance(flow, FlowFunction):
         loaded = _flow_object(flow).load()
     elif isinstance(flow, (FlowFile, str, os.PathLike)):
-        loaded = _flow_file(os.fspath(flow.path if isinstance(flow, FlowFile) else flow), host_state()).load()
+        loaded = _flow_file(os.fspath(flow.path if isinstance(flow, FlowFile) else flow), caller_state()).load()
     else:
         hint = "pass a function that is decorated with `@flow`, without calling it, or the path of a flow file"
         raise UsageError(f"{getattr(flow, '__name__', type(flow).__name__)} is not a flow", hint=hint)

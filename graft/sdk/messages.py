@@ -1,4 +1,4 @@
-"""The messages between a host and its sessions or compilers.
+"""The messages between a caller and its sessions or compilers.
 
 For a child process they are pickled. That is safe because they travel over anonymous socket pairs, between processes
 that run the same code as the same user.
@@ -61,7 +61,7 @@ class Call(NamedTuple):
 class EngineSetup(NamedTuple):
     """The first message on the control socket, and the next one after `DISCARD`.
 
-    It has the state of the host that a new process would inherit, which a reused one takes from here.
+    It has the state of the caller that a new process would inherit, which a reused one takes from here.
     """
 
     location: Location
@@ -79,7 +79,7 @@ class NoResponse(TimeoutError, Unreachable):
 
 
 class NeedsEngine(Exception):
-    """A client thread cannot finish a call, so the host has to repeat it in an engine process."""
+    """A client thread cannot finish a call, so the caller has to repeat it in an engine process."""
 
 
 @frozen
@@ -115,7 +115,7 @@ class Outputs:
 
 @frozen
 class Failure:
-    """The error for a run without a result, and what is needed to restore its cause: only the host has the class."""
+    """The error for a run without a result, and what is needed to restore its cause: only the caller has the class."""
 
     error: RunFailed
     exception: Any  # in stored form, or None
@@ -141,7 +141,7 @@ def shut_down_error() -> GraftError:
 
 
 def caller_error(raised: Exception) -> Exception:
-    """Return the error to raise in the host. It is a copy, since concurrent calls may have failed with the same one."""
+    """Return the error to raise in the caller. It is a copy, since concurrent calls may have failed with the same one."""
     error = first_error(raised)
     if isinstance(error, (GraftError, TimeoutError, NeedsEngine)):
         return copy.copy(error)

@@ -1,11 +1,11 @@
-"""The host's engine processes: one for each combination of a location and a state of the host.
+"""The caller's engine processes: one for each combination of a location and a state of the caller.
 
-A child inherits the host's variables, working directory and import path. When one of them changes, the next call gets
+A child inherits the caller's variables, working directory and import path. When one of them changes, the next call gets
 a new child, and the old one exits once its runs have finished. A child also exits when its control socket closes, so
-it needs no signal and notices a `kill -9` of the host.
+it needs no signal and notices a `kill -9` of the caller.
 
 The child of an `app.testing()` block is reused, because imports are most of its cost. It opens a new engine on a new
-store for each test, so there is no list of state to reset. Rejected: an engine in a thread of the host, where a test's
+store for each test, so there is no list of state to reset. Rejected: an engine in a thread of the caller, where a test's
 mocks of time would reach Raft and the timers.
 """
 
@@ -51,13 +51,13 @@ MAX_DIAGNOSTIC_BYTES: Final = 4000
 
 
 def notify(text: str) -> None:
-    """Print a line on the host's standard error."""
+    """Print a line on the caller's standard error."""
     if sys.stderr is not None:
         with suppress(OSError, ValueError):
             sys.stderr.write(f"{text}\n")
 
 
-def host_state() -> Hashable:
+def caller_state() -> Hashable:
     """Return a snapshot of what a child inherits."""
     # Every public way to read all variables runs Python code for each one, which takes ten times as long.
     variables = getattr(os.environb, "_data", os.environb)
@@ -65,7 +65,7 @@ def host_state() -> Hashable:
 
 
 def child_arguments(module: str) -> list[str]:
-    """Return the arguments with which Python calls `main` in a module of this package, with the host's import path."""
+    """Return the arguments with which Python calls `main` in a module of this package, with the caller's import path."""
     code = f"import sys; sys.path[:] = sys.argv[1:]; del sys.argv[1:]; from {__package__}.{module} import main; main()"
     return ["-c", code, *map(os.path.abspath, sys.path)]
 
@@ -147,7 +147,7 @@ class _Connection:
         finally:
             with self._lock, suppress(OSError):
                 self._is_open = False
-                self._channel.shutdown(socket.SHUT_RDWR)  # closing is not enough if the host has forked
+                self._channel.shutdown(socket.SHUT_RDWR)  # closing is not enough if the caller has forked
             self.release()
             self._flushed.set()
             for deliver in self._calls.values():
@@ -174,7 +174,7 @@ class _Connection:
 
 
 class EngineProcess:
-    """A child that runs `graft.sdk.engine`. It has its own session, so Ctrl-C reaches only the host."""
+    """A child that runs `graft.sdk.engine`. It has its own session, so Ctrl-C reaches only the caller."""
 
     def __init__(self, location: Location, resumed_flows: set[str]) -> None:
         self.is_retired = False
@@ -274,7 +274,7 @@ class EngineProcess:
 
 
 class EnginePool:
-    """The engine processes of this host. It is thread-safe, and a forked host starts with an empty one."""
+    """The engine processes of this caller. It is thread-safe, and a forked caller starts with an empty one."""
 
     def __init__(self) -> None:
         self._lock = threading.RLock()
@@ -290,7 +290,7 @@ class EnginePool:
             self._resumed_flows.setdefault(location, set()).add(name)
 
     def is_owner(self, location: Location) -> bool:
-        """Return whether an engine of this host owns a data directory."""
+        """Return whether an engine of this caller owns a data directory."""
         pids = [engine.pid for key, engine in self._engines.copy().items() if key[0] == location]
         owner = read_lock_owner(Path(location.data, LOCK)) if pids else None
         return owner is not None and owner.pid in pids
@@ -298,7 +298,7 @@ class EnginePool:
     def submit(self, location: Location, request: bytes, deliver: Deliver) -> tuple[EngineProcess, Callable[[], None]]:
         """Start a call, and return its engine and the function that cancels it."""
         # A test of an app may patch the environment at any time, but its steps do not run in the engine.
-        key = location, None if location.is_temporary else host_state()
+        key = location, None if location.is_temporary else caller_state()
         with self._lock:
             if location.is_temporary and not os.path.isdir(location.data):
                 hint = "use its handle inside that block"

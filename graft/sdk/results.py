@@ -32,7 +32,7 @@ def restore_exception(stored: Any, decoder: Decoder) -> BaseException | None:
 
 
 def import_result_module(base: Path, name: str) -> ModuleType:
-    """Import the module of a result's class. If the flow is a file, the host may have another module of that name."""
+    """Import the module of a result's class. If the flow is a file, the caller may have another module of that name."""
     file, loaded = source_of(f"{name}:_", base), sys.modules.get(name)
     if file is None or not file.is_relative_to(base) or not is_project_code(str(file)):
         return importlib.import_module(name)

@@ -1,4 +1,4 @@
-"""The methods that a host calls through `graft.sdk.calls.session_at`. All can be repeated safely."""
+"""The methods that a caller calls through `graft.sdk.calls.session_at`. All can be repeated safely."""
 
 from __future__ import annotations
 
@@ -96,7 +96,7 @@ _current_reply: Final[ContextVar[Reply]] = ContextVar("reply")  # of the call th
 
 
 async def _notify(text: str) -> None:
-    """Show a message in the host that has made the current call."""
+    """Show a message in the caller that has made the current call."""
     await _current_reply.get()("notice", text)
 
 
@@ -183,13 +183,13 @@ class _SharedLookups:
 
 
 class CallerSession:
-    """A host's view of a service.
+    """A caller's view of a service.
 
-    `runs` has the ids of the local runs that the host started or continued, each with whether it has finished. A
+    `runs` has the ids of the local runs that the caller started or continued, each with whether it has finished. A
     finished one is replaced by its unfinished descendants. `runs` outlives the session, so that they continue under the
     next owner of the data directory. So does `resumed_flows`, the names of the flows whose interrupted runs it adopts.
 
-    With `is_in_host`, the session has no engine process to lend a local run its environment. It raises NeedsEngine
+    With `is_in_caller`, the session has no engine process to lend a local run its environment. It raises NeedsEngine
     instead of changing a local run that belongs to no app.
     """
 
@@ -206,7 +206,7 @@ class CallerSession:
             "wait_until_idle",
         }
     )
-    """The methods that are cancelled when the host stops waiting for them."""
+    """The methods that are cancelled when the caller stops waiting for them."""
 
     def __init__(
         self,
@@ -216,15 +216,15 @@ class CallerSession:
         resumed_flows: set[str],
         nursery: trio.Nursery,
         *,
-        is_in_host: bool = False,
+        is_in_caller: bool = False,
     ) -> None:
         self._service = service
         self._location = location
         self._runs = runs
         self._nursery = nursery
-        self._is_in_host = is_in_host
-        self._is_for_apps_only = is_in_host and not location.is_remote
-        self._tracks_runs = not (is_in_host or location.is_remote)
+        self._is_in_caller = is_in_caller
+        self._is_for_apps_only = is_in_caller and not location.is_remote
+        self._tracks_runs = not (is_in_caller or location.is_remote)
         self._resumed_flows = resumed_flows
         self._checked_schedules: set[str] = set()  # by the names of their flows
         self._checked_apps: set[str] = set()
@@ -248,7 +248,7 @@ class CallerSession:
         `reply` receives its notices and log lines. Each call needs its own task.
         """
         _current_reply.set(reply)
-        # The host counts the lines that it has received in its own counter, which a client thread must not change.
+        # The caller counts the lines that it has received in its own counter, which a client thread must not change.
         keywords = {
             name: value.copy() if isinstance(value, Counter) else value for name, value in call.keywords.items()
         }
@@ -386,7 +386,7 @@ class CallerSession:
         context: dict[str, str] | None = None,
         nonce: int = 0,
     ) -> StartOutcome | Start:
-        """Start or resume a run outside an app. In the host, return the start of a new run, for the caller to send.
+        """Start or resume a run outside an app. In a client thread, return a new run's start for the caller to send.
 
         `uploads` has the payloads of its params, and `forms` is `Submission.json_forms`.
         """
@@ -421,7 +421,7 @@ class CallerSession:
                 if existing.is_interrupted:
                     await self._warn_of_stale_steps(run_id)
                 await self._resume(run_id)
-                # The host repeats this call if it loses the session.
+                # The caller repeats this call if it loses the session.
                 return StartOutcome(run_id, created=is_new or existing.start_nonce == nonce)
 
     @contextmanager
@@ -473,7 +473,7 @@ class CallerSession:
     async def start_by_alias(self, program: Program, start: AliasStart) -> StartOutcome | Start:
         """Find the unfinished run with an alias and resume it, or create one. Otherwise like `start`.
 
-        Raises RunConflict with the code `signal_closed` after a while, so that a host which has left is not served.
+        Raises RunConflict with the code `signal_closed` after a while, so that a caller which has left is not served.
         """
         async with self._starts:
             if any(map(is_spilled, start.params.values())):
@@ -495,7 +495,7 @@ class CallerSession:
                 is_id_generated=True,
             )
             request = with_queueing(request, start.queueing)
-            if self._is_in_host:
+            if self._is_in_caller:
                 return request
             try:
                 return await self._join_or_create(request)
@@ -537,7 +537,7 @@ class CallerSession:
         base = await self._prepare_start(program, params)
         start = Start(program.plan, params, base, run_id, retention=program.retention, message=message, nonce=nonce)
         start = with_queueing(evolve(start, context=context), queueing)
-        if self._is_in_host:
+        if self._is_in_caller:
             return start
         outcome = await self._service.submit_start(without_current_trace(start))
         self._track(run_id)
@@ -882,7 +882,7 @@ class CallerSession:
     async def abandon(self, run_id: str, unacknowledged: Start | None = None) -> None:
         """Cancel a run whose start may still be in progress, and wait for its cleanup.
 
-        A start that the host has sent itself could take effect after the cancellation, so this completes it first.
+        A start that the caller has sent itself could take effect after the cancellation, so this completes it first.
         """
         if unacknowledged is not None:
             with suppress(UsageError, Rejected):
@@ -952,7 +952,7 @@ class CallerSession:
         return await self._outputs(stored, view.flow_base, may_return_pickles(view.plan), downloads)
 
     async def _outputs(self, stored: Any, base: str, may_unpickle: bool, downloads: Blobs | None) -> Outputs:
-        """Return the outputs of a run for the host, after fetching the payloads that they refer to."""
+        """Return the outputs of a run for the caller, after fetching the payloads that they refer to."""
         payloads = Path(self._location.data, FILES) if downloads is None else downloads
         if has_tags(stored):
             if downloads is not None:
@@ -982,12 +982,12 @@ class CallerSession:
                     await self._send_log(run_id, printed, follow=True)
 
     async def _send_rest_of_log(self, run_id: str, printed: Counter[str]) -> None:
-        """Send the lines that the host still lacks. The result does not depend on them, so a failure is a warning."""
+        """Send the lines that the caller still lacks. The result does not depend on them, so a failure is a warning."""
         try:
             await self._send_log(run_id, printed, follow=False)
         except GraftError as error:
             if isinstance(error, Unreachable) and not self._location.is_remote:
-                raise  # The owner of the data directory has exited, and the host repeats its call with the next one.
+                raise  # The owner of the data directory has exited, and the caller repeats its call with the next one.
             await _notify(f"warning: some output may be missing ({error.message}); see `graft logs {run_id}`")
 
     async def _send_log(self, run_id: str, printed: Counter[str], *, follow: bool) -> None:
@@ -1003,7 +1003,7 @@ class CallerSession:
                     )
 
     async def _wait_until_finished(self, run_id: str) -> RunOutcome | None:
-        """Explain why the host is blocked. Raises RunBlocked if that is a failure, and not part of the flow."""
+        """Explain why the caller is blocked. Raises RunBlocked if that is a failure, and not part of the flow."""
         waiting = None
         while isinstance(run := await self._monitor.wait(run_id, waiting), RunSummary):
             if (waiting := run.waiting) is not None:

@@ -1,4 +1,4 @@
-"""The host's way to send starts: from its own thread or loop, wherever a server or another process's owner listens.
+"""The caller's way to send starts: from its own thread or loop, wherever a server or another process's owner listens.
 
 Without either, an engine process has to provide the service, and gets the starts in a call.
 """
@@ -80,7 +80,7 @@ async def send_starts(
     if uploads and not any(is_spilled(value) for start in starts for value in start.params.values()):
         uploads = {}
     endpoint = endpoint_of(location, is_app=True)
-    # An engine process refuses an owner that ignores the host's master key.
+    # An engine process refuses an owner that ignores the caller's master key.
     if endpoint is not None and (location.is_remote or not awaits_encryption(Path(location.data))):
         # Only an engine process can replace the owner of a data directory.
         with nullcontext() if location.is_remote else suppress(Unreachable):

@@ -17,7 +17,7 @@ async def test_an_asyncio_application_uses_the_client_over_tls(tmp_path):
         sys.executable,
         "-Wdefault::ResourceWarning",
         "-Wignore::DeprecationWarning",
-        Path(__file__).with_name("asyncio_host.py"),
+        Path(__file__).with_name("asyncio_caller.py"),
     ]
     async with open_engine(tmp_path) as engine, open_services(engine, security=security) as address:
         command = [*program, address, files.certificate, files.key, files.authority]

@@ -1,4 +1,4 @@
-"""More concurrent callers than the host may open files."""
+"""More concurrent callers than their process may open files."""
 
 import subprocess
 import sys
@@ -14,7 +14,7 @@ params.n.type = "int"
 nodes.go.wait = "signal"
 outputs.both = "${ [params.n, go.out] }"
 """
-HOST = """
+PROGRAM = """
 import asyncio, resource, threading, graft, trio
 from concurrent.futures import ThreadPoolExecutor
 resource.setrlimit(resource.RLIMIT_NOFILE, (128, 128))
@@ -42,5 +42,5 @@ asyncio.run(main())
 
 def test_tasks_and_threads_get_their_own_results_under_a_low_file_limit(tmp_path):
     (tmp_path / "held.toml").write_text(HELD)
-    host = subprocess.run([sys.executable, "-c", HOST], cwd=tmp_path, capture_output=True, text=True, timeout=300)
-    assert host.returncode == 0, host.stderr[-3000:]
+    program = subprocess.run([sys.executable, "-c", PROGRAM], cwd=tmp_path, capture_output=True, text=True, timeout=300)
+    assert program.returncode == 0, program.stderr[-3000:]

@@ -1,4 +1,4 @@
-"""The lifetime of the engine process, and what the host program sees of it."""
+"""The lifetime of the engine process, and what the caller sees of it."""
 
 import fcntl
 import os
@@ -51,8 +51,8 @@ assert state() == before and "trio_asyncio" not in sys.modules
 
 
 @pytest.fixture
-def host(flows):
-    """Return a function that starts a host program."""
+def caller(flows):
+    """Return a function that starts a caller."""
 
     def start(code):
         command = [sys.executable, "-Werror", "-c", PRELUDE + code]
@@ -67,15 +67,15 @@ def host(flows):
     until_sync(lambda: not has_owner(".graft"))
 
 
-def test_the_host_is_untouched(host):
-    assert host(UNTOUCHED).communicate() == ("", "")
+def test_the_caller_is_untouched(caller):
+    assert caller(UNTOUCHED).communicate() == ("", "")
     assert not has_owner(".graft")
 
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT])
-def test_the_engine_stops_with_its_host_and_the_run_resumes(host, flows, number):
+def test_the_engine_stops_with_its_caller_and_the_run_resumes(caller, flows, number):
     name = number.name
-    process = host(f"graft.run(gated, {{'name': '{name}'}}, id='{name}')")
+    process = caller(f"graft.run(gated, {{'name': '{name}'}}, id='{name}')")
     until_sync(Path(f"{name}.held").exists)
     process.send_signal(number)
     until_sync(lambda: not has_owner(".graft"))
@@ -85,8 +85,8 @@ def test_the_engine_stops_with_its_host_and_the_run_resumes(host, flows, number)
     assert Path(f"{name}.log").read_text() == "first\ncleanup\n"
 
 
-def test_ctrl_c_cleans_up_an_anonymous_run(host):
-    process = host("gated('anonymous')")
+def test_ctrl_c_cleans_up_an_anonymous_run(caller):
+    process = caller("gated('anonymous')")
     until_sync(Path("anonymous.held").exists)
     process.send_signal(signal.SIGINT)
     assert "KeyboardInterrupt" in process.communicate()[1]
@@ -94,8 +94,8 @@ def test_ctrl_c_cleans_up_an_anonymous_run(host):
 
 
 @pytest.mark.parametrize("ending", ["exit", "kill"])
-def test_a_run_outlives_the_host_that_owns_the_directory(host, flows, ending):
-    owner = host("print(surroundings()[1], flush=True); input()")
+def test_a_run_outlives_the_caller_that_owns_the_directory(caller, flows, ending):
+    owner = caller("print(surroundings()[1], flush=True); input()")
     engine = int(owner.stdout.readline())
     run = graft.start(flows.gated, {"name": ending})
     until_sync(Path(f"{ending}.held").exists)
@@ -109,12 +109,12 @@ def test_a_run_outlives_the_host_that_owns_the_directory(host, flows, ending):
 
 
 @pytest.mark.release
-def test_a_fork_gets_its_own_engine(host):
+def test_a_fork_gets_its_own_engine(caller):
     code = "first = surroundings()\nif os.fork():\n os.wait(); print(surroundings() == first)\nelse: print(inverse(2))"
-    assert host(code).communicate() == ("{'result': 0.5}\nTrue\n", "")
+    assert caller(code).communicate() == ("{'result': 0.5}\nTrue\n", "")
 
 
-def test_an_approval_survives_the_engine_and_the_command_line_can_answer(host, flows):
+def test_an_approval_survives_the_engine_and_the_command_line_can_answer(caller, flows):
     run = graft.start(flows.reviewed)
     until_sync(lambda: run.status() == "waiting")
     os.kill(read_lock_owner(Path(".graft", LOCK)).pid, signal.SIGKILL)
@@ -123,14 +123,14 @@ def test_an_approval_survives_the_engine_and_the_command_line_can_answer(host, f
     assert run.result() == (2, 1)
 
 
-def test_deleting_the_data_directory_forgets_its_runs(host, flows):
+def test_deleting_the_data_directory_forgets_its_runs(caller, flows):
     graft.run(flows.inverse, {"number": 1}, id="deleted")
     shutil.rmtree(".graft")
     assert graft.run(flows.inverse, {"number": 2}, id="deleted") == {"result": 0.5}
 
 
 @pytest.mark.release
-def test_the_engine_fails_halfway_through_the_deletion_of_its_directory(host, flows, tmp_path):
+def test_the_engine_fails_halfway_through_the_deletion_of_its_directory(caller, flows, tmp_path):
     data = tmp_path / "data"
     graft.start(flows.gated, {"name": "deleted"}, id="deleted", data=data)
     until_sync(Path("deleted.held").exists)
@@ -145,7 +145,7 @@ def test_the_engine_fails_halfway_through_the_deletion_of_its_directory(host, fl
 
 
 @pytest.mark.release
-def test_a_task_that_kills_the_engine(host, flows):
+def test_a_task_that_kills_the_engine(caller, flows):
     with pytest.raises(GraftError, match="exited 3 times"):
         flows.crash()
     with pytest.raises(graft.RunBlocked, match="at shell"):
@@ -153,10 +153,10 @@ def test_a_task_that_kills_the_engine(host, flows):
 
 
 @pytest.mark.release
-def test_an_unguarded_call(host):
+def test_an_unguarded_call(caller):
     source = "import graft\n@graft.task\ndef one(): return 1\n@graft.flow\ndef main(): return one()\nprint(main())\n"
     Path("unguarded.py").write_text(source)
     assert subprocess.check_output([sys.executable, "unguarded.py"]) == b"1\n"
-    assert host("import unguarded").communicate() == ("1\n", "")
+    assert caller("import unguarded").communicate() == ("1\n", "")
     with pytest.raises(InvalidFlow, match="__main__"):
         graft.run("unguarded.py")

@@ -3,24 +3,24 @@
 import cProfile
 import pstats
 
-from graft.sdk.processes import host_state
+from graft.sdk.processes import caller_state
 
 
 def count_calls():
     with cProfile.Profile() as profile:
-        host_state()
+        caller_state()
     return pstats.Stats(profile).total_calls
 
 
 def test_it_follows_the_variables(monkeypatch):
     monkeypatch.delenv("COLOUR", raising=False)
-    unset = host_state()
+    unset = caller_state()
     monkeypatch.setenv("COLOUR", "red")
-    red = host_state()
+    red = caller_state()
     monkeypatch.setenv("COLOUR", "blue")
-    assert len({unset, red, host_state()}) == 3
+    assert len({unset, red, caller_state()}) == 3
     monkeypatch.delenv("COLOUR")
-    assert host_state() == unset
+    assert caller_state() == unset
 
 
 def test_more_variables_take_no_more_calls(monkeypatch):
