@@ -1,4 +1,4 @@
-"""The interface from an async flow to its process, implemented by `graft.worker.python.flow_host.FlowHost`."""
+"""The interface from an async flow to its process, implemented by `graft.worker.python.flow_coroutine.FlowCoroutine`."""
 
 from __future__ import annotations
 

@@ -101,14 +101,14 @@ class WorkerResources:
         self.isolated_slots = trio.CapacityLimiter(settings.isolated_limit)
         self.http_client: HttpClient | None = None  # created lazily
         self.http_client_lock = trio.Lock()
-        self.flow_hosts: AsyncResource | None = None  # the coroutines of async flows, from the first one on
+        self.coroutine_cache: AsyncResource | None = None  # the coroutines of async flows, from the first one on
         self.seen_runs = set[tuple[str, int]]()  # (run id, generation) pairs that have run Python here
 
     async def close(self) -> None:
         if self.hosts is not None:  # first, because its task ignores cancellation
             await self.hosts.kill()
-        if self.flow_hosts is not None:
-            await self.flow_hosts.aclose()
+        if self.coroutine_cache is not None:
+            await self.coroutine_cache.aclose()
         self.watchdog.close()
         self.output_capture.close()
         if "graft.worker.pools.ownership" in sys.modules:  # Otherwise no Python step has run, so there is no pool.

@@ -916,7 +916,7 @@ async def test_a_history_has_a_limit_and_a_warning(site, monkeypatch):
     warnings = []
     monkeypatch.setattr(step_loop, "MAX_CALLS", 10)
     monkeypatch.setattr(step_loop, "WARNING_CALLS", 3)
-    monkeypatch.setattr(async_flows.FlowHost, "warn", lambda _, text: warnings.append((len(probe.calls), text)))
+    monkeypatch.setattr(async_flows.FlowCoroutine, "warn", lambda _, text: warnings.append((len(probe.calls), text)))
     error = await site.fail(endless)
     assert "more than 10 calls" in error.title
     assert "graft.restart()" in error.detail

@@ -9,7 +9,7 @@ import graft
 from graft import flow, task
 from graft.plan import encode
 from graft.testing import play
-from graft.worker.kinds.async_flows import FlowHost
+from graft.worker.kinds.async_flows import FlowCoroutine
 from tests.async_flows.sites import local, probe, steady_clock  # noqa: F401
 
 # ruff: noqa: F811
@@ -94,7 +94,7 @@ async def by_position(check: str):
 
 async def test_an_argument_without_a_name_is_reported_and_not_replaced_by_its_default(local, monkeypatch):
     warnings = []
-    monkeypatch.setattr(FlowHost, "warn", lambda host, text: warnings.append(text))
+    monkeypatch.setattr(FlowCoroutine, "warn", lambda _, text: warnings.append(text))
     await local.run(by_position, check="optional")
     assert "`optional` cannot get the argument `account` of `charge_all`" in warnings[-1]
     assert "by keyword" in (await local.fail(by_position, "other", check="required")).detail

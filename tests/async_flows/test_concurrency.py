@@ -15,7 +15,7 @@ from graft import expression, flow, signal
 from graft.engine.driver.state.values import Values
 from graft.errors import RunConflict
 from graft.security.encryption import SecretCipher
-from graft.worker.python.flow_host import FlowHost
+from graft.worker.python.flow_coroutine import FlowCoroutine
 from tests.async_flows.sites import local, probe, site, steady_clock  # noqa: F401
 from tests.async_flows.tasks import ShopError, echo, flaky, gated
 from tests.support.waiting import until
@@ -342,7 +342,7 @@ async def test_a_timeout_takes_a_call_out_of_the_queue(local):
 @pytest.fixture
 def warnings(monkeypatch):
     written = []
-    monkeypatch.setattr(FlowHost, "warn", lambda _, text: written.append(text))
+    monkeypatch.setattr(FlowCoroutine, "warn", lambda _, text: written.append(text))
     return written
 
 

@@ -267,7 +267,7 @@ async def own_keys():
 
 @pytest.mark.parametrize("choice", ["old", "new"])
 async def test_random_numbers_change_with_the_keys(local, eviction, monkeypatch, choice):
-    monkeypatch.setattr("graft.worker.kinds.async_flows.FlowHost.new_seed", lambda host: 7)
+    monkeypatch.setattr("graft.worker.kinds.async_flows.FlowCoroutine.new_seed", lambda _: 7)
     await local.start(own_keys, "lost")
     for message in ("a", "b", "c", None):
         await local.runs.signal("lost", "deposit", message)

@@ -18,7 +18,7 @@ from graft.api.operations import DRY_RUN
 from graft.engine.operations import answers
 from graft.errors import ErrorCode, InvalidFlow, InvalidParams, RunConflict, UnknownFlow, UnknownRun, UsageError
 from graft.statuses import PEER
-from graft.worker.python.flow_host import FlowHost
+from graft.worker.python.flow_coroutine import FlowCoroutine
 from tests.async_flows.sites import eviction, local, probe, site, steady_clock  # noqa: F401
 from tests.async_flows.tasks import Declined, decline, echo, flaky, gated, key_of, revert
 from tests.async_flows.test_interaction import allow_secret_params
@@ -125,7 +125,7 @@ async def test_a_replay_compiles_no_flow(local, monkeypatch):
     await local.start(starts_then_waits)
     await local.reach("go")
     await local.end(*started_by(local))
-    monkeypatch.setattr(FlowHost, "started_flow", None)
+    monkeypatch.setattr(FlowCoroutine, "started_flow", None)
     await local.crash()
     await local.runs.signal("r", "go")
     assert await local.result() == "w"

@@ -390,13 +390,13 @@ async def endless(received: int = 0):
 
 @pytest.mark.parametrize("iterations", [300, pytest.param(10_000, marks=pytest.mark.release)])
 async def test_restarts_bound_the_replay_and_lose_no_signal(iterations, tmp_path, monkeypatch, steady_clock):
-    activate, lengths = async_flows.FlowHost.activate, {0}
+    activate, lengths = async_flows.FlowCoroutine.activate, {0}
 
     def measured(host, attempt, page):
         lengths.add(page.length)
         return activate(host, attempt, page)
 
-    monkeypatch.setattr(async_flows.FlowHost, "activate", measured)
+    monkeypatch.setattr(async_flows.FlowCoroutine, "activate", measured)
     async with open_site(tmp_path, "a", monkeypatch, steady_clock, checks=False) as site:
         probe.values.update(keys=set(), iterations=iterations)
         await site.start(endless)

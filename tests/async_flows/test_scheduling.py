@@ -193,7 +193,7 @@ async def splitter(is_awaited: bool = False):
 @pytest.fixture
 def warnings(monkeypatch):
     texts = []
-    monkeypatch.setattr(async_flows.FlowHost, "warn", lambda host, text: texts.append(text))
+    monkeypatch.setattr(async_flows.FlowCoroutine, "warn", lambda _, text: texts.append(text))
     return texts
 
 

@@ -13,7 +13,7 @@ from graft import Retry, approval, flow, shell, signal, sleep, task
 from graft.engine import calls
 from graft.errors import UsageError
 from graft.testing import Signal, play
-from graft.worker.kinds.async_flows import FlowHost
+from graft.worker.kinds.async_flows import FlowCoroutine
 from tests.async_flows.sites import eviction, local, probe, site, steady_clock  # noqa: F401
 from tests.async_flows.tasks import echo, flaky, gated, revert
 from tests.support.waiting import until
@@ -70,7 +70,7 @@ async def sums_payments():
 
 async def test_a_signal_that_a_validator_refuses_is_reported_to_its_sender_and_logged_once(site, eviction, monkeypatch):
     warnings = []
-    monkeypatch.setattr(FlowHost, "warn", lambda host, text: warnings.append(text))  # these members store no logs
+    monkeypatch.setattr(FlowCoroutine, "warn", lambda _, text: warnings.append(text))  # these members store no logs
     await site.start(sums_payments)
     await site.reach("paid")
     for _ in range(2):

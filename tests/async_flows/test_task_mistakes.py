@@ -7,7 +7,7 @@ import pytest
 
 from graft import Retry, approval, flow, signal, task
 from graft.testing import play
-from graft.worker.kinds.async_flows import FlowHost
+from graft.worker.kinds.async_flows import FlowCoroutine
 from graft_dsl.grammar.units import suggest_rate
 from tests.async_flows.sites import local, steady_clock  # noqa: F401
 from tests.async_flows.tasks import echo
@@ -115,7 +115,7 @@ async def decorated():
 
 async def test_a_synchronous_decorator_above_a_task_gets_one_warning(local, monkeypatch):
     warnings = []
-    monkeypatch.setattr(FlowHost, "warn", lambda host, text: warnings.append(text))
+    monkeypatch.setattr(FlowCoroutine, "warn", lambda _, text: warnings.append(text))
     assert await local.run(decorated) == [1, 1, 2, 3]
     (warning,) = warnings
     assert "above `@task` on `above`" in warning
@@ -149,7 +149,7 @@ async def with_undo_method():
 
 async def test_the_undo_option_warns_that_it_passes_no_result(local, monkeypatch):
     warnings = []
-    monkeypatch.setattr(FlowHost, "warn", lambda host, text: warnings.append(text))
+    monkeypatch.setattr(FlowCoroutine, "warn", lambda _, text: warnings.append(text))
     await local.run(with_undo_method, "method")
     assert warnings == []
     await local.run(with_undo_options)

@@ -1,7 +1,7 @@
 """The input and the output of the activations of async flows (`graft.plan.calls`).
 
-A host usually still has the coroutine, so an activation gets only the entries that the previous one did not read. A
-host that lacks earlier ones asks for them, a page at a time. That costs no log entry, and never blocks the member for
+A worker usually still has the coroutine, so an activation gets only the entries that the previous one did not read. A
+worker that lacks earlier ones asks for them, a page at a time. That costs no log entry, and never blocks the member for
 long.
 
 An activation comes from a process that runs user code, so it is validated before it enters the log.

@@ -29,7 +29,7 @@ from graft.sim.flow.review.records import AwaitedStep
 from graft.sim.in_process.attempts import InlineAttempt
 from graft.sim.in_process.awaits import AwaitLog
 from graft.sim.in_process.examples import example_error, example_of, is_vague, json_form
-from graft.sim.in_process.histories import History, Problem, SimulatedHost, controlled, replay
+from graft.sim.in_process.histories import History, Problem, SimulatedCoroutine, controlled, replay
 from graft.sim.in_process.nondeterminism import ModuleState, Read, Readings
 from graft.sim.in_process.program import Program
 from graft.sim.rng import stream
@@ -72,7 +72,7 @@ class FunctionObserver(Protocol):
 @frozen(eq=False)
 class _Coroutine:
     history: History
-    host: SimulatedHost
+    flow: SimulatedCoroutine
     readings: Readings
     reports: list[Report]
 
@@ -116,7 +116,7 @@ class FlowFunctions:
 
     def _evict(self, coroutine: _Coroutine) -> None:
         with controlled(self._program, coroutine.readings):
-            coroutine.host.close()
+            coroutine.flow.close()
 
     # Activations
 
@@ -137,24 +137,24 @@ class FlowFunctions:
                 return attempt.failed(StepFailure("replay", error.message))
             if report.status == "suspended":
                 return Outcome("suspended", adds=encode_activation(report.activation))
-            return run_sync(final_outcome(attempt, coroutine.host, report))
+            return run_sync(final_outcome(attempt, coroutine.flow, report))
 
     def _coroutine(self, attempt: InlineAttempt, page: JournalPage) -> _Coroutine:
         assignment = attempt.assignment
         key = (assignment.run_id, assignment.key[1])
         if (coroutine := self._coroutines.get(key)) is not None:
-            if coroutine.host.execution.can_continue(page):
+            if coroutine.flow.execution.can_continue(page):
                 return coroutine
             self._evict(self._coroutines.pop(key))
         seed = page.seed or stream(self._seed, "flow", *assignment.key, page.epoch).u64() >> 2 or 1
         readings = Readings(seed, self._observer.wall_seconds)
         history = History(assignment.node, assignment.base, replace(page, seed=seed), readings=readings.values)
-        host = SimulatedHost(attempt, self._program, history)
-        coroutine = self._coroutines[key] = _Coroutine(history, host, readings, [])
+        flow = SimulatedCoroutine(attempt, self._program, history)
+        coroutine = self._coroutines[key] = _Coroutine(history, flow, readings, [])
         self._base = assignment.base
         if self._is_checking:
             self.histories.append(history)
-            self._await_logs.setdefault(assignment.run_id, []).append((AwaitLog(host.execution.loop), history))
+            self._await_logs.setdefault(assignment.run_id, []).append((AwaitLog(flow.execution.loop), history))
             self.variables.add(self._program.modules)
         return coroutine
 
@@ -163,7 +163,7 @@ class FlowFunctions:
         coroutine.history.extend(page)
         coroutine.readings.now = max(now, coroutine.readings.now)
         with controlled(self._program, coroutine.readings) if self.is_controlled else nullcontext():
-            report = coroutine.host.activate(attempt, page)
+            report = coroutine.flow.activate(attempt, page)
         if isinstance(report.error, KeyboardInterrupt):
             raise report.error
         if report.error is not None:
@@ -211,7 +211,7 @@ class FlowFunctions:
             coroutine.readings.now = max(self._observer.wall_seconds, coroutine.readings.now)
             try:
                 with controlled(self._program, coroutine.readings) if self.is_controlled else nullcontext():
-                    found = coroutine.host.find_closure(attempt, page)
+                    found = coroutine.flow.find_closure(attempt, page)
             except (Diverged, CodecError) as error:
                 self._observer.report(Problem("replay", "", error.message, error.hint or ""))
                 return attempt.failed(StepFailure("replay", error.message))

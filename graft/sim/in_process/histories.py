@@ -33,7 +33,7 @@ from graft.sim.in_process.nondeterminism import Read, Readings, imported_sources
 from graft.sim.in_process.program import Program
 from graft.values import CodecError, Encoder
 from graft.worker.assignment import Assignment
-from graft.worker.python.flow_host import FlowHost
+from graft.worker.python.flow_coroutine import FlowCoroutine
 
 MAX_SHOWN: Final = 160  # characters of a result or a call
 _encode: Final = msgspec.json.Encoder(order="sorted").encode
@@ -87,7 +87,7 @@ class History:
         return msgspec.structs.replace(self.page, entries=entries, length=len(entries), offers_details=False)
 
 
-class SimulatedHost(FlowHost):
+class SimulatedCoroutine(FlowCoroutine):
     """A coroutine for a history, whose page has the seed."""
 
     def __init__(self, attempt: InlineAttempt, program: Program, history: History) -> None:
@@ -113,7 +113,7 @@ class SimulatedHost(FlowHost):
         return evolve(started, plan=plan, encoded=encode(plan).decode())
 
 
-class _ReplayHost(SimulatedHost):
+class _ReplayCoroutine(SimulatedCoroutine):
     def template(self, spec: StepSpec) -> bytes:
         return b"{}"  # a replay records nothing
 
@@ -136,10 +136,10 @@ def replay(program: Program, history: History, readings: Readings, ending: Repor
     `ending` is the report of the first execution, if that has finished and the results are to be compared too.
     """
     assignment = Assignment("", (0, 0, 0), 0, 1, "", history.node, str, {}, history.base, "", ProgramCache(), 1 << 40)
-    host = _ReplayHost(attempt := InlineAttempt(assignment), program, history)
+    coroutine = _ReplayCoroutine(attempt := InlineAttempt(assignment), program, history)
     with controlled(program, readings):
         try:
-            report = host.activate(attempt, history.whole_page())
+            report = coroutine.activate(attempt, history.whole_page())
             if isinstance(report.error, KeyboardInterrupt):
                 raise report.error
             if ending is not None and _describe(report) != _describe(ending):
@@ -148,7 +148,7 @@ def replay(program: Program, history: History, readings: Readings, ending: Repor
         except Diverged as error:
             return error.message.partition(": ")[2]
         finally:
-            host.close()
+            coroutine.close()
     return ""
 
 

@@ -40,7 +40,7 @@ from graft.worker.hosts import flow_table
 from graft.worker.logs.tracebacks import is_runtime_frame, log_traceback
 from graft.worker.python.closures import closure_function
 from graft.worker.python.exceptions import format_frames, format_stack, to_failure
-from graft.worker.python.flow_host import REPLACED, FlowHost
+from graft.worker.python.flow_coroutine import REPLACED, FlowCoroutine
 from graft.worker.python.flow_thread import ThreadCall
 from graft.worker.python.typed_values import encode_exact
 from graft.worker.results import StoredValue, encode_result
@@ -80,13 +80,13 @@ class CoroutineKey(NamedTuple):
     is_trial: bool
 
 
-class FlowHosts(trio.abc.AsyncResource):
+class CoroutineCache(trio.abc.AsyncResource):
     """A worker's suspended coroutines. Its methods must be called on the Trio thread."""
 
     def __init__(self, resources: WorkerResources) -> None:
         self._background = resources.background
         # The cached coroutines, the least recently used one first.
-        self._hosts: dict[CoroutineKey, FlowHost] = {}
+        self._coroutines: dict[CoroutineKey, FlowCoroutine] = {}
         self.running = trio.CapacityLimiter(MAX_RUNNING)
         # The latest call that has exceeded `BLOCK_SECONDS`.
         self._slow_call: ThreadCall[Any] | None = None
@@ -97,22 +97,22 @@ class FlowHosts(trio.abc.AsyncResource):
             self._slow_call = None if call.block(BLOCK_SECONDS) else call
 
     @contextmanager
-    def using(self, attempt: RunningAttempt, page: JournalPage, load: Loader) -> Iterator[FlowHost]:
+    def using(self, attempt: RunningAttempt, page: JournalPage, load: Loader) -> Iterator[FlowCoroutine]:
         """Yield the coroutine of an attempt's flow, or a new one. Raises StepFailure if that cannot be loaded."""
         key = _key_of(attempt)
-        host = self._hosts.pop(key, None)
-        if host is not None and not host.can_continue(page):
-            self._unwind(host)
-            host = None
-        if host is None:
-            host = _new_host(attempt, page, load)
-        self._hosts[key] = host
-        host.users += 1
-        host.used_at = time.monotonic()
+        coroutine = self._coroutines.pop(key, None)
+        if coroutine is not None and not coroutine.can_continue(page):
+            self._unwind(coroutine)
+            coroutine = None
+        if coroutine is None:
+            coroutine = _new_coroutine(attempt, page, load)
+        self._coroutines[key] = coroutine
+        coroutine.users += 1
+        coroutine.used_at = time.monotonic()
         try:
-            yield host
+            yield coroutine
         finally:
-            host.users -= 1
+            coroutine.users -= 1
             self.evict(MAX_CACHED)
 
     def evict(self, limit: int) -> None:
@@ -120,43 +120,43 @@ class FlowHosts(trio.abc.AsyncResource):
         now = trio.current_time()
         oldest_use = time.monotonic() - MAX_IDLE_SECONDS
         evicted: list[CoroutineKey] = []
-        for key, host in self._hosts.items():
-            if len(self._hosts) - len(evicted) <= limit and host.used_at > oldest_use:
+        for key, coroutine in self._coroutines.items():
+            if len(self._coroutines) - len(evicted) <= limit and coroutine.used_at > oldest_use:
                 break
-            if host.kept_until <= now and not host.users:
+            if coroutine.kept_until <= now and not coroutine.users:
                 evicted.append(key)
         for key in evicted:
-            self._unwind(self._hosts.pop(key))
+            self._unwind(self._coroutines.pop(key))
 
-    def discard(self, attempt: RunningAttempt, host: FlowHost) -> None:
+    def discard(self, attempt: RunningAttempt, coroutine: FlowCoroutine) -> None:
         """Evict a coroutine that has ended or cannot continue, unless another attempt has already replaced it."""
         key = _key_of(attempt)
-        if self._hosts.get(key) is host:
-            self._unwind(self._hosts.pop(key))
+        if self._coroutines.get(key) is coroutine:
+            self._unwind(self._coroutines.pop(key))
 
-    def _unwind(self, host: FlowHost) -> None:
-        if not host.try_close():
-            self._background.start_soon(self._close, host)
+    def _unwind(self, coroutine: FlowCoroutine) -> None:
+        if not coroutine.try_close():
+            self._background.start_soon(self._close, coroutine)
 
-    async def _close(self, host: FlowHost) -> None:
+    async def _close(self, coroutine: FlowCoroutine) -> None:
         """Unwind a coroutine on its thread, where its `finally` blocks find their thread-local state."""
         try:
             with trio.move_on_after(yield_seconds()):
                 async with self.running:
-                    call = ThreadCall(host.thread, host.close)
-                    host.thread.stop()
+                    call = ThreadCall(coroutine.thread, coroutine.close)
+                    coroutine.thread.stop()
                     await call.wait()
         finally:
-            host.thread.stop()
+            coroutine.thread.stop()
 
     async def aclose(self) -> None:
-        hosts = list(self._hosts.values())
-        self._hosts.clear()
+        coroutines = list(self._coroutines.values())
+        self._coroutines.clear()
         with trio.move_on_after(CLOSE_SECONDS):
             async with trio.open_nursery() as nursery:
-                for host in hosts:
-                    if not host.try_close():
-                        nursery.start_soon(self._close, host)
+                for coroutine in coroutines:
+                    if not coroutine.try_close():
+                        nursery.start_soon(self._close, coroutine)
 
 
 def yield_seconds() -> float:
@@ -172,37 +172,37 @@ def _key_of(attempt: RunningAttempt) -> CoroutineKey:
     return CoroutineKey(assignment.run_id, run, scope, assignment.is_check)
 
 
-def _new_host(attempt: RunningAttempt, page: JournalPage, load: Loader) -> FlowHost:
+def _new_coroutine(attempt: RunningAttempt, page: JournalPage, load: Loader) -> FlowCoroutine:
     function = load()
     if function.flow is None:
         raise StepFailure("python.TypeError", f"`{function.target}` is not an `async def` with `@flow`")
-    host = FlowHost(attempt, function, page)
-    attempt.resources.code.adopt_flow(host.step, host.execution)
-    return host
+    coroutine = FlowCoroutine(attempt, function, page)
+    attempt.resources.code.adopt_flow(coroutine.step, coroutine.execution)
+    return coroutine
 
 
-def _hosts_and_page(attempt: RunningAttempt) -> tuple[FlowHosts, JournalPage]:
+def _cache_and_page(attempt: RunningAttempt) -> tuple[CoroutineCache, JournalPage]:
     resources = attempt.resources
-    if not isinstance(resources.flow_hosts, FlowHosts):
-        resources.flow_hosts = FlowHosts(resources)
-    return resources.flow_hosts, msgspec.convert(attempt.assignment.lookup(JOURNAL), JournalPage)
+    if not isinstance(resources.coroutine_cache, CoroutineCache):
+        resources.coroutine_cache = CoroutineCache(resources)
+    return resources.coroutine_cache, msgspec.convert(attempt.assignment.lookup(JOURNAL), JournalPage)
 
 
 async def run_activation(attempt: RunningAttempt, load: Loader) -> Outcome:
     """Advance the flow's coroutine to the end of its journal. Raises StepFailure if it cannot run or replay."""
-    hosts, page = _hosts_and_page(attempt)
-    with hosts.using(attempt, page, load) as host:
+    cache, page = _cache_and_page(attempt)
+    with cache.using(attempt, page, load) as coroutine:
         try:
-            report = await _advance(attempt, host, hosts, partial(host.activate, attempt, page))
+            report = await _advance(attempt, coroutine, cache, partial(coroutine.activate, attempt, page))
         except CoroutineOutdated:
-            return _first_page(host, page)
+            return _first_page(coroutine, page)
         if report.status == "suspended":
             if page.is_trial and not report.activation.needs_page:
                 # Nothing continues a trial, and a check of many runs must not evict the coroutines of real steps.
-                hosts.discard(attempt, host)
-            return _suspended(host, report.activation)
-        hosts.discard(attempt, host)
-    return await final_outcome(attempt, host, report)
+                cache.discard(attempt, coroutine)
+            return _suspended(coroutine, report.activation)
+        cache.discard(attempt, coroutine)
+    return await final_outcome(attempt, coroutine, report)
 
 
 async def run_inline_step(
@@ -212,53 +212,57 @@ async def run_inline_step(
     as_task: Callable[..., PythonFunction] = closure_function,
 ) -> T | Outcome:
     """Pass the closure of an inline step to `run`. A worker that lacks it first replays the flow up to the step."""
-    hosts, page = _hosts_and_page(attempt)
+    cache, page = _cache_and_page(attempt)
     # The coroutine stays in use, because evicting it would run the `finally` blocks around the closure.
-    with hosts.using(attempt, page, load) as host:
+    with cache.using(attempt, page, load) as coroutine:
         try:
-            found = await _advance(attempt, host, hosts, partial(host.find_closure, attempt, page))
+            found = await _advance(attempt, coroutine, cache, partial(coroutine.find_closure, attempt, page))
         except CoroutineOutdated:
-            return _first_page(host, page)
+            return _first_page(coroutine, page)
         if isinstance(found, Activation):
-            return _suspended(host, found)
+            return _suspended(coroutine, found)
         if found is None:
             raise AttemptLost("lost_member", "the flow does not wait for the step any more")
-        host.kept_until = 0.0
+        coroutine.kept_until = 0.0
         return await run(as_task(attempt.assignment.node.action.summary(), *found))
 
 
-def _first_page(host: FlowHost, page: JournalPage) -> Outcome:
+def _first_page(coroutine: FlowCoroutine, page: JournalPage) -> Outcome:
     """Request the journal from its start, for the successor of a discarded coroutine. That records nothing."""
-    return _suspended(host, Activation(page.epoch, 0, needs_page=True))
+    return _suspended(coroutine, Activation(page.epoch, 0, needs_page=True))
 
 
-def _suspended(host: FlowHost, activation: Activation) -> Outcome:
+def _suspended(coroutine: FlowCoroutine, activation: Activation) -> Outcome:
     # A coroutine that waits for a page is kept beyond the limit, or replays could evict each other forever.
-    host.kept_until = trio.current_time()
+    coroutine.kept_until = trio.current_time()
     if activation.needs_page:
-        host.kept_until += PAGE_SECONDS
+        coroutine.kept_until += PAGE_SECONDS
     return Outcome("suspended", adds=encode_activation(activation))
 
 
-async def _advance(attempt: RunningAttempt, host: FlowHost, hosts: FlowHosts, work: Callable[[], T]) -> T:
+async def _advance(
+    attempt: RunningAttempt, coroutine: FlowCoroutine, cache: CoroutineCache, work: Callable[[], T]
+) -> T:
     """Call a method that runs the coroutine, which is discarded if it cannot continue. Raises StepFailure."""
     try:
-        return await _in_thread(attempt, host, hosts, work)
+        return await _in_thread(attempt, coroutine, cache, work)
     except AttemptLost:  # a value is missing, which leaves the coroutine as it was
         raise
     except StorageError as error:
-        hosts.discard(attempt, host)
+        cache.discard(attempt, coroutine)
         raise storage_failure(attempt.assignment.node, error) from None
     except (Diverged, CodecError) as error:
-        hosts.discard(attempt, host)
+        cache.discard(attempt, coroutine)
         raise StepFailure("replay", error.message, error.hint or "") from None
     except BaseException as error:
         if is_function(attempt.assignment.node) or not isinstance(error, trio.Cancelled):
-            hosts.discard(attempt, host)
+            cache.discard(attempt, coroutine)
         raise
 
 
-async def _in_thread(attempt: RunningAttempt, host: FlowHost, hosts: FlowHosts, work: Callable[[], T]) -> T:
+async def _in_thread(
+    attempt: RunningAttempt, coroutine: FlowCoroutine, cache: CoroutineCache, work: Callable[[], T]
+) -> T:
     """Run the coroutine, and stop it if it does not yield."""
     limit = yield_seconds()
 
@@ -268,73 +272,73 @@ async def _in_thread(attempt: RunningAttempt, host: FlowHost, hosts: FlowHosts, 
             return work()
 
     try:
-        hosts.running.acquire_nowait()  # saves an iteration of the event loop
+        cache.running.acquire_nowait()  # saves an iteration of the event loop
     except trio.WouldBlock:
-        await hosts.running.acquire()
+        await cache.running.acquire()
     try:
-        call = await _start_call(host, hosts, run)
-        hosts.block_for(call)
-        await _watch(call, attempt, host, limit)
+        call = await _start_call(coroutine, cache, run)
+        cache.block_for(call)
+        await _watch(call, attempt, coroutine, limit)
     finally:
-        hosts.running.release()
+        cache.running.release()
     return call.result()
 
 
-async def _start_call(host: FlowHost, hosts: FlowHosts, function: Callable[[], T]) -> ThreadCall[T]:
+async def _start_call(coroutine: FlowCoroutine, cache: CoroutineCache, function: Callable[[], T]) -> ThreadCall[T]:
     """Queue a call on a coroutine's thread. Raises AttemptLost."""
-    if host.thread.is_stopped:
+    if coroutine.thread.is_stopped:
         raise AttemptLost("lost_member", REPLACED)
     try:
-        return ThreadCall(host.thread, function)
+        return ThreadCall(coroutine.thread, function)
     except RuntimeError as error:
-        hosts.evict(0)
+        cache.evict(0)
         # The engine repeats the attempt at once, and only a few times, so the evicted threads must get time to exit.
         await trio.sleep(EVICTION_SECONDS)  # noqa: ASYNC120 - a cancellation may replace the shortage
         raise AttemptLost("shortage", f"cannot start a thread for the flow: {error}") from None
 
 
-async def _watch(call: ThreadCall[T], attempt: RunningAttempt, host: FlowHost, limit: float) -> None:
+async def _watch(call: ThreadCall[T], attempt: RunningAttempt, coroutine: FlowCoroutine, limit: float) -> None:
     """Wait for a call. Raises StepFailure if the function does not yield for `limit` seconds."""
     was_overdue = False
     while not call.is_done:
         polled_at = time.monotonic()
         with trio.move_on_after(limit / 10):
             await call.wait()
-        since = host.execution.loop.busy_since
+        since = coroutine.execution.loop.busy_since
         now = time.monotonic()
-        is_overdue = since is not None and now - since > limit and not host.step.is_debugged
+        is_overdue = since is not None and now - since > limit and not coroutine.step.is_debugged
         # If this loop was frozen too, a task may have held the GIL, so the function gets a chance to finish.
         was_frozen = now - polled_at > limit / 2
         if is_overdue and (was_overdue or not was_frozen):
-            raise _interrupt(attempt, host, limit)
+            raise _interrupt(attempt, coroutine, limit)
         was_overdue = is_overdue
 
 
-def _interrupt(attempt: RunningAttempt, host: FlowHost, limit: float) -> StepFailure:
+def _interrupt(attempt: RunningAttempt, coroutine: FlowCoroutine, limit: float) -> StepFailure:
     """Stop a function that does not yield, and return the failure that shows where it was."""
-    frame = interpreter.frame_of_thread(host.thread_id)
+    frame = interpreter.frame_of_thread(coroutine.thread_id)
     stack = ""
     if frame is not None:
         stack = format_stack(list(traceback.walk_stack(frame))[::-1], attempt.assignment.base)
     # The first ends the loop even if the flow's code catches the second.
-    host.execution.loop.fatal_error = Stuck()
-    interpreter.raise_in_thread(host.thread_id, Stuck)
+    coroutine.execution.loop.fatal_error = Stuck()
+    interpreter.raise_in_thread(coroutine.thread_id, Stuck)
     title, detail = describe_stuck_flow(limit, stack)
     detail += "; steps start only once every branch waits, so do not poll them with `asyncio.sleep(0)`"
     return StepFailure("replay", title, detail)
 
 
-async def final_outcome(attempt: RunningAttempt, host: FlowHost, report: Report) -> Outcome:
+async def final_outcome(attempt: RunningAttempt, coroutine: FlowCoroutine, report: Report) -> Outcome:
     """Return the outcome of the activation in which a function has ended."""
     activation = encode_activation(report.activation)
     if report.status == "cancelled":
         return Outcome("cancelled", adds=activation)
     if not report.activation.restarts:
-        _hide_declared_secrets(attempt, host)
+        _hide_declared_secrets(attempt, coroutine)
     error = report.error
     if error is None:
         try:
-            return Outcome("succeeded", await _encode_result(attempt, host, report), adds=activation)
+            return Outcome("succeeded", await _encode_result(attempt, coroutine, report), adds=activation)
         except AttemptLost:
             raise
         except StepFailure as failure:
@@ -349,14 +353,14 @@ async def final_outcome(attempt: RunningAttempt, host: FlowHost, report: Report)
     return Outcome("failed", stored, attempt.record(_failure(attempt, error)), adds=_encode_failed(report))
 
 
-def _hide_declared_secrets(attempt: RunningAttempt, host: FlowHost) -> None:
+def _hide_declared_secrets(attempt: RunningAttempt, coroutine: FlowCoroutine) -> None:
     """Redact the secrets that a function has declared while it ran, which its assignment cannot list.
 
     This applies only to its result or error. The arguments of its steps and restarts may contain the same text as
     ordinary data, since the function gets only a placeholder for such a secret.
     """
     values: set[str] = set()
-    for name, source in host.execution.loop.secrets.items():
+    for name, source in coroutine.execution.loop.secrets.items():
         # A source is validated only when the next step is called.
         if "file" in source:
             secret = DeclaredSecret(name, "file", str(source["file"]))
@@ -372,13 +376,13 @@ def _encode_failed(report: Report) -> bytes:
     return encode_activation(replace(report.activation, parking=report.parking))
 
 
-async def _encode_result(attempt: RunningAttempt, host: FlowHost, report: Report) -> bytes:
+async def _encode_result(attempt: RunningAttempt, coroutine: FlowCoroutine, report: Report) -> bytes:
     """Return the JSON of what a function has returned, or of the params for its restart. Raises StepFailure."""
     restarts = report.activation.restarts
     if restarts:
         value = StoredValue(report.value)
     else:
-        value = await encode_exact(attempt, report.value, pickle=host.execution.loop.allows_pickle)
+        value = await encode_exact(attempt, report.value, pickle=coroutine.execution.loop.allows_pickle)
     data = encode_result(value, None, attempt.assignment.max_result_bytes)
     redacted = attempt.redact_result(data)
     # The output of a run may be redacted, but a flow would continue with a wrong value.

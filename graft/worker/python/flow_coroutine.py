@@ -50,8 +50,8 @@ if TYPE_CHECKING:
 REPLACED: Final = "the flow's coroutine was replaced"
 
 
-class FlowHost(Services):
-    """A coroutine, which outlives the attempts that run it. `graft.worker.kinds.async_flows.FlowHosts` caches it."""
+class FlowCoroutine(Services):
+    """A coroutine, which outlives the attempts that run it. `graft.worker.kinds.async_flows.CoroutineCache` caches it."""
 
     def __init__(self, attempt: RunningAttempt, function: PythonFunction, page: JournalPage) -> None:
         self._function = function
@@ -166,7 +166,7 @@ class FlowHost(Services):
         with self._lock:
             self.execution.close()
             if not self.execution.has_tasks:
-                # The step refers back to this host.
+                # The step refers back to this object.
                 del self.step
 
     def try_close(self) -> bool:
