@@ -40,7 +40,7 @@ class WorkerSession:
         self._state = state
         self._channel = channel
         self._on_attached = on_attached
-        self._outbox = app_wire.Outbox()
+        self._send_buffer = app_wire.SendBuffer()
         self._frames = wire.FrameReader(app_wire.FROM_MEMBER)
         self._receiver = AttemptReceiver(self.send)
         self._attempts: dict[int, ReceivedAttempt] = {}  # those that the member waits for, by number
@@ -59,17 +59,17 @@ class WorkerSession:
 
     @property
     def unsent_bytes(self) -> int:
-        return self._outbox.size
+        return self._send_buffer.size
 
     def send(self, message: wire.Message) -> None:
-        self._outbox.put(wire.frame(message))
+        self._send_buffer.put(wire.frame(message))
 
     async def run(self, offer: pb.AttachRequest) -> None:
         """Serve the member until the stream ends. Raises GraftError if the worker was never attached."""
         refusal: GraftError | None = None
         try:
             async with (
-                self._channel.stream("Workflows", "Attach", _Requests(offer, self._outbox)) as replies,
+                self._channel.stream("Workflows", "Attach", _Requests(offer, self._send_buffer)) as replies,
                 trio.open_nursery() as self._nursery,
             ):
                 self._nursery.start_soon(self._exchange_heartbeats)
@@ -160,7 +160,7 @@ class WorkerSession:
     def _detach(self) -> None:
         """Pass on the attempts of a stream that has ended."""
         state = self._state
-        self._outbox.close()
+        self._send_buffer.close()
         if self._is_attached:
             state.sessions.remove(self)
             state.worker.limit_slots(None)
@@ -241,7 +241,7 @@ class WorkerSession:
         for attempt in list(self._attempts.values()):
             self._state.handle(attempt, "left")
         self.send(app_wire.Goodbye())
-        self._outbox.close()
+        self._send_buffer.close()
 
     # Attempts
 
@@ -307,7 +307,7 @@ class WorkerSession:
         if self._attempts.pop(attempt.number, None) is None:
             return  # It was given up or refused during its upload.
         attempt.send_log()
-        self._outbox.put(self._receiver.finish(attempt.number, outcome))
+        self._send_buffer.put(self._receiver.finish(attempt.number, outcome))
         self._state.handle(attempt, "sent", outcome)
         if attempt.lifecycle.delivery == "sent":
             self._uncommitted[attempt.number] = attempt
@@ -416,9 +416,9 @@ class WorkerSession:
 class _Requests:
     """The request stream: the offer, then the frames. A generator would not be closed if the stream broke."""
 
-    def __init__(self, offer: pb.AttachRequest, outbox: app_wire.Outbox) -> None:
+    def __init__(self, offer: pb.AttachRequest, send_buffer: app_wire.SendBuffer) -> None:
         self._offer: pb.AttachRequest | None = offer
-        self._outbox = outbox
+        self._send_buffer = send_buffer
 
     def __aiter__(self) -> Self:
         return self
@@ -427,4 +427,4 @@ class _Requests:
         if (offer := self._offer) is not None:
             self._offer = None
             return offer
-        return pb.AttachRequest(frames=await anext(self._outbox))
+        return pb.AttachRequest(frames=await anext(self._send_buffer))

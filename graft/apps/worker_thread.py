@@ -244,7 +244,7 @@ class WorkerThread:
 
                     pool = ChildPool(self._children, attachment.worker_settings().file_dir)
                     await nursery.start(pool.run)
-                    worker.relay = pool
+                    worker.delegate = pool
                 if (relay := self._app._outbox_relay(self._location)) is not None:
                     attachment.refused_rows = lambda: relay.refused_rows
                     await nursery.start(relay.run, lambda: not self.unready_reason())

@@ -227,7 +227,7 @@ class EventDecoder:
             self._loop.services.warn(f"set aside {subject}: {problem[:MAX_PROBLEM]}")
             encoded = msgspec.json.encode(problem.encode(errors="replace").decode())
             redacted = msgspec.json.decode(self._loop.services.redact(encoded), type=str)
-            self._loop.outbox.set_aside(self._position, call.ordinal, redacted[:MAX_PROBLEM])
+            self._loop.reactions.set_aside(self._position, call.ordinal, redacted[:MAX_PROBLEM])
         return SetAside(signal.remaining_ms)
 
     def _check_keys(self, call: AwaitedCall, payload: Any, data: Any) -> RefusedMessage | None:

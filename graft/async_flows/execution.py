@@ -173,7 +173,7 @@ class Execution:
         loop = self.loop
         # Decoding may fail, and is then repeated by a later activation. So the position advances only after it.
         wake = self._decode(entry)
-        loop.outbox.discard(loop.seen)
+        loop.reactions.discard(loop.seen)
         loop.position += 1
         loop.services.set_replaying(not loop.is_live)
         loop.now = max(loop.now, (entry.number - loop.started_at) / 1000)
@@ -192,7 +192,7 @@ class Execution:
         if entry.status in BAD and not isinstance(call, LoopTimer) and call.spec.is_wait:
             observer.note_refusal(loop.position)
         elif (entry.request_id or entry.signal is not None) and not call.cancelled_at:
-            observer.note_message(call.ordinal, loop.position, loop.outbox.fields)
+            observer.note_message(call.ordinal, loop.position, loop.reactions.fields)
         elif entry.reason != NO_ANSWER:
             # The end of a cancelled call follows from its cancellation, as when a message wins a race.
             observer.note_outcome(call.cancelled_at or call.started.cause, loop.position)
@@ -225,8 +225,8 @@ class Execution:
         header = Activation(self._epoch, self._consumed, seed=self._seed)
         if page.is_trial:
             header = replace(header, unpatched=loop.patches.unpatched())
-        loop.outbox.discard(loop.seen)
-        limit = loop.outbox.limit(loop.position)
+        loop.reactions.discard(loop.seen)
+        limit = loop.reactions.limit(loop.position)
         # A function that has ended still suspends while it has more replies than one activation can carry.
         if not self._run.ended_at or limit < self._run.ended_at:
             try:
@@ -248,7 +248,7 @@ class Execution:
         if loop.parking is None or (error is not None and loop.parking.is_deliberate(error)):
             return None
         ended_at = self._run.ended_at or loop.position
-        return loop.parking.describe(error, ended_at, loop.seen, loop.outbox.fields, has_unwound=not loop.tasks)
+        return loop.parking.describe(error, ended_at, loop.seen, loop.reactions.fields, has_unwound=not loop.tasks)
 
     # Eviction
 

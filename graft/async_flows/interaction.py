@@ -60,7 +60,7 @@ def publish(**fields: Any) -> None:
         return
     encoded = {name: encode_for_callers(loop, value, f"the field `{name}`") for name, value in fields.items()}
     encode_for_callers(loop, list(fields), "the name of a field")
-    loop.outbox.publish(loop.position, encoded)
+    loop.reactions.publish(loop.position, encoded)
 
 
 @frozen
@@ -105,7 +105,7 @@ class Request(Generic[T]):
         loop = calling_loop("request.reply")
         if not loop.is_draining:
             data = encode_for_callers(loop, value, "the reply")
-            loop.outbox.reply(loop.position, Reply(self._answer_id, status, msgspec.Raw(data)))
+            loop.reactions.reply(loop.position, Reply(self._answer_id, status, msgspec.Raw(data)))
             if loop.parking is not None:
                 loop.parking.note_reply(loop.position)
         self._is_answered = True

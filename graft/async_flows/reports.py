@@ -43,7 +43,7 @@ def suspend(header: Activation, loop: StepLoop, run: FlowRun, conversions: Conve
     out. Raises GraftError if a call is invalid.
     """
     seen = conversions.limit(loop.seen, limit)
-    size = loop.outbox.up_to(seen).size() + sum(map(len, conversions.between(loop.seen, seen).values()))
+    size = loop.reactions.up_to(seen).size() + sum(map(len, conversions.between(loop.seen, seen).values()))
     calls: list[NewCall] = []
     templates: dict[int, msgspec.Raw] = {}
     for call in loop.calls.unrecorded:
@@ -71,7 +71,7 @@ def suspend(header: Activation, loop: StepLoop, run: FlowRun, conversions: Conve
         size += len(arguments)
         calls.append(NewCall(replace(record, template=digest), msgspec.Raw(arguments), call.cancelled_at, call.repeats))
 
-    sent = loop.outbox.up_to(seen)
+    sent = loop.reactions.up_to(seen)
     notes = [note for note in (run.waiting_lines(), run.describe_failed_task()) if note]
     activation = replace(
         header,
@@ -103,7 +103,7 @@ def _describe(call: StepCall, services: Services) -> tuple[bytes, dict[str, Any]
 
 def finish(header: Activation, loop: StepLoop, ending: Ending) -> Report:
     """Report the end of the function, with the last fields that it has published and its last replies."""
-    sent = loop.outbox.up_to(loop.outbox.limit(loop.position))
+    sent = loop.reactions.up_to(loop.reactions.limit(loop.position))
     cancels = tuple(sorted(loop.calls.unrecorded_cancels.items()))
     activation = replace(
         header, cancels=cancels, published=sent.published, replies=sent.replies, set_aside=sent.set_aside

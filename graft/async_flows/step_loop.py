@@ -24,9 +24,9 @@ from graft.async_flows import interpreter
 from graft.async_flows.exceptions import FlowError
 from graft.async_flows.guards import guarding
 from graft.async_flows.loop import IN_A_TASK, FlowLoop, Task
-from graft.async_flows.outbox import Outbox
 from graft.async_flows.parking import ParkingObserver
 from graft.async_flows.pending import CallOutcome, LoopTimer, PendingCall, Sleep, StepCall
+from graft.async_flows.reactions import Reactions
 from graft.async_flows.replay import divergence
 from graft.async_flows.replay.call_table import CallTable
 from graft.async_flows.replay.patches import Patches
@@ -98,7 +98,7 @@ class StepLoop(FlowLoop):
         self.started_at = 0
 
         self.calls = CallTable()
-        self.outbox = Outbox()
+        self.reactions = Reactions()
         self.patches = Patches(page)
         self.unawaited = UnawaitedSteps()
         self.randomness = Randomness(seed)

@@ -355,7 +355,7 @@ class Activation(msgspec.Struct, frozen=True, omit_defaults=True):
     failed_at: Number = 0
     # True if the function restarts. Its result then holds the params of the next history.
     restarts: bool = False
-    # The fields that the function has published, as JSON by name (`graft.async_flows.outbox`).
+    # The fields that the function has published, as JSON by name (`graft.async_flows.reactions`).
     published: dict[str, msgspec.Raw] = {}
     # Its replies to requests.
     replies: tuple[Reply, ...] = ()

@@ -43,7 +43,7 @@ from graft.worker.settings import WorkerSettings
 from graft.worker.worker_process import OwnedProcess, WorkerProcess
 
 
-class Relay(Protocol):
+class Delegate(Protocol):
     """A runner of whole attempts in other processes, including their timers, their cache and their reports."""
 
     def accepts(self, node: Node) -> bool:
@@ -62,7 +62,7 @@ class Worker:
     def __init__(
         self, nursery: trio.Nursery, tools: WorkerResources, process: WorkerProcess, mock_handler: Handler | None = None
     ) -> None:
-        self.relay: Relay | None = None
+        self.delegate: Delegate | None = None
         self._nursery = nursery
         self._context = copy_context()  # attempts must not inherit context variables from the caller of `start`
         self._context.run(current.set, None)
@@ -97,8 +97,8 @@ class Worker:
         if self._closing or identity in self._attempts:
             return
         attempt = self._attempts[identity] = RunningAttempt(assignment, settle, self._resources)
-        if self.relay is not None and self.relay.accepts(assignment.node):
-            self._context.run(self._nursery.start_soon, self._run_relayed, self.relay, attempt, on_progress)
+        if self.delegate is not None and self.delegate.accepts(assignment.node):
+            self._context.run(self._nursery.start_soon, self._run_delegated, self.delegate, attempt, on_progress)
             return
         attempt.monitor_heartbeats(on_progress)
         self._queued.append(attempt)
@@ -156,12 +156,12 @@ class Worker:
         for attempt in self._attempts.values():
             attempt.scope.cancel()
 
-    async def _run_relayed(
-        self, relay: Relay, attempt: RunningAttempt, on_progress: Callable[[ProgressNote], None] | None
+    async def _run_delegated(
+        self, delegate: Delegate, attempt: RunningAttempt, on_progress: Callable[[ProgressNote], None] | None
     ) -> None:
         assignment = attempt.assignment
         try:
-            outcome = await relay.run_attempt(attempt, on_progress or (lambda _: None))
+            outcome = await delegate.run_attempt(attempt, on_progress or (lambda _: None))
         finally:
             attempt.close()
             del self._attempts[assignment.key, assignment.token]

@@ -11,7 +11,7 @@ import trio
 import graft
 from graft import Param, Retry, flow, signal, task
 from graft.api.interaction import wait_for_reply, wait_for_state
-from graft.async_flows import outbox
+from graft.async_flows import reactions
 from graft.engine.commands import AppendChunks
 from graft.engine.driver.orchestrator import Orchestrator
 from graft.errors import Rejected, RunConflict, StorageError, UsageError
@@ -266,7 +266,7 @@ async def races():
 
 
 async def test_replies_that_exceed_one_activation_are_all_recorded(local, monkeypatch):
-    monkeypatch.setattr(outbox, "MAX_REPLY_BYTES", 15)
+    monkeypatch.setattr(reactions, "MAX_REPLY_BYTES", 15)
     await local.start(races)
     await local.reach("go")
     for size in (10, 11, 12):

@@ -67,7 +67,7 @@ def test_long_binary_line_loses_no_bytes(tmp_path: Path) -> None:
     assert sum(len(line.text) for line in store(tmp_path).read("r1", "step")) == MAX_PARTIAL + 1
 
 
-def test_long_line_is_split_into_continuations(tmp_path: Path) -> None:
+def test_long_line_is_split_into_chunks(tmp_path: Path) -> None:
     chunk = b"x" * (MAX_PARTIAL - 1)
     written(tmp_path, ("out", chunk), ("out", chunk), ("out", b"end\nnext\n"))
     lines = list(store(tmp_path).read("r1", "step"))

@@ -71,7 +71,7 @@ class Child(AttemptSender[ChildAttempt, ChildMessage]):
         self.problem = ""  # why it cannot be used, if its exit status does not show that
         self.task_count = 0
         self._channel = channel
-        self._outbox = app_wire.Outbox()
+        self._send_buffer = app_wire.SendBuffer()
         self._lifetime = trio.CancelScope()  # The process is killed at its deadline.
         self._changes = trio.lowlevel.ParkingLot()
 
@@ -132,11 +132,11 @@ class Child(AttemptSender[ChildAttempt, ChildMessage]):
         self._changes.unpark_all()
 
     def _queue(self, frame: bytes) -> None:
-        self._outbox.put(frame)
+        self._send_buffer.put(frame)
 
     async def _write(self) -> None:
         with suppress(OSError):  # `run` notices the exit.
-            async for piece in self._outbox:
+            async for piece in self._send_buffer:
                 unsent = memoryview(piece)
                 while unsent:
                     try:

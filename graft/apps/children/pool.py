@@ -1,4 +1,4 @@
-"""The pool of child processes, to which a worker relays the attempts of tasks.
+"""The pool of child processes, to which a worker delegates the attempts of tasks.
 
 A child runs a whole attempt, from the cache lookup to the logging of its failure, with the same code as any other
 worker. The parent makes up an outcome only if the child has died without one.
@@ -62,7 +62,7 @@ class PoolOptions:
 
 
 class ChildPool:
-    """A `Relay` that runs each task alone in a child. `file_dir` is the worker's blob store."""
+    """A `Delegate` that runs each task alone in a child. `file_dir` is the worker's blob store."""
 
     def __init__(self, options: PoolOptions, file_dir: Path | None) -> None:
         self._options = options

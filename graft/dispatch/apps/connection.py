@@ -106,7 +106,7 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
             self._task_kind: worker.capacity,
             slot_kind(self._app, worker.release, is_function=True): FUNCTION_SLOTS,
         }
-        self.outbox = app_wire.Outbox()
+        self.send_buffer = app_wire.SendBuffer()
         self.used_at = -math.inf  # when it was last sent a step other than a flow's function
         self.close_reason = ""
         self._problems = app_wire.Problems()
@@ -226,7 +226,7 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
         return app_wire.frame(message, self.version)
 
     def _queue(self, frame: bytes) -> None:
-        self.outbox.put(frame)
+        self.send_buffer.put(frame)
 
     # Tasks
 
@@ -254,7 +254,7 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
             else:
                 outcome = attempt.lost(LOST_MEMBER, f"{name} was lost: {self.close_reason}")
                 self._settle(attempt, replace(outcome, reclaim_ms=self._grace_ms(attempt)))
-        self.outbox.close()
+        self.send_buffer.close()
 
     def _grace_ms(self, attempt: AppAttempt) -> int:
         """Return the time that the worker has to reclaim an attempt, now that the stream has ended."""

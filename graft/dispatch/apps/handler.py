@@ -70,7 +70,7 @@ async def attach(
     try:
         if warning:
             yield pb.AttachReply(warning=warning)  # noqa: ASYNC119
-        async for piece in connection.outbox:
+        async for piece in connection.send_buffer:
             yield pb.AttachReply(frames=piece)  # noqa: ASYNC119 - the transport closes it
         yield pb.AttachReply(close_reason=connection.close_reason)  # noqa: ASYNC119
     finally:

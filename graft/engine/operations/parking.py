@@ -1,4 +1,4 @@
-"""Continuation of a run that an exception has parked, by a retry, by other code, or without its latest message.
+"""Resumption of a run that an exception has parked, by a retry, by other code, or without its latest message.
 
 `graft.engine.calls.settle` parks the function of a run's own flow, and records nothing of its last activation. The
 run stays live, so it keeps its alias, its mailbox and its undos. Its failed steps stay as they are, for inspection.

@@ -44,7 +44,7 @@ class Transaction(msgspec.Struct, frozen=True, eq=False):
     on_full: Callable[[StoreFull], None] | None = None
 
 
-class Lane:
+class WriteLane:
     """A serial queue of transactions.
 
     `in_flight` is the one being written, or the one that failed fatally. `full` is set while the disk is full.
@@ -99,7 +99,7 @@ class Lane:
             self._retry, self.full = transaction, error
 
 
-class StateLane(Lane):
+class StateLane(WriteLane):
     """The lane for state changes, which the driver flushes with `collect`.
 
     `durable` is the stored applied index. It is written even if no rows changed, because readers in other processes
@@ -176,7 +176,7 @@ class StateLane(Lane):
         self.durable = self._collected_to = applied
 
 
-class LogLane(Lane):
+class LogLane(WriteLane):
     """The lane for the Raft core's queued `writes`."""
 
     def __init__(

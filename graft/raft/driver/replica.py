@@ -6,7 +6,7 @@ code. A driver does three things:
 * Queue input with `receive`, `propose`, `read`, `request` or `post`, and call `poll` then and at each deadline.
 * Execute the returned actions immediately and in order.
 * Do deferred work when convenient: call `apply_some`, or write a batch from `log_lane.begin` or `state_lane.begin` and
-  report back with `log_synced`, `state_synced` or `Lane.fail`. The lanes may write concurrently.
+  report back with `log_synced`, `state_synced` or `WriteLane.fail`. The lanes may write concurrently.
 
 Invariants:
 

@@ -17,7 +17,7 @@ import trio
 
 from graft.errors import StorageError
 from graft.interfaces import Clock, Store, WriteBatch
-from graft.raft.driver.lanes import Lane, Transaction
+from graft.raft.driver.lanes import Transaction, WriteLane
 
 MAX_BLOCK_SECONDS: Final = 0.01
 FAST_SECONDS: Final = 0.001  # a faster sync is not worth two thread switches
@@ -125,7 +125,7 @@ class _Commit:
 class Writer:
     """A lane's writer. `synced` is called on the Trio thread after each batch, and must finish it in the lane."""
 
-    def __init__(self, lane: Lane, syncer: Syncer, synced: Callable[[Transaction], None]) -> None:
+    def __init__(self, lane: WriteLane, syncer: Syncer, synced: Callable[[Transaction], None]) -> None:
         self._lane, self._syncer, self._synced = lane, syncer, synced
         self._wake = trio.Event()
 

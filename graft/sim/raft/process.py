@@ -17,7 +17,7 @@ from graft.raft import effects as fx
 from graft.raft import events as ev
 from graft.raft.buggify import Hook
 from graft.raft.driver.actions import Action, BlockingCall, SendMessages
-from graft.raft.driver.lanes import Lane, Transaction
+from graft.raft.driver.lanes import Transaction, WriteLane
 from graft.raft.driver.replica import Replica
 from graft.raft.messages import Message
 from graft.raft.records import RecoveredState
@@ -117,7 +117,7 @@ class SimulatedProcess:
         self.now = self.local_now()  # the core's monotonic view of time
         self.term_before = 0  # the core's term at the start of the current callback
         self._backlog: deque[tuple[Callable[..., None], tuple[Any, ...]]] = deque()
-        self.unwritten: dict[Lane, Transaction] = {}  # writes in flight
+        self.unwritten: dict[WriteLane, Transaction] = {}  # writes in flight
         self._applies_soon = self._polls_soon = self._collects_soon = False
         self._timer_at: int | None = None
         self._timer_deadline = 0.0  # the core deadline that the timer is set for
@@ -328,7 +328,7 @@ class SimulatedProcess:
 
     # Disk writes
 
-    def _start_write(self, lane: Lane) -> None:
+    def _start_write(self, lane: WriteLane) -> None:
         transaction = lane.begin()
         if transaction is not None:
             self.unwritten[lane] = transaction
@@ -340,7 +340,7 @@ class SimulatedProcess:
         self.replica.state_lane.collect()
         self._execute(())
 
-    def _write(self, lane: Lane, transaction: Transaction) -> None:
+    def _write(self, lane: WriteLane, transaction: Transaction) -> None:
         del self.unwritten[lane]  # nothing has been written yet
         self.maybe_crash("write")
         try:

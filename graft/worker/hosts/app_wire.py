@@ -336,7 +336,7 @@ def frame(message: wire.Message, version: int) -> bytes:
     return wire.truncated_frame(message, FIELD_COUNTS[version][type(message)])
 
 
-class Outbox:
+class SendBuffer:
     """The unsent bytes of one side, and an async iterator of their pieces. Once closed, it accepts no more."""
 
     def __init__(self) -> None:

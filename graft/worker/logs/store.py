@@ -6,7 +6,7 @@ Each line is `TIME ATTEMPT STREAM TEXT`, so the files work with `grep` and `less
     2025-11-22T21:05:00.350Z 1 err+ … the rest of a very long line
 
 The streams are `out`, `err`, `log` for `ctx.log()` or a command's services, and `graft` for Graft's own messages. A `+`
-marks a continuation of the stream's previous line. Text is stored as raw bytes and decoded by readers. We rejected JSON
+marks the rest of the stream's previous line. Text is stored as raw bytes and decoded by readers. We rejected JSON
 Lines, which quadruples the size of short lines and needs a tool to read.
 
 A failure to write the log never fails the step.
@@ -308,7 +308,7 @@ class _Stream:
         self._continues = False
 
     def feed(self, data: bytes) -> list[tuple[bytes, bool]]:
-        """Return the writable chunks without their final newline, each with a continuation flag."""
+        """Return the writable chunks without their final newline, and whether each extends the previous line."""
         if self._redacted is not None:
             data = self._redacted.feed(data)
         data = self._partial + data if self._partial else data

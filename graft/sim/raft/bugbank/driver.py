@@ -35,7 +35,7 @@ BUGS: Final[tuple[Bug, ...]] = (
     synthetic(
         "driver4",
         "a batch rejected by a full disk is dropped",
-        edit("raft.driver.lanes:Lane.begin", "self._retry or self._next()", "self._next()"),
+        edit("raft.driver.lanes:WriteLane.begin", "self._retry or self._next()", "self._next()"),
         also="disk.full",
     ),
     synthetic(

@@ -193,7 +193,7 @@ BUGS: Final[tuple[Bug, ...]] = (
         "17",
         "fsync error retried",
         "PostgreSQL 2018, many others",
-        (edit("raft.driver.lanes:Lane.fail", "isinstance(error, StoreFull)", "isinstance(error, StorageError)"),),
+        (edit("raft.driver.lanes:WriteLane.fail", "isinstance(error, StoreFull)", "isinstance(error, StorageError)"),),
     ),
     Bug(
         "18",

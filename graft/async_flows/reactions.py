@@ -26,7 +26,7 @@ class _Reaction:
 
 
 class Sent(NamedTuple):
-    """The part of an activation that comes from the outbox."""
+    """The part of an activation that comes from `Reactions`."""
 
     published: dict[str, msgspec.Raw]
     replies: tuple[Reply, ...]
@@ -37,12 +37,12 @@ class Sent(NamedTuple):
         return sum(map(len, self.published.values())) + sum(len(reply.value) + len(reply.id) for reply in self.replies)
 
 
-class Outbox:
-    """The outbox of one execution. Its limits do not depend on what is recorded, so a replay meets the same ones."""
+class Reactions:
+    """The reactions of one execution. The limits ignore what is recorded, so a replay meets the same ones."""
 
     def __init__(self) -> None:
         # What no activation has recorded yet, by position and in that order.
-        self._reactions: dict[int, _Reaction] = {}
+        self._unrecorded: dict[int, _Reaction] = {}
         # All the fields that this execution has published, to enforce the limit on their size.
         self._fields: dict[str, bytes] = {}
 
@@ -75,17 +75,17 @@ class Outbox:
         return self._fields
 
     def _at(self, position: int) -> _Reaction:
-        return self._reactions.setdefault(position, _Reaction())
+        return self._unrecorded.setdefault(position, _Reaction())
 
     def discard(self, seen: int) -> None:
         """Forget what is recorded."""
-        while self._reactions and (position := next(iter(self._reactions))) <= seen:
-            del self._reactions[position]
+        while self._unrecorded and (position := next(iter(self._unrecorded))) <= seen:
+            del self._unrecorded[position]
 
     def limit(self, latest: int) -> int:
         """Return the position up to which the replies fit in one activation, which is `latest` if all do."""
         size = 0
-        for position, reaction in self._reactions.items():
+        for position, reaction in self._unrecorded.items():
             size += reaction.reply_bytes
             if size > MAX_REPLY_BYTES:
                 return position - 1
@@ -93,7 +93,7 @@ class Outbox:
 
     def up_to(self, limit: int) -> Sent:
         """Return what the flow has sent up to the position `limit`, and is not recorded yet."""
-        reactions = [reaction for position, reaction in self._reactions.items() if position <= limit]
+        reactions = [reaction for position, reaction in self._unrecorded.items() if position <= limit]
         published = {name: value for reaction in reactions for name, value in reaction.published.items()}
         replies = tuple(reply for reaction in reactions for reply in reaction.replies)
         set_aside = {ordinal: problem for reaction in reactions for ordinal, problem in reaction.set_aside.items()}
