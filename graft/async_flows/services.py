@@ -1,4 +1,4 @@
-"""The interface from an async flow to its process, implemented by `graft.worker.python.flow_coroutine.FlowCoroutine`."""
+"""The interface from an async flow to its process, implemented in `graft.worker.python.flow_coroutine`."""
 
 from __future__ import annotations
 

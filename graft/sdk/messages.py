@@ -141,7 +141,7 @@ def shut_down_error() -> GraftError:
 
 
 def caller_error(raised: Exception) -> Exception:
-    """Return the error to raise in the caller. It is a copy, since concurrent calls may have failed with the same one."""
+    """Return the error to raise in the caller. It is a copy, since concurrent calls may share one error."""
     error = first_error(raised)
     if isinstance(error, (GraftError, TimeoutError, NeedsEngine)):
         return copy.copy(error)

@@ -5,7 +5,7 @@ a new child, and the old one exits once its runs have finished. A child also exi
 it needs no signal and notices a `kill -9` of the caller.
 
 The child of an `app.testing()` block is reused, because imports are most of its cost. It opens a new engine on a new
-store for each test, so there is no list of state to reset. Rejected: an engine in a thread of the caller, where a test's
+store for each test, so there is no list of state to reset. Rejected: an engine in the caller's process, where a test's
 mocks of time would reach Raft and the timers.
 """
 
@@ -65,7 +65,7 @@ def caller_state() -> Hashable:
 
 
 def child_arguments(module: str) -> list[str]:
-    """Return the arguments with which Python calls `main` in a module of this package, with the caller's import path."""
+    """Return the arguments with which Python calls `main` in a module of this package, on the caller's path."""
     code = f"import sys; sys.path[:] = sys.argv[1:]; del sys.argv[1:]; from {__package__}.{module} import main; main()"
     return ["-c", code, *map(os.path.abspath, sys.path)]
 

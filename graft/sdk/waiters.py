@@ -1,6 +1,6 @@
 """The two ways in which the caller waits: by blocking its thread, or in its asyncio or Trio event loop.
 
-The caller's code is written once, as coroutines that take a `Waiter`. With `BLOCKING` they never suspend, so `complete` runs
+The library is written once, as coroutines that take a `Waiter`. With `BLOCKING` they never suspend, so `complete` runs
 them without an event loop, even in a thread that already has one (as in Jupyter).
 """
 

@@ -19,12 +19,13 @@ def double(number: int) -> int:
 
 
 @pytest.fixture(params=["generic", "django"])
-def app_class(request):
+def app_class(request, monkeypatch):
     if request.param == "generic":
         return graft.App
     pytest.importorskip("django")
     from graft.django import App
 
+    monkeypatch.setattr("graft.django.app.declare_outbox", lambda alias: None)  # It registers a global check.
     return App
 
 

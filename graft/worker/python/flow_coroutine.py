@@ -51,7 +51,7 @@ REPLACED: Final = "the flow's coroutine was replaced"
 
 
 class FlowCoroutine(Services):
-    """A coroutine, which outlives the attempts that run it. `graft.worker.kinds.async_flows.CoroutineCache` caches it."""
+    """A flow's coroutine. It outlives the attempts that run it, in the worker's `CoroutineCache`."""
 
     def __init__(self, attempt: RunningAttempt, function: PythonFunction, page: JournalPage) -> None:
         self._function = function
