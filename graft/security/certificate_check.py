@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import ssl
-from typing import Final
+from collections.abc import Mapping
+from typing import Any, Final
 
 from graft.errors import Denied, GraftError, UsageError
 from graft.platform.pem import PemSource, read_pem
@@ -48,7 +49,7 @@ def check_readable(path: PemSource) -> None:
         raise UsageError(f"{path}: {error.strerror or error}", hint="check the `[security]` settings") from error
 
 
-def _peer_certificate(files: TlsFiles) -> ssl._PeerCertRetDictType:
+def _peer_certificate(files: TlsFiles) -> Mapping[str, Any]:
     """Perform an in-memory handshake and return the certificate as a peer would see it."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     client = files.context(ssl.Purpose.SERVER_AUTH).wrap_bio(to_client, to_server)
@@ -68,7 +69,7 @@ def _peer_certificate(files: TlsFiles) -> ssl._PeerCertRetDictType:
     return certificate
 
 
-def _identity(path: PemSource, certificate: ssl._PeerCertRetDictType) -> Identity:
+def _identity(path: PemSource, certificate: Mapping[str, Any]) -> Identity:
     try:
         return identify(certificate, "")
     except Denied as error:

@@ -29,7 +29,7 @@ from graft.usercode.source_tracking import module_index
 # pytest patches itself, and a simulation has its own streams, temporary directory and clocks.
 IRRELEVANT_PACKAGES: Final = frozenset({"_pytest", "pytest", "pdb", "graft", "graft_dsl", "sys", "tempfile", "time"})
 PATCHERS: Final = (
-    ("_pytest.monkeypatch", "MonkeyPatch"),
+    ("pytest", "MonkeyPatch"),
     ("unittest.mock", "_patch"),
     ("unittest.mock", "_patch_dict"),
 )

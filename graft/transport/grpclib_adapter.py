@@ -1,19 +1,16 @@
-"""The transport's only access to private names of grpclib and h2.
+"""The transport's only access to private names of h2 and hyperframe.
 
-Review this module when upgrading either library. tests/transport/test_grpclib_adapter.py checks that these names
+Review this module when upgrading either of them. tests/transport/test_grpclib_adapter.py checks that these names
 still exist and that no other module uses any.
 """
 
 from __future__ import annotations
 
-from grpclib.config import Configuration
 from h2.connection import H2Connection
 from h2.errors import ErrorCodes
 from h2.events import Event, RequestReceived, StreamReset
 from h2.exceptions import InvalidBodyLengthError, ProtocolError
 from hyperframe.frame import DataFrame, Frame, GoAwayFrame, HeadersFrame
-
-from graft.transport.limits import Limits
 
 
 class UntracedConnection(H2Connection):
@@ -82,15 +79,6 @@ def _is_malformed_message(frame: Frame, error: Exception) -> bool:
         return True
     # The errors of h2's header compression and of its state machines have a cause, or a class of their own.
     return isinstance(frame, HeadersFrame) and type(error) is ProtocolError and error.__cause__ is None
-
-
-def make_configuration(limits: Limits, *, client_side: bool) -> Configuration:
-    config = Configuration(
-        _keepalive_time=None,  # it needs asyncio, so `GraftProtocol` sends the pings
-        http2_connection_window_size=limits.connection_window_bytes,
-        http2_stream_window_size=limits.stream_window_bytes,
-    )
-    return config.__for_client__() if client_side else config.__for_server__()
 
 
 def partial_frame(h2: H2Connection) -> bytes | bytearray:

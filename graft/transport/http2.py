@@ -40,7 +40,6 @@ from graft.transport.grpclib_adapter import (
     StreamRejected,
     TolerantConnection,
     is_in_header_block,
-    make_configuration,
     max_inbound_window,
     partial_frame,
 )
@@ -153,7 +152,11 @@ class GraftProtocol(H2Protocol):
     def __init__(
         self, handler: AbstractHandler, limits: Limits, *, client_side: bool, on_violation: ViolationCallback
     ) -> None:
-        super().__init__(handler, make_configuration(limits, client_side=client_side), _h2_config(client_side))
+        config = Configuration(
+            http2_connection_window_size=limits.connection_window_bytes,
+            http2_stream_window_size=limits.stream_window_bytes,
+        )
+        super().__init__(handler, config, _h2_config(client_side))
         self.limits, self.on_violation = limits, on_violation
         self.ready = trio.Event()  # set on the peer's first HTTP/2 event
         self.going_away = trio.Event()  # set once the server accepts no new streams; client side only
@@ -193,6 +196,7 @@ class GraftProtocol(H2Protocol):
         self.connection = GraftConnection(h2, transport, self.config, limits)
         self.connection.stream_close_waiter = Signal(self._on_streams_changed)
         self.connection.flush()
+        # grpclib's keepalive needs asyncio, so `Connection.initialize`, which only starts it, is never called.
         transport.start_soon(self._keep_alive)
         self.processor = _Processor(self.handler, self.connection)
 

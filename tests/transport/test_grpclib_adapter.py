@@ -1,4 +1,4 @@
-"""Private names of grpclib and h2 exist, and only the adapter uses them."""
+"""Only the transport's adapter uses private names of other libraries, and those names exist."""
 
 import ast
 import inspect
@@ -6,7 +6,6 @@ import tomllib
 from importlib.metadata import version
 from pathlib import Path
 
-import grpclib.config
 import h2.connection
 import h2.frame_buffer
 import hyperframe.frame
@@ -17,7 +16,6 @@ from graft.transport import grpclib_adapter
 ROOT = Path(__file__).parents[2]
 ADAPTER = Path(grpclib_adapter.__file__)
 USED = {
-    grpclib.config.Configuration: {"_keepalive_time"},
     h2.connection.H2Connection: {"_inbound_flow_control_window_manager", "_receive_frame"},
     h2.frame_buffer.FrameBuffer: {"_data", "_headers_buffer"},
 }

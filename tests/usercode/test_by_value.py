@@ -106,6 +106,22 @@ def test_versions_of_a_task_do_not_share_their_classes(tmp_path):
     assert (first.call({}), second.call({}), total()) == (1, 2, 2)
 
 
+@pytest.mark.parametrize(
+    ("body", "is_sent"),
+    [
+        ("eval('RATE')", True),
+        ("globals()['RATE']", True),
+        ("[(lambda: eval('RATE'))() for _ in 'a']", True),
+        ("model.eval('RATE'), model.globals", False),
+    ],
+)
+def test_a_global_that_a_string_names_is_sent_only_if_a_builtin_can_read_it(tmp_path, body, is_sent):
+    def target(rate):
+        return store_task(eval(f"lambda model: ({body})", {"__name__": "__main__", "RATE": rate}), tmp_path)
+
+    assert (target(1) != target(2)) is is_sent
+
+
 def test_the_copies_of_earlier_runs_are_freed(tmp_path, monkeypatch):
     monkeypatch.setattr(run_copies, "MAX_BYTES", 0)
     run_copies.forget_copies()

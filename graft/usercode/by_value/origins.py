@@ -95,6 +95,12 @@ def names_in(code: CodeType) -> set[str]:
     return {name for part in nested_code(code) for name in part.co_names}
 
 
+def globals_in(code: CodeType) -> set[str]:
+    """Return the names of the globals that `code` reads, assigns or deletes."""
+    instructions = (item for part in nested_code(code) for item in dis.get_instructions(part))
+    return {item.argval for item in instructions if item.opname in ("LOAD_GLOBAL", "STORE_GLOBAL", "DELETE_GLOBAL")}
+
+
 @lru_cache(maxsize=1024)
 def imports_in(code: CodeType, package: str) -> frozenset[str]:
     """Return the modules that `code` may import when it runs. `*` stands for a computed name."""

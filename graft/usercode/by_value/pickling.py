@@ -34,6 +34,7 @@ _LRU_CACHE: Final = type(functools.cache(len))
 _STRUCT_FIELD: Final = type(msgspec.field())
 _QUERY_VARIABLE: Final = re.compile(r"@(\w+)")  # in pandas' `query` and `eval`
 _SQL_TABLE: Final = re.compile(r"\b(?:from|join)\s+(\w+)", re.IGNORECASE)  # DuckDB and Polars find frames by name
+_EVALUATING: Final = frozenset({"globals", "eval"})
 _INCIDENTAL: Final = frozenset(
     {"__firstlineno__", "__slotnames__", "__signature__"}
     | {f"__pydantic_{name}__" for name in ("core_schema", "validator", "serializer", "setattr_handlers")}
@@ -162,6 +163,7 @@ class TaskPickler(cloudpickle.Pickler):  # type: ignore[misc]
         reduced = self._dynamic_function_reduce(function)
         reduced[1][1].pop("__file__", None)  # it is among the variables if the code uses it
         slots, code, namespace = reduced[2][1], function.__code__, function.__globals__
+        # The placeholder for an empty cell can become an annotation, and so part of the digest. It has no public name.
         closure = dict(
             zip(code.co_freevars, map(cloudpickle._get_cell_contents, function.__closure__ or ()), strict=True)
         )
@@ -278,7 +280,8 @@ def _named_in_strings(code: CodeType, namespace: Mapping[str, Any]) -> dict[str,
     names = [name for name in _SQL_TABLE.findall(text) if hasattr(type(namespace.get(name)), "columns")]
     if used & {"query", "eval"}:
         names += _QUERY_VARIABLE.findall(text)
-    if cloudpickle._extract_code_globals(code).keys() & {"globals", "eval"}:
+    # Disassembling is slow, so it only tells these built-ins from attributes with the same names.
+    if used & _EVALUATING and origins.globals_in(code) & _EVALUATING:
         names += re.findall(r"\w+", text)
     return {name: namespace[name] for name in names if name in namespace}
 
