@@ -147,6 +147,7 @@ def _bugs(options: argparse.Namespace) -> int:
     table = render_table(hunts, options.limit)
     print(table)
     if options.table:
+        table = f"Measured with `--ranges {options.ranges} --limit {options.limit}`.\n\n{table}"
         if options.kinds:
             table += f"\n\nExcluded as harmless:\n\n{render_harmless()}"
         _write_table(options.table, table, "bug kinds" if options.kinds else "bug bank")

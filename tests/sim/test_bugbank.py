@@ -8,6 +8,7 @@ from __future__ import annotations
 import builtins
 import dis
 from collections.abc import Iterator
+from pathlib import Path
 from types import CodeType
 
 import pytest
@@ -100,3 +101,11 @@ def test_a_harmless_edit_is_listed_with_its_reason() -> None:
 def test_cli_searches_for_bugs(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--bugs", "--only", "1,2", "--ranges", "1", "--limit", "50", "--quiet"]) == 0
     assert "| 2 | append acknowledged before the sync |" in capsys.readouterr().out
+
+
+def test_a_written_table_states_its_own_method(tmp_path: Path) -> None:
+    page = tmp_path / "page.md"
+    page.write_text("<!-- measured: bug bank -->\nAn earlier method.\n<!-- end measured -->\n")
+    assert main(["--bugs", "--only", "1", "--ranges", "2", "--limit", "50", "--quiet", "--table", str(page)]) == 0
+    assert "Measured with `--ranges 2 --limit 50`." in page.read_text()
+    assert "An earlier method" not in page.read_text()
