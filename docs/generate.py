@@ -586,7 +586,7 @@ def document_members(cls: type) -> Iterator[str]:
     """Yield an entry for each public method and property, including inherited ones."""
     bases = [base for base in cls.__mro__ if base.__module__.startswith("graft")]
     for name in dict.fromkeys(name for base in bases for name in vars(base) if not name.startswith("_")):
-        if name not in dir(cls) or name.startswith("test_"):
+        if name in getattr(cls, "_former_names", ()) or name.startswith("test_"):
             continue
         member = getattr(cls, name)
         if isinstance(member, property):

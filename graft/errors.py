@@ -130,7 +130,7 @@ class InvalidParams(UsageError):
 class InvalidText(UnicodeEncodeError, InvalidParams):
     """An argument contains a lone surrogate, which cannot be stored. It is also an `InvalidParams`."""
 
-    __init__ = InvalidParams.__init__  # type: ignore[assignment]
+    __init__ = InvalidParams.__init__
     __str__ = InvalidParams.__str__
 
     @classmethod
@@ -138,7 +138,9 @@ class InvalidText(UnicodeEncodeError, InvalidParams):
         """Return the error for a value that `error` has failed to encode."""
         hint = "pass bytes, or replace such characters with `text.encode(errors='replace').decode()`"
         found = ascii(error.object[error.start : error.start + 1])
-        invalid = cls(f"{subject} is not valid Unicode text: it contains the lone surrogate {found}", hint=hint)
+        invalid: InvalidText = cls(
+            f"{subject} is not valid Unicode text: it contains the lone surrogate {found}", hint=hint
+        )
         for name in ("encoding", "object", "start", "end", "reason"):
             setattr(invalid, name, getattr(error, name))
         return invalid

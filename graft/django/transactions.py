@@ -204,8 +204,8 @@ def start_on_commit(
             for handle in handles:
                 handle.problem = f"has no usable handle: its start failed after the commit: {str(error) or repr(error)}"
             raise
-        for position, handle in enumerate(started):
-            record_start(position, handle)
+        for position, run in enumerate(started):
+            record_start(position, run)
 
     def skip(alias: str) -> list[str]:
         if alias not in uncommitted or is_withdrawn():

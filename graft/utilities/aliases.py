@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-from abc import ABCMeta
 from collections.abc import Callable, Mapping
 from typing import Any, ClassVar, TypeVar, cast
 
@@ -56,19 +55,11 @@ class FormerName:
         delattr(instance, self._name)
 
 
-class _HidingType(ABCMeta):
-    """Hides former names from `dir` of a class, which shells also complete. `ABCMeta` lets subclasses be abstract."""
-
-    _former_names: Mapping[str, str]
-
-    def __dir__(cls) -> list[str]:
-        return [name for name in super().__dir__() if name not in cls._former_names]
-
-
-class RenamedMembers(metaclass=_HidingType):
+class RenamedMembers:
     """A base class whose subclasses keep the former names of their members, hidden from `dir` and from editors.
 
     Under its former name, a member can still be read, assigned on an instance, and overridden in a subclass.
+    `dir` of the class still lists it: hiding that takes a metaclass, which could conflict with that of a subclass.
     """
 
     _former_names: ClassVar[Mapping[str, str]] = {}

@@ -1,6 +1,5 @@
 """An app shows only its public members, and the internal ones that were released keep working."""
 
-import rlcompleter
 from abc import ABC
 from unittest import mock
 
@@ -29,14 +28,22 @@ def app_class(request, monkeypatch):
     return App
 
 
-def test_dir_and_completion_show_only_the_public_members(app_class):
+def test_dir_shows_only_the_public_members(app_class):
     app = app_class("shop")
     expected = set(PUBLIC.split())
     if app_class is not graft.App:
         expected.add("outbox_database")
     assert {name for name in dir(app) if not name.startswith("_")} == expected
-    completions = rlcompleter.Completer({"app": app}).attr_matches("app.")
-    assert {text.removeprefix("app.").rstrip("()") for text in completions} == expected
+
+
+def test_a_subclass_can_have_its_own_metaclass():
+    class Singleton(type):
+        pass
+
+    class ProjectApp(graft.App, metaclass=Singleton):
+        pass
+
+    assert ProjectApp("shop").name == "shop"
 
 
 def test_released_names_reach_the_members_of_the_apps_own_class(app_class):

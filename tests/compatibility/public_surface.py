@@ -76,8 +76,7 @@ def resolve(module, name):
 
 def member_facts(path, cls, depth):
     """Describe a class's members and, `depth` levels down, those of the objects that they return."""
-    # `dir` hides the former names of members, which must keep their signatures too.
-    for name in {*dir(cls), *type.__dir__(cls)}:
+    for name in dir(cls):
         owner = next((base for base in cls.__mro__ if name in vars(base)), None)
         if name.startswith("_") or not is_ours(owner):
             continue

@@ -42,8 +42,9 @@ def collect_calls(flow: FlowFunction, calls: Iterable[object], options: Mapping[
             hint = f"give each call its own: `{name}.using({option}=…).prepare(…)`"
             raise UsageError(f"`{option}` names one run, so it is not an option of `enqueue_many`", hint=hint)
     queueing_in(shared)
-    if not isinstance(calls, Iterable):
-        if isinstance(calls, AsyncIterable):
+    given: object = calls  # Callers may ignore the annotation.
+    if not isinstance(given, Iterable):
+        if isinstance(given, AsyncIterable):
             raise TypeError(
                 "a batch does not take an async iterable; collect its calls first: "
                 f"`await {name}.aenqueue_many([call async for call in calls])`"
