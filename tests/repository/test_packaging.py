@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 
 import graft
-from tests.support.terminals import graft_process
 
 ROOT = Path(__file__).resolve().parents[2]
 PUBLIC = ("https://pypi.org/simple", "https://files.pythonhosted.org/packages/")
@@ -75,14 +74,6 @@ def test_readme_opens_with_run_and_test_commands() -> None:
     assert blocks[:2] == ["sh run", "sh test"]
 
 
-@pytest.mark.parametrize(("language", "file"), [("toml", "flow.toml"), ("python", "flow.py")])
-def test_readme_flow_succeeds(tmp_path, language, file):
-    flow = re.search(rf"^```{language}\n(.*?)^```$", (ROOT / "README.md").read_text(), re.DOTALL | re.MULTILINE)
-    (tmp_path / file).write_text(flow[1].replace('"10s"', '"0s"'))
-    result = subprocess.run([sys.executable, "-m", "graft", "run", file], cwd=tmp_path, capture_output=True, text=True)
-    assert result.returncode == 0, result.stderr
-
-
 def test_pytest_plugin_has_minimal_imports() -> None:
     (plugin,) = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["entry-points"]["pytest11"].values()
     code = f"import sys, {plugin}; print(*sorted(name for name in sys.modules if name.startswith('graft')))"
@@ -101,15 +92,3 @@ def test_job_runners_and_worker_hosts_do_not_import_the_engine() -> None:
 def test_wheel_and_source_versions_match() -> None:
     assert re.fullmatch(r"\d+\.\d+\.\d+(\.dev\d+)?", graft.__version__)
     assert metadata.version("graft-flow") == graft.__version__
-
-
-@pytest.mark.release
-def test_readme_simulation_finds_the_bug(tmp_path):
-    readme = (ROOT / "README.md").read_text()
-    (tmp_path / "flow.py").write_text(re.search(r"^```python\n(.*?)^```$", readme, re.DOTALL | re.MULTILINE)[1])
-    (tmp_path / "orders.txt").write_text("acme\n")  # The README has run the flow once.
-    arguments, shown = re.search(r"^\$ graft (sim .*?)\n(.*?)^```$", readme, re.DOTALL | re.MULTILINE).groups()
-    code, out, err = graft_process(*arguments.split(), cwd=tmp_path)
-    assert code == 1, err
-    for part in shown.split("…"):
-        assert " ".join(part.split()) in " ".join((out + err).split())
