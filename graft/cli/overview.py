@@ -101,8 +101,12 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
 COMMANDS: Final[dict[str, str]] = {name: about for section in SECTIONS.values() for name, about in section.items()}
 
 # The help lists these first, in the order in which a new user needs them, and leaves them out of their sections.
-EVERYDAY: Final = ("new", "run", "runs", "show", "logs", "ui", "resume", "retry", "cancel", "check")
-FIRST_STEPS: Final = ("graft new demo --template async", "graft run demo", "graft show")
+EVERYDAY: Final = ("new", "run", "sim", "runs", "show", "logs", "ui", "resume", "retry", "cancel", "check")
+FIRST_STEPS: Final = {
+    "graft new demo": "write a flow file",
+    "graft run demo/flow.toml": "run it",
+    "graft sim demo/flow.toml": "simulate cluster failures, as in CI",
+}
 
 MIN_COLUMNS, MAX_COLUMNS = 50, 98
 MARGIN: Final = "  "
@@ -112,7 +116,7 @@ def overview() -> str:
     """Return the text of `graft --help`, wrapped to the terminal width."""
     columns = min(max(width(sys.stdout, default=80) - len(MARGIN), MIN_COLUMNS), MAX_COLUMNS)
     lines = ["Usage: graft [OPTIONS] COMMAND [ARGS]...", "", *_paragraph(PURPOSE, columns)]
-    lines += ["", "Get started:", *(f"{MARGIN}$ {command}" for command in FIRST_STEPS)]
+    lines += ["", "Get started:", *_first_steps(columns)]
     sections = {"Everyday commands": {name: COMMANDS[name] for name in EVERYDAY}}
     for title, commands in SECTIONS.items():
         sections[title] = {name: about for name, about in commands.items() if name not in EVERYDAY}
@@ -123,6 +127,14 @@ def overview() -> str:
 
 def _paragraph(text: str, columns: int) -> list[str]:
     return textwrap.wrap(text, columns, initial_indent=MARGIN, subsequent_indent=MARGIN)
+
+
+def _first_steps(columns: int) -> Iterator[str]:
+    """Format the first commands, each with a shell comment that says what it does."""
+    widest = max(map(len, FIRST_STEPS))
+    for command, about in FIRST_STEPS.items():
+        head = f"{MARGIN}$ {command:{widest}}{MARGIN}# "
+        yield from textwrap.wrap(about, columns, initial_indent=head, subsequent_indent="# ".rjust(len(head)))
 
 
 def _list(rows: Mapping[str, str], columns: int) -> Iterator[str]:

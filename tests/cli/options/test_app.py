@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -58,15 +59,22 @@ def test_help_lists_every_command(graft: Graft) -> None:
 
 def test_help_starts_with_the_everyday_commands(graft: Graft) -> None:
     listed = [line.split()[0] for line in graft("--help").out.splitlines() if line[2:13].strip() in COMMANDS]
-    assert listed[:3] == ["new", "run", "runs"]
+    assert listed[:3] == ["new", "run", "sim"]
     assert sorted(listed) == sorted(COMMANDS)
+
+
+def test_the_first_screen_of_the_help_shows_how_to_write_run_and_simulate(graft: Graft) -> None:
+    screen = "\n".join(graft("--help").out.splitlines()[:24])
+    commands = re.findall(r"^  \$ (.+?) +#", screen, re.MULTILINE)
+    assert commands == ["graft new demo", "graft run demo/flow.toml", "graft sim demo/flow.toml"]
+    assert "in CI" in screen
 
 
 @pytest.mark.slow
 def test_the_first_steps_in_the_help_work(graft: Graft) -> None:
     results = [graft(*command.split()[1:]) for command in FIRST_STEPS]
     assert [result.code for result in results] == [0, 0, 0]
-    assert "succeeded" in results[-1].out
+    assert "no violations" in results[-1].out
 
 
 def test_help_lists_every_option_as_click_would() -> None:
