@@ -14,6 +14,7 @@ TESTED_BY = {
     "programs": "tests/end_to_end",
     "testing": "tests/sim/test_mock_runs.py",
     "use_cases": "tests/cli/recovery/test_resolve.py",
+    "utilities": "tests/api/test_eager_waits.py",
 }
 PACKAGES = sorted(file.parent.name for file in ROOT.glob("graft/*/__init__.py"))
 
