@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import tomllib
 from pathlib import Path
 
 import pytest
 
 from graft.errors import InvalidFlow
-from graft_dsl import Diagnostic, compile_file, compile_text
+from graft_dsl import Diagnostic, compile_file, compile_text, explain
 from graft_dsl.grammar.foreign_syntax import ADVICE, CONFUSABLES, SYNONYMS
 from graft_dsl.grammar.keys import MODIFIERS, TOP_LEVEL_KEYS
 from graft_dsl.grammar.translations import TRANSLATIONS
 from graft_dsl.kinds import KINDS
+from graft_dsl.python.hints import translate_to_python
 
 NODE = "[params.x]\ntype = 'string'\n[nodes.a]\nvalue = 'x'\n[nodes.b]\n"
 
@@ -164,3 +166,44 @@ def test_utf_16_is_detected(tmp_path: Path) -> None:
 def test_out_of_range_exit_code_gets_no_suggestion() -> None:
     (diagnostic,) = list_diagnostics("[nodes.a]\nrun = 'true'\nretry = { on = [503] }")
     assert diagnostic.suggestion is None
+
+
+@pytest.mark.parametrize(
+    "attempt",
+    ["always = true", "finally = true", "when = 'always'", "when = 'always()'", "if = 'always()'", "join = 'always'"],
+)
+def test_attempts_at_a_teardown_show_the_header(attempt: str) -> None:
+    flow = "[nodes.a]\nrun = 'true'\n[nodes.teardown]\nrun = 'true'\nneeds = ['a']\n"
+    (diagnostic,) = list_diagnostics(flow + attempt)
+    assert "`[finally.teardown]`, without this key or `needs`" in (diagnostic.suggestion or "")
+    assert not list_diagnostics(flow.replace("nodes.teardown", "finally.teardown").replace("needs = ['a']", ""))
+
+
+@pytest.mark.parametrize("command", ["grep -q 1.0 published.txt", "check.sh", 'test -e "a b"'])
+@pytest.mark.parametrize(("header", "key"), [("", "check"), ("", "undo"), ("[on]\n", "failure")])
+def test_a_command_in_place_of_a_function_shows_the_table(header: str, key: str, command: str) -> None:
+    flow = f"[nodes.a]\nrun = 'true'\neffect = 'once'\n{header}"
+    (diagnostic,) = list_diagnostics(f"{flow}{key} = '{command}'")
+    corrected = (diagnostic.suggestion or "").split("`")[1]
+    assert tomllib.loads(corrected) == {key: {"run": command}}
+    assert compile_text(flow + corrected).plan
+    assert 'check = { run = "' in explain(diagnostic.code)
+
+
+@pytest.mark.parametrize("table", ["[sim]", "[sim.mock.a]", "[params.x]\ntype = 'string'"])
+def test_a_node_key_that_is_appended_to_another_table(table: str) -> None:
+    (diagnostic,) = list_diagnostics(f"[nodes.a]\nrun = 'true'\n{table}\neffect = 'once'")
+    assert "`[nodes.NAME]`" in (diagnostic.suggestion or "")
+
+
+@pytest.mark.parametrize(
+    ("text", "suggestion"),
+    [
+        ("always = true", "`with finally_():`"),
+        ("undo = 'test a = b'", '`{"run": "COMMAND"}`'),
+        ("[sim]\neffect = 'once'", "set it on the step"),
+    ],
+)
+def test_python_flows_get_these_hints_without_toml(text: str, suggestion: str) -> None:
+    (diagnostic,) = list_diagnostics(f"[nodes.a]\nrun = 'true'\n{text}")
+    assert suggestion in (translate_to_python(diagnostic).suggestion or "")

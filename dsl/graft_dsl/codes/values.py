@@ -341,6 +341,9 @@ CODES: tuple[Code, ...] = (
         """
         A target has the form `module:name`, as in `shop.pricing:quote`, and names a function or class. A single word
         refers to a node type registered by an installed package; `graft nodes ls` lists them.
+
+        A string in `check`, `undo` or a hook is a target too. For a shell command, write a table:
+        `check = { run = "test -e done" }`.
         """,
         """
         [nodes.a]

@@ -82,6 +82,8 @@ SYNONYMS: dict[str, str] = {
 }
 """Foreign key -> Graft key. Suggested only where the Graft key is valid."""
 
+FINALLY_HEADER = "a header such as `[finally.teardown]`"
+TEARDOWN = f"for cleanup that always runs, put the node under {FINALLY_HEADER}, without this key or `needs`"
 _MACHINE = 'reserve machine resources: resources = { cpu = 2, memory = "4GiB", gpu = 1 }'
 _KINDS = f"use the kind as the key: {', '.join(KINDS[:-1])} or {KINDS[-1]}"
 _SCHEDULE = 'add a top-level [[schedules]] table with cron = "0 6 * * *" and tz = "Europe/Amsterdam"'
@@ -91,6 +93,7 @@ ADVICE: dict[str, str] = {
     "cron": _SCHEDULE,
     "triggers": "add a top-level [[triggers]] table with `webhook`, `file` or `flow`",
     "keep_going": "set `fail_fast = false` on the flow, a group or a map",
+    "always": TEARDOWN,
     "else": "add a second node with the opposite `when`",
     "switch": "add a node with `when` for each case",
     **dict.fromkeys(
@@ -122,6 +125,7 @@ VARIABLES: dict[str, str] = {
     **dict.fromkeys(("env", "environ", "vars"), "use a param or a secret to pass in external values"),
     **dict.fromkeys(("inputs", "args", "arguments", "parameters"), "`params`"),
     "matrix": "`item`",
+    "always": TEARDOWN,
     **dict.fromkeys(("steps", "tasks", "jobs", "needs"), "reference a node by its name: `fetch.out`"),
 }
 """Hints for foreign variable names in expressions."""

@@ -10,16 +10,17 @@ import re
 from collections.abc import Callable
 from typing import Any
 
+from graft_dsl.grammar.foreign_syntax import FINALLY_HEADER, TEARDOWN
+
 MAX_TEXT = 60  # longer values are not echoed
 _NODES, _COMMAND, _CONDITION, _OPPOSITE = '["NODE"]', '"COMMAND"', '"CONDITION"', '"not CONDITION"'
 
 _STATUS_FUNCTION = re.compile(r"(?:\$\{\{)?\s*(always|failure|success|cancelled)\(\)\s*(?:\}\})?")
 STATUS_FUNCTIONS: dict[str, str] = {
-    "always": 'use a `[finally]` node, or set `join = "all_done"` here '
-    'and `on_failure = "continue"` on the dependencies',
-    "failure": "use `catch` to handle a node's failure, or test `run.status` in a `[finally]` node",
+    "always": f'{TEARDOWN}; or set `join = "all_done"` here and `on_failure = "continue"` on the dependencies',
+    "failure": f"use `catch` to handle a node's failure, or test `run.status` in a node under {FINALLY_HEADER}",
     "success": "remove it: by default a node starts only if no dependency failed",
-    "cancelled": "use a `[finally]` node with `when = \"run.status == 'cancelled'\"`",
+    "cancelled": f"put the node under {FINALLY_HEADER}, with `when = \"run.status == 'cancelled'\"` and no `needs`",
 }
 """Hints for the status functions of GitHub Actions."""
 
@@ -59,7 +60,12 @@ def _needs(value: Any) -> str:
 
 def _command(value: Any) -> str:
     words = _format_strings(value) if isinstance(value, list) else None
-    return f"exec = {words}, or `run` with a shell command" if words else f"run = {_format_string(value) or _COMMAND}"
+    return f"exec = {words}, or `run` with a shell command" if words else format_run(value)
+
+
+def format_run(command: Any) -> str:
+    """Format the `run` key for a shell command."""
+    return f"run = {_format_string(command) or _COMMAND}"
 
 
 def _when(value: Any) -> str:

@@ -7,6 +7,7 @@ from typing import Any
 from graft.plan.actions import GroupAction
 from graft.plan.types import optional
 from graft_dsl.declarations import BlockDecl, NodeDecl
+from graft_dsl.grammar.foreign_syntax import TEARDOWN
 from graft_dsl.grammar.modifiers import Modifier
 from graft_dsl.grammar.node_kind import CheckContext, NodeKind
 from graft_dsl.grammar.shapes import Nodes
@@ -31,6 +32,7 @@ FINALLY = Modifier(
     "kind-specific",
     "cleanup nodes that always run after the rest of the group",
     "finally.tidy.run = 'rm x'",
+    instead=TEARDOWN,
 )
 KIND = NodeKind(
     "nodes",

@@ -15,6 +15,7 @@ from graft_dsl.grammar.modifiers import ARTIFACTS, HEARTBEAT, WITH, Modifier
 from graft_dsl.grammar.names import TARGET
 from graft_dsl.grammar.node_kind import CheckContext, NodeKind
 from graft_dsl.grammar.shapes import Bool, OneOf, Text
+from graft_dsl.grammar.translations import format_run
 from graft_dsl.kinds.commands import EMPTY, check_artifacts, tree
 from graft_dsl.suggest import quoted
 
@@ -61,7 +62,7 @@ def _signature(checks: CheckContext, node: NodeDecl, target: str) -> Signature |
             f"invalid Python target {quoted(target)}",
             at,
             expected="package.module:function, or a registered node type",
-            suggestion=_suggest_target(target),
+            suggestion=_suggest_target(target) if node.of is None else _suggest_command(node.name, target),
         )
         return None
     signature = checks.signatures.lookup(target)
@@ -115,6 +116,13 @@ def _suggest_target(target: str) -> str | None:
     module, _, name = path.rpartition(".")
     guess = f"{path.removesuffix('.py')}:FUNCTION" if name == "py" else f"{module}:{name}"
     return f'"{guess}"' if ":" not in target and TARGET.fullmatch(guess) else None
+
+
+def _suggest_command(key: str, target: str) -> str:
+    """Return a hint for a check, an undo or a hook, where a plain string is a function and never a command."""
+    hint = f"for a shell command, write `{key} = {{ {format_run(target)} }}`"
+    function = _suggest_target(target)
+    return f"{hint}; for a function, {function}" if function else hint
 
 
 def build(node: NodeDecl, numbers: dict[int, int]) -> PythonAction:

@@ -10,6 +10,7 @@ from attrs import evolve
 
 from graft.expressions import FUNCTIONS
 from graft_dsl.diagnostics import Diagnostic
+from graft_dsl.grammar.foreign_syntax import FINALLY_HEADER
 from graft_dsl.grammar.keys import TOP_LEVEL_KEYS
 from graft_dsl.python.references import AS_VARIABLE
 from graft_dsl.suggest import format_names
@@ -58,6 +59,10 @@ MESSAGE_REWRITES: Final = (
 _FUNCTIONS: Final = "|".join(FUNCTIONS)
 HINT_REWRITES: Final = (
     *MESSAGE_REWRITES,
+    (re.compile(re.escape(FINALLY_HEADER)), "`with finally_():`"),
+    (re.compile("this key or `needs`"), "this option or `.after(…)`"),
+    (re.compile("to set it on a node, move it under .*"), "set it on the step"),
+    (re.compile(r"^(for a shell command), write `.* \}`"), r'\1, pass `{"run": "COMMAND"}`'),
     (re.compile("move it to `finally`"), "move it into `with finally_():`"),
     (re.compile(r" \(in a flow file `[^`]*`\)"), ""),
     (re.compile(r"f'\{a\}(/?)\{b\}'"), r"`template('{}\1{}', a, b)`"),

@@ -64,7 +64,7 @@ def read_flow(
 ) -> FlowDecl:
     root = BlockDecl(name="", at=())
     flow = FlowDecl(name=flow_name(stem), source=source, report=report, base=base, root=root)
-    reader = _FlowReader(flow, ValueReader(report), source, document.get("templates"))
+    reader = _FlowReader(flow, ValueReader(report, node_keys=MODIFIERS), source, document.get("templates"))
     reader.read_document(document)
     root.name = flow.name
     return flow

@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import math
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from datetime import date, datetime, time
 from typing import Any
 
@@ -60,6 +60,7 @@ from graft_dsl.grammar.shapes import (
     TypeText,
     describe_shape,
 )
+from graft_dsl.grammar.translations import STATUS_FUNCTIONS
 from graft_dsl.grammar.units import parse_duration_ms, parse_percent, suggest_duration, suggest_rate
 from graft_dsl.suggest import format_names, quoted
 
@@ -115,6 +116,7 @@ class ValueReader:
     key: str = ""
     kind: str | None = None
     names: tuple[str, ...] = ()
+    node_keys: Container[str] = ()  # The key tables import this module, so the caller passes them in.
 
     def read(self, shape: Shape, value: Any, at: At) -> Any:
         """Convert `value`, or report an error and return INVALID."""
@@ -386,6 +388,8 @@ class ValueReader:
         if not isinstance(value, str):
             return self.report_wrong_type(shape, value, at)
         guess, hint = self.report.closest(value, shape.values), ADDRESS_HINT if shape.or_executor else None
+        if (self.key, value) == ("join", "always"):
+            hint = STATUS_FUNCTIONS["always"]
         self.report.error(
             "GR013",
             f"{quoted(self.format_key(at))} cannot be {quoted(value)}",
@@ -671,8 +675,14 @@ class ValueReader:
             at,
             part="key",
             expected=None if guess or help else format_names(known, limit=20),
-            suggestion=help or (guess and f"did you mean `{guess}`?"),
+            suggestion=help or (f"did you mean `{guess}`?" if guess else self.stray_key_hint(key, at)),
         )
+
+    def stray_key_hint(self, key: str, at: At) -> str | None:
+        """Return a hint for a node key in a table without nodes, where it ends up if it is appended to the file."""
+        if key in self.node_keys and at[0] in ("sim", "params", "secrets", "schedules", "triggers"):
+            return "this is a node key; to set it on a node, move it under that node's `[nodes.NAME]` header"
+        return None
 
     def report_missing_keys(self, shape: Fields, value: dict[str, Any], at: At) -> None:
         missing = [key for key, known in shape.keys.items() if known.required and key not in value]

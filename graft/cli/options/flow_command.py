@@ -33,8 +33,11 @@ COMPILED, FLAGS, PROBLEM, INTERRUPTS = (f"graft.cli.{name}" for name in ("compil
 DEPLOYED = "graft.cli.deployed"  # a `Start` without params, if FLOW is the name of a deployed flow
 APP_FLOW = "graft.cli.app_flow"  # an `AppFlow`, if FLOW is the file or module of an app's flow
 NO_FLAGS = Flags((), ())
-LATER_OPTIONS = frozenset({ENV_FILE, NAMESPACE, "--pdb", "--executor", "--alias", "--up-to", "--keep-going"})
-"""Options that existing flows may use as parameters. The parameter keeps the flag; the option has a variable."""
+LATER_OPTIONS = frozenset({ENV_FILE, NAMESPACE, "--pdb", "--executor", "--alias", "--up-to", "--keep-going", "--quiet"})
+"""Options that existing flows may use as parameters.
+
+The parameter keeps the flag; the option has a variable or a short form.
+"""
 
 
 class RunCommand(click.Command):
@@ -87,7 +90,8 @@ class RunCommand(click.Command):
 
     def _own_params(self, ctx: click.Context) -> list[click.Parameter]:
         taken = LATER_OPTIONS & {flag for option in ctx.meta.get(FLAGS, NO_FLAGS).options for flag in option.opts}
-        return [param if taken.isdisjoint(param.opts) else _without_flag(param) for param in super().get_params(ctx)]
+        params = super().get_params(ctx)
+        return [param if taken.isdisjoint(param.opts) else _without_flags(param, taken) for param in params]
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         own = [param.get_help_record(ctx) for param in self._own_params(ctx) if isinstance(param, click.Option)]
@@ -120,10 +124,11 @@ def _load_deployed(ctx: click.Context, args: list[str], name: str) -> Compiled:
     return Compiled(start.plan, Path(start.base), declared=None)
 
 
-def _without_flag(param: click.Parameter) -> click.Parameter:
+def _without_flags(param: click.Parameter, flags: frozenset[str]) -> click.Parameter:
     assert isinstance(param, click.Option)
     option = copy.copy(param)
-    option.opts, option.hidden = [], True
+    option.opts = [flag for flag in param.opts if flag not in flags]
+    option.hidden = not option.opts
     return option
 
 

@@ -38,7 +38,7 @@ class Verbosity(msgspec.Struct, frozen=True):
 
 
 def verbosity_options(command: F) -> F:
-    """Add `-q`, `-v` and `--logs`, passed as `verbosity`. Long forms would clash with common parameter names."""
+    """Add `-q`, `-v` and `--logs`, passed as `verbosity`. A flow's parameters take priority over `--quiet`."""
 
     @wraps(command)
     def wrapper(*args: Any, quiet: bool, verbose: bool, logs: str | None, **kwargs: Any) -> Any:
@@ -63,7 +63,7 @@ _OPTIONS = (
         type=click.Choice([FAILED, ALL, NONE]),
         help="Step output to show: the tail of failed steps, all or none (default: all on a terminal).",
     ),
-    click.option("-q", "quiet", is_flag=True, help="Show only the final status and the outputs."),
+    click.option("-q", "--quiet", is_flag=True, help="Show only the final status and the outputs."),
     click.option("-v", "verbose", is_flag=True, help="Show all step output and every status change."),
 )
 

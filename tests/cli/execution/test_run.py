@@ -87,7 +87,7 @@ def test_failed_run_and_retry(graft: Graft, shop: Path) -> None:
           order = "7"
 
           ✗ fetch  <took>  exit.1
-          ⊘ pack   its scope finished first
+          ⊘ pack   it never started
           ✓ tidy   <took>
 
         fetch  exit.1: the command exited with 1
@@ -598,3 +598,22 @@ def test_unreachable_server_error_mentions_environment_variable(
     refused = graft("run", "flow.toml")
     assert refused.code == 6
     assert "`unset GRAFT_SERVER`" in refused.err
+
+
+def test_quiet_has_a_long_form(graft: Graft, write: Any) -> None:
+    write("flow.toml", "nodes.first.value = 1")
+    result = graft("run", "--quiet", "flow.toml")
+    assert result.code == 0
+    assert "first" not in result.err
+    assert "first" in graft("run", "flow.toml").err
+
+
+@pytest.mark.parametrize(("default", "flag", "value"), [("false", "--quiet", True), ("''", "--quiet=very", "very")])
+def test_a_param_named_quiet_keeps_its_flag(graft: Graft, write: Any, default: str, flag: str, value: Any) -> None:
+    write("flow.toml", f"params.quiet.default = {default}\nnodes.first.value = 1\noutputs.got = '${{ params.quiet }}'")
+    loud = graft("run", "flow.toml", flag)
+    quiet = graft("run", "flow.toml", flag, "-q")
+    assert json.loads(loud.out) == json.loads(quiet.out) == {"got": value}
+    assert "first" in loud.err
+    assert "first" not in quiet.err
+    assert "  -q  " in graft("run", "flow.toml", "--help").out

@@ -396,3 +396,15 @@ def test_codes_as_json(graft: Graft) -> None:
     assert json.loads(one_code)["code"] == "GR010"
     every = [json.loads(line) for line in graft("explain", "--json").out.splitlines()]
     assert json.loads(one_code) in every
+
+
+@pytest.mark.parametrize("has_runs", [False, True])
+def test_a_word_that_is_no_run_gets_the_usage(graft: Graft, write: Any, has_runs: bool) -> None:
+    if has_runs:
+        write("flow.toml", "nodes.a.value = 1")
+        assert graft("run", "flow.toml").code == 0
+    result = graft("explain", "join")
+    assert result.code == 2
+    assert ("--data DIR" in result.err) != has_runs
+    assert "`graft explain` takes an error code" in result.err
+    assert "docs/reference/flow-file.md" in result.err

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import sys
 from typing import TYPE_CHECKING
@@ -16,7 +17,7 @@ from graft.cli.read_session import read_or_stale
 from graft.cli.render.explanations import run_explanation_lines, step_explanation_lines
 from graft.cli.render.styles import print_lines
 from graft.cli.render.terminal import Paint, is_terminal, out, out_json
-from graft.errors import UsageError
+from graft.errors import UnknownRun, UsageError
 from graft.platform.wall_clock import now_ms
 from graft.use_cases.analysis.explanation import (
     RunExplanation,
@@ -34,6 +35,10 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
 CODE = re.compile(r"[Gg][Rr]\d+")
+USAGE = (
+    "`graft explain` takes an error code (GR010), a run, or a run and a step",
+    "the keys of a flow file are described in docs/reference/flow-file.md, and by `graft schema`",
+)
 
 
 @click.command("explain")
@@ -53,9 +58,15 @@ def command(subject: str | None, step: str | None, stale: bool, as_json: bool, l
         check_stale(stale, location)
         _explain_codes(subject, as_json=as_json)
         return
-    explanation = read_or_stale(
-        location, lambda source: _explanation(source, subject, step), stale=stale, quiet=as_json
-    )
+    try:
+        explanation = read_or_stale(
+            location, lambda source: _explanation(source, subject, step), stale=stale, quiet=as_json
+        )
+    except UsageError as error:
+        has_no_runs = not (location.is_remote or os.path.isdir(location.data))
+        if step is None and (has_no_runs or isinstance(error, UnknownRun)):
+            error.hint = "\n".join(filter(None, (error.hint, *USAGE)))
+        raise
     if as_json:
         for record in explanation.records():
             out_json(record | {"stale": stale})
