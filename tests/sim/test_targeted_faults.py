@@ -72,6 +72,26 @@ def test_a_default_sweep_finds_an_error_after_the_effect():
     assert "--seed 0 --only reserve:late_error" in str(raised.value)
 
 
+TEARDOWN = """
+[sim]
+invariant = [{ at_end = "effects('create') == 0 or effects('delete') > 0" }]
+[nodes.create]
+run = "create"
+"""
+
+
+def test_a_dag_is_advised_to_clean_up_in_its_own_terms():
+    def sweep(cleanup):
+        Path("flow.toml").write_text(TEARDOWN + cleanup)
+        simulate("flow.toml", seeds=1, members=1, faults=["late_error"]).play()
+
+    with pytest.raises(AssertionError) as raised:
+        sweep("[nodes.delete]\nneeds = ['create']\nrun = 'delete'")
+    assert "clean up in a `finally` step (`[finally.NAME]` in TOML)" in str(raised.value)
+    assert "`try`" not in str(raised.value)
+    sweep("[finally.delete]\nrun = 'delete'")
+
+
 @pytest.mark.parametrize(
     ("tier", "real"), [("core", False), pytest.param("full", False, marks=pytest.mark.release), ("full", True)]
 )

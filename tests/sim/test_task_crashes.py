@@ -313,7 +313,13 @@ def test_a_command_runs_in_the_copy(redirect, problem):
     )
     assert simulator.baseline.outputs == {"stock": 5}
     assert problems(simulator).partition("the run ")[2].partition("\n")[0] == problem
-    assert "`a` runs a program, which was interrupted only before and after" in [gap.text for gap in gaps(simulator)]
+    hints = {gap.text: gap.hint for gap in gaps(simulator)}
+    assert "without --strict" in hints["`a` runs a program, which was interrupted only before and after"]
+
+
+def test_a_command_fails_rather_than_raises():
+    simulator = commands("[nodes.a]\nrun = 'test ! -e out && touch out'")
+    assert "`a` cannot recover: every retry failed: the command exited with 1" in problems(simulator)
 
 
 @pytest.mark.parametrize(

@@ -206,7 +206,7 @@ def _add_run(parent: Element, members: Sequence[str], run: ReportedRun, traffic:
 
 def _add_explanation(fields: Element, finding: Finding, result: FlowResult) -> None:
     trace = result.story[: finding.line]
-    if fix := suggest_fix(finding, trace):
+    if fix := suggest_fix(finding, result):
         add_prose(_add_field(fields, "Fix"), "p", fix).set("class", "fix")
     if finding.values:
         add(_add_field(fields, "Values"), "pre", text="\n".join(f"{name} = {value}" for name, value in finding.values))

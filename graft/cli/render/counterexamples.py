@@ -42,7 +42,7 @@ class TracePrinter:
         for line in (*more, *(f"  {name} = {value}" for name, value in finding.values), run.frequency):
             out(f"  {line}")
         self.print_trace(trace, finding.text)
-        fix = labelled_lines("help", suggest_fix(finding, trace), "green", self.paint, width(sys.stdout))
+        fix = labelled_lines("help", suggest_fix(finding, run.result), "green", self.paint, width(sys.stdout))
         out("\n".join([*fix, *labelled_lines("rerun", run.command, "cyan", self.paint, None), ""]))
 
     def print_run(self, result: FlowResult) -> None:
@@ -84,7 +84,7 @@ def finding_record(finding: Finding, result: FlowResult, runs: int, command: str
         "rule": finding.rule,
         "subject": finding.subject,
         "text": finding.text,
-        "help": suggest_fix(finding, result.story),
+        "help": suggest_fix(finding, result),
         "values": dict(finding.values),
         "causes": cause_lines(result.story[: finding.line]),
         "runs": runs,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 from attrs import frozen
 
@@ -172,13 +172,13 @@ def format_sizes(sizes: Sequence[int]) -> str:
 
 def statistics_lines(summary: SweepSummary, paint: Paint) -> Iterator[str]:
     sweep = summary.sweep
-    ends = paint_line(status_counts(sorted(sweep.statuses.items())), paint)
+    ends = _final_statuses(sweep.statuses, paint)
     rate = sweep.runs / sweep.seconds if sweep.seconds else 0
     digits = 2 if rate < 1 else 0
-    yield f"{counted(sweep.seeds, 'run')} in {sweep.seconds:.1f} s, {rate:.{digits}f} per second; outcomes: {ends}"
+    yield f"{counted(sweep.seeds, 'run')} in {sweep.seconds:.1f} s, {rate:.{digits}f} per second; {ends}"
     if sweep.additional:
-        ends = paint_line(status_counts(sorted(sweep.additional.items())), paint)
-        yield f"{counted(sweep.additional.total(), 'more run')} with a targeted fault; outcomes: {ends}"
+        ends = _final_statuses(sweep.additional, paint)
+        yield f"{counted(sweep.additional.total(), 'more run')} with a targeted fault; {ends}"
     if summary.untried:
         total = sweep.additional.total() + summary.untried
         yield (
@@ -194,6 +194,12 @@ def statistics_lines(summary: SweepSummary, paint: Paint) -> Iterator[str]:
         yield f"took effect more than once in some runs: {join_names(sorted(sweep.repeated))}"
     if (reruns := summary.reruns) is not None and reruns.seeds:
         yield f"{reruns.seeds} of the seeds rerun in the full tier; injected faults: {_fault_counts(reruns)}"
+
+
+def _final_statuses(counts: Mapping[str, int], paint: Paint) -> str:
+    """Format how the simulated runs ended, so that a failed run does not read like a failed test."""
+    text = f"the flow's final status: {paint_line(status_counts(sorted(counts.items())), paint)}"
+    return f"{text} (a fault may fail a run)" if counts.get("failed") else text
 
 
 def explored_faults(sweep: FlowSweep) -> str:

@@ -228,18 +228,17 @@ def next_commands(view: RunView, code: int, flags: str) -> list[tuple[str, str]]
     """Return suggested next commands as (command, description) pairs."""
     if code == exit_codes.SUCCEEDED:
         return []
-    from graft.use_cases.analysis.retry_preview import parked_steps, possibly_undone, reopened_scopes
+    from graft.use_cases.analysis.retry_preview import parked_steps
 
     run = view.run_id
     if code in (exit_codes.FAILED, exit_codes.TIMED_OUT):
         paths = [origin.node for error in fatal_errors(view) for origin in error.origins() if origin.node]
         step = f" {quote(paths[0])}" if len(paths) == 1 else ""
         logs = [(f"graft logs {run}{step}{flags}", "show the full log")] if may_have_logs(view) else []
-        retry = (f"graft retry {run}{flags}", "retry the failed steps")
         if undone_steps(view.steps):
             retry = (f"graft retry {run}{flags}", "rerun the failed and undone steps")
-        elif possibly_undone(view, list(reopened_scopes(view, None)))[1]:
-            retry = (f"graft retry {run} --plan{flags}", "preview a retry; handlers may have reversed kept steps")
+        else:
+            retry = _retry_or_preview(view, "retry the failed steps", flags)
         return [
             *logs,
             (f"graft show {run}{flags}", "show every step"),
@@ -259,7 +258,7 @@ def next_commands(view: RunView, code: int, flags: str) -> list[tuple[str, str]]
             (f"graft resolve {quote(f'{run}/{uncertain.path}')} --did-not{flags}", "it did not: run it again"),
         ]
     if code == exit_codes.CANCELLED:
-        return _retry_commands(view, f"graft retry {run}{flags}", "rerun the cancelled steps", flags)
+        return _retry_commands(view, *_retry_or_preview(view, "rerun the cancelled steps", flags), flags)
     if code == exit_codes.WAITING and view.reason.endswith(NEEDS_KEYS):
         return [
             (f"graft choose-keys old {run}{flags}", "the lost messages are being repeated, in their order"),
@@ -296,6 +295,15 @@ def next_commands(view: RunView, code: int, flags: str) -> list[tuple[str, str]]
     if any(node.artifacts for node in run_nodes(view).values()):
         return [(f"graft artifacts {run}{flags}", "list its artifacts")]
     return []
+
+
+def _retry_or_preview(view: RunView, description: str, flags: str) -> tuple[str, str]:
+    """Return the suggestion of a retry, or of its preview if cleanup may have reversed a step that it would keep."""
+    from graft.use_cases.analysis.retry_preview import possibly_undone, reopened_scopes
+
+    if possibly_undone(view, list(reopened_scopes(view, None)))[1]:
+        return f"graft retry {view.run_id} --plan{flags}", "preview a retry; handlers may have reversed kept steps"
+    return f"graft retry {view.run_id}{flags}", description
 
 
 def _retry_commands(view: RunView, retry: str, description: str, flags: str) -> list[tuple[str, str]]:

@@ -32,16 +32,23 @@ _LATE_ERROR_FIX: Final = (
     "a step that fails may still have taken effect: call it inside the `try` that cleans up after it; if it is atomic, "
     "set `late_error` to 0 in the `fails` of its mock"
 )
+_DAG_LATE_ERROR_FIX: Final = (
+    "a step that fails may still have taken effect, and the steps that need it do not run: clean up in a `finally` "
+    "step (`[finally.NAME]` in TOML); an `undo` covers the failure of later steps, but not an error of its own step"
+)
 _CANCEL_FIX: Final = (
     "a run can be cancelled at any step, even one that has taken effect: clean up with an `undo`, or with a `finally` "
     "that covers the step itself"
 )
+_LATE_ERROR: Final = "take effect, and then fail"
 _FAULT_FIXES: Final = {
     "reply will be lost": _LOST_REPLY_FIX,
-    "take effect, and then fail": _LATE_ERROR_FIX,
+    _LATE_ERROR: _LATE_ERROR_FIX,
     "a user cancels": _CANCEL_FIX,
 }
 """Likely fixes, by a phrase in the description of an injected fault."""
+
+_DAG_FAULT_FIXES: Final = _FAULT_FIXES | {_LATE_ERROR: _DAG_LATE_ERROR_FIX}
 
 MAX_LINES: Final = 18  # in an abbreviated trace
 LAST_LINES: Final = 8  # always shown
@@ -65,15 +72,16 @@ def cause_lines(trace: Sequence[TraceLine]) -> list[int]:
     return numbers if len(numbers) <= MAX_CAUSES else numbers[:half] + numbers[-half:]
 
 
-def suggest_fix(finding: Finding, trace: Sequence[TraceLine]) -> str:
+def suggest_fix(finding: Finding, result: FlowResult) -> str:
     """Return the finding's hint, or else a likely fix, or "" if none is known."""
     if finding.hint:
         return finding.hint
     for phrase, fix in _FIXES.items():
         if phrase in finding.text:
             return fix
-    faults = [line.text for line in trace[: finding.line] if line.fault]
-    return next((fix for phrase, fix in _FAULT_FIXES.items() if any(phrase in text for text in faults)), "")
+    faults = [line.text for line in result.story[: finding.line] if line.fault]
+    fixes = _FAULT_FIXES if result.rounds else _DAG_FAULT_FIXES  # Only async flows have rounds.
+    return next((fix for phrase, fix in fixes.items() if any(phrase in text for text in faults)), "")
 
 
 def relevant_lines(trace: Sequence[TraceLine], topic: str) -> list[int]:
@@ -129,5 +137,5 @@ def format_counterexample(finding: Finding, result: FlowResult) -> str:
         line = trace[number]
         lines.append(f"{'!' if line.fault else ' '} {f'{line.at_us / 1e6:.2f}s':>10}  {line.who:1}  {line.text}")
         lines += [f"{'':19}{message}" for message in line.detail.splitlines()]
-    fix = suggest_fix(finding, trace)
+    fix = suggest_fix(finding, result)
     return "\n".join([*lines, "", *([fix] if fix else [])])

@@ -566,7 +566,11 @@ class RunEnvironment:
         self.world.covered.raised.update(call.name for call in self.latest.values() if call.error)
         for name in {call.name for call in self.calls if call.has_started_program}:
             text = f"`{name}` runs a program, which was interrupted only before and after"
-            self.world.covered.gaps.add(Gap("real", name, text))
+            hint = (
+                "a program cannot be crashed midway: to accept that, use --real without --strict, and --strict in a "
+                "separate simulation with mocks; to test each write, make it in a Python task"
+            )
+            self.world.covered.gaps.add(Gap("real", name, text, hint))
         if has_points and self.world.trial.only is not None and self.sandbox.view is not None:
             self._survey(self.sandbox.view)
 

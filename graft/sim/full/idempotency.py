@@ -304,7 +304,8 @@ class RecoveryCheck:
         assert first is not None
         self._world.covered.retried.add(first.name)
         subject = "every retry" if first.key == last.key else f"`{last.name}` later"
-        text = self._text(f"`{first.name}` cannot recover: {subject} raised {last.error[:300]}")
+        verb = "raised" if last.assignment.node.kind == "python" else "failed:"
+        text = self._text(f"`{first.name}` cannot recover: {subject} {verb} {last.error[:300]}")
         fix = _ATOMIC if first.is_killed and first.open_files else _ACCEPT
         return Finding(
             _RULES[self._has_failed_request(first)], first.name, f"{text}\nfault: {self._text(self._cause(first))}", fix

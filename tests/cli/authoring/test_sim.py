@@ -92,6 +92,16 @@ def test_correct_flow_has_no_violations(graft: Graft) -> None:
     assert "no violations: all invariants held in every run; 0 of 3 tasks ran for real\n" in result.out
 
 
+def test_failed_runs_do_not_read_like_failed_tests(graft: Graft) -> None:
+    result = graft("sim", str(EXAMPLES / "hello"), "--seeds", "20")
+    assert result.code == 0
+    lines = [line for line in result.out.splitlines() if " failed" in line]
+    assert lines
+    for line in lines:
+        assert "; the flow's final status: " in line
+        assert line.endswith(" (a fault may fail a run)")
+
+
 def test_json_and_junit_output(graft: Graft, tmp_path: Path) -> None:
     result = graft("sim", CHARGE, "--seeds", "12", "--json", "--junit", str(tmp_path / "sim.xml"))
     *findings, summary = map(json.loads, result.out.splitlines())

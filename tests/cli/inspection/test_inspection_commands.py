@@ -105,7 +105,7 @@ def test_show(graft: Graft) -> None:
           ✗ pick 1/2, 1 failed  <took>  1 of 2 items failed
             ✓ pick[0] box       <took>
             ✗ pick[1] tape      <took>  attempt 2  exit.1
-          ⊘ pack                its scope finished first
+          ⊘ pack                it never started
           – note                <took>  `when` is false: len(fetch.out) > 100
 
         pick[1]  exit.1: the command exited with 1  (attempt 2)
@@ -177,7 +177,7 @@ def test_events(graft: Graft) -> None:
 @pytest.mark.usefixtures("failed")
 def test_explain_a_step(graft: Graft) -> None:
     assert steady(graft("explain", "mine", "pack").out) == golden("""
-        pack was cancelled: its scope finished first
+        pack was cancelled: it never started
           pick[1] failed in the run: exit.1: the command exited with 1
           needs pick, which failed: 1 of 2 items failed
     """)

@@ -96,6 +96,27 @@ def test_sigterm_cancels_gracefully(write: Any, tmp_path: Path) -> None:
         assert program.end() == 4
 
 
+def test_resuming_a_running_run_says_that_ctrl_c_cancels_it(write: Any, tmp_path: Path) -> None:
+    write("flow.toml", STEPS)
+    with Program("run", "flow.toml", "--id", "mine", cwd=tmp_path) as owner:
+        owner.see("long")
+        with Program("resume", "mine", cwd=tmp_path) as follower:
+            follower.see("already running")
+            owner.send(CTRL_C)
+            assert owner.end() == 4
+            follower.end()
+    assert "following it (Ctrl-C or SIGTERM cancels the run; `graft events mine -f` only watches)" in follower.err
+
+
+def test_a_cancelled_run_suggests_a_preview_if_its_cleanup_ran(write: Any, tmp_path: Path) -> None:
+    write("flow.toml", STEPS.replace("echo started", "touch started; echo started"))
+    with Program("run", "flow.toml", "--id", "mine", cwd=tmp_path) as program:
+        until_sync((tmp_path / "started").exists)
+        program.send(CTRL_C)
+        assert program.end() == 4
+    assert "graft retry mine --plan  preview a retry; handlers may have reversed kept steps" in program.err
+
+
 def test_kill_and_resume(write: Any, tmp_path: Path) -> None:
     write("flow.toml", STEPS.replace("sleep 300 & sleep 301 & echo started >&2; wait", "test -e go || sleep 300"))
     with Program("run", "flow.toml", "--id", "mine", cwd=tmp_path) as program:

@@ -99,7 +99,11 @@ def resume(
                 since = await last_event(engine, view.run_id)
                 await engine.submit(Resume(view.run_id))
             elif view.status not in FINAL:
-                note(f"run {view.run_id} is already running")
+                watch = f"graft events {view.run_id} -f{location.flags}"
+                note(
+                    f"run {view.run_id} is already running; "
+                    f"following it (Ctrl-C or SIGTERM cancels the run; `{watch}` only watches)"
+                )
             await resume_other_runs(engine, view.run_id)
             return await attach(engine, view.run_id, interrupts, since=since)
 

@@ -43,7 +43,7 @@ DISPLAY_PHRASES: Final = {
     "by a person": "by a user",
     "the run was moved to another plan, by which it begins anew": "restarted by an upgrade",
     "the worker was told to stop it": "stopped by the worker",
-    "its scope ended before": "its scope finished first",
+    "its scope ended before": "it never started",
     "the time for finally was over": "`finally` timed out",
     "total_timeout was over": "total_timeout expired",
     "the deadline of the scope was over": "the scope's deadline expired",
