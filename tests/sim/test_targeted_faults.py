@@ -74,22 +74,23 @@ def test_a_default_sweep_finds_an_error_after_the_effect():
 
 TEARDOWN = """
 [sim]
-invariant = [{ at_end = "effects('create') == 0 or effects('delete') > 0" }]
+invariant = [{ %s = "count('delete') > 0" }]
 [nodes.create]
 run = "create"
 """
 
 
-def test_a_dag_is_advised_to_clean_up_in_its_own_terms():
+@pytest.mark.parametrize(("kind", "fault"), [("at_end", "late_error"), ("eventually", "step_error")])
+def test_a_dag_is_advised_to_clean_up_in_its_own_terms(kind, fault):
     def sweep(cleanup):
-        Path("flow.toml").write_text(TEARDOWN + cleanup)
-        simulate("flow.toml", seeds=1, members=1, faults=["late_error"]).play()
+        Path("flow.toml").write_text(TEARDOWN % kind + cleanup)
+        simulate("flow.toml", seeds=10, members=1, faults=[fault]).play()
 
     with pytest.raises(AssertionError) as raised:
         sweep("[nodes.delete]\nneeds = ['create']\nrun = 'delete'")
     assert "clean up in a `finally` step (`[finally.NAME]` in TOML)" in str(raised.value)
     assert "`try`" not in str(raised.value)
-    sweep("[finally.delete]\nrun = 'delete'")
+    sweep("[finally.delete]\nrun = 'delete'\n[sim.mock.delete]\nfails = { late_error = 0, step_error = 0 }")
 
 
 @pytest.mark.parametrize(

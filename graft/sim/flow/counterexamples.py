@@ -36,6 +36,10 @@ _DAG_LATE_ERROR_FIX: Final = (
     "a step that fails may still have taken effect, and the steps that need it do not run: clean up in a `finally` "
     "step (`[finally.NAME]` in TOML); an `undo` covers the failure of later steps, but not an error of its own step"
 )
+_DAG_FAILURE_FIX: Final = (
+    "after a step fails, the steps that need it do not run: if one of them must, clean up in a `finally` step "
+    "(`[finally.NAME]` in TOML), or with an `undo` on the earlier step"
+)
 _CANCEL_FIX: Final = (
     "a run can be cancelled at any step, even one that has taken effect: clean up with an `undo`, or with a `finally` "
     "that covers the step itself"
@@ -81,7 +85,11 @@ def suggest_fix(finding: Finding, result: FlowResult) -> str:
             return fix
     faults = [line.text for line in result.story[: finding.line] if line.fault]
     fixes = _FAULT_FIXES if result.rounds else _DAG_FAULT_FIXES  # Only async flows have rounds.
-    return next((fix for phrase, fix in fixes.items() if any(phrase in text for text in faults)), "")
+    for phrase, fix in fixes.items():
+        if any(phrase in text for text in faults):
+            return fix
+    is_cut_short = finding.rule == "eventually" and result.status == "failed" and not result.rounds
+    return _DAG_FAILURE_FIX if is_cut_short else ""
 
 
 def relevant_lines(trace: Sequence[TraceLine], topic: str) -> list[int]:
