@@ -15,6 +15,7 @@ ROOT = Path(__file__).resolve().parents[2]
 CONTRACTS = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
 NAMES = {contract["id"]: contract["name"] for contract in CONTRACTS}
 PURE = {"errors", "ids", "namespaces", "plan", "expressions", "raft", "engine"}
+PURE_UTILITIES = {"graft.utilities.exception_groups", "graft.utilities.safe_text", "graft.utilities.suggestions"}
 
 # (file to plant in, the line, the contract that must break). The other contracts may break too.
 BREACHES = [
@@ -108,4 +109,4 @@ def test_purity_contract_covers_every_pure_package() -> None:
         for package in PURE
         if any((ROOT / "graft").glob(f"{package}.py")) or (ROOT / "graft" / package / "__init__.py").exists()
     }
-    assert set(contract["source_modules"]) == {f"graft.{directory}" for directory in exist}
+    assert set(contract["source_modules"]) == {f"graft.{directory}" for directory in exist} | PURE_UTILITIES

@@ -226,10 +226,6 @@ def _shown_errors(view: RunView, verbosity: Verbosity) -> list[tuple[ErrorRecord
 
 def next_commands(view: RunView, code: int, flags: str) -> list[tuple[str, str]]:
     """Return suggested next commands as (command, description) pairs."""
-    if code == exit_codes.SUCCEEDED:
-        return []
-    from graft.use_cases.analysis.retry_preview import parked_steps
-
     run = view.run_id
     if code in (exit_codes.FAILED, exit_codes.TIMED_OUT):
         paths = [origin.node for error in fatal_errors(view) for origin in error.origins() if origin.node]
@@ -285,6 +281,8 @@ def next_commands(view: RunView, code: int, flags: str) -> list[tuple[str, str]]
             return [*commands, *parked_commands(run, flags)]
         if blocking_reason(view):
             return [*commands, (f"graft resume {run}{flags}", "keep waiting")]
+        from graft.use_cases.analysis.retry_preview import parked_steps
+
         if parked_steps(view):
             commands.append((f"graft retry {run}{flags}", "retry the parked steps"))
         if not waiting or any(step not in stranded and not step.reason.startswith(ANSWERS) for step in waiting):
