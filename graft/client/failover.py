@@ -30,7 +30,7 @@ FATAL: Final = frozenset(
 MIN_BACKOFF, MAX_BACKOFF = 0.02, 1.0  # seconds
 REROUTE_SECONDS: Final = 30.0  # how often a link in use looks for a nearer member
 QUARANTINE_SECONDS: Final = 60.0
-"""How long routing avoids a member after a failed request, since it may still pass health checks."""
+"""The time for which routing avoids a member after a failed request, since it may still pass health checks."""
 CALL_SECONDS: Final = 10.0  # the timeout of one attempt
 DELAY_SHARE: Final = 0.7
 """The part of an attempt's timeout for which a rate limit may delay a start. More would look like an outage."""

@@ -1,4 +1,4 @@
-"""The record of which starts of a call may have created a run, kept by whoever sends them."""
+"""Tracking of the starts that may have created a run without a definite reply."""
 
 from __future__ import annotations
 

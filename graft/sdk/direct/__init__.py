@@ -2,7 +2,7 @@
 
 sending     one call: the version check, its starts, their retries and its timeouts
 selection   the choice of the nearest member
-routes      what the process knows about a location, and its idle connections
+routes      the addresses, cluster version and idle connections of each location
 streams     a connection that concurrent callers share, one of whom reads for all
 drivers     the ways to wait: blocking, asyncio and Trio
 

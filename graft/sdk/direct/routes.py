@@ -1,4 +1,4 @@
-"""What the process knows about each location that it starts runs in, and its connections to it."""
+"""The addresses, cluster version and connections of each location in which this process starts runs."""
 
 from __future__ import annotations
 

@@ -58,7 +58,7 @@ from graft.use_cases.location import RETRY_SECONDS, Location
 from graft.utilities.exception_groups import raise_unwrapped
 
 OUTCOME_SECONDS: Final = 1.0
-"""How long a member waits for a run on the stream of its start. A session takes over then, and explains the delay."""
+"""The longest wait for a run on the stream of its start. A session then takes over, and explains the delay."""
 
 Report = Callable[[int, StartOutcome | GraftError], object]
 
