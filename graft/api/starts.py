@@ -174,7 +174,7 @@ def with_queueing(start: Start, queueing: Queueing) -> Start:
 
 def check_carried_records(start: Start) -> None:
     """Raise UsageError unless `inherited` and `given_updates` are within their limit, and the updates apply."""
-    if not (start.inherited or start.given_updates):
+    if not start.inherited and start.given_updates == {}:
         return
     if not isinstance(start.given_updates, Mapping) or not start.given_updates.keys() <= {
         *start.given,

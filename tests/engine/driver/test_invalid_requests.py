@@ -59,6 +59,8 @@ BAD_STARTS: dict[str, tuple[dict[str, Any], type[GraftError]]] = {
     "a given result that is cut off": ({"given": {"a": b"{"}}, InvalidParams),
     "a given result that is nothing": ({"given": {"a": b""}}, InvalidParams),
     "a given result that is deep": ({"given": {"a": DEEP}}, InvalidParams),
+    "state updates that are null": ({"given_updates": b"null"}, UsageError),
+    "state updates that are an empty list": ({"given_updates": b"[]"}, UsageError),
     "a directory with a zero in it": ({"base": "/tmp/\0"}, UsageError),
     "a directory as long as a novel": ({"base": "/x" * 100_000}, UsageError),
     "an id with a line in it": ({"run_id": "a\n"}, UsageError),
