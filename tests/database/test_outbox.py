@@ -270,7 +270,8 @@ def test_invalid_starts_write_nothing(db):
 
 
 def test_a_caller_does_not_create_the_table(bank):
-    with bank.connect() as connection, pytest.raises(TransactionError, match="create_outbox"):
+    hint = "manage.py migrate" if "django" in bank.driver else "create_outbox"
+    with bank.connect() as connection, pytest.raises(TransactionError, match=hint):
         post.using(connection=connection).enqueue(1)
 
 

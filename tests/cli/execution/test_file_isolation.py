@@ -197,7 +197,7 @@ def test_a_step_changes_only_its_copy_of_a_file(run):
 def test_modes_survive_the_store_the_cache_and_a_download(run, graft):
     write_flow("""
         [nodes.build]
-        run = 'printf "#!/bin/sh\\necho hi\\n" | tee tool > copy; chmod 750 tool; chmod 600 copy'
+        run = 'printf "#!/bin/sh\\necho hi\\n" | tee tool > copy; chmod 750 tool; chmod 600 copy; echo ran >> builds'
         output = "files"
         output_path = "[tc]o*"
         cache = "1h"
@@ -212,7 +212,8 @@ def test_modes_survive_the_store_the_cache_and_a_download(run, graft):
     assert {file.name: file.stat().st_mode & 0o777 for file in Path("got").iterdir()} == {"tool": 0o750, "copy": 0o600}
     os.unlink("tool")
     assert run() == "hi"
-    assert not Path("tool").exists(), "the result came from the cache"
+    assert Path("builds").read_text() == "ran\n", "the result came from the cache"
+    assert Path("tool").stat().st_mode & 0o777 == 0o750
 
 
 def test_downloaded_artifacts_never_replace_each_other(run, graft, write):
