@@ -75,10 +75,17 @@ def test_a_step_does_not_read_a_file_that_another_run_overwrote(graft, make, rea
     start(graft, "ada", "ada", "bob", "bob")
     for run in ("r2", "r3"):  # the same content is no conflict
         assert '{"o": "bob"}' in graft("approve", run).out
-    for command in (("approve", "r0"), ("retry", "r0"), ("approve", "r1")):
-        error = graft(*command).err
+    for run in ("r0", "r1"):
+        error = graft("approve", run).err
         assert REPLACED in error
         assert "ctx.scratch" in error
+    retried = graft("retry", "r0")
+    if CACHE in make:
+        assert "stale, so it runs again: data.csv" in retried.err
+        assert '{"o": "ada"}' in graft("approve", "r0").out
+    else:
+        assert REPLACED in retried.err
+        assert "ctx.scratch" in retried.err
 
 
 @pytest.mark.parametrize(
