@@ -162,6 +162,11 @@ def first():
 def second():
     assert ids == {"shelf": 1}
 """
+REMEMBERS_IN_NAMESPACE = (
+    REMEMBERS.replace("ids = {}", "import types\nids = types.SimpleNamespace()")
+    .replace('ids["shelf"]', "ids.shelf")
+    .replace("ids ==", "vars(ids) ==")
+)
 ALTERS_DATABASE = """
 def migrate(create=migrate):
     create()
@@ -173,6 +178,7 @@ def migrate(create=migrate):
     ("source", "settings", "reason"),
     [
         pytest.param(REMEMBERS, "", "changes the variable `ids`", id="variable"),
+        pytest.param(REMEMBERS_IN_NAMESPACE, "", "changes the variable `ids`", id="namespace"),
         pytest.param(
             ALWAYS_CONNECTED + MIGRATE + tasks(2),
             POSTGRESQL,

@@ -21,6 +21,7 @@ from contextlib import contextmanager
 from multiprocessing import parent_process
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from types import SimpleNamespace
 from typing import Final
 
 from graft.errors import UsageError
@@ -81,7 +82,7 @@ def _digest(target: str, base: Path, view: ScratchView) -> str:
 
 def _migrate_and_save(template: Path, target: str, base: Path, view: ScratchView, migrate: Callable[[], None]) -> str:
     """Migrate, and save the template. Return the reason if that is impossible, or else ""."""
-    variables = ModuleState()
+    variables = ModuleState(library_types=(SimpleNamespace,))
     variables.add({module.__name__: module for module in project_modules(base.resolve())})
     environment = dict(os.environ)
     before = _stamps(view)

@@ -222,9 +222,13 @@ def reading_in_tasks() -> AbstractContextManager[None]:
 
 
 class ModuleState:
-    """A snapshot of the variables of modules, including the contents of their collections and of their own objects."""
+    """A snapshot of the variables of modules, including the contents of their collections and of their own objects.
 
-    def __init__(self) -> None:
+    Instances of `library_types` count as their own objects.
+    """
+
+    def __init__(self, library_types: tuple[type, ...] = ()) -> None:
+        self._library_types = library_types
         self._modules: dict[str, tuple[ModuleType, dict[str, Any]]] = {}
         self._parts: dict[int, tuple[str, Any, list[Any]]] = {}  # by `id`: the variable, the collection, its items
 
@@ -236,7 +240,8 @@ class ModuleState:
                 self._add_part(variable, value, modules, MAX_DEPTH)
 
     def _add_part(self, variable: str, value: Any, modules: Container[str], depth: int) -> None:
-        if type(value).__module__ in modules and not isinstance(value, (type, list, set, dict, deque, tuple)):
+        is_own = type(value).__module__ in modules or type(value) in self._library_types
+        if is_own and not isinstance(value, (type, list, set, dict, deque, tuple)):
             value = getattr(value, "__dict__", None)
         if isinstance(value, type) and value.__module__ in modules:
             items = [item for name, item in vars(value).items() if not name.startswith("_")]
