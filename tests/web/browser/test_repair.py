@@ -160,10 +160,12 @@ def test_the_reference_and_an_expired_link(browser, page, tmp_path, deploy_files
         routes = sum(map(len, ui.get("/openapi.json")["paths"].values()))
         expect(page.locator(".route")).to_have_count(routes)
         page.get_by_label("Search routes").fill("post bulk/retry")
-        page.locator(".route summary").click()
-        expect(page.locator(".route")).to_contain_text("The deployed version to upgrade to")
-        page.get_by_text("Fields of BulkFailure").click()
-        expect(page.locator(".route")).to_contain_text("Repeat the retry later")
+        expect(page.locator(".route")).to_have_count(2)  # The other is /bulk/retry-matching.
+        retry = page.locator(".route", has=page.get_by_text("/bulk/retry", exact=True))
+        retry.locator("summary").click()
+        expect(retry).to_contain_text("The deployed version to upgrade to")
+        retry.get_by_text("Fields of BulkFailure").click()
+        expect(retry).to_contain_text("Repeat the retry later")
         check_accessibility(page)
 
         # After a restart, the page's prefix is unknown to the server.
