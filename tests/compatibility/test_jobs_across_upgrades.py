@@ -18,7 +18,7 @@ from tests.support.matrices import release_except
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", release_except([FIFTH, PREVIOUS, FOURTH, THIRD], in_ci=[0]))
+@pytest.mark.parametrize("release", release_except([PREVIOUS, FIFTH, FOURTH, THIRD], in_ci=[0]))
 async def test_a_release_runs_jobs_until_the_upgrade_is_finalized(release, program_of, jobs):  # noqa: F811
     number = VERSIONS[release]
     version = CLUSTER_VERSIONS[release]
