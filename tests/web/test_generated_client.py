@@ -71,6 +71,8 @@ SAMPLES = {
     "end": "2024-01-02",
     "q": "hello",
     "trigger": "push",
+    "app": "shop",
+    "queue": "mail",
 }
 ARGUMENTS = {
     "find_log_lines": {"q": "hello"},
@@ -100,14 +102,15 @@ ARGUMENTS = {
     "delete_run": {"run_id": FAILED},
     "resolve_step": {"run_id": LIVE, "body": {"path": "charge", "answer": "did"}},
     "resume_run": {"run_id": "resumable"},
+    "retry_matching": {"body": {"ended_before": 1}},
     "retry_run": {"run_id": FAILED},
     "retry_runs": {"body": {"run_ids": ["failed"], "version": 0}},
     "send_request": {"run_id": "talk", "body": {"name": "echo", "data": "hi", "start": {"flow": "talk"}}},
     "signal_run": {"run_id": LIVE, "body": {"name": "go"}},
     "unpause_run": {"run_id": "paused"},
 }
-# These need `graft ui`, an identity provider or a restored cluster, so this member responds with a problem.
-UNAVAILABLE = {"choose_keys", "sign_in_owner", "start_oidc_login", "finish_oidc_login"}
+# These need `graft ui`, an identity provider, an app or a restored cluster, so this member responds with a problem.
+UNAVAILABLE = {"choose_keys", "sign_in_owner", "start_oidc_login", "finish_oidc_login", "pause_queue", "resume_queue"}
 
 
 class FirstEvent(httpx.HTTPTransport):
@@ -199,7 +202,7 @@ def test_a_generated_client_calls_every_route(member, http, tmp_path, monkeypatc
     operations = [entry for methods in document["paths"].values() for entry in methods.items()]
     for _, operation in sorted(operations, key=lambda entry: order.index(entry[0])):
         with subtests.test(name := operation["operationId"]):
-            tag = operation["tags"][0].replace(".", "_")
+            tag = operation["tags"][0].replace(".", "_").replace("-", "_")
             module = importlib.import_module(f"graft_http.api.{tag}.{name}")
             arguments = arguments_for(operation, module, http, member.token)
             http.headers["Authorization"] = f"Bearer {WEBHOOK_TOKEN if name == 'deliver_webhook' else member.token}"
