@@ -117,6 +117,7 @@ async def test_a_restart_lets_a_waiting_sender_through(local):
 async def test_resent_signals_reach_successive_runs_once_across_leader_changes(site):
     start = start_of(site, collector, params={"gate": ""}, alias="batch")
     sent = []
+    run_ended = trio.Event()
 
     async def send(number):
         """Resend until acknowledged, and once more as if the response had been lost."""
@@ -139,6 +140,8 @@ async def test_resent_signals_reach_successive_runs_once_across_leader_changes(s
 
     async def send_all(numbers):
         for number in numbers:
+            if number >= 12:  # Otherwise, a slow first run might receive every message.
+                await run_ended.wait()
             await send(number)
 
     async with trio.open_nursery() as nursery:
@@ -148,7 +151,10 @@ async def test_resent_signals_reach_successive_runs_once_across_leader_changes(s
         leader = await site.cluster.leader()
         await leader.kill()
         await leader.restart()
-    await site.ready()
+        await site.ready()
+        await site.runs.fresh()
+        await site.result(next(iter(site.runs.runs())).run_id)
+        run_ended.set()
     await site.runs.fresh()
     batches = [await site.result(run.run_id) for run in site.runs.runs()]
     assert sorted(number for batch in batches for number in batch) == list(range(18))
