@@ -107,7 +107,8 @@ class Backlog:
         for _ in range(count):
             await self.add_one()
         state = self.host.engine.state
-        await until(lambda: not self.is_shelved or len(state.runs) < SMALL // 2)
+        # A run stays touched until its shelving is applied, and reading it costs less before that.
+        await until(lambda: not self.is_shelved or (len(state.runs) < SMALL // 2 and not state.shelf.touched))
         await until(self.is_settled)
 
     async def add_one(self):
