@@ -224,7 +224,7 @@ def reading_in_tasks() -> AbstractContextManager[None]:
 class ModuleState:
     """A snapshot of the variables of modules, including the contents of their collections and of their own objects.
 
-    Instances of `library_types` count as their own objects.
+    It also covers the attributes of instances of `library_types`.
     """
 
     def __init__(self, library_types: tuple[type, ...] = ()) -> None:
