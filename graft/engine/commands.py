@@ -35,7 +35,7 @@ from graft.plan.start_context import StoredContext
 
 VERSION: Final = 1  # of the encoding
 
-CLUSTER_VERSION: Final = 15
+CLUSTER_VERSION: Final = 16
 """The latest cluster version that this release supports (`graft.raft.membership.versions`)."""
 
 OUTCOMES_SINCE: Final = {"skipped": 2, "deferred": 4}
