@@ -5,7 +5,9 @@
 
 Two kinds of difference make no step stale:
 
-* The run's own work. A later step may rewrite or remove a file, and its footprint then accounts for the change.
+* The run's own work. A later step may rewrite or remove a file, and its footprint then accounts for the change. The
+  exception is a later step that runs again, since the file must then be as it was. A removed file must be so only if a
+  step that is about to run may read it.
 * A step that read an intermediate file computed its result from the right content, even if that has been overwritten
   since. Only the step that wrote the file is stale. Rerunning the reader alone would turn a right result into a wrong
   one.
@@ -17,7 +19,7 @@ import os
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from functools import cache
+from functools import cache, cached_property
 from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -27,7 +29,7 @@ import trio
 from graft.use_cases.analysis.changes import FileChange
 from graft.use_cases.analysis.outline import plan_path, walk_nodes
 from graft.use_cases.analysis.run_records import Record, RunRecords
-from graft.use_cases.analysis.unrecorded_files import CLOCK_TICK_MS, changed_by_time
+from graft.use_cases.analysis.unrecorded_files import CLOCK_TICK_MS, changed_by_time, literal_inputs, named_references
 from graft.worker.cache.digests import DIGESTS
 from graft.worker.cache.file_references import FileReference, with_write_ahead_log
 from graft.worker.cache.footprints import (
@@ -42,11 +44,15 @@ from graft.worker.files.access import AbandonFlag
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader
+    from graft.plan import Node
 
 T = TypeVar("T")
 
 Reruns = Callable[[str], bool]
 """A function that tells whether the step with a path is about to run again."""
+
+_Steps = list[tuple[str, Record]]
+"""Records, each with the path of the step that holds its result."""
 
 _VERBS: Final = {"script": "runs", "function": "runs", "write": "writes"}
 
@@ -79,8 +85,9 @@ class _Comparison:
         self._files = cache(lambda reference: list(reference.files()))
         self._changed_module = cache(self._find_changed_module)
         # The steps that have left a digest in a file, by the file and the digest.
-        self._writers = defaultdict[tuple[str, bytes], list[tuple[str, Record]]](list)
+        self._writers = defaultdict[tuple[str, bytes], _Steps](list)
         self._written: set[str] = set()
+        self._removed: set[str] = set()
         self._all = [*records.footprints, *((record.path, record) for record in records.unfinished)]
 
     def changes(self) -> list[FileChange]:
@@ -89,12 +96,13 @@ class _Comparison:
                 if use.is_written:
                     self._writers[use.path(self._directory(record)), use.digest].append((step, record))
         self._written = {path for path, digest in self._writers if digest != MISSING}
+        self._removed = {path for path, digest in self._writers if digest == MISSING}
         changes: dict[str, FileChange] = {}
         for step, record in self._records.footprints:
             if not self._reruns(step):
                 found = [*self._changes_of(step, record), *filter(None, [changes.get(step)])]
                 if found:
-                    changes[step] = min(found, key=lambda change: (not change.is_code, change.verb, change.file))
+                    changes[step] = min(found, key=_precedence)
         return list(changes.values())
 
     def _directory(self, record: Record) -> Path:
@@ -108,10 +116,12 @@ class _Comparison:
         directory = self._directory(record)
         footprint = self._decode(record.footprint)
 
-        def change(use: FileUse, file: str, event: str = "has changed") -> FileChange:
+        def change(use: FileUse, file: str, event: str = "has changed", *, is_missing: bool = False) -> FileChange:
             verb = _VERBS.get(use.kind, "reads")
             name = os.path.relpath(file, self._base) if Path(file).is_relative_to(self._base.parent) else file
-            return FileChange(plan_path(record.path), step, name, verb, event, is_recorded=True)
+            return FileChange(
+                plan_path(record.path), step, name, verb, event, is_recorded=True, is_missing_output=is_missing
+            )
 
         listed = {use.path(directory) for use in footprint if use.kind not in ("listing", "tree")}
         written = {use.path(directory) for use in footprint if use.is_written}
@@ -121,22 +131,26 @@ class _Comparison:
                 if self._has_changed(record, use, path, listed):
                     later = self._later_writer(record, path)
                     event = _event(use.digest, self._digest(path))
-                    yield change(use, path, event if later is None else f"was then changed by {later.path}")
+                    is_missing = use.kind == "write" and self._digest(path) == MISSING
+                    event = event if later is None else f"was then changed by {later.path}"
+                    yield change(use, path, event, is_missing=is_missing)
             elif use.kind == "listing":
                 reference = use.reference(directory)
                 # A file that another step has written is that step's concern.
                 new = (file for file in self._files(reference) if file not in listed and file not in self._written)
                 yield from (change(use, file, "has appeared") for file in islice(new, 1))
             elif use.kind == "tree":
-                if self._has_tree_changed(record, use.reference(directory), use.digest):
-                    yield change(use, _name_of(use.reference(directory)))
+                reference = use.reference(directory)
+                if self._has_tree_changed(record, reference, use.digest):
+                    yield change(use, _name_of(reference), is_missing=not self._files(reference))
             elif use.kind == "function" and (module := self._changed_module(use, directory)):
                 yield change(use, module)
         if any(use.kind == "observed" for use in footprint):
             from graft.worker.cache.dependencies import changed_observations
 
+            removed = {path for path in self._removed if self._later(record, [path], MISSING)}
             with suppress(OSError):
-                for path in changed_observations(footprint, str(directory), self._abandoned):
+                for path in changed_observations(footprint, str(directory), self._abandoned, removed):
                     yield change(FileUse("observed", b""), path)
 
     # Single files
@@ -153,8 +167,11 @@ class _Comparison:
             logs = with_write_ahead_log(path)[1:] if use.kind == "read" else ()
             return any(log not in listed and not self._later_writer(record, log) for log in logs)
         if use.kind == "write":
+            writers = self._later_writers(record, path)
+            if writers and self._digest(path) == MISSING:
+                return self._any_reruns(writers) and (self._is_named_again(path) or self._has_next_step(record))
             # A later step that runs again must find the file as this one left it.
-            return not self._later_writer(record, path, may_rerun=False)
+            return all(self._reruns(step) for step, _ in writers)
         # A step that has only appended to the file is never checked, so it cannot be reported instead of the reader.
         is_intermediate = any(
             other.path != record.path and other.started_at <= record.started_at and self._has_written(other, path)
@@ -166,26 +183,78 @@ class _Comparison:
         directory = self._directory(record)
         return any(use.kind == "write" and use.path(directory) == path for use in self._decode(record.footprint))
 
-    def _later_writer(self, record: Record, path: str, *, may_rerun: bool = True) -> Record | None:
-        """Return a later step of the run that has left a file as it is now."""
+    def _later_writer(self, record: Record, path: str) -> Record | None:
+        return next((other for _, other in self._later_writers(record, path)), None)
+
+    def _later_writers(self, record: Record, path: str) -> _Steps:
+        """Return the later steps of the run that have left a file as it is now."""
         digest = self._digest(path)
         # Removing a directory removes its files.
-        paths = [path, *map(str, Path(path).parents)] if digest == MISSING else [path]
-        for step, other in (writer for name in paths for writer in self._writers.get((name, digest), ())):
-            is_later = other.path != record.path and (not other.ended_at or other.ended_at >= record.started_at)
-            if is_later and (may_rerun or not self._reruns(step)):
-                return other
-        return None
+        return self._later(record, _with_parents(path) if digest == MISSING else [path], digest)
+
+    def _later(self, record: Record, paths: list[str], digest: bytes) -> _Steps:
+        return [
+            (step, other)
+            for path in paths
+            for step, other in self._writers.get((path, digest), ())
+            if other.path != record.path and (not other.ended_at or other.ended_at >= record.started_at)
+        ]
+
+    def _any_reruns(self, steps: _Steps) -> bool:
+        return any(self._reruns(step) for step, _ in steps)
+
+    # Files that the run has removed
+
+    @cached_property
+    def _upcoming(self) -> dict[str, Node]:
+        """The nodes that are about to run, by path. A `finally` step is left out, since it can rely on no file."""
+        plan = self._records.run.plan
+        finals = {id(node) for block in plan.blocks for node in block.finals}
+        items = {plan_path(record.path) for step, record in self._all if self._reruns(step)}
+        nodes = walk_nodes(plan, plan.root)
+        return {
+            path: node for path, node, _ in nodes if (path in items or self._reruns(path)) and id(node) not in finals
+        }
+
+    @cached_property
+    def _upcoming_inputs(self) -> set[FileReference]:
+        """The files that the upcoming nodes name, or that their earlier attempts have read."""
+        references: set[FileReference] = set()
+        for path, node in self._upcoming.items():
+            references.update(named_references(node, literal_inputs(node.action), self._directories[path]))
+        for step, record in self._all:
+            if self._reruns(step) and plan_path(record.path) in self._upcoming:
+                uses = (use for use in self._decode(record.footprint) if use.kind in ("read", "listing", "tree"))
+                references.update(use.reference(self._directory(record)) for use in uses)
+        return references
+
+    def _is_named_again(self, path: str) -> bool:
+        return any(reference.covers(path) for reference in self._upcoming_inputs)
+
+    def _has_next_step(self, record: Record) -> bool:
+        """Return whether a node that is about to run depends directly on a step, and so may open its files unseen."""
+        needed = (
+            f"{path.removesuffix(node.name)}{name}/"
+            for path, node in self._upcoming.items()
+            for name in (*node.needs, *node.after)
+        )
+        return f"{plan_path(record.path)}/".startswith(tuple(needed))
 
     # Directories and patterns with many files
 
     def _has_tree_changed(self, record: Record, reference: FileReference, digest: bytes) -> bool:
         files = self._files(reference)
+        name = _name_of(reference)
+        removers = self._later(record, [*_with_parents(name), *filter(reference.covers, self._removed)], MISSING)
+        if removers and not files:
+            is_named = self._is_named_again(name) or self._is_named_again(os.path.join(name, "*"))
+            # Of the trees that are small enough to hash, only an output directory has no digest.
+            return self._any_reruns(removers) and (is_named or (not digest and self._has_next_step(record)))
         if digest:
             with suppress(OSError):
                 if tree_digest(reference, {file: DIGESTS.digest(file, self._abandoned) for file in files}) == digest:
                     return False
-            if not any(reference.covers(path) for path, _ in self._writers):
+            if not (removers or any(map(reference.covers, self._written))):
                 return True
         # No digest tells the run's own work from other changes here, so whatever changed during a step counts as that.
         periods = [(other.started_at - CLOCK_TICK_MS, other.ended_at) for _, other in self._all]
@@ -210,6 +279,15 @@ class _Comparison:
             return str(max(modules, key=lambda module: module.stat().st_ctime_ns, default=use.path(directory)))
         except OSError:
             return use.path(directory)
+
+
+def _precedence(change: FileChange) -> tuple[bool, bool, str, str]:
+    """Return the key by which the most telling of a step's changes sorts first."""
+    return change.is_missing_output, not change.is_code, change.verb, change.file
+
+
+def _with_parents(path: str) -> list[str]:
+    return [path, *map(str, Path(path).parents)]
 
 
 def _name_of(reference: FileReference) -> str:

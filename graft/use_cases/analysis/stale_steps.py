@@ -8,7 +8,8 @@ ordinary                                               It is kept with a warning
 `once`, with an undo, or upstream of such a step       It is kept with a warning. Only `--from` reruns it.
 =====================================================  ==========================================================
 
-An upgrade also reruns an ordinary command whose script has changed, since that is an edit of the flow.
+An upgrade also reruns an ordinary command whose script has changed, since that is an edit of the flow. An output that
+is merely missing changes no result, so by default it reruns its step only if that repeats no finished ordinary step.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from graft.api.bundles import is_directory_base, split_base
 from graft.api.json_records import walk_steps
 from graft.errors import UsageError
 from graft.formatting import counted
-from graft.plan.actions import PythonAction
+from graft.plan.actions import PythonAction, ValueAction
 from graft.plan.added_nodes import GROUP
 from graft.plan.calls import is_async
 from graft.plan.targets import with_same_targets
@@ -263,7 +264,18 @@ class _Decision:
         if self._policy is not None or node is None:
             return self._policy == "rerun"
         is_script = change.is_code and not isinstance(node.action, PythonAction)
-        return node.cache is not None or node.effect == "pure" or (self._is_upgrade and is_script)
+        if change.is_missing_output and self._repeats_ordinary_step(self._start(change)):
+            return False
+        return _is_repeatable(node) or (self._is_upgrade and is_script)
+
+    def _repeats_ordinary_step(self, start: str) -> bool:
+        affected = _Paths(self._dependents(start))
+        for step in self._steps.values():
+            if step.status == "succeeded" and not step.children and step.path in affected:
+                node = self._nodes.get(plan_path(step.path))
+                if step.path not in self._reruns and not (node is not None and _is_repeatable(node)):
+                    return True
+        return False
 
     def _may_rerun(self, change: FileChange) -> bool:
         """Return whether a step can run again without repeating an irreversible one or interrupting a map."""
@@ -318,6 +330,10 @@ class _Decision:
             index_of_block = GROUP if prefix + part in self._added else node.action.opens()
             block = None if index_of_block is None else plan.blocks[index_of_block]
             prefix += f"{part}/"
+
+
+def _is_repeatable(node: Node) -> bool:
+    return node.cache is not None or node.effect == "pure" or isinstance(node.action, ValueAction)
 
 
 def _refusal(run: RunView, changes: Sequence[FileChange]) -> UsageError:

@@ -103,7 +103,7 @@ async def changed_by_time(
                 result = await source.step(run_id, step.path)
                 inputs |= result.inputs.values
                 observed |= result.dependencies
-            references = _references(node, inputs, directory)
+            references = named_references(node, inputs, directory)
             candidates = list(baseline.changes(path, references, holder))
             if candidates and isinstance(node.action, PythonAction):
                 module = await functions.unaffected_module(node.action.target, directory, run_id, step)
@@ -156,7 +156,8 @@ def literal_inputs(action: Action) -> dict[str, Any]:
     return {name.rstrip("_"): partial_value(getattr(action, name), value) for name in evaluated_fields(type(action))}
 
 
-def _references(node: Node, inputs: Mapping[str, Any], directory: Path) -> list[FileReference]:
+def named_references(node: Node, inputs: Mapping[str, Any], directory: Path) -> list[FileReference]:
+    """Return the files that a node names, other than its outputs. This blocks."""
     parts = (part for part in (node.cache.key if node.cache else ()) if isinstance(part, str))
     references = [
         FileReference(directory, "input", part.removeprefix(FILES)) for part in parts if part.startswith(FILES)

@@ -208,17 +208,34 @@ def as_file_uses(dependencies: KeyParts) -> Iterator[FileUse]:
             yield FileUse("observed", name.encode(), digest)
 
 
-def changed_observations(footprint: Footprint, base: str, abandoned: AbandonFlag) -> Iterator[str]:
-    """Yield the paths of the `observed` entries that no longer have their digest. It blocks; raises OSError."""
+def changed_observations(footprint: Footprint, base: str, abandoned: AbandonFlag, removed: Set[str]) -> Iterator[str]:
+    """Yield the paths of the `observed` entries that no longer have their digest. It blocks; raises OSError.
+
+    `removed` has the paths that later steps of the run have removed, which is no change.
+    """
     observed = [(use.name, use.digest) for use in footprint if use.kind == "observed"]
-    own = [(f"own:{quote(use.encoded_name)}", b"") for use in footprint if use.is_written]
-    return changed_paths((*observed, *own), base, abandoned, outputs=False)
+    entries = (*observed, *((f"own:{quote(use.encoded_name)}", b"") for use in footprint if use.is_written))
+    own = _own_paths(entries, base)
+    for name in _changes(entries, base, abandoned, outputs=False):
+        kind, path = _parse(name, base)
+        names = {os.path.basename(file) for file in removed if os.path.dirname(file) == path}
+        if isinstance(state := state_of(kind, path), frozenset) and path not in removed:
+            is_cleanup = (name, _digest(kind, path, state | names, own, abandoned)) in observed
+        else:
+            is_cleanup = bool(names) or not removed.isdisjoint(map(str, (path, *Path(path).parents)))
+        if not is_cleanup:
+            yield path
+
+
+def _own_paths(dependencies: KeyParts, base: str) -> set[str]:
+    entries = ((*_parse(name, base), digest) for name, digest in dependencies if name.startswith(("own:", "output:")))
+    return {path for kind, path, digest in entries if kind == "own" or digest}
 
 
 def _changes(dependencies: KeyParts, base: str, abandoned: AbandonFlag, *, outputs: bool) -> Iterator[str]:
-    entries = [(name, *_parse(name, base), digest) for name, digest in dependencies]
-    own = {path for _, kind, path, digest in entries if kind == "own" or (kind == "output" and digest)}
-    for name, kind, path, digest in entries:
+    own = _own_paths(dependencies, base)
+    for name, digest in dependencies:
+        kind, path = _parse(name, base)
         is_checked = digest and (kind in _INPUT_KINDS.values() or (kind == "output" and outputs))
         if is_checked and _digest(kind, path, state_of(kind, path), own, abandoned) != digest:
             yield name

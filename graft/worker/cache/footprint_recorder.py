@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import os
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import lru_cache, partial
@@ -39,9 +40,11 @@ from graft.worker.cache.footprints import (
     encode_footprint,
     tree_digest,
 )
+from graft.worker.cache.removals import KnownFiles
 from graft.worker.cache.values import digest_of
 from graft.worker.files.access import AbandonFlag, in_thread
 from graft.worker.files.file_clock import file_clock_ns
+from graft.worker.files.file_systems import MAX_INLINE_FILES
 from graft.worker.inputs import field_values
 from graft.worker.python.process_state import copy_environment
 
@@ -115,6 +118,11 @@ def _memory(scratch: bytes, generation: int, base: str) -> _RunMemory:
     return _RunMemory(Path(os.path.normpath(base)), {}, set())
 
 
+@lru_cache(maxsize=256)
+def _known_files(ledger: str, generation: int) -> KnownFiles:
+    return KnownFiles(os.path.join(ledger, "files"))
+
+
 @lru_cache(maxsize=1)
 def _decoded(environment: tuple[tuple[bytes, bytes], ...]) -> dict[str, str]:
     return {os.fsdecode(name): os.fsdecode(value) for name, value in environment}
@@ -129,6 +137,10 @@ class FootprintRecorder:
         self._assignment = assignment
         self._memory = _memory(assignment.workspace.scratch, assignment.token >> 32, str(assignment.base))
         self._base = self._memory.base
+        self._known = _known_files(assignment.workspace.ledger, assignment.token >> 32)
+        self._mark: int | None = None  # set if the step is checked for removing the run's files
+        self._present: set[str] = set()  # the existing files that the footprint covers
+        self._limit = MAX_LISTED_FILES if "[" in assignment.path else MAX_HASHED_FILES
         self._abandoned = AbandonFlag()
         self._command: CommandFiles | None = None
         self._function: PythonFunction | None = None
@@ -154,6 +166,7 @@ class FootprintRecorder:
         def scan() -> None:
             self._command = CommandFiles(action, fields, self._base, self._environment())
             self._scan_first(self._command.references)
+            self._watch_removals()
 
         await self._guarded(in_thread, scan, self._abandoned)
 
@@ -163,6 +176,10 @@ class FootprintRecorder:
 
         self._is_watching = True
         self._enter(function)
+        if (known := self._known_to_check()) == []:
+            self._watch_removals()
+        elif self._known.count <= self._limit:
+            await self._guarded(self._attempt.resources.file_systems.access, known, self._watch_removals)
         typed = annotated_parameters(function)
         names = list(named_paths({**defaults_of(function), **arguments}, typed, MAX_ARGUMENT_VALUES))
         if not names and self._assignment.node.cache is None:
@@ -206,6 +223,13 @@ class FootprintRecorder:
             if is_timed:
                 self._attempt.set_waiting(False)
 
+    def _watch_removals(self) -> None:
+        if self._known.count <= self._limit:
+            self._mark = self._known.begin()
+
+    def _known_to_check(self) -> list[str] | None:
+        return self._known.files_to_check(self._assignment.path, MAX_INLINE_FILES)
+
     def _environment(self) -> Mapping[str, str]:
         scratch = os.fsdecode(self._assignment.workspace.scratch)
         return {
@@ -231,13 +255,12 @@ class FootprintRecorder:
         is_item = "[" in self._assignment.path
         if is_item and reference in self._memory.oversized:
             return None
-        limit = MAX_LISTED_FILES if is_item else MAX_HASHED_FILES
         versions = {}
-        for file in islice(reference.files(), limit + 1):
+        for file in islice(reference.files(), self._limit + 1):
             with suppress(OSError):
                 status = os.stat(file)
                 versions[file] = _Version(status.st_ino, status.st_size, status.st_mtime_ns)
-        if len(versions) <= limit and sum(version.size for version in versions.values()) <= MAX_HASHED_BYTES:
+        if len(versions) <= self._limit and sum(version.size for version in versions.values()) <= MAX_HASHED_BYTES:
             return versions
         if is_item:
             self._memory.oversized.add(reference)
@@ -259,7 +282,9 @@ class FootprintRecorder:
         """Return the encoded footprint, or nothing if the step has not started or its files cannot be read."""
         if not self._is_watching:
             return b""
-        if self._function is not None and not (self._before or self._returned or self._cached or self.observed):
+        known = [] if self._mark is None else self._known_to_check()
+        names_files = self._before or self._returned or self._cached or self.observed
+        if self._function is not None and not names_files and known == []:
             # Most functions name no file, which leaves only their code.
             return encode_footprint(() if self._code is None else (self._code,))
         uses: list[FileUse] | None = None
@@ -270,7 +295,8 @@ class FootprintRecorder:
                 uses = await self._attempt.resources.file_systems.access(files, partial(self._uses, outcome))
             self._abandoned.is_set = uses is None
 
-        files = self._files_to_read()
+        named = self._files_to_read()
+        files = None if named is None or known is None else [*named, *known]
         if files == []:
             uses = self._uses(outcome)
         else:
@@ -299,7 +325,18 @@ class FootprintRecorder:
                 uses += self._describe(reference, list(hashes), set(hashes if reference.role == "output" else ()))
         else:
             uses += self._rescan()
-        return self._without_secrets(uses)
+        removed = [] if self._mark is None else self._known.removed_by(self._assignment.path, self._mark)
+        uses = [*self._without_secrets(uses), *self._as_removed(removed)]
+        is_present = (use for use in uses if use.kind in ("read", "write") and use.digest != MISSING)
+        self._known.add({*self._present, *(use.path(self._base) for use in is_present)})
+        return uses
+
+    def _as_removed(self, removed: list[str]) -> Iterator[FileUse]:
+        """Yield the entries for files that the step has removed. A directory stands for many."""
+        counts = Counter(map(os.path.dirname, removed))
+        for file in removed:
+            directory = os.path.dirname(file)
+            yield self._use("alter", directory if counts[directory] > MAX_LISTED_FILES else file, MISSING)
 
     def _declared_outputs(self, outcome: Outcome) -> Iterator[FileUse]:
         if outcome.status == "succeeded" and getattr(self._assignment.node.action, "output", "") in ("file", "files"):
@@ -322,7 +359,7 @@ class FootprintRecorder:
                 files = [file for file in after if file in changed or file == str(reference.path)]
             else:
                 files = list(after)
-                yield from (self._use("alter", file, MISSING) for file in before.keys() - after.keys())
+                yield from self._as_removed(sorted(before.keys() - after.keys()))
             yield from self._describe(reference, [file for file in files if file not in declared], changed)
         yield from self._alterations()
         yield from self._returned_files()
@@ -330,6 +367,7 @@ class FootprintRecorder:
     def _describe(self, reference: FileReference, files: list[str], changed: set[str]) -> Iterator[FileUse]:
         """Yield the entries for the current files of a reference."""
         if len(files) > MAX_LISTED_FILES:
+            self._present.update(files)
             # An output directory also has files that are not in `files`, so no digest describes it.
             is_whole = reference.role != "output"
             digest = tree_digest(reference, {file: self._hash(file) for file in files}) if is_whole else b""
