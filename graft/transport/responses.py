@@ -52,7 +52,10 @@ def headers_error(headers: Mapping[str, str], address: str) -> GraftError | None
 
 def trailers_error(trailers: Mapping[str, str], address: str) -> GraftError | None:
     """Return the error with which a call has ended, or None if it has succeeded."""
-    status = _STATUSES.get(trailers.get("grpc-status", ""))
+    if "grpc-status" not in trailers:
+        # HAProxy and Caddy end the streams of a lost member like this. As with a lost connection, it may have acted.
+        return Unreachable(f"{address}: the response ended without a status", address=address)
+    status = _STATUSES.get(trailers["grpc-status"])
     if status is None:
         return status_to_error("unknown", "the response has no valid grpc-status", trailers, address)
     if status == "ok":

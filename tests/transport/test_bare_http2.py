@@ -6,6 +6,7 @@ from h2.connection import H2Connection
 from h2.events import DataReceived, PingAckReceived
 from h2.settings import SettingCodes
 
+from graft.client.failover import is_transient
 from graft.transport.bare_http2 import BareHttp2
 from graft.transport.framing import frame
 from graft.transport.headers import SupersededClusters, request_headers
@@ -87,6 +88,28 @@ def test_a_reset_and_an_http_error_point_to_the_proxy():
     pair.server.send_headers(3, [(":status", "413")])
     pair.exchange()
     assert pair.call.error.hint == refused.error.hint == PROXY_HINT
+
+
+@pytest.mark.parametrize("ending", ["data", "trailers", "headers"])
+def test_a_stream_that_ends_without_a_status_is_lost_and_may_have_been_read(ending):
+    pair = Pair()
+    pair.server.send_headers(1, response_headers(), end_stream=ending == "headers")
+    if ending == "data":
+        pair.server.end_stream(1)
+    elif ending == "trailers":
+        pair.server.send_headers(1, [("x-proxy", "a")], end_stream=True)
+    pair.exchange()
+    assert is_transient(pair.call.error)
+    assert pair.call.error.sent
+    assert not pair.call.is_rest_unread
+
+
+def test_an_invalid_status_is_not_retried():
+    pair = Pair()
+    pair.server.send_headers(1, [*response_headers(), ("grpc-status", "99")], end_stream=True)
+    pair.exchange()
+    assert "no valid grpc-status" in pair.call.error.message
+    assert not is_transient(pair.call.error)
 
 
 def test_another_protocol_is_refused():

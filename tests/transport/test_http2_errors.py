@@ -134,6 +134,39 @@ async def test_a_malformed_response_ends_only_its_stream():
         assert server.connections == {connection}
 
 
+@pytest.mark.parametrize("data", [b"", EMPTY_MESSAGE[:3], EMPTY_MESSAGE], ids=["nothing", "truncated", "reply"])
+@pytest.mark.parametrize("is_unary", [True, False])
+async def test_a_call_that_ends_without_a_status_is_lost_and_may_have_been_read(is_unary, data):
+    """HAProxy and Caddy end the streams of a member that has died like this."""
+
+    def end_stream():
+        (connection,) = server.connections
+        connection.protocol.connection.h2.send_headers(1, response_headers())
+        connection.protocol.connection.h2.send_data(1, data, end_stream=True)
+        connection.protocol.connection.flush()
+
+    async def end_without_status(request, caller):
+        end_stream()
+        await trio.sleep_forever()
+
+    async def watch(channel):
+        async with channel.stream("Workflows", "Watch", pb.WatchRequest(run_id="forever")) as events:
+            await until(lambda: any(connection.protocol.processor.streams for connection in server.connections))
+            end_stream()
+            async for _ in events:
+                pass
+
+    services = make_services()
+    services["Workflows"]["Get"] = end_without_status
+    async with (
+        open_server(services, listen=["127.0.0.1:0"]) as server,
+        open_channel(server.addresses[0]) as channel,
+    ):
+        with pytest.raises(Unreachable, match="without a status") as caught:
+            await (get if is_unary else watch)(channel)
+    assert caught.value.sent
+
+
 async def test_a_stream_beyond_the_limit_is_refused():
     async with connect(max_calls=2) as client:
         shared = ("x-shared", "value")
