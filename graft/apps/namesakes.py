@@ -2,15 +2,20 @@
 
 A worker finds a task by its name alone, so that it can move. One process cannot declare two tasks of one name, but a
 caller and a worker may each import a different one. So a start records the module of its task. If the worker has the
-task from another module, it imports the recorded one to see whether that still declares its own.
+task from another module, it imports the recorded one to see whether that still declares its own. A stub does
+not count: a caller may declare only the signature, to avoid the imports of the implementation.
 """
 
 from __future__ import annotations
 
+import ast
 import importlib
 import importlib.util
+import inspect
 import os
 import sys
+import textwrap
+from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import cache
@@ -52,13 +57,14 @@ async def check_origin(assignment: Assignment, flow: FlowFunction | None) -> Non
             REPLAY,
             f"the task `{name}` was enqueued from `{module}`, but the worker has another one from `{own_module}`",
             f"when the one in `{own_module}` has no unfinished runs, rename it, and let the worker import both "
-            f"modules; if you rename the one in `{module}` instead, cancel its runs first, or they count as moved",
+            f"modules; if you rename the one in `{module}` instead, cancel its runs first, or they count as moved; "
+            f"if that one only declares the signature, make its body `...`",
         )
 
 
 @cache
 def _has_namesake(module: str, name: str, own: TaskFlow) -> bool:
-    """Return whether a module declares another task with the name of `own`, for the same app."""
+    """Return whether a module implements another task with the name of `own`, for the same app."""
     parts = module.split(".")
     if "__main__" in parts or parts[0] in sys.stdlib_module_names or not all(map(str.isidentifier, parts)):
         return False  # Importing it could run a program.
@@ -81,8 +87,28 @@ def _has_namesake(module: str, name: str, own: TaskFlow) -> bool:
         and flow.task.function.__module__ == module
         and flow.options()["name"] == name
         and getattr(flow.app, "name", None) == getattr(own.app, "name", None)
+        and not is_stub(flow.task.function)
         for flow in flows
     )
+
+
+def is_stub(function: Callable[..., object]) -> bool:
+    """Return whether a function has no implementation, because its body does nothing or only raises."""
+    try:
+        # Unlike the function, its code does not lead past a decorator, which may be the implementation.
+        definition = ast.parse(textwrap.dedent(inspect.getsource(function.__code__))).body[0]
+    except (OSError, SyntaxError):
+        return False
+    return isinstance(definition, ast.FunctionDef | ast.AsyncFunctionDef) and all(map(_is_placeholder, definition.body))
+
+
+def _is_placeholder(statement: ast.stmt) -> bool:
+    match statement:
+        case ast.Pass() | ast.Raise() | ast.Expr(ast.Constant()):
+            return True
+        case ast.Return(None | ast.Constant(None) | ast.Name("NotImplemented")):
+            return True
+    return False
 
 
 def _is_defined_in(flow: TaskFlow, path: str | None) -> bool:

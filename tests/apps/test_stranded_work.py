@@ -1,18 +1,19 @@
 """Work that cannot continue, or that would silently use the wrong code or files, is reported."""
 
 import logging
+import runpy
 import secrets
 import sqlite3
 import sys
 import threading
 from contextlib import closing
-from functools import partial
+from functools import partial, wraps
 
 import pytest
 import trio
 
 import graft
-from graft.apps import default_store, problems, relay
+from graft.apps import default_store, namesakes, problems, relay
 from graft.client import Client
 from graft.database import create_outbox
 from graft.sdk.outbox import table
@@ -109,7 +110,9 @@ def test_a_wait_in_a_child_process_is_reported_and_another_worker_ends_it(projec
 # Namesakes
 
 
-@pytest.mark.parametrize("fate", ["stays", "loses the task", "imports the task", "is deleted", "is broken"])
+@pytest.mark.parametrize(
+    "fate", ["stays", "loses the task", "imports the task", "is a stub", "is deleted", "is broken"]
+)
 def test_a_task_of_another_module_runs_only_if_it_has_moved(shared_data, tmp_path, monkeypatch, caplog, fate):
     suffix = secrets.token_hex(4)
     jobs, old, new = (name + suffix for name in ("jobs", "reports", "invoices"))
@@ -126,18 +129,51 @@ def test_a_task_of_another_module_runs_only_if_it_has_moved(shared_data, tmp_pat
     if fate == "is deleted":
         (tmp_path / f"{old}.py").unlink()
     elif fate != "stays":
-        edits = {"imports the task": f"from {new} import cleanup", "is broken": "1 / 0"}
+        edits = {
+            "imports the task": f"from {new} import cleanup",
+            "is a stub": f"from {jobs} import app\n@app.task\ndef cleanup() -> str: ...",
+            "is broken": "1 / 0",
+        }
         (tmp_path / f"{old}.py").write_text(edits.get(fate) or TASK.format(app=jobs, name="tidy"))
     with __import__(new).app:
+        until_sync(lambda: inbox(shared_data, "unreplayable") or run.status() == "succeeded")
         if fate != "stays":
+            assert run.status() == "succeeded"
             assert run.result() == new
             assert ("assumed to have moved" in caplog.text) == (fate == "is broken")
             return
-        until_sync(lambda: inbox(shared_data, "unreplayable") or run.status() == "succeeded")
         (item,) = inbox(shared_data, "unreplayable")
         assert old in item.ask
         assert new in item.ask
         run.cancel()
+
+
+@pytest.mark.parametrize(
+    ("body", "expected"),
+    [
+        ("pass", True),
+        ("'Resize an image.'", True),
+        ("'Resize an image.'; ...", True),
+        ("return", True),
+        ("return None", True),
+        ("return NotImplemented", True),
+        ("raise NotImplementedError('only workers have it')", True),
+        ("return 0", False),
+        ("print(width)", False),
+        ("print(width); raise ValueError", False),
+    ],
+)
+@pytest.mark.parametrize("keyword", ["def", "async def"])
+def test_a_stub_is_a_function_without_an_implementation(tmp_path, keyword, body, expected):
+    (tmp_path / "stub.py").write_text(f"{keyword} resize(width):\n    {body}\n")
+    function = runpy.run_path(str(tmp_path / "stub.py"))["resize"]
+    assert namesakes.is_stub(function) == expected
+
+    @wraps(function)
+    def implemented_by_a_decorator(width):
+        return width // 2
+
+    assert not namesakes.is_stub(implemented_by_a_decorator)
 
 
 # The default store
