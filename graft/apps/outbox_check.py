@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+import queue
+import threading
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing
 from typing import TYPE_CHECKING, Final
 
@@ -25,26 +27,54 @@ from graft_dsl.python.app_tasks import TaskFlow
 if TYPE_CHECKING:
     from graft_dsl.python.steps import FlowFunction
 
+SILENCE_SECONDS: Final = 10.0
+"""The time for which the check waits for each batch of rows. A large outbox may take longer in total."""
+
 _SYNC_HINT: Final = "`outbox` must return a synchronous connection"
 
 
 def check_outbox(
     connect: Callable[[], object], recipient: table.Recipient, flows: Mapping[str, FlowFunction]
 ) -> list[RunCheck]:
-    """Return the verdict on each row, oldest first. Raises the database's errors.
+    """Return the verdict on each row, oldest first. Raises the database's errors, or TimeoutError if it is silent.
 
     Call this before the runs are listed, so that a row which is relayed meanwhile is found in at least one place.
     """
+    batches = queue.Queue[Sequence[table.Row] | BaseException | None](maxsize=1)
+
+    def read() -> None:
+        try:
+            for rows in _read_batches(connect, recipient):
+                batches.put(rows)
+            batches.put(None)
+        except BaseException as error:
+            batches.put(error)
+
+    # A driver cannot be interrupted, so its thread may be abandoned, and must not keep the process from exiting.
+    threading.Thread(target=read, name="graft outbox check", daemon=True).start()
+    checks: list[RunCheck] = []
+    while True:
+        try:
+            batch = batches.get(timeout=SILENCE_SECONDS)
+        except queue.Empty:
+            raise TimeoutError(f"the database did not respond within {SILENCE_SECONDS:g} s") from None
+        if batch is None:
+            return checks
+        if isinstance(batch, BaseException):
+            raise batch
+        checks += [_check_row(row, flows.get(row.flow)) for row in batch]
+
+
+def _read_batches(connect: Callable[[], object], recipient: table.Recipient) -> Iterator[Sequence[table.Row]]:
     driver = adapt(connect(), is_async=False, async_hint=_SYNC_HINT)
-    checks = []
     last_id = 0
     with closing(driver.connection):
         while True:
             with driver.atomic():
                 rows = table.rows_after(driver, recipient, last_id)
-            checks += [_check_row(row, flows.get(row.flow)) for row in rows]
+            yield rows
             if len(rows) < table.BATCH_SIZE:
-                return checks
+                return
             last_id = rows[-1].id
 
 

@@ -284,3 +284,39 @@ def test_the_command_reports_problems_and_old_branches(project):
     code, out, _ = project.graft("check", "shop:app", "--live", "--json")
     report = json.loads(out)
     assert (code, report["counts"]["replayed"], report["old_branches"]) == (0, 2, {"second": 2})
+
+
+SILENT_OUTBOX = """
+import os, sqlite3, threading
+import graft
+from graft.apps import outbox_check
+
+outbox_check.SILENCE_SECONDS = 0.05
+
+class Silent(sqlite3.Connection):
+    def cursor(self, *arguments):
+        threading.Event().wait()
+
+    execute = cursor
+
+def connect():
+    if os.environ["SILENT"] == "connect":
+        threading.Event().wait()
+    return sqlite3.connect(":memory:", factory=Silent)
+
+app = graft.App("shop", outbox=connect if "SILENT" in os.environ else None)
+
+@app.task
+def send() -> None: ...
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("stage", ["connect", "query"])
+def test_the_command_warns_and_exits_if_the_database_of_the_outbox_is_silent(project, stage):
+    project.write("shop.py", SILENT_OUTBOX)
+    project.python("from shop import app\nwith app: pass")
+    code, out, err = project.graft("check", "shop:app", "--live", SILENT=stage)
+    assert (code, out.splitlines()[-1]) == (0, "shop:app: no unfinished runs")
+    assert "the starts in the outbox were not checked" in err
+    assert "did not respond within 0.05 s" in err
