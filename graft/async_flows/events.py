@@ -42,10 +42,9 @@ MAX_PROBLEM: Final = 500  # characters that describe an ill-typed message
 
 @frozen
 class RefusedMessage:
-    """The recorded conversion of a message that has a misspelled key. Histories store the name of this class.
+    """The recorded conversion of a message that 0.6.0 has refused for a misspelled key, which a replay must repeat.
 
-    Earlier releases have accepted such messages, so a replay cannot tell from the message whether the flow has seen it.
-    A release that lacks this class cannot decode the record, which keeps it from delivering the message.
+    Histories store the name of this class.
     """
 
     problem: str
@@ -197,7 +196,8 @@ class EventDecoder:
             except Exception as error:
                 problem = str(error) or type(error).__name__
                 return ReceivedRequest(entry.request_id, None, problem[:MAX_PROBLEM].encode(errors="replace").decode())
-            data = self._check_keys(call, payload, data) or self._record_conversion(call, data)
+            self._warn_about_keys(call, payload, data)
+            data = self._record_conversion(call, data)
         if isinstance(data, RefusedMessage):
             return ReceivedRequest(entry.request_id, None, data.problem)
         return ReceivedRequest(entry.request_id, data)
@@ -215,7 +215,8 @@ class EventDecoder:
                 data = self._restore(call.spec, payload)
             except Exception as error:
                 return self._set_aside(call, signal, " ".join(str(error).split()) or type(error).__name__)
-            data = self._check_keys(call, payload, data) or self._record_conversion(call, data)
+            self._warn_about_keys(call, payload, data)
+            data = self._record_conversion(call, data)
         if isinstance(data, RefusedMessage):
             return self._set_aside(call, signal, data.problem)
         return data
@@ -230,27 +231,19 @@ class EventDecoder:
             self._loop.reactions.set_aside(self._position, call.ordinal, redacted[:MAX_PROBLEM])
         return SetAside(signal.remaining_ms)
 
-    def _check_keys(self, call: AwaitedCall, payload: Any, data: Any) -> RefusedMessage | None:
-        """Refuse a new message that has a misspelled key, and record that. Warn of a key that may be one."""
+    def _warn_about_keys(self, call: AwaitedCall, payload: Any, data: Any) -> None:
+        """Warn if a new message has a key that may be misspelled."""
         loop = self._loop
         if self._position <= loop.seen or not call.spec.has_python_type:
-            return None
-        misspellings = find_misspellings(call.spec.options["returns"], displayed(payload), data)
-        misspelling = max(misspellings, key=lambda found: found.is_certain, default=None)
+            return
+        misspelling = next(find_misspellings(call.spec.options["returns"], displayed(payload), data), None)
         if misspelling is None:
-            return None
+            return
         problem = str(misspelling)[-MAX_PROBLEM:].encode(errors="replace").decode()
         problem = msgspec.json.decode(loop.services.redact(msgspec.json.encode(problem)), type=str)
-        # A history of version 0 records no conversions.
-        if misspelling.is_certain and loop.history_version > 0:
-            refusal = RefusedMessage(problem)
-            stored = loop.services.encode(refusal, False, loop.received.substitute)
-            if self.conversions.add(call.ordinal, self._position, stored):
-                return refusal
         loop.services.set_replaying(False)
         text = f"{call.line}: the message {call.spec.payload} has a key that is ignored: {problem}"
         loop.services.warn_about_site(f"message key at {call.line}", text)
-        return None
 
     def _record_conversion(self, call: AwaitedCall, value: Any) -> Any:
         """Have a converted message recorded if that is possible, and return it as a replay will receive it."""

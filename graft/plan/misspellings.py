@@ -1,8 +1,8 @@
 """Keys of a message that resemble a field which it omits, and which would silently get its default.
 
-A message may have unknown keys, because its sender may be newer than the flow, or another company's webhook. So only a
-key that equals an omitted field apart from case, `_` and `-` is refused. `graft.usercode.message_keys` applies the same
-rule to Python classes, whose aliases a plan's type does not show.
+A message may have unknown keys, because its sender may be newer than the flow, or another company's webhook. Even `_id`
+need not be meant for `id`, so a resemblance only ever gets a warning. `graft.usercode.message_keys` searches Python
+classes, whose aliases a plan's type does not show.
 """
 
 from __future__ import annotations
@@ -22,8 +22,6 @@ class Misspelling(NamedTuple):
 
     path: str
     field: str
-    # The two differ only in case, `_` and `-`.
-    is_certain: bool
 
     def __str__(self) -> str:
         return f"unknown field `{self.path}`; did you mean `{self.field}`?"
@@ -39,9 +37,9 @@ def compare_keys(unknown: Iterable[str], omitted: Collection[str], path: str) ->
     for key in unknown if fields else ():
         normalized = _normalize(key)
         if normalized in fields:
-            yield Misspelling(key_path(path, key), fields[normalized], is_certain=True)
+            yield Misspelling(key_path(path, key), fields[normalized])
         elif (similar := most_similar(normalized[:MAX_KEY], fields, min_similarity=MIN_SIMILARITY)) is not None:
-            yield Misspelling(key_path(path, key), fields[similar], is_certain=False)
+            yield Misspelling(key_path(path, key), fields[similar])
 
 
 def _normalize(name: str) -> str:
@@ -49,7 +47,10 @@ def _normalize(name: str) -> str:
 
 
 def find_misspelling_by_type(type_: Type, value: Any, path: str = "") -> Misspelling | None:
-    """Return the first certain misspelling in a value that matches a type, or None."""
+    """Return the first misspelling in a value that matches a type, or None.
+
+    This runs on a member's event loop, so it finds only the keys that differ from a field in case, `_` and `-`.
+    """
     if isinstance(type_, str) or not isinstance(value, (dict, list)):
         return None
     parts: Iterable[tuple[Type, Any, str]] = ()
@@ -69,6 +70,6 @@ def find_misspelling_by_type(type_: Type, value: Any, path: str = "") -> Misspel
             omitted = {_normalize(name): name for name in fields if name not in value}
             for key in value if omitted else ():
                 if key not in fields and _normalize(key) in omitted:
-                    return Misspelling(key_path(path, key), omitted[_normalize(key)], is_certain=True)
+                    return Misspelling(key_path(path, key), omitted[_normalize(key)])
             parts = ((fields[key], item, key_path(path, key)) for key, item in value.items() if key in fields)
     return next(filter(None, (find_misspelling_by_type(*part) for part in parts)), None)

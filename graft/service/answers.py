@@ -7,7 +7,14 @@ from typing import Any
 
 import msgspec
 
-from graft.engine.driver.state.answers import check_data, check_may_answer, encode_message, encode_payload, form_answer
+from graft.engine.driver.state.answers import (
+    check_data,
+    check_may_answer,
+    encode_message,
+    encode_payload,
+    form_answer,
+    key_warning,
+)
 from graft.engine.driver.state.paths import Paths
 from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
@@ -26,13 +33,14 @@ class WaitAnswer(msgspec.Struct, frozen=True):
     """A validated response to a waiting step.
 
     If `step` has no ordinal, the first step that waits for `signal` receives it. `value` is JSON, or None for a
-    rejection. `id` is an idempotency key derived from the wait itself.
+    rejection. `id` is an idempotency key derived from the wait itself. `warning` is appended to its note.
     """
 
     step: StepKey
     value: bytes | None
     signal: str = ""
     id: str = ""
+    warning: str = ""
 
 
 def has_answer(view: StateView, run: Run, id: str) -> bool:
@@ -72,10 +80,13 @@ class AnswerValidator:
         self, run: Run, name: str, data: Any, listener: StepKey | None = None, changed_fields: Sequence[str] = ()
     ) -> WaitAnswer:
         """Validate a signal against the step that waits for it now. `name` is from `signal_name`."""
+        plan = self._values.plan(run.no).plan
+        node = None
         if listener is not None:
-            check_data(self._paths.node(self._values.scope(*listener[:2]), listener[2]), name, data)
-        value = encode_message(data, changed_fields, self._values.plan(run.no).plan, run.base)
-        return WaitAnswer((run.no, NONE, NONE), value, name)
+            node = self._paths.node(self._values.scope(*listener[:2]), listener[2])
+            check_data(node, name, data)
+        value = encode_message(data, changed_fields, plan, run.base)
+        return WaitAnswer((run.no, NONE, NONE), value, name, warning=key_warning(plan, name, data, node))
 
     def signal_to(self, key: StepKey, path: str, data: Any) -> WaitAnswer:
         """Validate a signal for one specific step."""
@@ -85,7 +96,9 @@ class AnswerValidator:
         if node.action.signal.startswith(REQUEST_PREFIX):
             raise RunConflict(f"{path} is waiting for a request, not for a signal")
         check_data(node, node.action.signal, data)
-        return WaitAnswer(key, encode_payload(data), id=f"{path} {step.position}")  # deduplicates redeliveries
+        warning = key_warning(self._values.plan(key[0]).plan, node.action.signal, data, node)
+        # The id deduplicates redeliveries.
+        return WaitAnswer(key, encode_payload(data), id=f"{path} {step.position}", warning=warning)
 
     def _find_approval(self, run: Run, path: str) -> tuple[WaitAction, StepKey, str]:
         """Return the action, key and canonical path of an approval step that can still be answered."""

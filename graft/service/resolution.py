@@ -8,7 +8,6 @@ import msgspec
 
 from graft.errors import UsageError
 from graft.plan import Node
-from graft.plan.misspellings import find_misspelling_by_type
 from graft.plan.types import problems, read_json, render_type
 
 DID: Final = "did"
@@ -30,13 +29,7 @@ def validate_resolution(node: Node, answer: str, result: str) -> bytes | None:
         value = read_json(result)
     except ValueError as error:
         raise UsageError(f"the result is not JSON: {error}", hint="""write a string as --result '"text"'""") from None
-    if node.returns is None:
-        return msgspec.json.encode(value)
-    errors = problems(node.returns, value)
-    # The keys for a Python class may be aliases, so a worker examines those (`graft.service.result_conversion`).
-    if not errors and node.kind != "python" and (misspelling := find_misspelling_by_type(node.returns, value)):
-        errors = [str(misspelling)]
-    if errors:
+    if node.returns is not None and (errors := problems(node.returns, value)):
         hint = f"the step returns {render_type(node.returns)}"
         raise UsageError(f"the result does not match `returns`: {errors[0]}", hint=hint)
     return msgspec.json.encode(value)

@@ -700,7 +700,7 @@ class Runs(RunReader):
             answer.signal,
             answer.value,
             generation,
-            description,
+            description + answer.warning,
             follows_alias and host.driver.version >= AnswerWait.field_versions["follows_alias"],
             **host.stamp(),
         )

@@ -32,7 +32,7 @@ from graft.api.starts import (
 from graft.api.validation import check_app_executors
 from graft.engine.commands import AppendAudit, FirstSignal, StartRun
 from graft.engine.driver.host import Host
-from graft.engine.driver.state.answers import encode_message, request_id, signal_name
+from graft.engine.driver.state.answers import encode_message, key_warning, request_id, signal_name
 from graft.engine.driver.state.evaluation import concurrency_key
 from graft.engine.driver.state.paths import split_item
 from graft.engine.driver.state.reasons import plain_reason
@@ -232,7 +232,8 @@ class StartOperations:
         name = signal_name(start.plan, message.name, message.data, is_request=message.is_request)
         value = encode_message(message.data, message.changed_fields, start.plan, str(start.base))
         check_size(name, value, self._host.max_result_bytes)
-        return FirstSignal(_answer_id(message), name, value, f"sent {format_attribution(by)}")
+        warning = key_warning(start.plan, name, message.data)
+        return FirstSignal(_answer_id(message), name, value, f"sent {format_attribution(by)}{warning}")
 
     def _command(self, start: Start, hash: str, first_signal: FirstSignal | None, follows: int) -> StartRun:
         host = self._host

@@ -4,6 +4,7 @@ import threading
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from datetime import date
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -43,6 +44,11 @@ def charge() -> Receipt:
 
 @graft.task(effect="once", check=cannot_tell)
 def lock() -> threading.Event:
+    raise TimeoutError
+
+
+@app.task(effect="once", check=cannot_tell)
+def notify() -> None:
     raise TimeoutError
 
 
@@ -87,7 +93,8 @@ async def uncertain(directory, name, path="charge"):
     async with open_standalone(directory) as member, open_workers(app, directory) as workers:
         client = member.client
         world.host = member.engine.host
-        world.worker = await workers.start(member.connect())
+        world.start_worker = partial(workers.start, member.connect())
+        world.worker = await world.start_worker()
         run_id = await client.start_flow(name)
         await until(is_inconclusive)
         yield client, run_id
@@ -101,7 +108,6 @@ async def test_a_result_is_refused_until_it_fits(tmp_path, name):
             ("null", "does not match the return type"),
             ('{"id": "ch_1"}', "day"),
             (RECEIPT.replace("ch_1", "1"), "not a charge"),
-            (RECEIPT.replace("}", ', "paidCents": 5}'), "did you mean `paid_cents`"),
         ]:
             with pytest.raises(UsageError, match=problem):
                 await client.resolve(run_id, "charge", "did", result)
@@ -109,9 +115,10 @@ async def test_a_result_is_refused_until_it_fits(tmp_path, name):
         assert await result_of(client, run_id) == 2027
 
 
-async def test_a_key_that_resembles_an_omitted_field_gets_a_warning(tmp_path):
+@pytest.mark.parametrize("key", ["paid_cent", "_paid_cents"])
+async def test_a_key_that_resembles_an_omitted_field_gets_a_warning(tmp_path, key):
     async with uncertain(tmp_path, "order") as (client, run_id):
-        await client.resolve(run_id, "charge", "did", RECEIPT.replace("}", ', "paid_cent": 5}'))
+        await client.resolve(run_id, "charge", "did", RECEIPT.replace("}", f', "{key}": 5}}'))
         assert await result_of(client, run_id) == 2027
         assert "did you mean `paid_cents`" in (await step_of(client, run_id, "charge")).reason
 
@@ -152,3 +159,24 @@ async def test_without_a_worker_nothing_is_recorded(tmp_path):
         with pytest.raises(RunConflict, match="no worker"):
             await client.resolve(run_id, "charge", "did", RECEIPT)
         assert (await step_of(client, run_id, "charge")).status == "uncertain"
+
+
+@pytest.mark.parametrize("result", ["", "null"])
+async def test_null_needs_no_worker(tmp_path, result):
+    async with uncertain(tmp_path, "notify", "notify") as (client, run_id):
+        await world.worker.leave(0)
+        await client.resolve(run_id, "notify", "did", result)
+        assert await result_of(client, run_id) is None
+        assert "null was not checked" in (await step_of(client, run_id, "notify")).reason
+
+
+@pytest.mark.parametrize("queues", [(), ("mail",)])
+async def test_a_worker_of_any_release_and_queue_converts_the_result(tmp_path, queues):
+    async with uncertain(tmp_path, "charge") as (client, run_id):
+        await world.start_worker(release="r2", queues=queues)
+        await world.worker.leave(0)
+        with pytest.raises(UsageError, match="does not match the return type"):
+            await client.resolve(run_id, "charge", "did", "null")
+        await client.resolve(run_id, "charge", "did", RECEIPT)
+        await result_of(client, run_id)
+        assert Decoder().decode(world.host.values.out(1, 0, 0)) == Receipt("ch_1", date(2027, 1, 2))

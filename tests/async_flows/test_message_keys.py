@@ -11,7 +11,6 @@ from pydantic.alias_generators import to_camel
 import graft
 from graft import flow, signal
 from graft.async_flows import events
-from graft.errors import UsageError
 from graft.plan.misspellings import find_misspelling_by_type
 from graft.usercode.message_keys import find_misspellings
 from graft.usercode.typed_arguments import convert_result
@@ -69,22 +68,22 @@ class Other:
 @pytest.mark.parametrize(
     ("kind", "payload", "expected"),
     [
-        (Refund, {"Dry-Run": True}, [("Dry-Run", "dry_run", True)]),
-        (Refund, {"dry_rn": True}, [("dry_rn", "dry_run", False)]),
+        (Refund, {"Dry-Run": True}, [("Dry-Run", "dry_run")]),
+        (Refund, {"dry_rn": True}, [("dry_rn", "dry_run")]),
         (Refund, {"livemode": True}, []),
         (Refund, {"dryrun": True, "dry_run": True}, []),
-        (Table, {"dryrun": True}, [("dryrun", "dry_run", True)]),
-        (Renamed, {"dry_run": True}, [("dry_run", "dryRun", True)]),
+        (Table, {"dryrun": True}, [("dryrun", "dry_run")]),
+        (Renamed, {"dry_run": True}, [("dry_run", "dryRun")]),
         (Renamed, {"dryRun": True}, []),
-        (Model, {"dryRun": True}, [("dryRun", "dry_run", True)]),
-        (Model, {"refund": {"dryrun": True}}, [("refund.dryrun", "dry_run", True)]),
+        (Model, {"dryRun": True}, [("dryRun", "dry_run")]),
+        (Model, {"refund": {"dryrun": True}}, [("refund.dryrun", "dry_run")]),
         (Camel, {"dryRun": True, "refund": {"dryRun": True}}, []),
-        (Camel, {"dryrun": True}, [("dryrun", "dryRun", True)]),
+        (Camel, {"dryrun": True}, [("dryrun", "dryRun")]),
         (Lenient, {"dryrun": True}, []),
-        (pydantic.RootModel[list[Model]], [{"dryrun": True}], [("[0].dryrun", "dry_run", True)]),
-        (dict[str, Refund | None], {"a": None, "b": {"dryrun": True}}, [("b.dryrun", "dry_run", True)]),
-        (frozenset[Refund], [{"dryrun": True}], [("[0].dryrun", "dry_run", True)]),
-        (Batch | Other, {"kind": "batch", "refunds": [{"dryrun": True}]}, [("refunds[0].dryrun", "dry_run", True)]),
+        (pydantic.RootModel[list[Model]], [{"dryrun": True}], [("[0].dryrun", "dry_run")]),
+        (dict[str, Refund | None], {"a": None, "b": {"dryrun": True}}, [("b.dryrun", "dry_run")]),
+        (frozenset[Refund], [{"dryrun": True}], [("[0].dryrun", "dry_run")]),
+        (Batch | Other, {"kind": "batch", "refunds": [{"dryrun": True}]}, [("refunds[0].dryrun", "dry_run")]),
         (Batch | Other, {"kind": "other", "dryrun": True}, []),
         (dict, {"dryrun": True}, []),
     ],
@@ -113,34 +112,38 @@ async def refunds(kind: str):
 
 @pytest.mark.parametrize("kind", ["dataclass", "model", "table"])
 @pytest.mark.parametrize("is_early", [False, True])
-async def test_a_misspelled_signal_is_refused_also_in_a_replay(local, kind, is_early):
+async def test_a_misspelled_signal_is_delivered_with_one_warning(local, warnings, kind, is_early):
     await local.start(refunds, kind=kind)
-    if is_early:
-        await local.runs.signal("r", "refund", {"dryrun": True})
-        probe.open("busy")
-        assert "did you mean `dry_run`?" in (await local.reach("refund", "skipped")).reason
-    else:
+    if not is_early:
         probe.open("busy")
         await local.reach("refund")
-        with pytest.raises(UsageError, match=r"unknown field `dryrun`; did you mean `dry_run`\?"):
-            await local.runs.signal("r", "refund", {"dryrun": True})
-    await local.runs.signal("r", "refund", {"dry_run": True, "livemode": True})
+    await local.runs.signal("r", "refund", {"dryrun": True})
+    probe.open("busy")
     await local.reach("end")
     await local.crash()
     await local.runs.signal("r", "end", None)
-    assert await local.result() is True
+    assert await local.result() is False
+    (warning,) = warnings
+    assert "unknown field `dryrun`; did you mean `dry_run`?" in warning
 
 
-async def test_a_misspelled_signal_that_was_accepted_replays_unchanged(local, monkeypatch):
+async def test_a_signal_that_an_earlier_release_has_refused_stays_refused_in_a_replay(local, monkeypatch):
+    record = events.EventDecoder._record_conversion
+
+    def refuse(decoder, call, value):
+        return record(decoder, call, value if value.dry_run else events.RefusedMessage("unknown field"))
+
     with monkeypatch.context() as earlier_release:
-        earlier_release.setattr(events, "find_misspellings", lambda *arguments: ())
-        await local.start(refunds, kind="table")
+        earlier_release.setattr(events.EventDecoder, "_record_conversion", refuse)
+        await local.start(refunds, kind="dataclass")
         await local.runs.signal("r", "refund", {"dryrun": True})
         probe.open("busy")
+        await local.reach("refund", "skipped")
+        await local.runs.signal("r", "refund", {"dry_run": True})
         await local.reach("end")
     await local.crash()
     await local.runs.signal("r", "end", None)
-    assert await local.result() is False
+    assert await local.result() is True
 
 
 @flow
@@ -151,13 +154,12 @@ async def serves():
         await request.reply(seen)
 
 
-async def test_a_misspelled_request_is_refused_and_a_resemblance_gets_one_warning(local, eviction, warnings):
+@pytest.mark.parametrize("key", ["dry_rn", "_dry_run"])
+async def test_a_misspelled_request_is_delivered_with_one_warning(local, eviction, warnings, key):
     await local.start(serves)
-    assert await ask(local, "refund", {"dry_rn": True}, "1") == [False]
-    with pytest.raises(UsageError, match=r"unknown field `dryrun`; did you mean `dry_run`\?"):
-        await ask(local, "refund", {"dryrun": True}, "2")
+    assert await ask(local, "refund", {key: True}, "1") == [False]
     await local.crash()
-    assert await ask(local, "refund", {"dry_run": True}, "3") == [False, True]
+    assert await ask(local, "refund", {"dry_run": True}, "2") == [False, True]
     (warning,) = warnings
     assert "test_message_keys.py:" in warning
-    assert "unknown field `dry_rn`; did you mean `dry_run`?" in warning
+    assert f"unknown field `{key}`; did you mean `dry_run`?" in warning

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import trio
 
-from graft.api.starts import Start
+from graft.api.starts import Message, Start
 from graft.errors import Denied, GraftError, InvalidParams, RunConflict, UnknownRun, UsageError
 from graft.member.embedded.engine import Embedded, open_embedded
 from graft.service.grpc_adapter import workflow_handlers
@@ -233,3 +233,31 @@ async def test_a_targeted_signal_skips_other_steps(tmp_path: Path) -> None:
             await graft.signal("r", "paid", 3)
             await graft.wait_end("r")
             assert graft.run_view("r").outputs == {"paid": [1, 2, 3]}
+
+
+OPTIONAL_ID = """
+[nodes.changed]
+wait = "signal"
+returns = { name = "string", id = "string?" }
+[outputs]
+name = "${ changed.out.name }"
+"""
+
+
+@pytest.mark.parametrize("way", ["by name", "by step", "with the start"])
+async def test_a_key_that_resembles_an_omitted_field_only_gets_a_warning(tmp_path, way):
+    data = {"_id": "65f0c0ffee", "name": "paid"}
+    message = Message("changed", data, "m") if way == "with the start" else None
+    with trio.fail_after(60):
+        async with open_embedded(tmp_path / ".graft") as graft:
+            plan = compile_text(OPTIONAL_ID, filename="f.toml", base=tmp_path).plan
+            await graft.start_run(Start(plan, {}, base=tmp_path, run_id="r", message=message))
+            if way == "by name":
+                await graft.signal("r", "changed", data)
+            elif way == "by step":
+                await until(lambda: graft.status("r") == "running" and graft.summary("r").waiting is not None)
+                await graft.answer_signal("r", "changed", data, by="x")
+            await graft.wait_end("r")
+            view = graft.run_view("r")
+            assert view.outputs == {"name": "paid"}
+            assert "unknown field `_id`; did you mean `id`?" in view.steps[0].reason

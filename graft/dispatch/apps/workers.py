@@ -41,7 +41,7 @@ from graft.plan import ErrorRecord
 from graft.plan.app_problems import APP_PROBLEMS_SINCE, problem_slot
 from graft.plan.apps import GRACE_SECONDS, NO_WORKER, REPLAY, abandoned_kind, missing_flow_slot
 from graft.plan.calls import needs_coroutine
-from graft.plan.named_queues import group_kind
+from graft.plan.named_queues import group_kind, split_group_kind
 from graft.worker import Assignment, Outcome, Settle
 from graft.worker.heartbeat import ProgressNote
 from graft.worker.workspace import Workspace
@@ -271,7 +271,7 @@ class AppWorkers(Stage, MemberObserver):
     def prepare(self, attempt: Attempt) -> Outcome | None:
         assignment = attempt.assignment
         assert assignment.app is not None, "the pipeline sends only the attempts of apps here"
-        if assignment.trial_base is not None and not self._serving(kind_of(assignment)):
+        if assignment.trial_base is not None and self._trial_kind(assignment) is None:
             app, release = assignment.app
             title = f"no worker of the release {release} of {app} is attached to the member {self.host.member}"
             hint = "start one, or connect to a member that has one: `graft status` lists them"
@@ -289,6 +289,7 @@ class AppWorkers(Stage, MemberObserver):
         attempt = AppAttempt(assignment, settle)
         self._attempts[assignment.key, assignment.token] = attempt
         if assignment.trial_base is not None:  # the engine has not reserved a slot for it
+            attempt.kind = self._trial_kind(assignment) or attempt.kind
             self._send(attempt, self._choose(attempt, self._capable(attempt) or self._serving(attempt.kind)))
             return
         state = self.host.engine.state
@@ -356,6 +357,13 @@ class AppWorkers(Stage, MemberObserver):
 
     def _serving(self, kind: str) -> list[WorkerConnection]:
         return [worker for worker in self._workers if worker.is_available and kind in worker.slots]
+
+    def _trial_kind(self, assignment: Assignment) -> str | None:
+        """Return a kind of slot for a trial, which a worker of any queue can run, or None if its release has none."""
+        available = (worker for worker in self._workers if worker.is_available)
+        workers = sorted(available, key=lambda worker: not worker.serves(assignment.flow))
+        kinds = (kind for worker in workers for kind in worker.slots)
+        return next((kind for kind in kinds if split_group_kind(kind)[0] == kind_of(assignment)), None)
 
     def _capable(self, attempt: AppAttempt) -> list[WorkerConnection]:
         """Return the workers that have an attempt's flow. Those that are too old for it count only if all are."""

@@ -302,8 +302,8 @@ class Assigner:
             flow=unqualified(run.name),
         )
 
-    def substitute(self, step: Step, node: Node, token: int) -> Assignment:
-        """Build an attempt of `node` with the code and the environment of `step`. Its outcome is not recorded."""
+    def substitute(self, step: Step, node: Node, base: str, token: int) -> Assignment:
+        """Build an attempt of `node` in place of `step`, with the code of `base`. Its outcome is not recorded."""
         run = self._values.run(step.run)
         scope = self._values.scope(step.run, step.scope)
         flow = self._flow_block(scope, self._values.graph(scope).block)
@@ -316,7 +316,7 @@ class Assigner:
             node=node,
             lookup=Lookup(self._values, run.no, scope.no, step.ordinal),
             secrets={},
-            base=_directory(run.base, flow.directory),
+            base=_directory(base, flow.directory),
             idempotency_key="",
             is_check=True,
             programs=ProgramCache(),
@@ -325,9 +325,9 @@ class Assigner:
             may_tag=self._limits.may_tag,
             rules=self._engine.state.meta.rules,
             flow_caches_functions=True,
-            workspace=_workspace(run.base),
-            trial_base=run.base,
-            app=split_app_base(run.base),
+            workspace=_workspace(base),
+            trial_base=base,
+            app=split_app_base(base),
             flow=unqualified(run.name),
         )
 

@@ -19,7 +19,7 @@ from graft.api.validation import validate_coalesce, validate_params, validate_ru
 from graft.engine import Decide, Engine
 from graft.engine.commands import CallPeer, FirstSignal, PeerQueueing, PeerRetry, PeerStart
 from graft.engine.driver.engine_time import EngineTime
-from graft.engine.driver.state.answers import check_data, encode_message, request_id, signal_name
+from graft.engine.driver.state.answers import check_data, encode_message, key_warning, request_id, signal_name
 from graft.engine.driver.state.evaluation import Decider, concurrency_key
 from graft.engine.driver.state.failed_children import is_failed_child, may_continue, unused_grant
 from graft.engine.driver.state.idempotency_keys import IdempotencyKeys
@@ -408,7 +408,7 @@ class _Call:
         if not isinstance(changed, list):
             raise UsageError(f"the data of the {operation} has too many fields")
         value = encode_message(data, list(map(str, changed)), plan, base)
-        return FirstSignal(self._message_id(), name, value, f"sent {self._attribution}")
+        return FirstSignal(self._message_id(), name, value, f"sent {self._attribution}{key_warning(plan, name, data)}")
 
     def _has_accepted(self, run: Run, message: FirstSignal | None) -> bool:
         if message is None:

@@ -28,14 +28,13 @@ async def convert_resolution(target: str, role: Any, result: str) -> dict[str, A
     assert isinstance(attempt, RunningAttempt)
     task = _load(attempt, PythonAction(target, role=role))
     converted = convert_to_return_type(task, msgspec.json.decode(result), make_decoder(attempt, pickle=False))
-    misspelling = converted.misspelling
     if converted.obstacle:
         return {"warning": converted.obstacle}
-    if converted.problem or (misspelling is not None and misspelling.is_certain):
-        return {"problem": converted.problem or str(misspelling), "returns": converted.returns}
+    if converted.problem:
+        return {"problem": converted.problem, "returns": converted.returns}
     if not converted.returns:
         return {}
-    return {"value": converted.value, "ignored_key": str(misspelling or "")}
+    return {"value": converted.value, "ignored_key": str(converted.misspelling or "")}
 
 
 def _load(attempt: RunningAttempt, action: PythonAction) -> PythonFunction:

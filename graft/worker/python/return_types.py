@@ -27,7 +27,7 @@ class Converted(NamedTuple):
     problem: str = ""
     # Why the JSON cannot be converted, although it may be right.
     obstacle: str = ""
-    # The key that is most likely to have been meant for a field which has got its default.
+    # A key that may have been meant for a field which has got its default.
     misspelling: Misspelling | None = None
 
 
@@ -48,8 +48,7 @@ def convert_to_return_type(task: PythonFunction, data: Any, decoder: Decoder) ->
             return Converted(data, name, problem=" ".join(str(error).split()) or type(error).__name__)
     else:
         if is_expressible or value is None:
-            misspellings = find_misspellings(annotation, data, value)
-            misspelling = max(misspellings, key=lambda found: found.is_certain, default=None)
+            misspelling = next(find_misspellings(annotation, data, value), None)
             return Converted(value, name, misspelling=misspelling)
     return Converted(data, name, obstacle=f"JSON cannot express its return type `{name}`")
 

@@ -168,12 +168,14 @@ def test_resolving_a_waiting_step_reports_a_result_that_cannot_be_converted(graf
     assert graft("resolve", "r/pay", "--did", "--result", "1").err.count("JSON cannot express") == 1
 
 
-def test_the_result_of_a_command_is_refused_for_a_misspelled_key(graft):
+def test_the_result_of_a_command_gets_a_warning_for_a_misspelled_key(graft):
     Path("pay.toml").write_text(
         '[nodes.pay]\nrun = "kill -9 $$"\neffect = "once"\noutput = "json"\nreturns = { paid_cents = "int?" }\n'
     )
     assert graft("run", "pay.toml", "--id", "r").code == 7
-    assert "did you mean `paid_cents`" in graft("resolve", "r/pay", "--did", "--result", '{"paidCents": 5}').err
+    resolved = graft("resolve", "r/pay", "--did", "--result", '{"paidCents": 5}')
+    assert resolved.code == 0
+    assert "did you mean `paid_cents`" in resolved.err
 
 
 def test_a_check_outside_an_app_gives_the_declared_type(graft, run):

@@ -28,6 +28,7 @@ from graft.plan.defaults import with_changed_fields
 from graft.plan.misspellings import find_misspelling_by_type
 from graft.plan.tags import escape_input, for_validation
 from graft.plan.types import problems, render_type
+from graft.statuses import WARNING_PREFIX
 
 MAX_QUESTION: Final = 4000  # characters
 MAX_LINE: Final = 200
@@ -138,16 +139,23 @@ def check_signal(plan: Plan, name: str, value: Any) -> None:
 
 
 def check_data(node: Node, signal: str, value: Any) -> None:
-    """Raise UsageError if `value` does not match the node's `returns`, or has a misspelled key."""
-    if node.returns is None:
-        return
-    errors = problems(node.returns, value)
-    if not errors and (misspelling := find_misspelling_by_type(node.returns, value)):
-        errors = [str(misspelling)]
-    if errors:
+    """Raise UsageError if `value` does not match the node's `returns`."""
+    if node.returns is not None and (errors := problems(node.returns, value)):
         hint = f"{node.name} expects {render_type(node.returns)}"
         noun = "request" if signal.startswith(REQUEST_PREFIX) else "signal"
         raise UsageError(f"invalid data for {noun} {signal.removeprefix(REQUEST_PREFIX)}: {errors[0]}", hint=hint)
+
+
+def key_warning(plan: Plan, signal: str, value: Any, listener: Node | None = None) -> str:
+    """Return the suffix for the note of a valid message that has a key which may be misspelled, or an empty string.
+
+    `listener` is the node that waits for it now. That of an async flow is not in the plan.
+    """
+    nodes = [listener] if listener is not None else [node for node, name in _waits(plan) if name == signal]
+    for node in nodes:
+        if node.returns is not None and (misspelling := find_misspelling_by_type(node.returns, value)):
+            return f"; {WARNING_PREFIX}the message has a key that is ignored: {str(misspelling)[-MAX_LINE:]}"
+    return ""
 
 
 def stored_mismatch(node: Node, stored: Any) -> str:
