@@ -11,6 +11,7 @@ from tests.compatibility.releases import (
     KEY_VARIABLE,
     PREVIOUS,
     SECOND,
+    SIXTH,
     STORED,
     THIRD,
     check_out_once,
@@ -18,7 +19,7 @@ from tests.compatibility.releases import (
 from tests.support.matrices import release_unless
 
 
-@pytest.fixture(params=release_unless(STORED, lambda name: name != FOURTH))
+@pytest.fixture(params=release_unless(STORED, lambda name: name not in (FOURTH, FIFTH)))
 def stored(request, monkeypatch):
     """The name of each fixture of stored data, with its master key in the environment."""
     if request.param == ENCRYPTED:
@@ -58,6 +59,11 @@ def fourth(program_of):
 @pytest.fixture(scope="session")
 def fifth(program_of):
     return program_of(FIFTH)
+
+
+@pytest.fixture(scope="session")
+def sixth(program_of):
+    return program_of(SIXTH)
 
 
 @pytest.fixture(scope="session")

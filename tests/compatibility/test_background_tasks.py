@@ -1,4 +1,4 @@
-"""Background tasks, outbox rows, delayed runs and shelved runs pass between the previous release and this tree."""
+"""Background tasks, outbox rows, delayed runs and shelved runs pass between the releases and this tree."""
 
 import json
 from contextlib import closing
@@ -10,7 +10,7 @@ from graft.worker.hosts import app_wire
 from tests.apps.harness import kill_owner
 from tests.compatibility.async_histories import python_of
 from tests.compatibility.background_runs import SHELVED_RUNS, UNFINISHED_RUNS, Mailroom
-from tests.compatibility.releases import PREVIOUS, PREVIOUS_PROTOCOL, open_mixed_fleet, unpack_archive
+from tests.compatibility.releases import PREVIOUS, PREVIOUS_PROTOCOL, SIXTH, open_mixed_fleet, unpack_archive
 from tests.support.matrices import release_except
 from tests.support.waiting import until_sync
 
@@ -25,9 +25,7 @@ with sqlite3.connect("mail.db") as db:
 assert run.result(60) == 9
 """
 
-needs_the_same_protocol = pytest.mark.skipif(
-    app_wire.VERSION > PREVIOUS_PROTOCOL, reason="a worker refuses a server with an older protocol"
-)
+each_release = pytest.mark.parametrize("release", release_except([PREVIOUS, SIXTH], in_ci=[0]))
 
 
 @pytest.fixture
@@ -44,8 +42,9 @@ def unfinished_runs(mailroom, **variables):
 
 
 @pytest.mark.parametrize("app_release", release_except(["r2", "r1"], in_ci=[0]))
-def test_a_stored_backlog_and_outbox_drain(app_release, mailroom):
-    unpack_archive(f"{PREVIOUS}-background", mailroom.directory)
+@each_release
+def test_a_stored_backlog_and_outbox_drain(release, app_release, mailroom):
+    unpack_archive(f"{release}-background", mailroom.directory)
     assert mailroom.count_shelved() == SHELVED_RUNS
     assert mailroom.query("SELECT flow FROM graft_outbox ORDER BY id") == 3 * [("send",)] + 2 * [("parcel",)]
     runs = unfinished_runs(mailroom)
@@ -66,7 +65,9 @@ def test_a_stored_backlog_and_outbox_drain(app_release, mailroom):
 
 
 @pytest.mark.release
-def test_a_row_that_the_release_relayed_but_did_not_delete_starts_no_second_run(previous, mailroom):
+@each_release
+def test_a_row_that_the_release_relayed_but_did_not_delete_starts_no_second_run(release, program_of, mailroom):
+    previous = program_of(release)
     older = mailroom.released_worker(previous)
     mailroom.call(*python_of(previous), "-c", RELAY_AND_COPY_ROW)
     mailroom.wait_for_relay()
@@ -90,12 +91,17 @@ def test_a_row_that_the_release_relayed_but_did_not_delete_starts_no_second_run(
         pytest.param("newer", "older", "newer", marks=pytest.mark.release),
         pytest.param("newer", "newer", "older", marks=pytest.mark.release),
         pytest.param("older", "older", "newer", marks=pytest.mark.release),
-        pytest.param("older", "newer", "newer", marks=[pytest.mark.release, needs_the_same_protocol]),
+        pytest.param("older", "newer", "newer", marks=pytest.mark.release),
     ],
 )
+@each_release
 async def test_a_server_a_worker_and_a_caller_have_any_mix_of_releases(
-    server, worker, caller, previous, mailroom, tmp_path
+    server, worker, caller, release, program_of, mailroom, tmp_path
 ):
+    has_the_same_protocol = release == PREVIOUS and app_wire.VERSION == PREVIOUS_PROTOCOL
+    if (server, worker) == ("older", "newer") and not has_the_same_protocol:
+        pytest.skip("a worker refuses a server with an older protocol")
+    previous = program_of(release)
     programs = {"older": previous, "newer": None}
     async with open_mixed_fleet(tmp_path, "a", {"engine.lease": "60s"}) as fleet:
         fleet.start("a", programs[server])

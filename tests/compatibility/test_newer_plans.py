@@ -83,11 +83,11 @@ async def test_a_client_from_before_started_runs_shows_a_run_that_has_called_ano
 
 
 @pytest.mark.slow
-async def test_the_previous_release_is_not_sent_what_it_would_ignore(previous, tmp_path):
+async def test_the_sixth_release_is_not_sent_what_it_would_ignore(sixth, tmp_path):
     plain = compile_text(FLOW, base=tmp_path).plan
     with_targets = compile_text(f'targets = ["a"]\n{FLOW}[nodes.clean]\nrun = "true"', base=tmp_path).plan
     async with open_mixed_fleet(tmp_path, "a") as fleet:
-        fleet.start("a", previous)
+        fleet.start("a", sixth)
         await fleet.all_live()
         async with fleet.client() as client:
             with pytest.raises(GraftError, match="has no all_blocks, targets"):

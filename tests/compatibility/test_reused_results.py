@@ -1,4 +1,4 @@
-"""The runs and cache entries of the previous release, which have no footprints, give no stale result."""
+"""The runs and cache entries of 0.5.0, which have no footprints, give no stale result."""
 
 import json
 import subprocess
@@ -25,15 +25,15 @@ env = { RECORD = "${ json(build.out) }" }
 
 
 @pytest.mark.slow
-def test_old_entries_are_restored_and_old_runs_are_checked_by_timestamps(previous, tmp_path):
+def test_old_entries_are_restored_and_old_runs_are_checked_by_timestamps(sixth, tmp_path):
     def run(program, *arguments):
         return subprocess.run([*program, *arguments, "-q"], cwd=tmp_path, capture_output=True, text=True).stdout
 
     (tmp_path / "flow.toml").write_text(FLOW)
     (tmp_path / "app.src").write_text("old")
-    assert run(previous, "run", "flow.toml", "--mode", "release")
+    assert run(sixth, "run", "flow.toml", "--mode", "release")
     (tmp_path / "outage").touch()
-    assert not run(previous, "run", "flow.toml", "--mode", "debug", "--id", "failed")
+    assert not run(sixth, "run", "flow.toml", "--mode", "debug", "--id", "failed")
     (tmp_path / "outage").unlink()
 
     assert json.loads(run(graft_command(), "run", "flow.toml", "--mode", "release")) == {"packed": "release old"}

@@ -8,10 +8,11 @@ from graft.cli import main
 from graft.engine.commands import CLUSTER_VERSION
 from tests.compatibility.make_fixture import OUTPUTS, RUNS
 from tests.compatibility.releases import (
+    FIFTH,
     FIRST,
     FOURTH,
-    PREVIOUS,
     SECOND,
+    SIXTH,
     STORED,
     THIRD,
     open_mixed_fleet,
@@ -91,7 +92,7 @@ def test_unfinished_runs_continue_without_repeating_steps(stored, data, graft, t
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "stored", release_unless(STORED, lambda name: name not in (SECOND, THIRD, FOURTH, PREVIOUS)), indirect=True
+    "stored", release_unless(STORED, lambda name: name not in (SECOND, THIRD, FOURTH, FIFTH, SIXTH)), indirect=True
 )
 async def test_a_stopped_cluster_restarts_and_a_lagging_member_reaches_the_same_state(stored, tmp_path):
     unpack_fixture(stored, tmp_path)
