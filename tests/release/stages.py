@@ -42,6 +42,12 @@ STAGES = [
     ),
     # Without the fork server, every command does its own imports.
     Stage("manual", "pytest -n auto docs", ("docs",), {"GRAFT_TEST_FORK": "0"}),
+    Stage(
+        "previous-suite",
+        f"{PYTHON} -m tests.compatibility.previous_suite",
+        (*PRODUCT, "tests/compatibility", "tests/cli/conftest.py", "tests/support/forking"),
+        SERVERS,
+    ),
     Stage("sim-raft", f"{PYTHON} -m graft.sim --seeds 0:300 --quiet --budget 60 {SWEEP}", PRODUCT),
     Stage("sim-engine", f"{PYTHON} -m graft.sim --engine --seeds 0:500 --quiet --budget 60 {SWEEP}", PRODUCT),
     Stage(
