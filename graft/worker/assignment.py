@@ -229,4 +229,4 @@ def without_files(assignment: Assignment, outcome: Outcome, error: StorageError)
         return replace(outcome, artifacts=None)
     title = f"the files of the step cannot be stored: {error.message}"
     record = ErrorRecord("output_schema", title, error.hint or "", assignment.path, assignment.attempt)
-    return Outcome("failed", error=record, is_permanent=not retries_by_name(assignment.node, record.type))
+    return Outcome("failed", error=record)

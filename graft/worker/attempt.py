@@ -440,6 +440,8 @@ class RunningAttempt:
         node = self.assignment.node
         is_futile = isinstance(failure, UnstorableResult) or (self.is_failure_permanent and node.retry is not None)
         is_permanent = is_futile and not retries_by_name(node, failure.type)
+        if is_permanent and isinstance(failure, UnstorableResult):
+            self._explain_missing_retry(failure)
         exception = self._stored_exception(failure)
         return Outcome(
             "failed",
@@ -451,6 +453,17 @@ class RunningAttempt:
             had_no_effect=self._had_no_effect(failure),
             has_committed=self._has_committed,
         )
+
+    def _explain_missing_retry(self, failure: UnstorableResult) -> None:
+        """Add a hint to an error that the step's policy matches, but does not retry without naming it."""
+        from graft.engine.retries import is_retryable  # Worker hosts start faster without the engine.
+
+        retry = self.assignment.node.retry
+        if retry is None or not is_retryable(retry, self.record(failure)):
+            return
+        patterns = ", ".join(f'"{pattern}"' for pattern in (*retry.on, failure.type))
+        hint = f"a retry would repeat the step's work; to retry this error anyway, give its `retry` `on = [{patterns}]`"
+        failure.detail = f"{failure.detail}\n{hint}".lstrip("\n")
 
     def _is_in_doubt(self, failure: StepFailure) -> bool:
         """Return whether a task has lost a response, if its effect matters."""
