@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Awaitable, Mapping
+from collections.abc import Awaitable, Coroutine, Mapping
 from typing import Any
 
 from graft.errors import UsageError
@@ -24,7 +24,7 @@ def enqueue(flow: FlowFunction, args: tuple[Any, ...], kwargs: dict[str, Any], o
     if in_async_flow():
         hint = f"use `await {flow.function.__name__}.aenqueue(…)`, which is a step"
         raise UsageError("an async flow cannot call `enqueue`, since a replay would repeat it", hint=hint)
-    return Run(complete(app_of(flow)._start_enqueued(BLOCKING, flow, params_of(flow, args, kwargs), options)))
+    return Run(complete(_start_through_app(BLOCKING, flow, params_of(flow, args, kwargs), options)))
 
 
 def aenqueue(
@@ -33,7 +33,7 @@ def aenqueue(
     """Return the coroutine that starts a run or, in an async flow, the step."""
     params = params_of(flow, args, kwargs)
     if not in_async_flow():
-        return app_of(flow)._start_enqueued(EVENT_LOOP, flow, params, options)
+        return _start_through_app(EVENT_LOOP, flow, params, options)
     check_no_connection(options)
     options = dict(options)
     options.pop("connection", None)
@@ -61,6 +61,15 @@ def check_no_connection(options: Mapping[str, Any]) -> None:
     """Raise UsageError if the function of a flow has passed a connection."""
     if options.get("connection") is not None:
         raise UsageError("a flow cannot pass `connection`", hint="enqueue in the task that has the transaction")
+
+
+def _start_through_app(
+    waiter: Waiter, flow: FlowFunction, params: dict[str, Any], options: Mapping[str, Any]
+) -> Coroutine[Any, Any, AsyncRun]:
+    """Call the app's `_start_enqueued` by its released name, under which a test may have patched it on the class."""
+    app: Any = app_of(flow)
+    start: Coroutine[Any, Any, AsyncRun] = app.start_enqueued(waiter, flow, params, options)
+    return start
 
 
 def app_of(flow: FlowFunction) -> FlowOwner:

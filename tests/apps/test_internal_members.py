@@ -84,11 +84,13 @@ def test_a_subclass_can_override_a_released_member():
         assert [call.params for call in app.enqueued()] == seen == [{"number": 2}]
 
 
-def test_a_released_member_of_an_app_can_be_mocked():
+@pytest.mark.parametrize("on_class", [False, True])
+def test_a_released_member_of_an_app_can_be_mocked(on_class):
     app = graft.App("shop")
     task = app.task(double)
+    target = graft.App if on_class else app
     with app.testing(record=True):
-        with mock.patch.object(app, "start_enqueued", side_effect=KeyError), pytest.raises(KeyError):
+        with mock.patch.object(target, "start_enqueued", side_effect=KeyError), pytest.raises(KeyError):
             task.enqueue(1)
         task.enqueue(2)
         assert [call.params for call in app.enqueued()] == [{"number": 2}]
