@@ -15,12 +15,12 @@ from graft.programs.start_up import import_error, set_up_django
 from graft.utilities.suggestions import did_you_mean
 
 
-def load_app(target: str) -> App:
+def load_app(target: str, *, names_receivers: bool = False) -> App:
     """Import the app `module:attribute` or `file.py:attribute`, with all that a worker loads. Raises UsageError."""
     app = load_object(target)
     if not isinstance(app, App):
         raise UsageError(f"{target} is not a `graft.App`", hint='name the variable in `app = graft.App("shop")`')
-    app._presence.load_modules()
+    app._presence.load_modules(names_receivers=names_receivers)
     return app
 
 

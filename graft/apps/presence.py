@@ -90,7 +90,7 @@ class Presence:
             return self.location_override.data == DEFAULT_DATA_DIRECTORY
         return self._app._location_arguments.data is None and not os.environ.get("GRAFT_DATA")
 
-    def load_modules(self) -> None:
+    def load_modules(self, *, names_receivers: bool = False) -> None:
         """Import what a worker needs besides the app's module. Raises UsageError.
 
         These modules may declare tasks, which changes the release. So every way to become a worker calls this first.
@@ -99,7 +99,7 @@ class Presence:
         _ = self._app.flows
         self._loading_threads.add(threading.get_ident())
         try:
-            import_urlconf()
+            import_urlconf(names_receivers=names_receivers)
         finally:
             self._loading_threads.discard(threading.get_ident())
 
@@ -111,7 +111,7 @@ class Presence:
         """Start a worker, and wait until its release is registered."""
         if self._ignores_entering():
             return
-        self.load_modules()
+        self.load_modules(names_receivers=True)
         with self._lock:
             if self._is_in_block:
                 hint = "enter it once per process, for example in the lifespan of the web application"

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import gc
 import importlib.util
 import inspect
 import logging
 import os
 import sys
 import traceback
-from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
+import weakref
+from collections.abc import Callable, Iterator
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager, nullcontext
 from typing import Final
 
 from graft.errors import UsageError
@@ -19,6 +21,10 @@ URLCONF_SETTING: Final = "GRAFT_IMPORT_URLCONF"
 BROKEN_URLCONF: Final = (
     "warning: %s. Tasks run without the signal receivers and other declarations that it would have loaded. "
     f"If they need none, set `{URLCONF_SETTING} = False` in Django's settings."
+)
+NEW_RECEIVERS: Final = (
+    "warning: importing the URLconf %s has connected signal receivers in this worker: %s. Tasks trigger them too. "
+    f"If they must not, set `{URLCONF_SETTING} = False` in Django's settings. Set it to True to hide this warning."
 )
 
 Lifespan = AbstractContextManager[object] | AbstractAsyncContextManager[object]
@@ -46,11 +52,14 @@ def set_up_django() -> None:
         raise import_error(f"the Django project {settings} ({DJANGO_SETTINGS_VARIABLE})", error) from None
 
 
-def import_urlconf(confine: Callable[[str], AbstractContextManager[object]] = nullcontext) -> None:
+def import_urlconf(
+    confine: Callable[[str], AbstractContextManager[object]] = nullcontext, *, names_receivers: bool = False
+) -> None:
     """Import the URLconf inside `confine`, if Django is set up. A failure is only a warning, and is not retried.
 
     Requests, management commands, Django's test runner and Celery's workers all load it, so projects rely on the
-    signal receivers that their views import. Raises UsageError if the setting to opt out is invalid.
+    signal receivers that their views import. Others rely on workers not having them, so `names_receivers` warns about
+    the new ones, unless the project has chosen with the setting. Raises UsageError if that setting is invalid.
     """
     registry = getattr(sys.modules.get("django.apps"), "apps", None)
     if registry is None or not registry.ready:
@@ -64,14 +73,39 @@ def import_urlconf(confine: Callable[[str], AbstractContextManager[object]] = nu
         return
     if name in sys.modules and confine is not nullcontext:
         return  # Confinement is expensive, and a simulation calls this for each run.
+    should_warn = names_receivers and name not in sys.modules and not hasattr(settings, URLCONF_SETTING)
     try:
-        with confine(name):
+        with _warning_about_receivers(name) if should_warn else nullcontext(), confine(name):
             importlib.import_module(name)
     except (Exception, SystemExit) as error:
         _broken_urlconfs.add(name)
         problem = import_error(f"the URLconf {name}", error)
         detail = f"{problem.message} ({problem.hint})" if problem.hint else problem.message
         logging.getLogger("graft.app").warning(BROKEN_URLCONF, detail)
+
+
+@contextmanager
+def _warning_about_receivers(urlconf: str) -> Iterator[None]:
+    before = _connected_receivers()
+    yield
+    if names := {f"`{name}`" for key, name in _connected_receivers().items() if key not in before}:
+        logging.getLogger("graft.app").warning(NEW_RECEIVERS, urlconf, ", ".join(sorted(names)))
+
+
+def _connected_receivers() -> dict[tuple[int, object], str]:
+    """Return the name of each receiver that is not Django's own, by a key that identifies its connection."""
+    signal_class = importlib.import_module("django.dispatch").Signal
+    only_in_tests = importlib.import_module("django.core.signals").setting_changed
+    names = {}
+    # Django has no list of its signals. Only types are inspected, because `isinstance` would evaluate a lazy object.
+    for signal in [value for value in gc.get_objects() if issubclass(type(value), signal_class)]:
+        for key, reference, *_ in () if signal is only_in_tests else signal.receivers:
+            receiver = reference() if isinstance(reference, weakref.ref) else reference
+            named = receiver if hasattr(receiver, "__qualname__") else type(receiver)
+            name = f"{getattr(named, '__module__', '')}.{named.__qualname__}"
+            if receiver is not None and not name.startswith("django."):
+                names[id(signal), key] = name
+    return names
 
 
 def import_error(module: str, error: BaseException) -> UsageError:

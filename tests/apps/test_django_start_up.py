@@ -71,6 +71,26 @@ def test_a_worker_has_the_receivers_and_the_release_of_the_web_process(site, opt
     output = site.python(ENQUEUE + "\nimport urls; print(app.release)", **variables()).stdout.split()
     assert output[0] == "['indexed']"
     assert f"release {output[1]}" in worker.err
+    (warning,) = (line for line in worker.err.splitlines() if "signal receivers" in line)
+    assert "`urls.index`" in warning
+    assert "GRAFT_IMPORT_URLCONF = False" in warning
+
+
+@pytest.mark.parametrize(("is_imported", "responses"), [(False, "[]"), (True, "['indexed']")])
+def test_the_setting_chooses_the_receivers_of_a_worker_without_a_warning(site, is_imported, responses):
+    site.write("urls.py", URLS.replace("@app.task", ""))
+    environment = variables(GRAFT_IMPORT_URLCONF=is_imported)
+    worker = site.worker("jobs:app", **environment)
+    assert site.python(ENQUEUE, **environment).stdout.strip() == responses
+    assert "signal receivers" not in worker.err
+
+
+def test_an_entered_app_names_only_the_receivers_that_the_urlconf_adds_to_its_tasks(site):
+    site.write("blog/tasks.py", TASKS + "    published.connect(print)\n")
+    of_django = "    import django.test.signals, django.core.files.storage, django.core.cache\n"
+    site.write("urls.py", URLS + of_django + "    django.test.signals.setting_changed.connect(print)\n")
+    err = site.python(SET_UP + "with app: pass\nwith app: pass", **variables()).stderr
+    assert err.count("signal receivers") == err.count("this worker: `urls.index`. ") == 1, err
 
 
 def test_entering_imports_the_urlconf_before_it_is_too_late_to_declare_tasks(site):

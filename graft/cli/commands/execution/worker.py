@@ -122,7 +122,7 @@ def command(
 
             preloader = Preloader()
         with nullcontext() if preloader is None else preloader.watching():
-            app = load_app(target)
+            app = load_app(target, names_receivers=True)
         app._presence.location_override = with_app_location(ctx, location, app._location_arguments)
         if app._presence.is_entered and (queues or processes):
             option = "--queue" if queues else "--processes"
