@@ -61,6 +61,7 @@ class StepService:
     command: str
     ready: str
     ready_timeout_ms: int
+    ready_overlap: bool = True  # whether further probes may run next to a slow one
 
     def variables(self, port: int, directory: str) -> dict[str, str]:
         """Return the environment variables that announce its port and directory."""

@@ -73,6 +73,7 @@ ADDED_FIELDS: dict[type[Any], dict[str, int]] = {
     Block: {"resources": 3, "concurrency": 3, "state": 4, "places": 5, "fail_fast": 14, "is_task": 14},
     Param: {"is_optional": 14},
     RunAction: {"shell": 1, "skip_on": 1, "services": 14},
+    StepService: {"ready_overlap": 16},
     ExecAction: {"skip_on": 1},
     PythonAction: {"event_loop": 11, "pickle": 11, "role": 12},
     PeerAction: {"cancel_with_parent": 14, "has_queueing": 14, "has_coalesce": 15, "has_queue": 15},
@@ -233,7 +234,8 @@ def _has_shared_pools(plan: Plan) -> bool:
 def node_version(node: Node) -> int:
     """Return the lowest cluster version that supports a node, with its check and its undo."""
     inner = (node_version(child) for child in (node.check, node.undo) if child is not None)
-    records = map(_fields_version, filter(None, (node, node.action, node.for_each)))
+    services = getattr(node.action, "services", ())
+    records = map(_fields_version, filter(None, (node, node.action, node.for_each, *services)))
     output = FILES_SINCE if getattr(node.action, "output", "") == "files" else 1
     texts = [getattr(node.action, name, "") for name in ("command", "cwd", "output_path")]
     scratch = WORKSPACES_SINCE if f"${SCRATCH_VARIABLE}" in f"{texts}{node.artifacts}" else 1
@@ -298,8 +300,9 @@ def _node_document(node: Node) -> dict[str, Any]:
 
 def _action_document(action: Action) -> dict[str, Any]:
     document = _stored_fields(action) | {"kind": action.kind}
-    if "fields" in document:
-        document["fields"] = [_stored_fields(field) for field in document["fields"]]
+    for name in ("fields", "services"):
+        if name in document:
+            document[name] = [_stored_fields(record) for record in document[name]]
     return document
 
 

@@ -7,6 +7,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
+from attrs import evolve
 
 from graft.plan import DeclaredSecret, Node
 from graft.plan.actions import RunAction, StepService
@@ -16,8 +17,9 @@ from graft.platform import LINUX
 from graft.platform.processes import parent_of, start_time
 from graft.worker.kinds.commands import BACKGROUND_KILLED
 from graft.worker.processes import reservations
+from graft_dsl import compile_text
 from tests.support.attempts import error, everywhere, long_grace, value
-from tests.support.waiting import until
+from tests.support.waiting import never, until
 from tests.worker.limits import HOUR_SECONDS, advance, with_limits
 
 HOUR_MS = 3_600_000
@@ -40,6 +42,19 @@ def test_only_steps_with_services_change_their_encoding():
     assert decode_node(encode_node(node)) == node
     assert node_version(node) == 14
     assert b"services" not in encode_action(RunAction("true"))
+
+
+def test_only_services_without_overlap_change_their_encoding():
+    def compile_node(keys):
+        text = f"graft = 1\nname = 'f'\nnodes.a.run = 'x'\nnodes.a.services.db = {{ run = 'y', ready = 'z'{keys} }}"
+        return compile_text(text).plan.root.nodes[0]
+
+    released = b'"services":[{"command":"y","name":"db","ready":"z","ready_timeout_ms":60000}]'
+    assert released in encode_node(compile_node(""))
+    assert compile_node(", ready_overlap = true") == compile_node("")
+    node = compile_node(", ready_overlap = false")
+    assert not decode_node(encode_node(node)).action.services[0].ready_overlap
+    assert node_version(node) == 16
 
 
 @everywhere
@@ -124,9 +139,9 @@ async def test_stuck_probes_are_killed_and_repeated(bench, clock):
     pending = bench.start(
         bench.assign(RunAction("true", services=(numbered_probe(f"1|2) {FOREVER};;"),)), timeout_ms=None)
     )
-    for number in (1, 2):
+    for number, hours in ((1, 50), (2, 1)):
         await until(partial(is_probing, bench, number))
-        await advance(bench, HOUR_SECONDS)
+        await advance(bench, hours * HOUR_SECONDS)
     value(await pending.wait())
     assert not is_probing(bench, 1)
     assert not is_probing(bench, 2)
@@ -136,7 +151,7 @@ async def test_stuck_probes_are_killed_and_repeated(bench, clock):
 async def test_slow_probe_may_take_all_of_the_ready_timeout(bench, clock):
     slow = numbered_probe(f"1) until test -e go; do sleep 0.02; done;; *) {FOREVER};;")
     pending = bench.start(bench.assign(RunAction("true", services=(slow,)), timeout_ms=None))
-    for number, hours in ((1, 1), (2, 1), (3, 2)):
+    for number, hours in ((1, 50), (2, 1), (3, 2)):
         await until(partial(is_probing, bench, number))
         await advance(bench, hours * HOUR_SECONDS)
     await until(partial(is_probing, bench, 4))
@@ -145,6 +160,40 @@ async def test_slow_probe_may_take_all_of_the_ready_timeout(bench, clock):
     (bench.base / "go").touch()
     value(await pending.wait())
     assert not is_probing(bench, 4)
+    (note,) = (line for line in bench.log() if "ready_overlap = false" in line)
+    assert "`db`" in note
+
+
+@pytest.mark.parametrize(("may_overlap", "hours"), [(True, 49), (False, 99)])
+async def test_slow_probe_runs_alone_for_half_of_the_limit_or_without_overlap(bench, clock, may_overlap, hours):
+    slow = numbered_probe("*) until test -e go; do sleep 0.02; done;;")
+    slow = slow if may_overlap else evolve(slow, ready_overlap=False)
+    pending = bench.start(bench.assign(RunAction("true", services=(slow,)), timeout_ms=None))
+    await until(partial(is_probing, bench, 1))
+    await advance(bench, hours * HOUR_SECONDS)
+    await never((bench.base / "turn-2").exists, 0.3)
+    (bench.base / "go").touch()
+    value(await pending.wait())
+    assert bench.log() == []
+
+
+async def test_stuck_probe_is_repeated_before_the_step_times_out(bench, clock):
+    action = RunAction("true", services=(numbered_probe(f"1) {FOREVER};;"),))
+    pending = bench.start(bench.assign(action, timeout_ms=10 * HOUR_MS))
+    await until(partial(is_probing, bench, 1))
+    await advance(bench, 5 * HOUR_SECONDS)
+    value(await pending.wait())
+
+
+async def test_probe_that_gets_stuck_late_is_repeated_in_the_time_that_remains(bench, clock):
+    late = numbered_probe(f"1) until test -e go; do sleep 0.02; done; exit 1;; 2) {FOREVER};;")
+    pending = bench.start(bench.assign(RunAction("true", services=(late,)), timeout_ms=None))
+    await until(partial(is_probing, bench, 1))
+    await advance(bench, 49 * HOUR_SECONDS)
+    (bench.base / "go").touch()
+    await until(partial(is_probing, bench, 2))
+    await advance(bench, 26 * HOUR_SECONDS)
+    value(await pending.wait())
 
 
 async def test_output_of_a_service_is_no_heartbeat(bench):

@@ -16,7 +16,7 @@ from graft_dsl.grammar.interpreters import SHELLS, program_name
 from graft_dsl.grammar.modifiers import Modifier
 from graft_dsl.grammar.names import NODE_NAME
 from graft_dsl.grammar.node_kind import CheckContext, NodeKind
-from graft_dsl.grammar.shapes import Duration, Fields, KeySpec, ListOf, TableOf, Text
+from graft_dsl.grammar.shapes import Bool, Duration, Fields, KeySpec, ListOf, TableOf, Text
 from graft_dsl.kinds.commands import MODIFIERS, check_command, command_fields
 from graft_dsl.suggest import quoted
 
@@ -154,7 +154,13 @@ def _variable(reference: str) -> str:
 
 def build(node: NodeDecl, numbers: dict[int, int]) -> RunAction:
     services = tuple(
-        StepService(name, keys["run"], keys["ready"], keys.get("ready_timeout", READY_TIMEOUT_MS))
+        StepService(
+            name,
+            keys["run"],
+            keys["ready"],
+            keys.get("ready_timeout", READY_TIMEOUT_MS),
+            keys.get("ready_overlap", True),
+        )
         for name, keys in node.keys.get("services", {}).items()
     )
     shell = tuple(node.keys.get("shell", ()))
@@ -175,6 +181,7 @@ _SERVICE = Fields(
         "run": KeySpec(Text("a shell command"), "the script that runs the server in the foreground", required=True),
         "ready": KeySpec(Text("a shell command"), "a script that succeeds once the server is ready", required=True),
         "ready_timeout": KeySpec(Duration(positive=True), 'how long it may take to become ready (default: "1m")'),
+        "ready_overlap": KeySpec(Bool(), "whether a second copy of `ready` may run next to a slow one (default: true)"),
     },
     example='{ run = "./serve", ready = "./ping" }',
     elsewhere={

@@ -5,7 +5,8 @@ a resumed or retried run would trust it although the server is gone. So the engi
 attempt starts its own.
 
 A `ready` probe that takes long may be stuck, or may be a script that waits for the server. No time limit suits both. So
-the first slow probe keeps running, and meanwhile others run next to it, one at a time and each with a time limit.
+the first slow probe keeps running, and meanwhile others run next to it, one at a time and each with a time limit. A
+script may also have effects, such as loading fixtures, so that begins late, is logged, and can be turned off.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ from graft.worker.processes.supervisor_client import OutputCallback, SupervisedP
 MIN_PROBE_SECONDS: Final = 0.02
 MAX_PROBE_SECONDS: Final = 0.5
 PROBE_LIMIT_SECONDS: Final = 5.0
-"""The time after which a probe counts as slow, unless a quarter of `ready_timeout` is less."""
+"""The first limit of a probe that runs next to a slow one, unless a quarter of the time limit is less."""
 EXIT_DELAY_SECONDS: Final = 0.1
 """The wait after a failed command, which may have lost its connection just before the service's shell has exited."""
 
@@ -123,13 +124,18 @@ class _ServiceOutput:
 class _Readiness:
     """The probes of one service, of which at most two run at a time. `report` describes the last that has failed."""
 
-    def __init__(self, probe: Callable[[], Awaitable[tuple[int, str]]], timeout_seconds: float) -> None:
+    def __init__(
+        self, attempt: RunningAttempt, service: StepService, probe: Callable[[], Awaitable[tuple[int, str]]]
+    ) -> None:
         self.report = "`ready` did not finish"
+        self._log = attempt.log
+        self._service = service
         self._probe = probe
-        self._timeout_seconds = timeout_seconds
-        self._slow_seconds = min(PROBE_LIMIT_SECONDS, timeout_seconds / 4)
+        self._started_at = trio.current_time()
+        # This is the time limit, which the step's own timeout may shorten.
+        self._limit_seconds = min(service.ready_timeout_ms / 1000, attempt.scope.deadline - self._started_at)
         # This is when the latest probe without a limit becomes slow.
-        self._slow_at = trio.current_time() + self._slow_seconds
+        self._slow_at = self._next_slow_time()
         self._delay_seconds = MIN_PROBE_SECONDS
         self._scope = trio.CancelScope()
         self._is_ready = False
@@ -137,23 +143,37 @@ class _Readiness:
 
     async def wait(self) -> bool:
         """Return whether a probe has succeeded in time, once all of them have stopped. Raises StepFailure."""
-        with trio.move_on_after(self._timeout_seconds), self._scope:
+        with trio.move_on_after(self._service.ready_timeout_ms / 1000), self._scope:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._probe_with_limits)
+                if self._service.ready_overlap:
+                    nursery.start_soon(self._probe_with_limits)
                 while True:
                     await self._probe_once()
-                    self._slow_at = trio.current_time() + self._slow_seconds
+                    self._slow_at = self._next_slow_time()
         if self._failure is not None and not self._is_ready:
             raise self._failure
         return self._is_ready
 
+    def _next_slow_time(self) -> float:
+        """Return when a probe that starts now has used half of the remaining time, and a quarter of the limit."""
+        now = trio.current_time()
+        remaining_seconds = self._started_at + self._limit_seconds - now
+        return now + max(remaining_seconds / 2, self._limit_seconds / 4)
+
     async def _probe_with_limits(self) -> None:
         """Probe while the other probe is slow. The limit doubles whenever it expires."""
-        limit_seconds = self._slow_seconds
+        limit_seconds = min(PROBE_LIMIT_SECONDS, self._limit_seconds / 4)
+        is_logged = False
         while True:
             await trio.sleep_until(self._slow_at)
             if trio.current_time() < self._slow_at:  # That probe has finished in time.
                 continue
+            if not is_logged:
+                is_logged = True
+                self._log.note(
+                    f"`ready` of the service `{self._service.name}` may be stuck, so a second copy runs next to it; "
+                    "if that is unsafe, set `ready_overlap = false`"
+                )
             with trio.move_on_after(limit_seconds) as limit:
                 await self._probe_once()
             if limit.cancelled_caught:
@@ -243,7 +263,7 @@ class _ServiceGroup:
         await trio.lowlevel.checkpoint_if_cancelled()
 
     async def _wait_until_ready(self, service: StepService) -> None:
-        readiness = _Readiness(partial(self._probe, service), service.ready_timeout_ms / 1000)
+        readiness = _Readiness(self._attempt, service, partial(self._probe, service))
         try:
             if await readiness.wait():
                 return
