@@ -150,6 +150,13 @@ class UnknownRun(UsageError):
     """No run has the given id, or the run has no step with the given path."""
 
 
+REMOVED_EARLY_HINT = (
+    "it may have been removed early, as successful task runs are when the store is nearly full; "
+    "to keep a task's runs for a fixed time, set its `retention`"
+)
+"""The hint of an `UnknownRun` from a store that has removed any run early."""
+
+
 def unknown_step(message: str, *, hint: str | None = None) -> UnknownRun:
     """Return the error for a step that an existing run lacks. It is no subclass, which older clients would not know."""
     return UnknownRun(message, hint=hint, fields={"path": message}, code=ErrorCode.UNKNOWN_STEP)

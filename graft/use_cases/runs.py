@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from graft.api.json_records import walk_steps
 from graft.api.live_runs import find_live, live_including
 from graft.api.protocol import MAX_SUGGESTION_RUNS, RunReader, Service, run_id_of
 from graft.api.run_query import IS_PAUSED, OUTSIDE_APPS
-from graft.errors import ErrorCode, NoQuorum, RunConflict, UnknownRun, UsageError
+from graft.errors import REMOVED_EARLY_HINT, ErrorCode, NoQuorum, RunConflict, UnknownRun, UsageError
 from graft.formatting import join_names
 from graft.ids import HOOK_MARK
 from graft.plan.peers import ALIAS_PREFIX
@@ -36,9 +35,13 @@ async def resolve_run_id(source: RunReader, name: str, answer_id: str = "") -> s
     if name in LAST or not name:
         newest = await source.list(1)
     else:
-        with suppress(UnknownRun):
+        try:
             return (await source.summary(name)).run_id
-        newest = await source.list(MAX_PREFIX_MATCHES, prefix=name) or await source.list(MAX_SUGGESTION_RUNS)
+        except UnknownRun as error:
+            newest = await source.list(MAX_PREFIX_MATCHES, prefix=name)
+            if not newest and error.hint == REMOVED_EARLY_HINT:  # A similar id would be that of another run.
+                raise
+        newest = newest or await source.list(MAX_SUGGESTION_RUNS)
     return match_run_id(name, [run.run_id for run in newest])
 
 

@@ -220,13 +220,13 @@ class _Call:
         if alias := self._stored_name("alias"):
             run = self._view.run_by_alias(alias)
             if run is None:
-                raise UnknownRun(f"there is no run with the alias {unqualified(alias)}", hint="see `graft runs`")
+                raise self._view.unknown_run(f"there is no run with the alias {unqualified(alias)}")
             return self._values.run(run.no)
         return self._run(self._stored_name("id"))
 
     def _run(self, run_id: str) -> Run:
         if (no := self._view.run_no(run_id)) is None:
-            raise UnknownRun(f"there is no run {unqualified(run_id)}", hint="see `graft runs`")
+            raise self._view.unknown_run(f"there is no run {unqualified(run_id)}")
         return self._values.run(no)
 
     def _start(self) -> CallPeer | None:

@@ -43,7 +43,7 @@ from graft.engine.graph import level_in
 from graft.engine.records import NONE, Run, Scope, Step
 from graft.engine.registries import start_tokens
 from graft.engine.run_counts import RUNNING
-from graft.errors import StoreCorrupt, UnknownRun, unknown_step
+from graft.errors import StoreCorrupt, unknown_step
 from graft.interfaces import BlobStore, Reader
 from graft.namespaces import belongs_to, unqualified
 from graft.plan import Node
@@ -392,7 +392,7 @@ class RunReader:
         """Return the id of the run that an alias names, or of an earlier one that has accepted this answer."""
         run = self._view.run_by_alias(alias, answer_id)
         if run is None:
-            raise UnknownRun(f"no run has the alias `{unqualified(alias)[:200]}`", hint="see `graft runs`")
+            raise self._view.unknown_run(f"no run has the alias `{unqualified(alias)[:200]}`")
         return run.id
 
     def resolve_token(self, token: str) -> str:
@@ -400,7 +400,7 @@ class RunReader:
         data = self._view.get("keys", start_tokens.token_key(token))
         run = None if data is None else self._view.run(start_tokens.run_of(int.from_bytes(data, "big")))
         if run is None:
-            raise UnknownRun(f"no run has the token `{unqualified(token)[:200]}`", hint="see `graft runs`")
+            raise self._view.unknown_run(f"no run has the token `{unqualified(token)[:200]}`")
         return run.id
 
     def status(self, run_id: str) -> str:
@@ -518,7 +518,7 @@ class RunReader:
         no = self._view.run_no(run_id)
         run = None if no is None else self._view.run(no)
         if run is None:
-            raise UnknownRun(f"there is no run {run_id}", hint="see `graft runs`")
+            raise self._view.unknown_run(f"there is no run {run_id}")
         return run
 
 

@@ -2,6 +2,7 @@
 
 import random
 from contextlib import asynccontextmanager
+from functools import partial
 from itertools import pairwise
 from types import SimpleNamespace
 
@@ -14,12 +15,13 @@ from graft.api.deployed_flows import deployed_start
 from graft.client.start_requests import generate_run_id
 from graft.client.starts import StartRequests
 from graft.engine.commands import CLUSTER_VERSION, RemoveRuns
-from graft.errors import UsageError
+from graft.errors import UnknownRun, UsageError
 from graft.plan.deployment import RunRetention
 from graft.service.maintenance import early_removal, retention
 from graft.service.maintenance.early_removal import MIN_AGE_VARIABLE, EarlyRemoval
 from graft.service.maintenance.removal_pacer import RemovalPacer
 from graft.service.maintenance.retention import Pruner
+from graft.use_cases.runs import find_run
 from tests.apps.attached import finished, open_standalone, open_workers
 from tests.member.cluster.members import open_cluster
 from tests.support.steady_clock import steady_clock  # noqa: F401
@@ -118,6 +120,28 @@ async def test_the_oldest_runs_go_from_85_percent_down_to_75(tmp_path, monkeypat
         assert [text[:50] for text in logged] == [warning[:50]]
         store.skipped_ms = 7 * 24 * HOUR_MS
         assert not (await store.client.status()).warnings
+
+
+async def test_an_unknown_run_is_blamed_on_early_removal_once_that_has_happened(tmp_path, monkeypatch):
+    async with open_store(tmp_path, monkeypatch) as store:
+        client = store.client
+
+        async def hints(run_id):
+            found = []
+            lookups = client.get, client.summary, client.resolve_alias, client.cancel, partial(find_run, client)
+            for look_up in (*lookups, lambda run_id: client.signal(run_id, "go"), client.wait):
+                with pytest.raises(UnknownRun) as caught:
+                    await look_up(run_id)
+                found.append(caught.value.hint)
+            return found
+
+        removed = await store.run()
+        kept = await store.run("bill")
+        assert not any("early" in hint for hint in await hints("missing"))
+        assert await store.free_space(87) == {removed}
+        assert all("removed early" in hint and "`retention`" in hint for hint in await hints(removed))
+        assert (await client.summary(kept)).status == "succeeded"
+        assert (await find_run(client, kept[:-1])).run_id == kept
 
 
 async def test_runs_go_in_the_order_in_which_they_finished(tmp_path, monkeypatch):

@@ -21,7 +21,7 @@ from graft.engine.driver.state.view import StateView
 from graft.engine.operations.expiry import EXPIRED
 from graft.engine.operations.interaction import request_number
 from graft.engine.records import Run, canonical_json
-from graft.errors import RunConflict, UnknownRun
+from graft.errors import RunConflict
 from graft.plan.calls import REQUEST_PREFIX
 from graft.plan.defaults import without_marks
 from graft.statuses import FINAL
@@ -39,7 +39,7 @@ class InteractionReader:
     def run(self, run_id: str) -> Run:
         """Return the record of a run, which for a live one is the engine's own."""
         if (no := self._view.run_no(run_id)) is None:
-            raise UnknownRun(f"there is no run {run_id}", hint="see `graft runs`")
+            raise self._view.unknown_run(f"there is no run {run_id}")
         return self._values.run(no)
 
     def published(self, run_id: str, messages: Set[int]) -> PublishedView:

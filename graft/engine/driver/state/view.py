@@ -57,7 +57,7 @@ from graft.engine.records import (
 )
 from graft.engine.registries.cache import KEY_BYTES, CachedResult, decode_result
 from graft.engine.replay_rules import HOLD_RULES
-from graft.errors import StoreCorrupt
+from graft.errors import REMOVED_EARLY_HINT, StoreCorrupt, UnknownRun
 from graft.ids import HOOK_MARK, StepKey, hook_id, short_hash
 from graft.interfaces import Reader
 from graft.namespaces import belongs_to
@@ -186,6 +186,10 @@ class StateView:
     def meta(self) -> Meta:
         meta: Meta | None = self._record("meta", b"engine")
         return Meta() if meta is None else meta
+
+    def unknown_run(self, message: str) -> UnknownRun:
+        """Return the error for a run that is not stored."""
+        return UnknownRun(message, hint=REMOVED_EARLY_HINT if self.meta().early_cutoff else "see `graft runs`")
 
     def members(self) -> list[Member]:
         return [self._decoded("members", data) for _, data in self.scan("members")]
