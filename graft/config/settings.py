@@ -573,6 +573,13 @@ class ObservabilitySettings:
         check=at_least(0),
         kw_only=True,
     )
+    audit_traffic_chain: str = setting(
+        "traffic",
+        "The audit chain for starts, signals and other routine requests: `traffic`, or `changes` for readers that know "
+        "only that one. The leader's value applies, so use the same on all members.",
+        check=one_of("traffic", "changes"),
+        kw_only=True,
+    )
 
 
 @frozen

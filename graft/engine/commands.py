@@ -702,6 +702,7 @@ class SetClusterConfig(Command):
     tag = 14
     config: ClusterConfig
     pools: Annotated[tuple[DeclaredPool, ...], Since(3)] = ()  # flows refer to these as `cluster.NAME`
+    traffic_chain: Annotated[str, Since(16)] = ""  # see `Meta.traffic_chain`, which "" leaves unchanged
 
 
 class SetClockOffset(Command):

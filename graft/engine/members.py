@@ -160,6 +160,7 @@ def runs_on_member(s: State, member: str) -> list[int]:
 
 def configure(s: State, command: SetClusterConfig) -> str | None:
     s.meta.config = command.config
+    s.meta.traffic_chain = command.traffic_chain or s.meta.traffic_chain
     s.use_config()
     pools.declare_cluster_pools(s, command.pools)
     dispatch.members_changed(s)

@@ -933,6 +933,7 @@ class Meta(Record):
     backlog_failovers: tuple[Failover, ...] = ()  # oldest first
     free_keys: tuple[str, ...] = ()  # see `graft.engine.scheduler.concurrency.defer_admissions`
     early_cutoff: int = 0  # the latest `Run.ended_wall` among the runs that were removed early
+    traffic_chain: str = ""  # the audit chain that takes the records of `TRAFFIC`, once a leader has declared it
 
     def key(self) -> bytes:
         return b"engine"

@@ -41,7 +41,7 @@ from graft.engine.effects import Applied
 from graft.engine.engine import request_digest
 from graft.engine.graph import plan_graph
 from graft.engine.operations.answers import CLOSED, is_closed
-from graft.engine.records import CHAINS_SINCE, REOPEN_TOPIC, Run, coalesce_key
+from graft.engine.records import REOPEN_TOPIC, Run, coalesce_key
 from graft.engine.registries import aliases, start_tokens
 from graft.engine.scheduler import coalescing
 from graft.engine.scheduler.admission import EXISTS
@@ -178,8 +178,7 @@ class StartOperations:
         command = self._command(start, hash, first_signal, follows)
         if version >= AppendAudit.since_version:
             record = START_RECORDER.get()
-            audit = record(command.run_id) if record else None
-            is_traffic = audit is not None and version >= CHAINS_SINCE
+            audit, is_traffic = record(command.run_id, host) if record else (None, False)
             command = replace(command, started_by=by, audit=audit, is_audit_traffic=is_traffic)
         if backfill:
             command = replace(command, backfill=backfill, decided=())
@@ -321,7 +320,7 @@ class StartOperations:
         """Raise RunConflict if the existing run differs. It may predate validators, or encrypted params."""
         run = self._host.view.run_by_id(command.run_id)
         if run is None:
-            raise UnknownRun(f"there is no run {command.run_id}", hint="see `graft runs`")
+            raise self._host.view.unknown_run(f"there is no run {command.run_id}")
         if (targets := self._host.values.plan(run.no).plan.up_to) != start.plan.up_to:
             option = f"with --up-to {' --up-to '.join(targets)}" if targets else "without --up-to"
             raise RunConflict(

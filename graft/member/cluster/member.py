@@ -130,6 +130,7 @@ class ClusterMember:
         times: LeaseTimes | None = None,
         limits: ClusterConfig | None = None,
         pools: tuple[DeclaredPool, ...] = (),
+        traffic_chain: str = "",
         observer: MemberObserver | None = None,
         max_result_bytes: int = MAX_RESULT_BYTES,
         strict: bool = False,
@@ -159,6 +160,7 @@ class ClusterMember:
         StarvationLog(host.driver, environment.clock)
         self._version, self._is_new = environment.config.max_version, False
         self._limits, self._pools = ClusterConfig() if limits is None else limits, pools
+        self._traffic_chain = traffic_chain
         self.space = SpaceMonitor(host, self.rpc)
         self.sweeper, self.pruner = Sweeper(host), Pruner(host)
         self.fill = QuotaFill(host, self.space, self.rpc)
@@ -200,7 +202,7 @@ class ClusterMember:
                 with suppress(Rejected):  # a founder is unreachable, or is older and needs an operator
                     await host.driver.raise_version(self._version)
             await self.changes.update_standbys()
-            await self._declare_pools()
+            await self._declare_settings()
             configured = {member.id for member in self.configuration.members}
             for member in sorted(set(host.engine.state.members) - configured):
                 await self._retire(member)
@@ -216,12 +218,16 @@ class ClusterMember:
             while self.host.driver.version < self._version:  # noqa: ASYNC110 - only at bootstrap
                 await trio.sleep(RETRY_SECONDS)
 
-    async def _declare_pools(self) -> None:
-        """Replicate the configured pools, if the cluster version supports them."""
+    async def _declare_settings(self) -> None:
+        """Replicate the configured pools and the audit chain of traffic, if the cluster version supports them."""
         host = self.host
+        meta = host.engine.state.meta
+        is_supported = host.driver.version >= SetClusterConfig.field_versions["traffic_chain"]
+        new_chain = self._traffic_chain if is_supported and self._traffic_chain != meta.traffic_chain else ""
         pools = supported_pools(self._pools, host.driver.version)
-        command = SetClusterConfig(host.engine.state.meta.config or self._limits, pools, **host.stamp())
-        if host.driver.version >= needed_version(command) and not cluster_pools_match(host.engine.state, pools):
+        command = SetClusterConfig(meta.config or self._limits, pools, new_chain, **host.stamp())
+        has_changed = bool(new_chain) or not cluster_pools_match(host.engine.state, pools)
+        if has_changed and host.driver.version >= needed_version(command):
             await host.propose(command)
 
     async def _retire(self, member: str) -> None:

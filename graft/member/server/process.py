@@ -147,7 +147,7 @@ async def open_member_process(
         identity = ensure_identity(directory, store, settings)
         serving = MemberProcess(settings, identity, log)
         capacity = settings.observability.audit_entries or quota_bytes // QUOTA_PER_AUDIT_ENTRY
-        audit = serving.audit = AuditTrail(audit, identity.member, capacity)
+        audit = serving.audit = AuditTrail(audit, identity.member, capacity, settings.observability.audit_traffic_chain)
         limits = transport_limits(settings)
         files = tls_files(settings)
         name = settings.service_name
@@ -354,6 +354,7 @@ def _make_member(parts: _Components, worker: HostedWorker) -> ClusterMember:
         times=lease_times(settings),
         limits=cluster_limits(settings),
         pools=cluster_pools(settings),
+        traffic_chain=settings.observability.audit_traffic_chain,
         observer=_Observer(parts, worker, environment.clock),
         max_result_bytes=settings.engine.max_result_size,
     )

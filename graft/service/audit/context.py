@@ -6,5 +6,10 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Final
 
-START_RECORDER: Final = ContextVar[Callable[[str], tuple[bytes, int]] | None]("start_recorder", default=None)
-"""A function from a run id to `StartRun.audit`, which is set while a request to start a run is audited."""
+from graft.engine.driver.host import Host
+
+StartRecord = tuple[tuple[bytes, int], bool]
+"""The values of `StartRun.audit` and `StartRun.is_audit_traffic`."""
+
+START_RECORDER: Final = ContextVar[Callable[[str, Host], StartRecord] | None]("start_recorder", default=None)
+"""A function from a run id to its record, which is set while a request to start a run is audited."""

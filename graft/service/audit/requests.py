@@ -18,10 +18,11 @@ from typing import Any, Final, Self
 import msgspec
 from attrs import evolve
 
+from graft.engine.driver.host import Host
 from graft.errors import Denied, GraftError, NoQuorum, Rejected
 from graft.namespaces import unqualified
 from graft.observability.audit import CALLED, DENIED, FAILED, REQUESTED, SUCCEEDED, UNKNOWN, AuditRecord
-from graft.service.audit.context import START_RECORDER
+from graft.service.audit.context import START_RECORDER, StartRecord
 from graft.service.audit.trail import MAX_FIELD_BYTES, AuditTrail
 from graft.transport.calls import Caller
 from graft.transport.methods import METHODS
@@ -147,9 +148,9 @@ class AuditedRequest:
                 for record in self._records(outcome, targets):
                     self._trail(record, self._operation)
 
-    def _record_start(self, run_id: str) -> tuple[bytes, int]:
+    def _record_start(self, run_id: str, host: Host) -> StartRecord:
         self._start = evolve(self._record, outcome=SUCCEEDED, target=unqualified(run_id))
-        return self._trail.encode(self._start), self._trail.capacity
+        return self._trail.prepare_start(self._start, host)
 
     def _records(self, outcome: str, targets: Iterable[str]) -> Iterator[AuditRecord]:
         """Yield as many records as it takes to list the targets."""

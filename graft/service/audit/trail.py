@@ -13,10 +13,11 @@ import trio
 
 from graft.engine.commands import AppendAudit
 from graft.engine.driver.host import Host
-from graft.engine.records import CHAINS, CHAINS_SINCE, CHANGES, DENIALS, ORIGINAL_CHAINS
+from graft.engine.records import CHAINS, CHAINS_SINCE, CHANGES, DENIALS, TRAFFIC
 from graft.errors import GraftError, NoQuorum, Rejected
 from graft.observability.audit import DENIED, FAILED, REQUESTED, SUCCEEDED, UNKNOWN, Audit, AuditRecord, json_fields
 from graft.service.audit.chains import chain_of
+from graft.service.audit.context import StartRecord
 
 WINDOW_SECONDS: Final = 60.0
 MAX_PER_SOURCE: Final = 20  # per window
@@ -66,11 +67,13 @@ class DenialLimiter:
 class AuditTrail:
     """An `Audit` sink that passes records on to the `local` one, and replicates them while `run` is active.
 
-    `capacity` is the number of entries that each chain retains, except that of denials.
+    `capacity` is the number of entries that each chain retains, except that of denials. `traffic_chain` is this
+    member's setting, which applies until a leader has replicated its own.
     """
 
-    def __init__(self, local: Audit, member: str, capacity: int) -> None:
+    def __init__(self, local: Audit, member: str, capacity: int, traffic_chain: str = TRAFFIC) -> None:
         self.local, self.capacity, self._member = local, capacity, member
+        self._own_traffic_chain = traffic_chain
         self._queues = {chain: list[bytes]() for chain in CHAINS}  # each starts with its batch in flight
         self._applied, self._dropped = Counter[str](), Counter[str]()  # records, by chain
         self._denials = DenialLimiter()
@@ -104,6 +107,17 @@ class AuditTrail:
             if isinstance(value, str):
                 fields[name] = value.encode(errors="replace")[:MAX_FIELD_BYTES].decode(errors="ignore")
         return msgspec.json.encode(fields)
+
+    def prepare_start(self, record: AuditRecord, host: Host) -> StartRecord:
+        """Return a start's record for its command, which replicates it."""
+        return (self.encode(record), self.capacity), self._traffic_chain(host) == TRAFFIC
+
+    def _traffic_chain(self, host: Host) -> str:
+        """Return the chain that stores the records of `TRAFFIC`."""
+        # A member of an older release would store the entries of another chain, but omit them from its exports.
+        if host.driver.version < CHAINS_SINCE:
+            return CHANGES
+        return host.engine.state.meta.traffic_chain or self._own_traffic_chain
 
     @property
     def _is_replicating(self) -> bool:
@@ -164,8 +178,7 @@ class AuditTrail:
         self._batch += 1
         records = tuple(self._queues[chain][:MAX_BATCH])
         capacity = min(MAX_DENIALS, self.capacity // 4 + 1) if chain == DENIALS else self.capacity
-        # A member of an older release would store the entries of another chain, but omit them from its exports.
-        stored_chain = chain if chain in ORIGINAL_CHAINS or host.driver.version >= CHAINS_SINCE else CHANGES
+        stored_chain = self._traffic_chain(host) if chain == TRAFFIC else chain
         command = AppendAudit(stored_chain, records, capacity, self._sender, self._batch, **host.stamp())
         while True:
             with suppress(GraftError):

@@ -7,11 +7,12 @@ from collections.abc import Awaitable, Callable
 
 from attrs import evolve
 
+from graft.engine.driver.host import Host
 from graft.engine.registries.triggers import STARTED
 from graft.errors import Denied, GraftError
 from graft.namespaces import namespace_of, unqualified
 from graft.observability.audit import ANSWERED, CALLED, REQUESTED, TRIGGERED, Audit, AuditRecord
-from graft.service.audit.context import START_RECORDER
+from graft.service.audit.context import START_RECORDER, StartRecord
 from graft.service.audit.requests import error_type, outcome_of
 from graft.service.audit.trail import AuditTrail, commit_record
 from graft.service.triggers.firing import Firing
@@ -29,11 +30,11 @@ async def audit_trigger(audit: Audit, address: str, flow: str, deliver: Callable
     def started(run_id: str) -> AuditRecord:
         return webhook_record(TRIGGERED, f"a webhook started {run_id}", address, run_id)
 
-    def record_start(run_id: str) -> tuple[bytes, int]:
+    def record_start(run_id: str, host: Host) -> StartRecord:
         nonlocal sink
         assert isinstance(audit, AuditTrail)
         sink = audit.local  # the command replicates the record
-        return audit.encode(started(run_id)), audit.capacity
+        return audit.prepare_start(started(run_id), host)
 
     token = START_RECORDER.set(record_start if isinstance(audit, AuditTrail) else None)
     try:

@@ -18,7 +18,7 @@ from graft.engine.driver.host import Host
 from graft.engine.driver.state.evaluation import concurrency_key
 from graft.engine.driver.state.reasons import display_reason, plain_reason
 from graft.engine.driver.state.spilled_values import DecisionBlobs, LoadingPrograms, NeedsThread
-from graft.engine.records import CHAINS_SINCE, DeployedVersion
+from graft.engine.records import DeployedVersion
 from graft.engine.registries.triggers import (
     DUPLICATE,
     FAILED,
@@ -159,8 +159,7 @@ class ActiveTrigger:
         except GraftError as error:
             return command(FAILED, _one_line(error.message)[:MAX_TEXT_LENGTH])
         record = START_RECORDER.get() if self.host.driver.version >= AppendAudit.since_version else None
-        audit = record(run_id) if record else None
-        is_traffic = audit is not None and self.host.driver.version >= CHAINS_SINCE
+        audit, is_traffic = record(run_id, self.host) if record else (None, False)
         return command(STARTED, "", run_id, params, key, audit, event.may_repeat, is_traffic)
 
     async def _is_wanted(self, event: Event) -> bool:

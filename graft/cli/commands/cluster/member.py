@@ -33,6 +33,7 @@ from graft.use_cases.analysis.cluster_upgrade import (
     describe_cluster_upgrade,
     plan_cluster_upgrade,
     upgrade_record,
+    upgrade_warnings,
 )
 from graft.use_cases.cluster.members import wait_until_ready
 from graft.use_cases.location import Location
@@ -199,6 +200,8 @@ def finalize_upgrade(plan: bool, as_json: bool, location: Location) -> None:
         if not as_json:
             for line in describe_cluster_upgrade(upgrade):
                 note(plain_text(line))
+        for warning in upgrade_warnings(upgrade):
+            note(f"warning: {warning}")
         should_apply = upgrade.is_needed and not plan
         return upgrade, await client.raise_version(upgrade.target) if should_apply else None
 
