@@ -163,6 +163,9 @@ def fault_kinds(name: str) -> tuple[str, ...]:
     return FAULT_CLASSES.get(name, (name,) if name in FAULTS else ())
 
 
+TEMPLATES_VARIABLE: Final = "_GRAFT_SIM_TEMPLATES"
+"""The variable that names the directory in which the processes of a sweep share the results of `migrate`."""
+
 REAL_KINDS: Final = ("python", "run", "exec")
 STATE_VARIABLES: Final = ("tables", "files", "snapshot")
 """The variables with which invariants read what real tasks have written."""

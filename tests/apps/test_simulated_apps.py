@@ -432,3 +432,31 @@ def test_the_sweep_of_an_app_starts_each_flow_once(tmp_path):
     code, out, err = graft_process("sim", "small:app", "--real", "--seeds=1", "--jobs=1", cwd=tmp_path, env=variables)
     assert (code, "passed   main" in out) == (0, True), out + err
     assert (tmp_path / "starts").read_text().count("-m graft sim small:app.main") == 1
+
+
+WAITS = """
+import graft
+
+app = graft.App("waits")
+
+@app.task
+def double(n: int = 1) -> int:
+    return 2 * n
+
+@app.flow
+async def cool_off() -> None:
+    await graft.sleep("1h")
+
+@app.flow
+async def wait() -> None:
+    await graft.sleep("1h")
+"""
+
+
+@pytest.mark.parametrize("has_task", [True, pytest.param(False, marks=pytest.mark.release)])
+def test_a_real_sweep_of_an_app_fails_only_if_none_of_its_flows_reaches_a_task(tmp_path, has_task):
+    (tmp_path / "waits.py").write_text(WAITS if has_task else WAITS.replace("@app.task", ""))
+    code, out, err = graft_process("sim", "waits:app", "--real", "--seeds=1", "--junit=junit.xml", cwd=tmp_path)
+    assert code == (0 if has_task else 1), out + err
+    assert ("reached no task" in out) != has_task
+    assert ("<failure" in (tmp_path / "junit.xml").read_text()) != has_task

@@ -205,6 +205,47 @@ def test_the_jobs_repeat_a_migration_that_cannot_be_copied(sweep):
     assert sweep(REMEMBERS, "", "--jobs=2", target="jobs:app.first").count("migrating") > 1
 
 
+ADAPTS = """
+from decimal import Decimal
+
+def migrate():
+    announce()
+    sqlite3.register_adapter(Decimal, str)
+
+def select():
+    with closing(sqlite3.connect(":memory:")) as db:
+        db.execute("select ?", (Decimal(1),))
+
+@app.task
+def first():
+    select()
+
+@app.task
+def second():
+    select()
+"""
+ADAPTS_FOR_LIFESPAN = """
+@contextmanager
+def lifespan():
+    select()
+    yield
+"""
+
+
+@pytest.mark.parametrize("settings", release_except(["", 'lifespan = "jobs:lifespan"'], in_ci=(0,)))
+def test_a_task_that_fails_with_a_copy_gets_its_own_migration(sweep, settings):
+    err = sweep(ADAPTS + ADAPTS_FOR_LIFESPAN, settings)
+    assert (err.count("migrating"), err.count("`second` runs `migrate` again")) == (2, 1), err
+    assert "error:" not in err
+
+
+@pytest.mark.parametrize("settings", release_except(["", 'lifespan = "jobs:lifespan"'], in_ci=(0,)))
+def test_jobs_that_fail_with_a_copy_get_their_own_migrations(sweep, settings):
+    err = sweep(ADAPTS + ADAPTS_FOR_LIFESPAN, settings, "--jobs=2", target="jobs:app.first")
+    assert err.count("migrating") > 1
+    assert "Traceback" not in err
+
+
 EXTRA = """
 import jobs
 

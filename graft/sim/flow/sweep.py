@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import re
 import signal
 from collections import Counter
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator
 from contextlib import contextmanager
-from functools import cached_property, partial
+from functools import cache, cached_property, partial
 from itertools import islice, zip_longest
 from typing import TYPE_CHECKING, Final
 
@@ -30,6 +31,7 @@ from graft.plan.sim_settings import (
     SLOW,
     TASK_CRASH,
     TASK_FAULTS,
+    TEMPLATES_VARIABLE,
     VARIED,
     Mock,
     Simulation,
@@ -333,6 +335,13 @@ class FlowSimulator:
         finding = None if result.findings or is_excused else self.assertion(result)
         return result if finding is None else evolve(result, findings=(finding,))
 
+    @property
+    def baseline_problems(self) -> set[str]:
+        """What went wrong without faults: the violated rules, the real tasks that raised, and the run's failure."""
+        baseline = self.baseline
+        problems = {finding.rule for finding in baseline.findings} | baseline.coverage.raised
+        return problems | {"failed"} if baseline.status == "failed" else problems
+
     def check_results(self) -> None:
         """Raise `UsageError` if the baseline fails, which its invented values may explain."""
         baseline = self.baseline
@@ -597,11 +606,25 @@ def open_trial_runner(simulator: FlowSimulator, jobs: int) -> Generator[TrialRun
 
     scene = simulator.scenario
     initargs = (scene.cluster.graph.plan, scene.simulation, scene.cluster.setup.tier)
-    pool = ProcessPoolExecutor(jobs, get_context("spawn"), initializer=_init_worker, initargs=initargs)
+    create_pool = partial(ProcessPoolExecutor, jobs, get_context("spawn"), _init_worker)
+    pool = create_pool((*initargs, True))
     try:
+        has_migration = scene.simulation.has_real_steps and scene.simulation.environment.migrate
+        if has_migration and not _has_same_baseline(simulator, pool, jobs):
+            pool.shutdown(cancel_futures=True)
+            pool = create_pool((*initargs, False))
         yield lambda trials: _checked(simulator, _run_in_pool(pool, AHEAD * jobs, trials))
     finally:
         pool.shutdown(cancel_futures=True)
+
+
+def _has_same_baseline(simulator: FlowSimulator, pool: ProcessPoolExecutor, jobs: int) -> bool:
+    """Return whether the run without faults ends alike in the workers, which may have only a copy of the migration."""
+    futures = [pool.submit(_baseline_problems) for _ in range(jobs)]  # This starts all workers at once.
+    try:
+        return futures[0].result() == simulator.baseline_problems
+    except UsageError:
+        return False
 
 
 def _run_serially(simulator: FlowSimulator, trials: Iterable[FlowTrial]) -> Iterator[FlowResult]:
@@ -624,14 +647,27 @@ def _run_in_pool(pool: ProcessPoolExecutor, ahead: int, trials: Iterable[FlowTri
         yield from future.result()
 
 
-_simulators: list[FlowSimulator] = []  # set in pool workers
+# A pool worker creates its simulator on first use, because an error in the initializer would break the pool.
+_factories: list[Callable[[], FlowSimulator]] = []
 
 
-def _init_worker(plan: Plan, simulation: Simulation, tier: Callable[[], Tier]) -> None:
+def _init_worker(plan: Plan, simulation: Simulation, tier: Callable[[], Tier], may_copy_migration: bool) -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent handles Ctrl-C
-    _simulators.append(FlowSimulator.of(plan, simulation, tier))
+    if not may_copy_migration:
+        os.environ.pop(TEMPLATES_VARIABLE, None)
+    _factories.append(partial(FlowSimulator.of, plan, simulation, tier))
+
+
+@cache
+def _worker_simulator() -> FlowSimulator:
+    simulator = _factories[0]()
     tune_memory()
+    return simulator
+
+
+def _baseline_problems() -> set[str]:
+    return _worker_simulator().baseline_problems
 
 
 def _run_block(trials: list[FlowTrial]) -> list[FlowResult]:
-    return [evolve(run_trial(_simulators[0].scenario, trial), story=()) for trial in trials]
+    return [evolve(run_trial(_worker_simulator().scenario, trial), story=()) for trial in trials]

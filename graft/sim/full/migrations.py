@@ -6,6 +6,8 @@ the imports would repeat their writes, and only they reveal which function a flo
 
 A copy must be as good as the migration. So a template is stored under a digest of the state that the migration started
 from. If the migration is seen to leave something that a copy would lack, each process runs it, and a note says why.
+What it leaves in a library, such as an adapter, cannot be seen. So a process whose run without faults fails with a copy
+is replaced by one that migrates.
 """
 
 from __future__ import annotations
@@ -25,6 +27,7 @@ from types import SimpleNamespace
 from typing import Final
 
 from graft.errors import UsageError
+from graft.plan.sim_settings import TEMPLATES_VARIABLE
 from graft.sim.full.asyncio_loop import virtual_loop
 from graft.sim.full.imports import importing
 from graft.sim.full.protection import run_unconfined
@@ -35,7 +38,6 @@ from graft.sim.in_process.nondeterminism import ModuleState
 from graft.sim.services.proxy import current_proxy
 from graft.sim.services.servers import replaced_variable
 
-_TEMPLATES: Final = "_GRAFT_SIM_TEMPLATES"  # The directory that has a subdirectory for each template.
 _MANIFEST: Final = "manifest"  # It is written last, and is missing if the migration cannot be copied.
 _FILES: Final = "files"
 _POSTGRESQL_DRIVERS: Final = ("psycopg", "psycopg2", "asyncpg", "pg8000")
@@ -43,14 +45,20 @@ _POSTGRESQL_DRIVERS: Final = ("psycopg", "psycopg2", "asyncpg", "pg8000")
 notes: Final[list[str]] = []
 """The reasons why migrations are repeated, until the command has printed them."""
 
+copied: Final[list[str]] = []
+"""The migrations of which this process has loaded a copy."""
+
 
 @contextmanager
 def sharing_migrations() -> Iterator[None]:
     """Let this process and those that it starts share their migrations until the block ends."""
-    if _TEMPLATES in os.environ:
+    if TEMPLATES_VARIABLE in os.environ:
         yield
         return
-    with TemporaryDirectory(prefix="graft-sim-templates-") as directory, replaced_variable(_TEMPLATES, directory):
+    with (
+        TemporaryDirectory(prefix="graft-sim-templates-") as directory,
+        replaced_variable(TEMPLATES_VARIABLE, directory),
+    ):
         yield
 
 
@@ -58,12 +66,13 @@ def migrate_once(target: str, base: Path, migrate: Callable[[], None]) -> Scratc
     """Load the template of a migration, or else call `migrate`. Return the view with its files. Raises `UsageError`."""
     with importing(target) as view:
         assert view is not None, "imports are confined"
-    if _TEMPLATES not in os.environ:
+    if TEMPLATES_VARIABLE not in os.environ:
         migrate()
         return view
-    template = Path(os.environ[_TEMPLATES], _digest(target, base, view))
+    template = Path(os.environ[TEMPLATES_VARIABLE], _digest(target, base, view))
     if (template / _MANIFEST).exists() and not _connection_obstacle(target):
         _load(template, target, view)
+        copied.append(target)
     elif template.exists() or parent_process() is not None:  # A worker of `--jobs` cannot write there.
         migrate()
     elif obstacle := _migrate_and_save(template, target, base, view, migrate):

@@ -53,6 +53,12 @@ CORE_BUDGET_SHARE: Final = 0.75  # the core tier's share of the time budget
 _HAS_REAL_TASKS: Final = b"_GRAFT_SIM_HAS_REAL_TASKS"  # set for a restart, if only compiling revealed them
 _HASH_SEED: Final = b"PYTHONHASHSEED"
 
+REACHED_TASK_FILE: Final = b"_GRAFT_SIM_REACHED_TASK_FILE"
+"""The variable by which the sweep of an app excuses a flow that reaches no task. One that does creates this file."""
+
+NEEDS_MIGRATION: Final = 75
+"""The exit code by which a flow asks the sweep of its app to repeat it without a copy of the migration."""
+
 
 @frozen
 class SimulationOptions:
@@ -296,7 +302,14 @@ def _simulate(flow: str, options: SimulationOptions, reporter: Reporter) -> int:
 
 def _simulate_compiled(flow: str, compiled: Compiled, options: SimulationOptions, reporter: Reporter) -> int:
     options = evolve(options, tier=FULL if options.real else choose_tier(options.tier, compiled.simulation))
-    first = TierRuns.of(compiled, options)
+    try:
+        first = TierRuns.of(compiled, options)
+    except UsageError:
+        if _has_copied_migration(options):
+            return NEEDS_MIGRATION
+        raise
+    if _has_copied_migration(options) and first.simulator.baseline_problems:
+        return NEEDS_MIGRATION
     reporter.tier_ready(first)
     if (trial := options.single_trial(first.simulator)) is not None:
         result = first.simulator.replay(trial)
@@ -316,6 +329,14 @@ def _simulate_compiled(flow: str, compiled: Compiled, options: SimulationOptions
         seed_count = max(first.simulator.seeds_for_tasks + EXTRA_SEEDS, len(first.simulator.targeted_trials))
         options = evolve(options, seeds=SEEDS[:seed_count])
     return _sweep(flow, tiers, options, reporter)
+
+
+def _has_copied_migration(options: SimulationOptions) -> bool:
+    if not options.real:
+        return False
+    from graft.sim.full.migrations import copied
+
+    return bool(copied)
 
 
 def _report_run(flow: str, tier: TierRuns, result: FlowResult, findings: Sequence[Finding], reporter: Reporter) -> int:
@@ -340,6 +361,11 @@ def _sweep(flow: str, tiers: Sequence[TierRuns], options: SimulationOptions, rep
     except KeyboardInterrupt:
         is_interrupted = True
     missing = [] if is_interrupted else first.simulator.coverage_gaps(*(tier.sweep for tier in tiers))
+    if marker := os.environb.get(REACHED_TASK_FILE):
+        unreached = first.simulator.unreached_code(first.sweep)
+        missing = [gap for gap in missing if gap not in unreached]
+        if not unreached:
+            run_unconfined(Path(os.fsdecode(marker)).touch)
     reported: set[tuple[str, str]] = set()
     for tier in tiers:
         for number, failure in enumerate(tier.sweep.findings.values()):

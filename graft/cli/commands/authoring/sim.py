@@ -256,7 +256,7 @@ class SimulationReport:
         finding_count = sum(run.finding is not None for run in runs)
         untested = tier.simulator.untested_code(tier.sweep)
         if summary is not None and summary.missing:
-            untested += tier.simulator.unreached_code(tier.sweep)
+            untested += [gap for gap in tier.simulator.unreached_code(tier.sweep) if gap in summary.missing]
         assessment = Assessment(
             coverage, finding_count, summary, options.strict, tier.run_warnings, tier.protection, untested
         )

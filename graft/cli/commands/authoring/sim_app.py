@@ -6,11 +6,12 @@ Each has its own process, so that it starts from the same state as its `rerun:` 
 from __future__ import annotations
 
 import json
+import os
 import signal
 import subprocess
 import sys
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import nullcontext
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -23,7 +24,13 @@ from graft.errors import UsageError
 from graft.platform.launcher import start_python
 from graft.use_cases.simulation.app_settings import FILE, table_header
 from graft.use_cases.simulation.app_targets import shared_start_up
-from graft.use_cases.simulation.driver import SEEDS, SimulationOptions, command_variables
+from graft.use_cases.simulation.driver import (
+    NEEDS_MIGRATION,
+    REACHED_TASK_FILE,
+    SEEDS,
+    SimulationOptions,
+    command_variables,
+)
 
 _STATUSES: Final = {exit_codes.SUCCEEDED: "passed", exit_codes.FAILED: "failed"}
 
@@ -42,18 +49,26 @@ def simulate_app(app: str, flows: Mapping[str, str], options: SimulationOptions)
     remarks = dict(flows)
     misconfigured: list[str] = []
     started = time.monotonic()
+    own_variables = set(os.environb)
     with (
         TemporaryDirectory(prefix="graft-sim-reports-") as directory,
         shared_start_up(app) if options.real else nullcontext(),
     ):
         reports = {name: Path(directory, f"{name}.xml") for name in flows}
+        shared_variables = os.environb.keys() - own_variables
+        reached = Path(directory, "reached")
         for number, name in enumerate(pending):
             arguments = [f"{app}.{name}", *_flags(options, name), f"--junit={reports[name]}"]
             if options.budget is not None:
                 seconds = (started + options.budget - time.monotonic()) / (len(pending) - number)
                 arguments.append(f"--budget={max(1, int(seconds * 1000))}ms")
-            variables = command_variables(f"{app}.{name}", options)
-            code = _run_sweep(name, arguments, variables, as_json=options.as_json)
+            # If nothing else has reached a task or gone wrong, the last sweep must reach one, or it fails the app.
+            have_passed = all(statuses[earlier] == "passed" for earlier in pending[:number])
+            must_reach_task = name == pending[-1] and have_passed and not reached.exists()
+            variables = dict(command_variables(f"{app}.{name}", options))
+            if options.real and not must_reach_task:
+                variables[REACHED_TASK_FILE] = os.fsencode(reached)
+            code = _run_flow(name, arguments, variables, shared_variables, as_json=options.as_json)
             if code == exit_codes.INTERRUPTED:
                 return code
             statuses[name] = _STATUSES.get(code, "error") if reports[name].exists() else "error"
@@ -110,10 +125,24 @@ def _file_of(file: str, name: str) -> Path:
     return path.parent / f"{path.stem}.{name}{path.suffix}"
 
 
-def _run_sweep(name: str, arguments: list[str], variables: Mapping[bytes, bytes], *, as_json: bool) -> int:
+def _run_flow(
+    name: str, arguments: list[str], variables: Mapping[bytes, bytes], shared: Collection[bytes], *, as_json: bool
+) -> int:
+    """Sweep one flow or task, and return the exit code. The `shared` variables give it the app's migration."""
     if not as_json:
         out(f"== {name}")
         sys.stdout.flush()
+    code = _run_sweep(name, arguments, variables, as_json=as_json)
+    if code == NEEDS_MIGRATION:
+        note(f"note: `{name}` runs `migrate` again, because its run without faults had an error with a copy")
+        unshared = {key: value for key, value in variables.items() if key not in shared}
+        code = _run_sweep(name, arguments, unshared, as_json=as_json)
+    if not as_json:
+        out("")
+    return code
+
+
+def _run_sweep(name: str, arguments: list[str], variables: Mapping[bytes, bytes], *, as_json: bool) -> int:
     stdout = subprocess.PIPE if as_json else None
     command = ["-m", "graft", "sim", *arguments]
     with start_python(*command, env=variables, stdout=stdout, text=True, errors="replace") as process:
@@ -129,8 +158,6 @@ def _run_sweep(name: str, arguments: list[str], variables: Mapping[bytes, bytes]
             return exit_codes.INTERRUPTED
         finally:
             signal.signal(signal.SIGTERM, previous)
-    if not as_json:
-        out("")
     return process.returncode
 
 

@@ -70,8 +70,7 @@ def nothing_reached(scenario: Scenario, nodes: Mapping[str, Node], covered: Flow
         names = [f"`{name}`" for name in tasks]
         yield f"--real reached no task: no run led to {join_names(names)}; see what a run does with --seed 0"
     else:
-        remedy = "simulate it without --real" + (", or give it `skip = true`" if scenario.simulation.app else "")
-        yield f"--real reached no task: the flow called no Python task or command; {remedy}"
+        yield "--real reached no task: the flow called no Python task or command; simulate it without --real"
 
 
 def _is_task_name(name: str) -> bool:
