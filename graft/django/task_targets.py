@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import json
 from collections.abc import Mapping, Sequence
+from types import FunctionType
 from typing import Any, Final
 
 import msgspec
@@ -49,7 +50,10 @@ def check_call(params: Mapping[str, Any]) -> None:
 
 
 def describe_mismatch(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> str:
-    """Return why a task does not take these arguments, or an empty string if it does."""
+    """Return why a task does not take these arguments, or an empty string if it may take them."""
+    if type(task.func) is not FunctionType or hasattr(task.func, "__signature__"):
+        # A proxy, such as one of wrapt, and a declared signature both hide what a call needs.
+        return ""
     context = [None] if task.takes_context else []
     # A decorator may add or remove arguments, so only the outermost signature tells what a call needs.
     signature = inspect.signature(task.func, follow_wrapped=False)

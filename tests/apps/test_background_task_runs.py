@@ -3,6 +3,7 @@
 The tests with the fixture `interface` run through `@app.task` and through Django's tasks framework.
 """
 
+import inspect
 import json
 import re
 import signal
@@ -10,6 +11,7 @@ import sqlite3
 from contextlib import closing, nullcontext
 from datetime import date
 from functools import partial, wraps
+from types import FunctionType, SimpleNamespace
 from uuid import UUID
 
 import httpx
@@ -184,6 +186,44 @@ async def test_a_decorator_may_supply_an_argument(tmp_path, interface):
     async with open_cluster(tmp_path, interface) as cluster:
         await cluster.work("r1", interface.app_with(decorated))
         assert await cluster.result(await cluster.send(to=1)) == "shop"
+
+
+@supply_sender
+def signed(to: int, sender: str):
+    return sender
+
+
+signed.__signature__ = inspect.signature(signed)
+
+
+class Proxy:
+    """A decorator that passes for its function, like those of wrapt."""
+
+    __class__ = FunctionType
+
+    def __init__(self, function):
+        self._function = function
+
+    def __getattr__(self, name):
+        return getattr(self._function, name)
+
+    def __call__(self, *args, **kwargs):
+        return self._function(*args, sender="shop", **kwargs)
+
+
+@pytest.mark.parametrize("interface", ["django_tasks", "django.tasks"], indirect=True)
+async def test_a_decorator_of_a_django_task_may_claim_the_signature_of_its_function(tmp_path, interface):
+    from graft.django.task_targets import describe_mismatch
+
+    proxied = SimpleNamespace(func=Proxy(signed.__wrapped__), takes_context=False)
+    assert describe_mismatch(proxied, (), {"to": 1}) == ""
+    async with open_cluster(tmp_path, interface) as cluster:
+        app = interface.app_with(signed)
+        await cluster.register("r1", app)
+        run = await cluster.send(to=1)
+        assert await cluster.check(app) == []
+        await cluster.work("r1", app)
+        assert await cluster.result(run) == "shop"
 
 
 @pytest.mark.parametrize(
