@@ -24,6 +24,13 @@ with sqlite3.connect("mail.db") as db:
     db.execute("CREATE TABLE copied AS SELECT * FROM graft_outbox")
 assert run.result(60) == 9
 """
+MIXES = [
+    (release, *mix.split())
+    for release in (PREVIOUS, SIXTH)
+    for mix in ("newer older older", "newer older newer", "newer newer older", "older older newer")
+]
+if app_wire.VERSION == PREVIOUS_PROTOCOL:  # A worker refuses a server with an older protocol.
+    MIXES.append((PREVIOUS, "older", "newer", "newer"))
 
 each_release = pytest.mark.parametrize("release", release_except([PREVIOUS, SIXTH], in_ci=[0]))
 
@@ -84,23 +91,10 @@ def test_a_row_that_the_release_relayed_but_did_not_delete_starts_no_second_run(
     assert [effect for effect, _ in mailroom.effects()] == ["deliver-3"]
 
 
-@pytest.mark.parametrize(
-    ("server", "worker", "caller"),
-    [
-        ("newer", "older", "older"),
-        pytest.param("newer", "older", "newer", marks=pytest.mark.release),
-        pytest.param("newer", "newer", "older", marks=pytest.mark.release),
-        pytest.param("older", "older", "newer", marks=pytest.mark.release),
-        pytest.param("older", "newer", "newer", marks=pytest.mark.release),
-    ],
-)
-@each_release
+@pytest.mark.parametrize(("release", "server", "worker", "caller"), release_except(MIXES, in_ci=[0]))
 async def test_a_server_a_worker_and_a_caller_have_any_mix_of_releases(
     server, worker, caller, release, program_of, mailroom, tmp_path
 ):
-    has_the_same_protocol = release == PREVIOUS and app_wire.VERSION == PREVIOUS_PROTOCOL
-    if (server, worker) == ("older", "newer") and not has_the_same_protocol:
-        pytest.skip("a worker refuses a server with an older protocol")
     previous = program_of(release)
     programs = {"older": previous, "newer": None}
     async with open_mixed_fleet(tmp_path, "a", {"engine.lease": "60s"}) as fleet:
