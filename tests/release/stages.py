@@ -43,7 +43,7 @@ STAGES = [
     # Without the fork server, every command does its own imports.
     Stage("manual", "pytest -n auto docs", ("docs",), {"GRAFT_TEST_FORK": "0"}),
     Stage(
-        "previous-suite",
+        "previous",
         f"{PYTHON} -m tests.compatibility.previous_suite",
         (*PRODUCT, "tests/compatibility", "tests/cli/conftest.py", "tests/support/forking"),
         SERVERS,
