@@ -21,7 +21,7 @@ from tests.bench.bench_deployed import CALLER, is_running, open_servers, run_bat
 from tests.bench.members import descendants
 from tests.bench.rounds import TWIN
 from tests.bench.trees import python_of, tree_of, version_check
-from tests.compatibility.releases import PREVIOUS
+from tests.compatibility.releases import SIXTH
 from tests.support.waiting import until_sync
 
 
@@ -35,16 +35,16 @@ class System(NamedTuple):
 
 SYSTEMS: Final = {
     "library": System("Library", async_workloads.ASYNC),
-    "old-library": System(f"Library at {PREVIOUS}", async_workloads.ASYNC, release=PREVIOUS),
+    "old-library": System(f"Library at {SIXTH}", async_workloads.ASYNC, release=SIXTH),
     "deployed": System("Deployed", async_workloads.ASYNC, has_server=True),
-    "old-deployed": System(f"Deployed at {PREVIOUS}", async_workloads.ASYNC, has_server=True, release=PREVIOUS),
+    "old-deployed": System(f"Deployed at {SIXTH}", async_workloads.ASYNC, has_server=True, release=SIXTH),
     "restate": System("Restate", async_workloads.RESTATE, "restate"),
     "app": System("App", async_workloads.APP, "app", has_server=True),
-    "old-app": System(f"App at {PREVIOUS}", async_workloads.APP, "app", has_server=True, release=PREVIOUS),
+    "old-app": System(f"App at {SIXTH}", async_workloads.APP, "app", has_server=True, release=SIXTH),
     "local-app": System("Local app", async_workloads.APP, "app"),
     "dbos": System("DBOS", async_workloads.DBOS, "dbos"),
     "dag": System("DAG", async_workloads.DAG),
-    "old-dag": System(f"DAG at {PREVIOUS}", async_workloads.DAG, release=PREVIOUS),
+    "old-dag": System(f"DAG at {SIXTH}", async_workloads.DAG, release=SIXTH),
 }
 """In the order of their turns, so that systems that are compared run close together."""
 
