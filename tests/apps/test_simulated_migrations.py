@@ -328,3 +328,24 @@ def check_ages():
 def test_the_rows_of_the_start_up_code_are_new_by_the_simulated_clock(sweep):
     settings = 'lifespan = "jobs:lifespan"\nsetup = "jobs:stamp"'
     sweep(SQLITE + AGES, settings, target="jobs:app.check_ages")
+
+
+SQL_CLOCK = """
+def migrate():
+    execute(f"create table offers as select {time.time()} as created")
+
+@app.task
+def check_offer():
+    [(age,)] = execute("select strftime('%s', 'now') - created from offers")
+    assert -1 < age < 3600
+"""
+
+
+def test_start_up_code_can_keep_the_real_clock_of_the_database(sweep, monkeypatch):
+    monkeypatch.setenv("GRAFT_SIM_START_UP_CLOCK", "real")
+    sweep(SQLITE + SQL_CLOCK, target="jobs:app.check_offer")
+
+
+def test_a_failure_after_start_up_code_has_read_the_virtual_clock_names_the_setting(sweep):
+    with pytest.raises(AssertionError, match=r"`jobs:migrate` has read .* GRAFT_SIM_START_UP_CLOCK=real"):
+        sweep(SQLITE + SQL_CLOCK.replace("-1 < age < 3600", "False"), target="jobs:app.check_offer")

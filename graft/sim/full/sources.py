@@ -37,8 +37,10 @@ class StartUpSources:
 
     _seconds: float
     _rng: SplitMix
+    is_clock_read: bool = False
 
     def now(self) -> float:
+        self.is_clock_read = True
         self._seconds += TICK_SECONDS
         return self._seconds
 

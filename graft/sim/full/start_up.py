@@ -12,7 +12,7 @@ from __future__ import annotations
 import gc
 import os
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, ExitStack, contextmanager, redirect_stdout
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, redirect_stdout
 from functools import partial
 from inspect import isasyncgen, isawaitable, isgenerator
 from io import StringIO
@@ -27,6 +27,7 @@ from graft.plan.sim_settings import Simulation
 from graft.programs.start_up import make_lifespan
 from graft.sim.apps import enter_lifespan, load_app, load_django_project
 from graft.sim.flow.cluster import EPOCH_MS
+from graft.sim.flow.start_up_clock import is_start_up_clock_real, virtual_clock_readers
 from graft.sim.full.asyncio_loop import virtual_loop
 from graft.sim.full.guards import is_user_frame
 from graft.sim.full.imports import import_callable, import_object, importing, shutdown
@@ -114,10 +115,11 @@ class StartUp:
     @contextmanager
     def _like_import(self, target: str) -> Iterator[None]:
         refusals = Refusals()
+        clock = nullcontext() if is_start_up_clock_real() else self._virtual_time(target)
         with redirect_stdout(StringIO()), importing(target) as self.view:
             sandbox = current_sandbox()
             try:
-                with self._virtual_time(target):
+                with clock:
                     yield
             except Exception as error:
                 raise hook_error(target, error, refusals) from error
@@ -136,12 +138,15 @@ class StartUp:
         The threads that it starts keep the real clock, because they keep running between runs.
         """
         imported = imported_sources(project_modules(self._base))
-        token = task_sources.set(StartUpSources(EPOCH_MS / 1000, stream(0, "start-up", target)))
+        sources = StartUpSources(EPOCH_MS / 1000, stream(0, "start-up", target))
+        token = task_sources.set(sources)
         try:
             with reading_in_tasks(), patched(imported):
                 yield
         finally:
             task_sources.reset(token)
+        if sources.is_clock_read:
+            virtual_clock_readers.add(target)
 
 
 def hook_error(target: str, error: Exception, refusals: Refusals) -> UsageError:

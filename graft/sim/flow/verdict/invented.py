@@ -16,6 +16,7 @@ from graft.formatting import join_names
 from graft.plan.sim_settings import mock_table
 from graft.sim.flow.coverage import Gap
 from graft.sim.flow.mock_values import is_unconstrained
+from graft.sim.flow.start_up_clock import clock_hints
 from graft.sim.flow.steps import known_name, task_name
 from graft.sim.flow.world import FlowResult, Scenario
 
@@ -37,7 +38,7 @@ def describe_failure(scenario: Scenario, result: FlowResult) -> tuple[str, list[
     steps = _invented_results(scenario, result)[:MAX_NAMED]
     params = invented_params(scenario)[:MAX_NAMED]
     subjects = [result.coverage.invented[name] for name in steps] + [f"the param `{name}`" for name in params]
-    hints = list(_hints(scenario, result, steps, params))
+    hints = [*_hints(scenario, result, steps, params), *clock_hints()]
     if not subjects:
         return f"the run fails even without faults: {result.error}", hints
     summary = f"the run fails even without faults, on invented values: {result.error}"
