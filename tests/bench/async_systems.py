@@ -1,6 +1,6 @@
 """The systems that `bench_async` compares, and how to start each of them.
 
-The `old-` systems are the previous release, extracted from the git history and run with the installed dependencies.
+The `old-` systems are release 0.5.0, extracted from the git history and run with the installed dependencies.
 """
 
 from __future__ import annotations

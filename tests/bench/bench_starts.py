@@ -1,4 +1,4 @@
-"""The cost of starting work, compared with the previous release and with other task queues, and its targets.
+"""The cost of starting work, compared with release 0.5.0 and with other task queues, and its targets.
 
     python -m tests.bench.bench_starts [--workloads jobs,many,first,command,app,library,dag] [--rounds 3]
 

@@ -4,7 +4,7 @@ A sample starts an empty server. One caller enqueues the jobs one after another,
 drain lasts from its first job until the server has recorded the last outcome, so it excludes the worker's start-up. The
 CPU time is that of the caller, the server and the worker in both phases. Every job must run once and succeed.
 
-An identical twin of Graft is the control, and `old` is the previous release.
+An identical twin of Graft is the control, and `old` is release 0.5.0.
 """
 
 from __future__ import annotations
