@@ -28,6 +28,7 @@ from graft.async_flows.values.seen_classes import SeenClasses
 from graft.plan import ErrorRecord
 from graft.plan.calls import PageEntry, ReceivedSignal
 from graft.plan.defaults import CHANGED
+from graft.plan.misspellings import describe_misspellings
 from graft.plan.tags import displayed, tag_body
 from graft.statuses import NO_ANSWER
 from graft.usercode.message_keys import find_misspellings
@@ -236,10 +237,10 @@ class EventDecoder:
         loop = self._loop
         if self._position <= loop.seen or not call.spec.has_python_type:
             return
-        misspelling = next(find_misspellings(call.spec.options["returns"], displayed(payload), data), None)
-        if misspelling is None:
+        problem = describe_misspellings(find_misspellings(call.spec.options["returns"], displayed(payload), data))
+        if not problem:
             return
-        problem = str(misspelling)[-MAX_PROBLEM:].encode(errors="replace").decode()
+        problem = problem[-MAX_PROBLEM:].encode(errors="replace").decode()
         problem = msgspec.json.decode(loop.services.redact(msgspec.json.encode(problem)), type=str)
         loop.services.set_replaying(False)
         text = f"{call.line}: the message {call.spec.payload} has a key that is ignored: {problem}"

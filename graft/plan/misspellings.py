@@ -8,12 +8,14 @@ classes, whose aliases a plan's type does not show.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
+from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from graft.plan.types import Type, head, problems
 from graft.utilities.suggestions import most_similar
 
 MAX_KEY: Final = 80  # characters that are compared and shown
+MAX_DESCRIBED: Final = 3
 MIN_SIMILARITY: Final = 0.75  # as `difflib` measures it
 
 
@@ -46,21 +48,26 @@ def _normalize(name: str) -> str:
     return name.casefold().replace("_", "").replace("-", "")
 
 
-def find_misspelling_by_type(type_: Type, value: Any, path: str = "") -> Misspelling | None:
-    """Return the first misspelling in a value that matches a type, or None.
+def describe_misspellings(misspellings: Iterable[Misspelling]) -> str:
+    """Describe the first few, since a harmless resemblance must not hide a mistake. Return "" if there are none."""
+    return " ".join(map(str, islice(misspellings, MAX_DESCRIBED)))
+
+
+def find_misspellings_by_type(type_: Type, value: Any, path: str = "") -> Iterator[Misspelling]:
+    """Yield the misspellings in a value that matches a type.
 
     This runs on a member's event loop, so it finds only the keys that differ from a field in case, `_` and `-`.
     """
     if isinstance(type_, str) or not isinstance(value, (dict, list)):
-        return None
+        return
     parts: Iterable[tuple[Type, Any, str]] = ()
     match head(type_):
         case "optional":
             parts = [(type_[1], value, path)]
         case "union":
             members = (member for member in type_[1:] if not problems(member, value))
-            found = [find_misspelling_by_type(member, value, path) for member in members]
-            return found[0] if found and all(found) else None
+            found = [list(find_misspellings_by_type(member, value, path)) for member in members]
+            yield from found[0] if found and all(found) else ()
         case "list" if isinstance(value, list):
             parts = ((type_[1], item, f"{path}[{index}]") for index, item in enumerate(value))
         case "table" if isinstance(value, dict):
@@ -70,6 +77,7 @@ def find_misspelling_by_type(type_: Type, value: Any, path: str = "") -> Misspel
             omitted = {_normalize(name): name for name in fields if name not in value}
             for key in value if omitted else ():
                 if key not in fields and _normalize(key) in omitted:
-                    return Misspelling(key_path(path, key), omitted[_normalize(key)])
+                    yield Misspelling(key_path(path, key), omitted[_normalize(key)])
             parts = ((fields[key], item, key_path(path, key)) for key, item in value.items() if key in fields)
-    return next(filter(None, (find_misspelling_by_type(*part) for part in parts)), None)
+    for part in parts:
+        yield from find_misspellings_by_type(*part)

@@ -24,7 +24,7 @@ from graft.plan import Node
 from graft.plan.actions import PythonAction
 from graft.plan.apps import NO_WORKER, RELEASE_NAME, app_base, release_of, split_app_base, split_slot_kind
 from graft.plan.calls import is_function
-from graft.plan.misspellings import find_misspelling_by_type
+from graft.plan.misspellings import describe_misspellings, find_misspellings_by_type
 from graft.plan.types import problems
 from graft.service.release_moves import current_base
 from graft.service.resolution import ADD_RESULT_HINT
@@ -99,8 +99,8 @@ def _key_warning(node: Node, value: bytes | None) -> str:
     """Return a warning if a result has a key that resembles an omitted field of `returns`, or an empty string."""
     if node.returns is None or value is None:
         return ""
-    misspelling = find_misspelling_by_type(node.returns, msgspec.json.decode(value))
-    return "" if misspelling is None else f"{IGNORED_KEY}: {misspelling}"
+    text = describe_misspellings(find_misspellings_by_type(node.returns, msgspec.json.decode(value)))
+    return text and f"{IGNORED_KEY}: {text}"
 
 
 async def _convert_on_any_worker(host: Host, step: Step, node: Node, action: PythonAction, value: bytes) -> Conversion:

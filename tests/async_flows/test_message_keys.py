@@ -11,7 +11,7 @@ from pydantic.alias_generators import to_camel
 import graft
 from graft import flow, signal
 from graft.async_flows import events
-from graft.plan.misspellings import find_misspelling_by_type
+from graft.plan.misspellings import describe_misspellings, find_misspellings_by_type
 from graft.usercode.message_keys import find_misspellings
 from graft.usercode.typed_arguments import convert_result
 from graft.values import Decoder
@@ -95,10 +95,12 @@ def test_keys_that_resemble_an_omitted_field(kind, payload, expected):
 def test_the_type_in_a_plan_shows_misspellings_too():
     refund = ("record", (("cents", "int"), ("dry_run", ("optional", "bool"))))
     batch = ("table", ("list", ("optional", refund)))
-    assert find_misspelling_by_type(batch, {"a": [None, {"cents": 1, "dryRun": True}]}).path == "a[1].dryRun"
-    assert find_misspelling_by_type(refund, {"cents": 1, "dry_rn": True}) is None
+    assert next(find_misspellings_by_type(batch, {"a": [None, {"cents": 1, "dryRun": True}]})).path == "a[1].dryRun"
+    assert not list(find_misspellings_by_type(refund, {"cents": 1, "dry_rn": True}))
+    both = describe_misspellings(find_misspellings_by_type(refund, {"_cents": 1, "dryrun": True}))
+    assert both == "unknown field `_cents`; did you mean `cents`? unknown field `dryrun`; did you mean `dry_run`?"
     either = ("union", refund, ("record", (("dryrun", "bool"),)))
-    assert find_misspelling_by_type(either, {"cents": 1, "dryrun": True}) is None
+    assert not list(find_misspellings_by_type(either, {"cents": 1, "dryrun": True}))
 
 
 @flow

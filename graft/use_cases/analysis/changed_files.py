@@ -132,7 +132,8 @@ class _Comparison:
                     later = self._later_writer(record, path)
                     event = _event(use.digest, self._digest(path))
                     is_missing = use.kind == "write" and self._digest(path) == MISSING
-                    event = event if later is None else f"was then changed by {later.path}"
+                    if later is not None:
+                        event = f"was then {'removed' if is_missing else 'changed'} by {later.path}"
                     yield change(use, path, event, is_missing=is_missing)
             elif use.kind == "listing":
                 reference = use.reference(directory)
@@ -169,7 +170,9 @@ class _Comparison:
         if use.kind == "write":
             writers = self._later_writers(record, path)
             if writers and self._digest(path) == MISSING:
-                return self._any_reruns(writers) and (self._is_named_again(path) or self._has_next_step(record))
+                return self._any_reruns(writers) and (
+                    self._is_named_again(path, writers) or self._has_next_step(record)
+                )
             # A later step that runs again must find the file as this one left it.
             return all(self._reruns(step) for step, _ in writers)
         # A step that has only appended to the file is never checked, so it cannot be reported instead of the reader.
@@ -217,19 +220,26 @@ class _Comparison:
         }
 
     @cached_property
-    def _upcoming_inputs(self) -> set[FileReference]:
-        """The files that the upcoming nodes name, or that their earlier attempts have read."""
-        references: set[FileReference] = set()
-        for path, node in self._upcoming.items():
-            references.update(named_references(node, literal_inputs(node.action), self._directories[path]))
+    def _upcoming_inputs(self) -> dict[str, set[FileReference]]:
+        """The files that each upcoming node names, or that its earlier attempts have read."""
+        references = {
+            path: set(named_references(node, literal_inputs(node.action), self._directories[path]))
+            for path, node in self._upcoming.items()
+        }
         for step, record in self._all:
-            if self._reruns(step) and plan_path(record.path) in self._upcoming:
+            if self._reruns(step) and (path := plan_path(record.path)) in references:
                 uses = (use for use in self._decode(record.footprint) if use.kind in ("read", "listing", "tree"))
-                references.update(use.reference(self._directory(record)) for use in uses)
+                references[path].update(use.reference(self._directory(record)) for use in uses)
         return references
 
-    def _is_named_again(self, path: str) -> bool:
-        return any(reference.covers(path) for reference in self._upcoming_inputs)
+    def _is_named_again(self, path: str, removers: _Steps) -> bool:
+        """Return whether an upcoming node names a file. A cleanup such as `find . -delete` does not need it."""
+        cleanups = {plan_path(record.path) for _, record in removers}
+        return any(
+            _name_of(reference) == path if node in cleanups else reference.covers(path)
+            for node, references in self._upcoming_inputs.items()
+            for reference in references
+        )
 
     def _has_next_step(self, record: Record) -> bool:
         """Return whether a node that is about to run depends directly on a step, and so may open its files unseen."""
@@ -247,7 +257,7 @@ class _Comparison:
         name = _name_of(reference)
         removers = self._later(record, [*_with_parents(name), *filter(reference.covers, self._removed)], MISSING)
         if removers and not files:
-            is_named = self._is_named_again(name) or self._is_named_again(os.path.join(name, "*"))
+            is_named = any(self._is_named_again(path, removers) for path in (name, os.path.join(name, "*")))
             # Of the trees that are small enough to hash, only an output directory has no digest.
             return self._any_reruns(removers) and (is_named or (not digest and self._has_next_step(record)))
         if digest:

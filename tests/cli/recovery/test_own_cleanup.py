@@ -118,3 +118,11 @@ def test_a_file_that_is_removed_while_the_run_waits_is_not_its_cleanup(graft, wr
     Path("rows.tmp").unlink()
     graft("approve", "r/ok")
     assert "rows.tmp, which fetch writes, no longer exists" in graft("retry", "r", "--plan").err
+
+
+def test_a_cleanup_that_runs_again_does_not_need_what_it_has_removed(graft, write):
+    write("flow.toml", NIGHTLY % "tidy" + """nodes.tidy = { needs = ["load"], run = "find . -name '*.tmp' -delete" }""")
+    assert graft("run", "flow.toml", "--id", "r").code == 1
+    write("chat-is-up", "")
+    assert graft("retry", "r", "--stale", "rerun").code == 0
+    assert lines("table.csv") == ["1", "2", "3"]

@@ -198,7 +198,8 @@ def test_the_runs_own_work_makes_nothing_stale(graft, write, second):
     write("flow.toml", nodes + "\nnodes.c = { needs = ['b'], run = 'false' }")
     assert graft("run", "flow.toml", "--id", "r").code == 1
     assert "warning" not in graft("retry", "r", "--plan").err
-    assert "warning: tmp, which a writes, was then changed by b" in graft("retry", "r", "--from", "b", "--plan").err
+    event = "changed" if Path("tmp").exists() else "removed"
+    assert f"warning: tmp, which a writes, was then {event} by b" in graft("retry", "r", "--from", "b", "--plan").err
 
 
 def test_the_reader_of_a_file_that_the_run_only_appended_to_is_stale(graft, write):

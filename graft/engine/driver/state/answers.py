@@ -25,7 +25,7 @@ from graft.plan.calls import (
 )
 from graft.plan.computed_limits import timeout_of
 from graft.plan.defaults import with_changed_fields
-from graft.plan.misspellings import find_misspelling_by_type
+from graft.plan.misspellings import describe_misspellings, find_misspellings_by_type
 from graft.plan.tags import escape_input, for_validation
 from graft.plan.types import problems, render_type
 from graft.statuses import WARNING_PREFIX
@@ -153,8 +153,8 @@ def key_warning(plan: Plan, signal: str, value: Any, listener: Node | None = Non
     """
     nodes = [listener] if listener is not None else [node for node, name in _waits(plan) if name == signal]
     for node in nodes:
-        if node.returns is not None and (misspelling := find_misspelling_by_type(node.returns, value)):
-            return f"; {WARNING_PREFIX}the message has a key that is ignored: {str(misspelling)[-MAX_LINE:]}"
+        if node.returns is not None and (text := describe_misspellings(find_misspellings_by_type(node.returns, value))):
+            return f"; {WARNING_PREFIX}the message has a key that is ignored: {text[-MAX_LINE:]}"
     return ""
 
 
