@@ -60,6 +60,7 @@ class CommandFiles:
         self._scripts: set[Path] = set()
         self._depth = 0
         self.inline_code = ""
+        self.programs: set[str] = set()  # the first word of each command, as it is written
         self._expanded: set[str] = set()
         self.reads_step_path = False
         step_env = inputs["env"] if isinstance(inputs.get("env"), dict) else {}
@@ -209,6 +210,7 @@ class CommandFiles:
         self._directories = list(dict.fromkeys([*unchanged, *(existing or targets[:1])]))
 
     def _program(self, word: str) -> None:
+        self.programs.add(word)
         if " " in word:  # a variable that holds a command line
             self._script(word)
         elif "." in word and "/" not in word:  # The first element of an array, as in `FILES=(a.txt b.txt)`.
@@ -308,7 +310,9 @@ class CommandFiles:
                     if not has_magic(pattern) or os.path.lexists(path):
                         yield FileReference(path, role, "", includes_directories and is_local)
                     elif not re.match(r"/+[^/]*[*?\[]", pattern):  # never search the whole file system
-                        yield FileReference(directory, role, pattern, includes_directories and is_local)
+                        yield FileReference(
+                            directory, role, pattern, includes_directories and is_local, UNKNOWN in name
+                        )
 
     # Files
 

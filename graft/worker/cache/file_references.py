@@ -32,12 +32,16 @@ Role = Literal["code", "input", "output", "unknown"]
 
 @frozen
 class FileReference:
-    """A file or directory that may not exist yet, or the matches of `pattern` in the directory `path`."""
+    """A file or directory that may not exist yet, or the matches of `pattern` in the directory `path`.
+
+    `is_guess` marks a pattern in which a wildcard stands for a value that is known only when the command runs.
+    """
 
     path: Path
     role: Role
     pattern: str = ""
     includes_directories: bool = True
+    is_guess: bool = False
 
     def files(self) -> Iterator[str]:
         """Yield the matching regular files in a stable order, as strings because `Path` is slow for large trees."""

@@ -151,7 +151,7 @@ class FootprintRecorder:
         self._cached: Mapping[FileReference, Mapping[str, str]] | None = None
         self._hashes: dict[str, str] = {}
         self._is_watching = False
-        self.observed: tuple[FileUse, ...] = ()  # the files that a cached function was seen to use
+        self.observed: tuple[FileUse, ...] = ()  # the files that a cached step was seen to use
 
     # Before the step
 
@@ -317,7 +317,7 @@ class FootprintRecorder:
         return [*map(str, paths), *self._returned]
 
     def _uses(self, outcome: Outcome) -> list[FileUse]:
-        uses = [*self._declared_outputs(outcome), *self.observed]
+        uses = list(self._declared_outputs(outcome))
         uses += filter(None, [self._code])
         if self._cached is not None:
             for reference, hashes in self._cached.items():
@@ -325,6 +325,11 @@ class FootprintRecorder:
                 uses += self._describe(reference, list(hashes), set(hashes if reference.role == "output" else ()))
         else:
             uses += self._rescan()
+        # An observation overrides what the text of a command suggests about the same file.
+        observed = {use.encoded_name for use in self.observed if use.kind != "observed"}
+        scripts = {use.encoded_name for use in uses if use.kind == "script"}
+        uses = [use for use in uses if use.kind not in ("read", "write") or use.encoded_name not in observed]
+        uses += (use for use in self.observed if use.kind != "read" or use.encoded_name not in scripts)
         removed = [] if self._mark is None else self._known.removed_by(self._assignment.path, self._mark)
         uses = [*self._without_secrets(uses), *self._as_removed(removed)]
         is_present = (use for use in uses if use.kind in ("read", "write") and use.digest != MISSING)
