@@ -70,6 +70,7 @@ ADDED_FIELDS: dict[type[Any], dict[str, int]] = {
         "fail_fast": 14,
     },
     ForEach: {"each_key": 3},
+    Cache: {"observe": 16},
     Block: {"resources": 3, "concurrency": 3, "state": 4, "places": 5, "fail_fast": 14, "is_task": 14},
     Param: {"is_optional": 14},
     RunAction: {"shell": 1, "skip_on": 1, "services": 14},
@@ -235,7 +236,7 @@ def node_version(node: Node) -> int:
     """Return the lowest cluster version that supports a node, with its check and its undo."""
     inner = (node_version(child) for child in (node.check, node.undo) if child is not None)
     services = getattr(node.action, "services", ())
-    records = map(_fields_version, filter(None, (node, node.action, node.for_each, *services)))
+    records = map(_fields_version, filter(None, (node, node.action, node.for_each, node.cache, *services)))
     output = FILES_SINCE if getattr(node.action, "output", "") == "files" else 1
     texts = [getattr(node.action, name, "") for name in ("command", "cwd", "output_path")]
     scratch = WORKSPACES_SINCE if f"${SCRATCH_VARIABLE}" in f"{texts}{node.artifacts}" else 1
@@ -291,6 +292,7 @@ def _node_document(node: Node) -> dict[str, Any]:
     return (
         _stored_fields(node)
         | inner
+        | ({} if node.cache is None else {"cache": _stored_fields(node.cache)})
         | {
             "action": _action_document(node.action),
             "for_each": node.for_each and _stored_fields(node.for_each),

@@ -38,11 +38,13 @@ Layer = Literal["map", "loop"]
 class Cache:
     """A policy that reuses a node's result for `ttl_ms` while its key is unchanged.
 
-    Each key part is `inputs` (the evaluated action), `code`, `file:PATTERN` or an expression.
+    Each key part is `inputs` (the evaluated action), `code`, `file:PATTERN` or an expression. `observe` is whether a
+    command may be traced to find the files that `code` covers.
     """
 
     ttl_ms: int
     key: tuple[str | Tree, ...] = DEFAULT_PARTS
+    observe: bool = True
 
 
 def part_problem(text: str) -> str | None:

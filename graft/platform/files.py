@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import os
 import stat
+import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from glob import iglob
@@ -22,6 +23,11 @@ MAX_NAME_BYTES: Final = 255
 DISK_FULL_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 """Error numbers that indicate a full disk."""
 SYSTEM_DIRECTORIES: Final = ("/dev/", "/proc/", "/sys/", "/bin/", "/sbin/", "/usr/bin/", "/usr/sbin/")
+MACHINE_DIRECTORIES: Final = (
+    *("/etc/", "/lib/", "/lib64/", "/run/", "/usr/", "/var/run/"),
+    *(f"{prefix}/" for prefix in (sys.prefix, sys.base_prefix)),
+)
+"""The directories of installed software and credentials, which differ between the machines that share a cache."""
 SHARED_MEMORY: Final = "/dev/shm/"  # Unlike the rest of /dev, this is a file system for ordinary files.
 SHORTAGE_ERRNOS: Final = frozenset(
     {errno.EMFILE, errno.ENFILE, errno.EAGAIN, errno.ENOMEM, errno.ENOBUFS, errno.ENOSPC, errno.EDQUOT}
@@ -55,6 +61,12 @@ def check_regular(path: Path, status: os.stat_result | None = None) -> None:
 def is_system_path(path: str) -> bool:
     """Return whether a path is that of a device, of the kernel's state or of an installed program."""
     return path.startswith(SYSTEM_DIRECTORIES) and not path.startswith(SHARED_MEMORY)
+
+
+def file_version(status: os.stat_result) -> tuple[int, ...]:
+    """Return the metadata that a write changes, with the change time last. It is empty unless the file is regular."""
+    is_regular = stat.S_ISREG(status.st_mode)
+    return (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns) if is_regular else ()
 
 
 def temporary_sibling(path: Path, suffix: str = ".new") -> Path:

@@ -64,16 +64,18 @@ _NOTIFICATION: Final = struct.Struct("=QI4xi12x6Q")
 _RESPONSE: Final = struct.Struct("=QqiI")
 
 # Classic BPF, and the offsets in `struct seccomp_data`.
-_LOAD: Final = 0x20
+LOAD: Final = 0x20
 _AND: Final = 0x54
-_JUMP_IF_EQUAL: Final = 0x15
-_JUMP_IF_AT_LEAST: Final = 0x35
-_RETURN: Final = 0x06
-_NUMBER: Final = 0
-_ARCHITECTURE: Final = 4
-_ARGUMENTS: Final = 16
-_X32_CALLS: Final = 0x40000000
+JUMP_IF_EQUAL: Final = 0x15
+JUMP_IF_AT_LEAST: Final = 0x35
+JUMP_IF_SET: Final = 0x45
+RETURN: Final = 0x06
+NUMBER: Final = 0
+ARCHITECTURE: Final = 4
+ARGUMENTS: Final = 16
+X32_CALLS: Final = 0x40000000
 
+_INSTRUCTION: Final = struct.Struct("=HBBI")
 _MESSAGE_HEADER: Final = struct.Struct("=QI")  # the start of `struct msghdr`: an address and its length
 _MULTI_MESSAGE_BYTES: Final = 64  # the size of `struct mmsghdr`
 _MAX_MESSAGES: Final = 1024
@@ -92,8 +94,8 @@ class Instruction(NamedTuple):
 
 def build_filter(machine: str, *, covers_truncation: bool) -> list[Instruction]:
     """Return the filter for one of `MACHINES`. `covers_truncation` is for Landlock 2, which does not."""
-    notify = [Instruction(_RETURN, NOTIFY)]
-    unavailable = [Instruction(_RETURN, FAIL | errno.ENOSYS)]  # libraries then fall back to older calls
+    notify = [Instruction(RETURN, NOTIFY)]
+    unavailable = [Instruction(RETURN, FAIL | errno.ENOSYS)]  # libraries then fall back to older calls
     families = (socket.AF_UNIX, socket.AF_INET, socket.AF_INET6, AF_NETLINK)
     rules = {
         "socket": _by_argument(0, dict.fromkeys(families, ALLOW), FAIL | errno.EACCES),
@@ -111,26 +113,26 @@ def build_filter(machine: str, *, covers_truncation: bool) -> list[Instruction]:
         rules["truncate"] = notify
     program = [
         # The calls of another architecture, such as those of a 32-bit program, have other numbers.
-        Instruction(_LOAD, _ARCHITECTURE),
-        Instruction(_JUMP_IF_EQUAL, MACHINES[machine], if_true=1),
-        Instruction(_RETURN, KILL),
-        Instruction(_LOAD, _NUMBER),
-        Instruction(_JUMP_IF_AT_LEAST, _X32_CALLS, if_false=1),
+        Instruction(LOAD, ARCHITECTURE),
+        Instruction(JUMP_IF_EQUAL, MACHINES[machine], if_true=1),
+        Instruction(RETURN, KILL),
+        Instruction(LOAD, NUMBER),
+        Instruction(JUMP_IF_AT_LEAST, X32_CALLS, if_false=1),
         *unavailable,
     ]
     numbers = call_numbers(machine)
     for name, rule in rules.items():
         if name in numbers:
-            program += [Instruction(_JUMP_IF_EQUAL, numbers[name], if_false=len(rule)), *rule]
-    return [*program, Instruction(_RETURN, ALLOW)]
+            program += [Instruction(JUMP_IF_EQUAL, numbers[name], if_false=len(rule)), *rule]
+    return [*program, Instruction(RETURN, ALLOW)]
 
 
 def _by_argument(index: int, actions: Mapping[int, int], default: int, mask: int = 0xFFFFFFFF) -> list[Instruction]:
     """Return the instructions that choose an action by a 32-bit argument."""
-    rule = [Instruction(_LOAD, _ARGUMENTS + 8 * index), Instruction(_AND, mask)]
+    rule = [Instruction(LOAD, ARGUMENTS + 8 * index), Instruction(_AND, mask)]
     for value, action in actions.items():
-        rule += [Instruction(_JUMP_IF_EQUAL, value, if_false=1), Instruction(_RETURN, action)]
-    return [*rule, Instruction(_RETURN, default)]
+        rule += [Instruction(JUMP_IF_EQUAL, value, if_false=1), Instruction(RETURN, action)]
+    return [*rule, Instruction(RETURN, default)]
 
 
 def call_numbers(machine: str) -> dict[str, int]:
@@ -151,17 +153,25 @@ def install_filter(*, covers_truncation: bool) -> int:
 
 def load_filter(program: list[Instruction]) -> int:
     """Install any filter in this thread, and return the listener's descriptor. Raises OSError."""
-    code = b"".join(struct.pack("=HBBI", step.code, step.if_true, step.if_false, step.operand) for step in program)
-    buffer = ctypes.create_string_buffer(code)
-    header = struct.pack("HP", len(program), ctypes.addressof(buffer))
-    number = call_numbers(os.uname().machine)["seccomp"]
-    forbid_new_privileges()
-    listener = system_call(number, _SET_MODE_FILTER, _NEW_LISTENER | _WAIT_KILLABLE, header)
+    code = encode_filter(program)
+    listener = set_filter(code, _NEW_LISTENER | _WAIT_KILLABLE)
     if listener == -errno.EINVAL:  # before Linux 5.19
-        listener = system_call(number, _SET_MODE_FILTER, _NEW_LISTENER, header)
+        listener = set_filter(code, _NEW_LISTENER)
     if listener < 0:
         raise OSError(-listener, os.strerror(-listener))
     return listener
+
+
+def encode_filter(program: list[Instruction]) -> bytes:
+    return b"".join(_INSTRUCTION.pack(step.code, step.if_true, step.if_false, step.operand) for step in program)
+
+
+def set_filter(code: bytes, flags: int) -> int:
+    """Install an encoded filter in this thread. Return the kernel's result, or a negated error number."""
+    buffer = ctypes.create_string_buffer(code)
+    header = struct.pack("HP", len(code) // _INSTRUCTION.size, ctypes.addressof(buffer))
+    forbid_new_privileges()
+    return system_call(call_numbers(os.uname().machine)["seccomp"], _SET_MODE_FILTER, flags, header)
 
 
 class Notification(NamedTuple):

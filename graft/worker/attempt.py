@@ -49,6 +49,7 @@ from graft.worker.workspace import scratch_to_report
 
 if TYPE_CHECKING:
     from graft.worker.cache.footprint_recorder import FootprintRecorder
+    from graft.worker.cache.observed_commands import CommandDependencies
     from graft.worker.files.output_claim import OutputClaim
     from graft.worker.logs.redaction import Redactor
     from graft.worker.python.current_step import PythonStep
@@ -112,6 +113,7 @@ class RunningAttempt:
         self.keeps_result = assignment.node.effect == "once"
         self.shortage: str | None = None  # the resource shortage that is delaying the start
         self.python_step: PythonStep | None = None  # Python steps only
+        self.observation: CommandDependencies | None = None  # cached commands only
         self.exception: BaseException | None = None  # what the step's code, or the flow's function, has raised
         self.heartbeat: HeartbeatMonitor | None = None  # steps with `heartbeat` only
         self.heartbeat_value: bytes | None = None  # the JSON that its next attempt gets
@@ -211,7 +213,8 @@ class RunningAttempt:
         self.scope.cancel()
 
     def close(self) -> None:
-        self.python_step = self.completion = self.footprint = self.is_in_thread = None  # break the reference cycles
+        # Break the reference cycles.
+        self.python_step = self.observation = self.completion = self.footprint = self.is_in_thread = None
         if self._emitter is not None:
             self._emitter.close()
         if self.heartbeat is not None:

@@ -30,6 +30,9 @@ def check_cache(flow: FlowDecl, typing: ExpressionTyper, block: BlockDecl, node:
         text = f"{quoted(node.name)} cannot be cached: {reason}"
         flow.report.error("GR034", text, (*node.at, "cache"), suggestion="remove `cache`")
         return
+    if "observe" in node.keys["cache"] and node.kind not in ("run", "exec"):
+        text = f"`observe` applies only to commands, and {quoted(node.name)} is not one"
+        flow.report.error("GR034", text, (*node.at, "cache"), suggestion="remove `observe`")
     if flow.report.errors > before:
         return
     trees = [part.tree for part in key if isinstance(part, Expr)]
@@ -76,4 +79,5 @@ def _secrets_in(flow: FlowDecl, tree: Tree) -> Iterator[str]:
 
 def build_cache(options: dict[str, Any]) -> Cache:
     key = options.get("key", DEFAULT_PARTS)
-    return Cache(options["ttl"], tuple(part.tree if isinstance(part, Expr) else part for part in key))
+    parts = tuple(part.tree if isinstance(part, Expr) else part for part in key)
+    return Cache(options["ttl"], parts, options.get("observe", True))

@@ -118,6 +118,7 @@ _CACHE = Fields(
             "the cache key: `inputs` (all the step's inputs), `code` (its command or function), file contents and "
             'other values (default: ["inputs", "code"])',
         ),
+        "observe": KeySpec(Bool(), "whether to trace a command, to see which files it uses (default: true)"),
     },
     shorthand="ttl",
     example='{ key = ["inputs", "code", "file:data/*.csv"], ttl = "1d" }',

@@ -116,11 +116,11 @@ class _Comparison:
         directory = self._directory(record)
         footprint = self._decode(record.footprint)
 
-        def change(use: FileUse, file: str, event: str = "has changed", *, is_missing: bool = False) -> FileChange:
+        def change(use: FileUse, file: str, event: str = "has changed", *, is_inconclusive: bool = False) -> FileChange:
             verb = _VERBS.get(use.kind, "reads")
             name = os.path.relpath(file, self._base) if Path(file).is_relative_to(self._base.parent) else file
             return FileChange(
-                plan_path(record.path), step, name, verb, event, is_recorded=True, is_missing_output=is_missing
+                plan_path(record.path), step, name, verb, event, is_recorded=True, is_inconclusive=is_inconclusive
             )
 
         listed = {use.path(directory) for use in footprint if use.kind not in ("listing", "tree")}
@@ -131,10 +131,11 @@ class _Comparison:
                 if self._has_changed(record, use, path, listed):
                     later = self._later_writer(record, path)
                     event = _event(use.digest, self._digest(path))
-                    is_missing = use.kind == "write" and self._digest(path) == MISSING
+                    is_missing = self._digest(path) == MISSING
                     if later is not None:
                         event = f"was then {'removed' if is_missing else 'changed'} by {later.path}"
-                    yield change(use, path, event, is_missing=is_missing)
+                    may_be_own = not use.is_named and self._changed_during_later_step(record, path)
+                    yield change(use, path, event, is_inconclusive=may_be_own or (is_missing and use.kind == "write"))
             elif use.kind == "listing":
                 reference = use.reference(directory)
                 # A file that another step has written is that step's concern.
@@ -143,16 +144,21 @@ class _Comparison:
             elif use.kind == "tree":
                 reference = use.reference(directory)
                 if self._has_tree_changed(record, reference, use.digest):
-                    yield change(use, _name_of(reference), is_missing=not self._files(reference))
+                    yield change(use, _name_of(reference), is_inconclusive=not self._files(reference))
             elif use.kind == "function" and (module := self._changed_module(use, directory)):
                 yield change(use, module)
         if any(use.kind == "observed" for use in footprint):
             from graft.worker.cache.dependencies import changed_observations
 
+            created = {parent for path in self._written for parent in _with_parents(path)}
             removed = {path for path in self._removed if self._later(record, [path], MISSING)}
             with suppress(OSError):
-                for path in changed_observations(footprint, str(directory), self._abandoned, removed):
-                    yield change(FileUse("observed", b""), path)
+                for kind, path in changed_observations(footprint, str(directory), self._abandoned, removed):
+                    # Many tools list a directory of which they use little, and a later script may have added to it.
+                    if kind == "new" and path not in created:
+                        yield change(FileUse("observed", b""), path, "has appeared", is_inconclusive=True)
+                    elif kind != "new":
+                        yield change(FileUse("observed", b""), path, is_inconclusive=kind in ("names", "exists"))
 
     # Single files
 
@@ -181,6 +187,15 @@ class _Comparison:
             for _, other in self._writers.get((path, use.digest), ())
         )
         return not (is_intermediate or self._later_writer(record, path))
+
+    def _changed_during_later_step(self, record: Record, path: str) -> bool:
+        """Return whether a script of the run may have changed a file without naming it."""
+        try:
+            changed_at = os.lstat(path).st_ctime_ns // 1_000_000
+        except OSError:
+            return False
+        later = (other for _, other in self._all if other.path != record.path and other.ended_at >= record.ended_at)
+        return any(other.started_at - CLOCK_TICK_MS <= changed_at <= other.ended_at for other in later)
 
     def _has_written(self, record: Record, path: str) -> bool:
         directory = self._directory(record)
@@ -293,7 +308,7 @@ class _Comparison:
 
 def _precedence(change: FileChange) -> tuple[bool, bool, str, str]:
     """Return the key by which the most telling of a step's changes sorts first."""
-    return change.is_missing_output, not change.is_code, change.verb, change.file
+    return change.is_inconclusive, not change.is_code, change.verb, change.file
 
 
 def _with_parents(path: str) -> list[str]:

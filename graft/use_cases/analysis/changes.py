@@ -38,7 +38,8 @@ class FileChange:
         verb: What the task does with the file: `reads`, `runs` or `writes`. It is empty for a changed definition.
         is_suspicion: True if timestamps suggest the change, but cannot prove it.
         is_recorded: True if a footprint shows the change, and not a timestamp or a bundle.
-        is_missing_output: True if nothing has changed, except that a file which the task wrote is gone.
+        is_inconclusive: True if the result may well be right: an output is merely missing, a listed directory has
+            other names, or a later step may have made the change.
     """
 
     node: str
@@ -48,7 +49,7 @@ class FileChange:
     event: str = "has changed"
     is_suspicion: bool = False
     is_recorded: bool = False
-    is_missing_output: bool = False
+    is_inconclusive: bool = False
 
     @classmethod
     def of_definition(cls, node: str) -> FileChange:

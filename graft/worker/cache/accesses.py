@@ -31,7 +31,7 @@ from urllib.parse import unquote, urlsplit
 from attrs import define
 
 from graft.async_flows import current as current_flow
-from graft.platform.files import is_system_path
+from graft.platform.files import MACHINE_DIRECTORIES, file_version, is_system_path
 from graft.usercode.source_tracking import is_project_code
 from graft.worker.cache import native_opens
 from graft.worker.cache.file_references import (
@@ -74,11 +74,6 @@ _WRAPPERS: Final = frozenset(
 )
 """Graft's modules that wrap the functions which users call."""
 _IGNORED: Final = ("graft.", "graft_dsl.", "importlib.metadata", "importlib_metadata", "linecache")
-_MACHINE_DIRECTORIES: Final = (
-    *("/etc/", "/lib/", "/lib64/", "/run/", "/usr/", "/var/run/"),
-    *(f"{prefix}/" for prefix in (sys.prefix, sys.base_prefix)),
-)
-"""The directories of installed software and credentials, which differ between the machines that share a cache."""
 _IMPORT_FUNCTIONS: Final = frozenset({"_find_spec", "get_code"})
 _SUPERSEDED_BY: Final[dict[Kind, tuple[Kind, ...]]] = {
     "read": ("write",),
@@ -236,6 +231,8 @@ def state_of(kind: str, path: str) -> State:
     try:
         if kind == "list":
             return frozenset(os.listdir(path)) - TOOL_DIRECTORIES
+        if kind == "names":
+            return frozenset(os.listdir(path))
         if kind == "link":
             return _readlink(os.fsencode(path))
         if kind == "tree":
@@ -243,11 +240,9 @@ def state_of(kind: str, path: str) -> State:
         if kind == "database":  # without the change time, which SQLite may update even if it only reads
             statuses = map(_stat, with_write_ahead_log(path))
             return tuple(field for status in statuses for field in (status.st_ino, status.st_size, status.st_mtime_ns))
-        status = _stat(path)
+        return file_version(_stat(path))
     except (OSError, ValueError):
-        return frozenset() if kind == "list" else None
-    is_regular = stat.S_ISREG(status.st_mode)
-    return (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns) if is_regular else ()
+        return frozenset() if kind in ("list", "names") else None
 
 
 def has_tree_changed(directory: str, state: State) -> bool:
@@ -262,20 +257,28 @@ def has_tree_changed(directory: str, state: State) -> bool:
 
 def _may_be_outside_data(kind: Kind, path: str) -> bool:
     """Return whether an access outside the project counts. A `tree` does not, since libraries probe all of `/tmp`."""
-    return kind != "tree" and not f"{path}/".startswith(_MACHINE_DIRECTORIES)
+    return kind != "tree" and not f"{path}/".startswith(MACHINE_DIRECTORIES)
+
+
+def is_outside_data(path: str, roots: tuple[str, ...]) -> bool:
+    """Return whether a file outside the project counts."""
+    return _may_be_outside_data("read", path) and not _is_excluded(path, roots)
 
 
 def _is_excluded(path: str, roots: tuple[str, ...]) -> bool:
     """Return whether a path belongs to the system, the user's settings, an installed package or a tool."""
+    is_tool = f"{path}/" not in roots and _is_in_tool_directory(os.path.dirname(path), roots)
+    return is_tool or is_foreign(path, roots)
+
+
+def is_foreign(path: str, roots: tuple[str, ...]) -> bool:
+    """Return whether a path belongs to the system or the user's settings, and the project is not among those."""
     settings = os.path.expanduser("~/.")
 
     def belongs_elsewhere(name: str) -> bool:
         return is_system_path(name) or name.startswith(settings)
 
-    is_foreign = belongs_elsewhere(path) and not any(
-        belongs_elsewhere(root) and path.startswith(root) for root in roots
-    )
-    return is_foreign or (f"{path}/" not in roots and _is_in_tool_directory(os.path.dirname(path), roots))
+    return belongs_elsewhere(path) and not any(belongs_elsewhere(root) and path.startswith(root) for root in roots)
 
 
 @functools.lru_cache(maxsize=4096)

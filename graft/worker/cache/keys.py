@@ -10,7 +10,8 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Set
+from copy import copy
 from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -25,7 +26,7 @@ from graft.plan.records import CODE, FILES, INPUTS
 from graft.usercode.import_path import import_variables
 from graft.worker.cache.command_files import CommandFiles
 from graft.worker.cache.digests import DIGESTS
-from graft.worker.cache.file_references import FileReference
+from graft.worker.cache.file_references import FileReference, Role
 from graft.worker.cache.function_inputs import (
     annotated_parameters,
     argument_references,
@@ -42,10 +43,9 @@ if TYPE_CHECKING:
     from graft.usercode import PythonFunction
     from graft.worker.attempt import RunningAttempt
 
-_IGNORED_VARIABLES: Final = re.compile(
-    r"GRAFT_.*|PATH|HOME|USER|HOSTNAME|TMPDIR|(?:OLD)?PWD|.*(?:TOKEN|SECRET|PASSW|CREDENTIAL).*|.*(?:KEY|PASS)"
-)
-"""Inherited variables that stay out of keys, because they describe the machine or hold a credential."""
+_MACHINE_VARIABLES: Final = re.compile(r"GRAFT_.*|PATH|HOME|USER|HOSTNAME|TMPDIR|(?:OLD)?PWD")
+_CREDENTIAL_VARIABLES: Final = re.compile(r".*(?:TOKEN|SECRET|PASSW|CREDENTIAL).*|.*(?:KEY|PASS)")
+"""Inherited variables that stay out of keys, because tokens rotate. That is a guess, so a hit names them."""
 
 Contents = dict[FileReference, dict[str, str]]
 """The digests of the files that each reference matches."""
@@ -90,7 +90,11 @@ class CacheKey:
         self._typed = () if function is None else annotated_parameters(function)
         self.contents: Contents = {}
         self.command: CommandFiles | None = None  # set if the key covers the code of a command
-        self.rewritten: list[str] = []  # the outputs that `refresh` has found to differ
+        self.rewritten: list[str] = []  # the outputs that `find_changed_input` has found to differ
+        self.suspected_credentials: set[str] = set()  # the inherited variables that it leaves out by their names
+        self._earlier_contents: Contents = {}
+        self._is_observed = False
+        self._logs: Set[str] = frozenset()
         self._function_digests: dict[str, str] = {}
         self._scratch = os.fsdecode(attempt.assignment.workspace.scratch)
         self._reads_scratch = bool(self._scratch and function and may_read_context(function, "scratch"))
@@ -110,10 +114,24 @@ class CacheKey:
 
         self.contents = await in_thread(read, abandoned)
 
-    async def refresh(self) -> str | None:
-        """Hash the files again after the step ran. Return an input that changed, if any. Raises OSError."""
-        before, abandoned = self.contents, AbandonFlag()
-        after = self.contents = await in_thread(partial(self._hash, abandoned), abandoned) if before else {}
+    def observe(self, logs: Set[str]) -> None:
+        """Leave out what observing a command replaces: the guessed patterns, and the files that it only appends to."""
+        self._is_observed = True
+        self._logs = logs
+
+    def stop_observing(self) -> None:
+        self._is_observed = False
+
+    async def refresh(self) -> None:
+        """Hash the files again after the step ran. Raises OSError."""
+        abandoned = AbandonFlag()
+        self._earlier_contents = self.contents
+        self.contents = await in_thread(partial(self._hash, abandoned), abandoned) if self.contents else {}
+
+    def find_changed_input(self, overwritten: Set[str] = frozenset()) -> str | None:
+        """Return an input that `refresh` has found changed. The step was seen to replace the `overwritten` files."""
+        before = self._covered(self._earlier_contents)
+        after = self._covered(self.contents)
         if after == before:
             return None
         outputs = {
@@ -124,10 +142,19 @@ class CacheKey:
         }
         for reference, files in before.items():
             changed = {file for file, _ in files.items() ^ after[reference].items()}
-            if inputs := changed if reference.pattern else changed - outputs:
+            if inputs := (changed if reference.pattern else changed - outputs) - overwritten:
                 return self._name(min(inputs))
             self.rewritten += map(self._name, sorted(changed))
         return None
+
+    def _covered(self, contents: Contents) -> Contents:
+        if not self._is_observed:
+            return contents
+        return {
+            reference: {file: digest for file, digest in files.items() if file not in self._logs}
+            for reference, files in contents.items()
+            if not reference.is_guess
+        }
 
     @property
     def empty_patterns(self) -> list[str]:
@@ -138,6 +165,11 @@ class CacheKey:
     def files(self) -> set[str]:
         """The files that it covers, by their real paths. This blocks."""
         return set(map(os.path.realpath, self._files(self._references)))
+
+    def named_files(self) -> dict[str, Role]:
+        """Return the files that a command names literally, or that a `file:` part matches, with their roles."""
+        literal = ((reference.role, files) for reference, files in self.contents.items() if not reference.is_guess)
+        return {file: role for role, files in literal for file in files}
 
     def uncovered_paths(self, arguments: dict[str, Any]) -> list[Path]:
         """Return the paths in a function's decoded arguments that `inputs` missed, such as those in a data frame."""
@@ -153,6 +185,13 @@ class CacheKey:
     @property
     def parts(self) -> KeyParts:
         return (*map(self._part, self._key), *self._added)
+
+    @property
+    def unobserved_parts(self) -> KeyParts:
+        """The parts under which a result is stored if its command is not observed."""
+        unobserved = copy(self)
+        unobserved.stop_observing()
+        return unobserved.parts
 
     def _part(self, part: str | Tree) -> tuple[str, bytes]:
         if isinstance(part, tuple):
@@ -177,7 +216,8 @@ class CacheKey:
         return part, digest_of(dict(sorted(self._inputs.items())) | ({"files": entries} if entries else {}))
 
     def _files(self, parts: Iterable[str]) -> dict[str, str]:
-        contents = (self.contents[reference] for part in parts for reference in self._references[part])
+        covered = self._covered(self.contents)
+        contents = (covered.get(reference, {}) for part in parts for reference in self._references[part])
         return {file: digest for files in contents for file, digest in files.items()}
 
     def _name(self, file: str) -> str:
@@ -213,16 +253,15 @@ class CacheKey:
         return [reference for reference in command.references if reference.role == "code" or reference in literal]
 
     def _add_variables(self, names: set[str]) -> None:
-        values = {name: os.environ.get(name) for name in sorted(names) if self._counts(name)}
-        if inherited := {name: ascii(value) for name, value in values.items() if value is not None}:
+        secrets = {secret.ref for secret in self._attempt.assignment.secrets.values()}
+        names = {name for name in names - secrets if name in os.environ and not _MACHINE_VARIABLES.fullmatch(name)}
+        if INPUTS in self._key:
+            self.suspected_credentials = set(filter(_CREDENTIAL_VARIABLES.fullmatch, names))
+        if inherited := {name: ascii(os.environ.get(name)) for name in sorted(names - self.suspected_credentials)}:
             self._inputs["inherited"] = inherited
 
-    def _counts(self, variable: str) -> bool:
-        secrets = self._attempt.assignment.secrets.values()
-        return not _IGNORED_VARIABLES.fullmatch(variable) and all(secret.ref != variable for secret in secrets)
-
     def _hash(self, abandoned: AbandonFlag) -> Contents:
-        results = self._result_files()
+        results = self.result_files()
         digest = cache(lambda file: DIGESTS.digest(file, abandoned))
         return {
             reference: {
@@ -234,7 +273,7 @@ class CacheKey:
             for reference in references
         }
 
-    def _result_files(self) -> set[str]:
+    def result_files(self) -> set[str]:
         """Return the files of `output_path`. They are stored with the result, so these copies do not matter."""
         path = self._fields.get("output_path")
         if not isinstance(path, str):

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from functools import lru_cache
+from itertools import count
 from typing import TYPE_CHECKING, Final
+from urllib.parse import unquote
 
 import msgspec
 import trio
@@ -21,17 +24,20 @@ from graft.worker.assignment import CacheHit, Outcome
 from graft.worker.cache.values import MAX_NAME
 from graft.worker.failures import StepFailure
 from graft.worker.files.access import AbandonFlag, in_thread
+from graft.worker.files.write_ledger import writer_of
 from graft.worker.secrets import MASKED
 
 if TYPE_CHECKING:
     from graft.usercode import PythonFunction
     from graft.worker.attempt import RunningAttempt
     from graft.worker.cache.dependencies import Dependencies
+    from graft.worker.cache.keys import CacheKey
 
 UNSEEN_OPENS: Final = "the cache may miss changes to files that DuckDB, Polars or PyArrow open"
 _MASKED_MARKER: Final = ("masked:", b"")  # among the dependencies of a redacted result, so that each hit warns too
 DECLARE_OUTPUT: Final = 'if the step only writes it, declare it with `output = "file"` or `"files"`, and `output_path`'
 LIST_FILES: Final = "list them in its key as `file:PATTERN`"
+LIST_OTHER_FILES: Final = 'list its inputs in its key, as in `key = ["inputs", "code", "file:data/*.csv"]`'
 
 
 async def run_cached(
@@ -51,13 +57,13 @@ async def run_cached(
     key = CacheKey(attempt, function, attempt.resources.code.cache_key_parts(attempt.assignment.node))
     try:
         await key.read()
-        dependencies = None if function is None else _dependencies(attempt, function)
+        dependencies = await _dependencies(attempt, key, function)
     except OSError as error:
         attempt.log.note(f"cache bypassed: {_describe(error)}")
         return await run(attempt)
     if empty := key.empty_patterns:
         return _not_cached(attempt, await run(attempt), f"no file matches `{'`, `'.join(empty)}`")
-    cached = await _look_up(attempt, key.parts)
+    cached = await _find_result(attempt, key)
     checks, needs_checks = _type_checks(attempt, function)
     if checks and (cached is None or needs_checks(cached.value)):
         cached = await _look_up(attempt, (*key.parts, *checks))
@@ -82,6 +88,8 @@ async def run_cached(
             source += f"; {WARNING_PREFIX}the result {MASKED}"
         if (NATIVE_UNSEEN, b"") in cached.dependencies and not _lists_files(attempt):
             source += f"; {WARNING_PREFIX}{UNSEEN_OPENS}; {LIST_FILES}"
+        if key.suspected_credentials and _is_first(attempt, warning := _credentials_warning(key.suspected_credentials)):
+            source += f"; {WARNING_PREFIX}{warning}"
         return Outcome("succeeded", cached.value, source=source, key_digest=cached.key_digest)
     outcome = await run(attempt)
     if outcome.status != "succeeded" or outcome.state is not None:  # state updates are not cached
@@ -89,36 +97,96 @@ async def run_cached(
     if attempt.python_step is not None and not attempt.python_step.is_called:
         return _with_miss_reason(outcome, dependencies)  # a dedicated process computed the key from what it observed
     attempt.suspend_timeout()  # the step has finished, however long its outputs take to hash
-    if dependencies is not None and (problem := dependencies.stop_recording()) and not _lists_files(attempt):
-        attempt.warn(f"{UNSEEN_OPENS}, because {problem}; {LIST_FILES}")
     try:
-        if (changed := await key.refresh()) is not None:
-            hint = f"; {DECLARE_OUTPUT}" if action.kind in ("run", "exec") else ""
-            raise Uncacheable(f"{changed} changed while the step ran{hint}")
-        if dependencies is not None:
-            outcome = replace(outcome, dependencies=await dependencies.record(key, attempt.files.staged))
-            outcome = _with_miss_reason(outcome, dependencies)
+        outcome = replace(outcome, dependencies=await _record(attempt, key, dependencies))
     except (OSError, Uncacheable) as error:
         return _not_cached(attempt, outcome, _describe(error) if isinstance(error, OSError) else str(error))
-    if attempt.footprint is not None:
-        attempt.footprint.observed = tuple(as_file_uses(outcome.dependencies))
+    outcome = _with_miss_reason(outcome, dependencies)
     # The key covers the outputs too. If the cache has the key that they now give, nothing else caused the miss.
     if key.rewritten and attempt.assignment.workspace.is_shared and await _look_up(attempt, key.parts) is not None:
         changed_output = key.rewritten[0]
-    if changed_output is not None and not attempt.warning:
-        reason = f"ran because {changed_output[:MAX_NAME]} was missing or had changed"
+    reason = "" if changed_output is None else f"ran because {changed_output[:MAX_NAME]} was missing or had changed"
+    if dependencies is not None and dependencies.new_file:
+        reason = f"ran because {dependencies.new_file[:MAX_NAME]} had appeared"
+    if reason and not attempt.warning:
         outcome = replace(outcome, source=attempt.redact(reason.encode(errors="replace").decode()))
     if attempt.has_masked_value:
         outcome = replace(outcome, dependencies=(*outcome.dependencies, _MASKED_MARKER))
     return replace(outcome, cache_key=(*key.parts, *checks) if needs_checks(outcome.value or b"null") else key.parts)
 
 
-def _dependencies(attempt: RunningAttempt, function: PythonFunction) -> Dependencies | None:
-    """Return the observed dependencies of a Python step. A key without `code` covers only what it lists."""
-    from graft.worker.cache.dependencies import Dependencies
+async def _dependencies(attempt: RunningAttempt, key: CacheKey, function: PythonFunction | None) -> Dependencies | None:
+    """Return the observed dependencies of a step. A key without `code` covers only what it lists. Raises OSError."""
+    from graft.worker.cache.dependencies import FunctionDependencies
 
-    cache, step = attempt.assignment.node.cache, attempt.python_step
-    return Dependencies(step, function, attempt.assignment.workspace) if cache and step and CODE in cache.key else None
+    if key.command is not None:
+        from graft.worker.cache.observed_commands import CommandDependencies
+
+        attempt.observation = CommandDependencies(attempt, key)
+        await attempt.observation.prepare()
+        return attempt.observation
+    cache = attempt.assignment.node.cache
+    if function and attempt.python_step and cache and CODE in cache.key:
+        return FunctionDependencies(attempt.python_step, function, attempt.assignment.workspace)
+    return None
+
+
+async def _find_result(attempt: RunningAttempt, key: CacheKey) -> CacheHit | None:
+    """Return the latest result for a key. That of an unobserved command is stored under the guessed files too."""
+    from graft.worker.cache.dependencies import SEEN
+
+    cached = await _look_up(attempt, parts := key.parts)
+    if attempt.observation is None or (unobserved_parts := key.unobserved_parts) == parts:
+        return cached
+    unobserved = await _look_up(attempt, unobserved_parts)
+    results = [cached] if cached is not None and SEEN in cached.dependencies else []
+    results += filter(None, [unobserved])
+    return max(results, key=lambda result: result.created_at, default=None)
+
+
+async def _record(attempt: RunningAttempt, key: CacheKey, dependencies: Dependencies | None) -> KeyParts:
+    """Return the dependencies of a step that has just run, and refresh its key. Raises Uncacheable or OSError."""
+    from graft.worker.cache.dependencies import FunctionDependencies, as_file_uses
+    from graft.worker.cache.footprints import UNSTABLE
+    from graft.worker.cache.keys import Uncacheable
+
+    function = dependencies if isinstance(dependencies, FunctionDependencies) else None
+    command = attempt.observation
+    if function is not None and (problem := function.stop_recording()) and not _lists_files(attempt):
+        attempt.warn(f"{UNSEEN_OPENS}, because {problem}; {LIST_FILES}")
+    await key.refresh()
+    record = () if command is None else await command.record()
+    changed = key.find_changed_input(frozenset() if command is None else command.overwritten)
+    if changed is None and function is not None:
+        record = await function.record(key, attempt.files.staged)
+    if attempt.footprint is not None:
+        attempt.footprint.observed = tuple(as_file_uses(record))
+    if unstable := [name for name, digest in record if digest == UNSTABLE]:
+        raise Uncacheable(f"{unquote(unstable[0].partition(':')[2])} changed while the step ran")
+    if changed is not None:
+        hint = f"; {DECLARE_OUTPUT}" if attempt.assignment.node.kind in ("run", "exec") else ""
+        raise Uncacheable(f"{changed} changed while the step ran{hint}")
+    if command is not None and command.gap and not _lists_files(attempt) and _is_first(attempt, command.gap):
+        attempt.warn(f"{command.gap}; {LIST_OTHER_FILES}")
+    return record
+
+
+def _credentials_warning(names: set[str]) -> str:
+    return (
+        f"the cache key leaves out {', '.join(f'${name}' for name in sorted(names))}, which may hold a credential; "
+        "if the result depends on it, pass it as a param, and otherwise declare it as a secret"
+    )
+
+
+def _is_first(attempt: RunningAttempt, warning: str) -> bool:
+    """Return whether no other item of the same map has given a warning."""
+    assignment = attempt.assignment
+    return next(_occurrences(assignment.run_id, assignment.workspace.scratch, writer_of(assignment), warning)) == 0
+
+
+@lru_cache(maxsize=1024)
+def _occurrences(run_id: str, scratch: bytes, node: str, warning: str) -> Iterator[int]:
+    return count()
 
 
 def _lists_files(attempt: RunningAttempt) -> bool:

@@ -158,7 +158,7 @@ def start_observing(step: PythonStep, assignment: Assignment) -> None:
         import tempfile
 
         journal = f"{tempfile.gettempdir()}/graft-files-{os.urandom(16).hex()}"
-    observer = running[step] = Observer(_roots(assignment.base, directory, bool(bundle)), journal, os.getpid())
+    observer = running[step] = Observer(project_roots(assignment.base, directory, bool(bundle)), journal, os.getpid())
     observer.before_access = _take_first_fingerprints
     step.stop_observing = partial(_stop_observing, step)
 
@@ -214,7 +214,7 @@ def _stop_observing(step: PythonStep) -> None:
 
 
 @lru_cache(maxsize=256)
-def _roots(base: Path, directory: str, is_bundled: bool) -> tuple[str, ...]:
+def project_roots(base: Path, directory: str, is_bundled: bool) -> tuple[str, ...]:
     """Return the flow's directory, the working directory, and the repository or Python project around the former."""
     real = base.resolve()
     projects = (top for top in (real, *real.parents) if (top / ".git").exists() or (top / "pyproject.toml").exists())

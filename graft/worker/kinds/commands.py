@@ -189,9 +189,24 @@ class PreparedCommand(msgspec.Struct, frozen=True):
 ProcessRunner = Callable[[RunningAttempt, PreparedCommand, OutputCallback], Awaitable[int]]
 
 
+class _TracingInterfered(Exception):
+    """The tracer has killed a command, because tracing would have changed its result. The message says how."""
+
+
 async def run_command(attempt: RunningAttempt, action: RunAction | ExecAction, run: ProcessRunner | None = None) -> Any:
     """Run the command and return the value of its output. `run` replaces `run_process`. Raises StepFailure."""
-    command, run = await prepare(attempt, action), run or run_process
+    command = await prepare(attempt, action)
+    try:
+        return await _run_with_state(attempt, action, command, run or run_process)
+    except _TracingInterfered as reason:
+        attempt.warn(f"the command was stopped and started again unobserved, because {reason}")
+    attempt.start_timeout()
+    return await _run_with_state(attempt, action, command, run or run_process)
+
+
+async def _run_with_state(
+    attempt: RunningAttempt, action: RunAction | ExecAction, command: PreparedCommand, run: ProcessRunner
+) -> Any:
     if not attempt.assignment.state:
         return await _run_prepared(attempt, action, command, run)
     path = await make_state_file(attempt)
@@ -247,6 +262,8 @@ async def run_process(attempt: RunningAttempt, command: PreparedCommand, on_outp
         attempt.resources.processes_running -= 1
         if attempt.assignment.node.effect == "once" and (process.status != 0 or attempt.scope.cancel_called):
             await kill_strays(process.tag)  # noqa: ASYNC102 - shielded; its check may start next
+    if attempt.observation is not None and (interference := await attempt.observation.receive(process.journal)):
+        raise _TracingInterfered(interference)
     if process.left_processes:
         attempt.warn(BACKGROUND_KILLED)
     if status != 0 and await process.was_signalled(SIGNAL_DELAY_SECONDS if status in STOP_STATUSES else 0):
@@ -297,6 +314,7 @@ async def _start(attempt: RunningAttempt, command: PreparedCommand, on_output: O
                     added=command.added,
                     on_output=on_output,
                     heartbeat=attempt.heartbeat is not None,
+                    roots=attempt.observation.roots if attempt.observation and attempt.observation.is_tracing else (),
                 )
         except SpawnFailed as error:
             if error.errno in SHORTAGE_ERRNOS:

@@ -54,7 +54,10 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:  # importing typing takes another 5 ms
     import signal
     import socket
+    from collections.abc import Callable
     from typing import Any
+
+    from graft.worker.processes.tracer import Tracer
 else:  # the C modules: their Python wrappers (enum, selectors) would double the start-up time
     import _signal as signal
     import _socket as socket
@@ -117,6 +120,7 @@ class ProgramGroup:
         self.pid = pid
         self.tag = tag
         self.outputs: dict[int, str] = {}  # stream names by pipe descriptor
+        self.tracer: Tracer | None = None
         self.status: int | None = None  # None while the program runs
         self.reaped = False
         self.closing = False  # Graft requested termination
@@ -336,8 +340,13 @@ class Supervisor:
         tag: str,
         file_count: int,
         heartbeat: bool,
+        roots: tuple[bytes, ...],
     ) -> None:
-        """Start a program, and emit `started` or `failed`. `file_count` descriptors came with the request."""
+        """Start a program, and emit `started` or `failed`. `file_count` descriptors came with the request.
+
+        If there are `roots`, the program is traced (`graft.worker.processes.tracer`).
+        """
+        tracer = None
         files = self.descriptors.pop(0) if file_count else []
         heartbeat_fd = -1
         outputs: dict[int, str] = {}
@@ -347,6 +356,7 @@ class Supervisor:
                 raise OSError(errno.EMFILE, "too many open files")
             os.chdir(cwd)
             stage = "exec"
+            tracer = _start_tracer(roots) if roots else None
             if file_count < 3:
                 for stream in ("out", "err"):
                     reader, writer = os.pipe()
@@ -355,8 +365,10 @@ class Supervisor:
             if heartbeat:
                 reader, heartbeat_fd = os.pipe()
                 outputs[reader] = HEARTBEAT
-            pid = self._start(argv, {**self.environment, **env}, files, heartbeat_fd)
+            pid = self._start(argv, {**self.environment, **env}, files, heartbeat_fd, tracer)
         except Exception as error:  # one bad request must not affect other steps
+            if tracer is not None:
+                tracer.close()
             for reader in outputs:
                 os.close(reader)
             if isinstance(error, OSError):
@@ -366,6 +378,9 @@ class Supervisor:
         else:
             step = self.steps[number] = self.leaders[pid] = ProgramGroup(number, pid, tag)
             step.outputs = outputs
+            step.tracer = tracer
+            if tracer is not None:
+                tracer.end_meeting()
             for reader in outputs:
                 os.set_blocking(reader, False)
                 self.readers[reader] = step
@@ -376,7 +391,9 @@ class Supervisor:
             for descriptor in files if heartbeat_fd < 0 else [*files, heartbeat_fd]:
                 os.close(descriptor)
 
-    def _start(self, argv: list[bytes], env: dict[bytes, bytes], files: list[int], heartbeat_fd: int) -> int:
+    def _start(
+        self, argv: list[bytes], env: dict[bytes, bytes], files: list[int], heartbeat_fd: int, tracer: Tracer | None
+    ) -> int:
         """Start a program in a new session, searching the PATH in `env` like `execvpe`.
 
         It inherits its standard streams and open file limit, because `file_actions` rejects descriptors above that
@@ -390,6 +407,8 @@ class Supervisor:
                 os.dup2(descriptor, target)
             if heartbeat_fd >= 0:
                 os.dup2(heartbeat_fd, HEARTBEAT_FD)
+            if tracer is not None:
+                return fork_session(argv, env, self.step_limit, tracer.meet)
             resource.setrlimit(resource.RLIMIT_NOFILE, self.step_limit)
             return os.posix_spawnp(argv[0], argv, env, setsid=True, setsigmask=(), setsigdef=_DEFAULT_SIGNALS)
         except NotImplementedError:  # Python was built against a C library without `setsid` here, as conda's is
@@ -493,6 +512,9 @@ class Supervisor:
         del self.steps[step.number], self.terminating[step.number]
         (self.tags if self.adopts else self.strays).add(step.tag)
         self.sweep_at = self.sweep_at or time.monotonic() + SWEEP_SECONDS
+        if step.tracer is not None:
+            self._emit("traced", number=step.number, journal=step.tracer.read_journal())
+            step.tracer.close()
         self._emit("exited", number=step.number, status=step.status, left_processes=step.left_processes)
 
     def _has_orphans(self, step: ProgramGroup) -> bool:
@@ -613,7 +635,17 @@ class Supervisor:
         reservations.remove_abandoned()
 
 
-def fork_session(argv: list[bytes], env: dict[bytes, bytes], files_limit: tuple[int, int]) -> int:
+def _start_tracer(roots: tuple[bytes, ...]) -> Tracer:
+    if TYPE_CHECKING or __package__:
+        from graft.worker.processes import tracer
+    else:
+        import tracer
+    return tracer.Tracer(roots)
+
+
+def fork_session(
+    argv: list[bytes], env: dict[bytes, bytes], files_limit: tuple[int, int], prepare: Callable[[], None] | None = None
+) -> int:
     """Start a program in a new session with `fork` and `exec`. Raises OSError if it cannot be executed."""
     import warnings  # noqa: F401 - `execvpe` would import it in every child
 
@@ -626,6 +658,8 @@ def fork_session(argv: list[bytes], env: dict[bytes, bytes], files_limit: tuple[
                     signal.signal(number, signal.SIG_DFL)
                 signal.pthread_sigmask(signal.SIG_SETMASK, ())
                 resource.setrlimit(resource.RLIMIT_NOFILE, files_limit)
+                if prepare is not None:
+                    prepare()
                 os.execvpe(argv[0], argv, env)
             except Exception as error:
                 report.write(bytes([getattr(error, "errno", None) or errno.EINVAL]))

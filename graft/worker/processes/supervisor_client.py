@@ -77,6 +77,7 @@ class SupervisedProcess:
         self.pid: int | None = None
         self.status: int | None = None  # the exit code, or -N for signal N
         self.left_processes = False  # its background processes were killed when it exited
+        self.journal = b""  # of its tracer
         self.failure: SpawnFailed | None = None
         self.signalled_before = False  # the supervisor received a stop signal before the start
         self._starter: trio.lowlevel.Task | None = None  # the task in `wait_started`
@@ -229,6 +230,9 @@ class _Connection:
     def _on_output(self, number: int, stream: str, data: bytes) -> None:
         self.processes[number].receive(stream, data)
 
+    def _on_traced(self, number: int, journal: bytes) -> None:
+        self.processes[number].journal = journal
+
     def _on_exited(self, number: int, status: int, left_processes: bool) -> None:
         process = self.processes[number]
         process.status = status
@@ -301,12 +305,13 @@ class SupervisorClient:
         added: Mapping[str, str] = NO_VARIABLES,
         on_output: OutputCallback | None = None,
         heartbeat: bool = False,
+        roots: Sequence[str] = (),
     ) -> SupervisedProcess:
         """Start a program in a new process group. This takes milliseconds and cannot be cancelled.
 
         `files` is empty, stdin alone, or all three standard streams. Input defaults to empty, and output to
         `on_output`. `added` extends `environment`, which is only sent when it changes. With `heartbeat`, the program
-        also gets HEARTBEAT_FD, whose data arrives as the stream HEARTBEAT.
+        also gets HEARTBEAT_FD, whose data arrives as the stream HEARTBEAT. With the `roots` of a project, it is traced.
 
         Raises SpawnFailed, SupervisorLost, or OSError if the supervisor cannot be started.
         """
@@ -330,6 +335,7 @@ class SupervisorClient:
             tag=tag,
             file_count=len(files),
             heartbeat=heartbeat,
+            roots=tuple(map(_encode, roots)),
         )
         await process.wait_started()
         if process.failure is not None:

@@ -1,0 +1,343 @@
+"""The tracer of an observed command: a fork of the supervisor that notes the files which the command's processes use.
+
+It is a process of its own because it waits for all its tracees, and because its `stat` can hang. Like the supervisor,
+it is loaded by its file name. It appends to a journal before each call continues, so the journal is complete when the
+command exits. `graft.worker.cache.observed_commands` interprets it.
+
+An entry is `(kind, path, state)`, with the state of the path at its first access of that kind. Links in the path have
+been resolved, and each has an entry of its own.
+
+===========  =========================================================================================================
+kind         meaning
+===========  =========================================================================================================
+`read`       The file was opened for reading, executed, renamed or linked to.
+`use`        It was opened for both reading and writing.
+`write`      It was overwritten, replaced or removed.
+`append`     It was opened for appending.
+`mkdir`      The directory was created, unless it existed.
+`probe`      It was checked, as by `stat`.
+`link`       The symbolic link was followed or inspected. The state is its target.
+`list`       The directory was listed. The state is its names.
+`search`     Likewise, but possibly for an import of Python. Only a directory's first such entry has a state.
+`import`     A `search` of the directory has turned out to be that of an import.
+`traced`     The filter works.
+`blind`      The journal is incomplete. The state says why.
+`restart`    The command has been killed, because tracing would have changed its result. The state says why.
+===========  =========================================================================================================
+"""
+
+from __future__ import annotations
+
+import errno
+import marshal
+import os
+import signal
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Final
+
+from graft.platform import file_tracing
+from graft.platform.file_tracing import Location, SystemCall, Tracees
+from graft.platform.files import MACHINE_DIRECTORIES, SHARED_MEMORY, SYSTEM_DIRECTORIES, file_version
+from graft.platform.processes import is_exiting
+
+MAX_ENTRIES: Final = 100_000
+MAX_LINKS: Final = 40  # in one path, as in the kernel
+TOO_MANY_FILES: Final = "it uses too many files"
+
+_IGNORED: Final = tuple(map(os.fsencode, (*SYSTEM_DIRECTORIES, *MACHINE_DIRECTORIES)))
+_BLIND_SPOTS: Final = {"io_uring": "it uses io_uring", "mount": "it changes its view of the file system"}
+_INTERFERENCES: Final = {
+    "debug": "it traces a process itself",
+    "clone": "it starts a process that cannot be traced",
+    "foreign": "it runs a program for another architecture",
+}
+
+
+class Tracer:
+    """The supervisor's handle on a tracer. `roots` are the project's directories, in which nothing is ignored."""
+
+    def __init__(self, roots: tuple[bytes, ...]) -> None:
+        """Fork the tracer, which waits for `meet`. Raises OSError."""
+        file_tracing.compiled_filter()
+        self._descriptors: list[int] = []
+        try:
+            self._descriptors.append(file_tracing.open_memory_file())
+            self._descriptors += (*os.pipe(), *os.pipe())
+            self._journal, requests, self._request, self._response, responses = self._descriptors
+            self._pid = os.fork()
+        except OSError:
+            self.close()
+            raise
+        if self._pid == 0:
+            try:
+                _detach(self._journal, requests, responses)
+                _serve(self._journal, requests, responses, roots)
+            finally:
+                os._exit(0)
+        self._close(requests, responses)
+
+    def meet(self) -> None:
+        """Have the tracer attach to this process, which is about to execute the command."""
+        file_tracing.allow_tracer(self._pid)
+        with suppress(OSError):
+            os.write(self._request, b"%d" % os.getpid())
+            if os.read(self._response, 1):
+                file_tracing.install_filter()
+
+    def end_meeting(self) -> None:
+        """Release the pipes. If no command has started, that ends the tracer."""
+        self._close(self._request, self._response)
+
+    def read_journal(self) -> bytes:
+        return os.pread(self._journal, os.fstat(self._journal).st_size, 0)
+
+    def close(self) -> None:
+        self._close(*self._descriptors)
+
+    def _close(self, *descriptors: int) -> None:
+        for descriptor in descriptors:
+            os.close(descriptor)
+            self._descriptors.remove(descriptor)
+
+
+def _detach(*kept: int) -> None:
+    """Drop what this fork shares with the supervisor, such as the pipes of other steps."""
+    signal.set_wakeup_fd(-1)
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    os.chdir("/")
+    start = 0
+    for descriptor in (*sorted(kept), os.sysconf("SC_OPEN_MAX")):
+        if start < descriptor:
+            os.closerange(start, descriptor)
+        start = descriptor + 1
+
+
+def _serve(journal: int, requests: int, responses: int, roots: tuple[bytes, ...]) -> None:
+    leader = int(os.read(requests, 32) or 0)
+    if leader and file_tracing.attach(leader):
+        os.write(responses, b"+")
+        _Recorder(journal, roots, leader).run()
+
+
+class _Recorder:
+    """The translation of system calls into entries."""
+
+    def __init__(self, journal: int, roots: tuple[bytes, ...], leader: int) -> None:
+        self._journal = journal
+        self._counted = (*roots, os.fsencode(SHARED_MEMORY))
+        self._leader = leader
+        self._tracees = Tracees()
+        self._imports = _Imports()
+        self._spellings: set[tuple[str, bytes, bool]] = set()  # the accesses that have been resolved
+        self._entries: set[tuple[str, bytes]] = set()
+        self._is_blind = False
+
+    def run(self) -> None:
+        """Record until all the processes have exited. Returning earlier kills them."""
+        for count, call in enumerate(self._tracees.calls()):
+            try:
+                if count == 0:
+                    self._append("traced", b"", None)
+                if interference := self._record(call):
+                    # What a daemon does after its step has ended is not worth killing it for.
+                    if os.path.exists(f"/proc/{self._leader}") and not is_exiting(self._leader):
+                        self._append("restart", b"", interference)
+                        return
+                    self._go_blind(interference)
+            except OSError as error:
+                # With these errors, the thread has died or its call is about to fail.
+                if error.errno not in (errno.ENOENT, errno.ESRCH, errno.EFAULT):
+                    self._go_blind(f"one of its processes cannot be inspected ({error.strerror})")
+
+    def _record(self, call: SystemCall) -> str:
+        """Record a call. If tracing would change its effect, return how."""
+        tracees = self._tracees
+        action = call.action
+        if action in _INTERFERENCES:
+            is_harmless = action == "clone" and not tracees.flags(call) & file_tracing.CLONE_UNTRACED
+            return "" if is_harmless else _INTERFERENCES[action]
+        if action in _BLIND_SPOTS:
+            self._go_blind(_BLIND_SPOTS[action])
+        if self._is_blind and action != "execute":
+            return ""
+        name = tracees.name(call.path)
+        path = tracees.absolute(call.path, name)
+        if action == "list":
+            self._record_listing(path)
+            return ""
+        if searched := self._imports.note_call(tracees.thread, action, name):
+            self._append("import", searched, None)
+        match action:
+            case "stat":
+                self._access("probe", path, follows=not tracees.flags(call) & file_tracing.AT_SYMLINK_NOFOLLOW)
+            case "open":
+                self._access(_kind_of_open(tracees.flags(call)), path)
+            case "lstat":
+                self._access("probe", path, follows=False)
+            case "execute":
+                if file_tracing.grants_privileges(path, tracees.thread):
+                    return f"it runs {os.fsdecode(path)}, which needs privileges"
+                self._access("read", path)
+            case "create":
+                self._access("write", path)
+            case "rename" | "link":
+                self._record_move(call.source, path, is_removed=action == "rename")
+            case _:
+                self._access("mkdir" if action == "mkdir" else "write", path, follows=False)
+        return ""
+
+    def _record_listing(self, directory: bytes) -> None:
+        if not self._counts(directory):
+            return
+        kind = self._imports.note_listing(self._tracees, directory)
+        if kind == "search" and (kind, directory) in self._entries:
+            self._append(kind, directory, None)
+        elif kind and (kind, directory) not in self._entries:
+            self._add(kind, directory, _names_in(directory))
+
+    def _record_move(self, location: Location, target: bytes, *, is_removed: bool) -> None:
+        source = self._tracees.absolute(location, self._tracees.name(location))
+        for inner in (b"", *_contents_of(source)):
+            self._access("read", source + inner, follows=False)
+            self._access("write", target + inner, follows=False)
+            if is_removed:
+                self._access("write", source + inner, follows=False)
+
+    def _access(self, kind: str, spelling: bytes, *, follows: bool = True) -> None:
+        if (kind, spelling, follows) in self._spellings or not self._counts(spelling):
+            return
+        self._spellings.add((kind, spelling, follows))
+        path, is_link = self._resolve(spelling, follows=follows)
+        is_described = is_link and kind in ("probe", "read")  # The entry of the link says it all.
+        if not is_described and (kind, path) not in self._entries and self._counts(path):
+            self._add(kind, path, _version_of(path))
+
+    def _resolve(self, spelling: bytes, *, follows: bool) -> tuple[bytes, bool]:
+        """Follow a path as the kernel does, and record its links. Return the result, and whether that is a link."""
+        path = b""
+        pending = spelling.split(b"/")[::-1]
+        links = 0
+        # The links in /proc would lead to the tracer's own files.
+        while pending and path != b"/proc" and links < MAX_LINKS:
+            name = pending.pop()
+            if name == b"..":
+                path = path.rpartition(b"/")[0]
+            elif name not in (b"", b"."):
+                parent = path
+                path += b"/" + name
+                try:
+                    target = os.readlink(path)
+                except OSError:
+                    continue
+                if ("link", path) not in self._entries and self._counts(path):
+                    self._add("link", path, target)
+                if not (pending or follows):
+                    return path, True
+                links += 1
+                pending += target.split(b"/")[::-1]
+                path = b"" if target.startswith(b"/") else parent
+        return path or b"/", False
+
+    def _counts(self, path: bytes) -> bool:
+        """Return whether a path may be data. Descriptors such as pipes have names that are no paths."""
+        directory = path + b"/"
+        is_machine = directory.startswith(_IGNORED) and not directory.startswith(self._counted)
+        return path.startswith(b"/") and not is_machine and b"/__pycache__/" not in directory
+
+    def _add(self, kind: str, path: bytes, state: object) -> None:
+        self._entries.add((kind, path))
+        self._append(kind, path, state)
+        if len(self._entries) > MAX_ENTRIES:
+            self._go_blind(TOO_MANY_FILES)
+
+    def _go_blind(self, reason: str) -> None:
+        if not self._is_blind:
+            self._append("blind", b"", reason)
+            self._is_blind = True
+
+    def _append(self, kind: str, path: bytes, state: object) -> None:
+        os.write(self._journal, marshal.dumps((kind, path, state)))
+
+
+class _Imports:
+    """Recognition of the listings with which Python searches for a module.
+
+    A script's directory is usually the project's, so counting its listing would rerun the script for any new file. The
+    import system calls `stat` three times on the absolute path of a directory before it first lists it, and lists it
+    again only if its modification time has changed. Its next call is a `stat` of a module there, or of the next entry
+    of `sys.path`. Any other listing is real.
+    """
+
+    FIRST_CHECKS: Final = 3
+
+    def __init__(self) -> None:
+        self._checks: dict[int, tuple[bytes, int]] = {}  # by thread: its latest path, with the number of `stat` calls
+        self._listing: dict[int, bytes] = {}  # by thread: the directory of its latest call, if that was a listing
+        self._searches: dict[int, tuple[bytes, bytes]] = {}  # by thread: the spelled and the real directory
+        self._listed_at: dict[tuple[int, bytes], int] = {}  # the modification times of the directories on import
+
+    def note_listing(self, tracees: Tracees, directory: bytes) -> str:
+        """Return the kind of a listing, or "" if the call continues one."""
+        thread = tracees.thread
+        if self._listing.get(thread) == directory:
+            return ""
+        self._listing[thread] = directory
+        name, checks = self._checks.pop(thread, (b"", 0))
+        if not (checks and name.startswith(b"/") and b"python" in os.path.basename(tracees.program())):
+            return "list"
+        modified = os.stat(directory).st_mtime_ns
+        if self._listed_at.get((thread, name), modified) == modified:
+            is_first = (thread, name) not in self._listed_at and checks >= self.FIRST_CHECKS
+            if not is_first:
+                return "list"
+        self._listed_at[thread, name] = modified
+        self._searches[thread] = (name, directory)
+        return "search"
+
+    def note_call(self, thread: int, action: str, name: bytes) -> bytes:
+        """Note any other call. Return the directory whose `search` it shows to be that of an import, if any."""
+        self._listing.pop(thread, None)
+        previous, checks = self._checks.get(thread, (b"", 0))
+        self._checks[thread] = (name, (checks if name == previous else 0) + (action == "stat"))
+        searched, directory = self._searches.pop(thread, (b"", b""))
+        if not searched or action != "stat":
+            return b""
+        if name.startswith(searched + b"/"):
+            return directory if name.endswith((b".py", b".so")) else b""
+        if os.path.basename(name).startswith((b"python3", b"site-packages", b"dist-packages")):
+            return directory
+        # A new import after a real listing also starts with a directory of `sys.path`.
+        is_next = name != searched and (thread, name) in self._listed_at
+        return directory if is_next and any(entry.endswith(".py") for entry in _names_in(directory)) else b""
+
+
+def _kind_of_open(flags: int) -> str:
+    if flags & (os.O_DIRECTORY | file_tracing.O_PATH):
+        return "probe"
+    if flags & os.O_TRUNC or (flags & os.O_EXCL and flags & os.O_CREAT):
+        return "write"
+    if flags & os.O_ACCMODE == os.O_WRONLY:
+        return "append" if flags & os.O_APPEND else "write"
+    return "use" if flags & (os.O_RDWR | os.O_CREAT) else "read"
+
+
+def _version_of(path: bytes) -> tuple[int, ...] | None:
+    try:
+        return file_version(os.stat(path))
+    except OSError:
+        return None
+
+
+def _names_in(directory: bytes) -> frozenset[str]:
+    try:
+        return frozenset(os.listdir(os.fsdecode(directory)))
+    except OSError:
+        return frozenset()
+
+
+def _contents_of(directory: bytes) -> Iterator[bytes]:
+    """Yield the paths below a directory, without its own."""
+    if not os.path.islink(directory):
+        for parent, directories, files in os.walk(directory):
+            yield from (parent.removeprefix(directory) + b"/" + name for name in (*directories, *files))
