@@ -63,6 +63,9 @@ def extract_suite(checkout):
         for file in ROOT.glob(pattern):
             shutil.copy(file, checkout / file.relative_to(ROOT))
     shutil.copy(HERE / "previous_suite_plugin.py", checkout)
+    # Some examples are tested with a wheel, which must be built from this tree.
+    examples = checkout / "tests/examples/conftest.py"
+    examples.write_text(examples.read_text().replace("cwd=ROOT", f"cwd={str(ROOT)!r}"))
     (checkout / ".nox").symlink_to(ROOT / ".nox")  # The tests look for servers there.
 
 
