@@ -30,8 +30,8 @@ from graft.use_cases.analysis.changes import FileChange
 from graft.use_cases.analysis.outline import plan_path, walk_nodes
 from graft.use_cases.analysis.run_records import Record, RunRecords
 from graft.use_cases.analysis.unrecorded_files import CLOCK_TICK_MS, changed_by_time, literal_inputs, named_references
-from graft.worker.cache.digests import DIGESTS
-from graft.worker.cache.file_references import FileReference, with_write_ahead_log
+from graft.worker.cache.digests import DIGESTS, fresh_digests
+from graft.worker.cache.file_references import FileReference, normalize, with_write_ahead_log
 from graft.worker.cache.footprints import (
     MISSING,
     FileUse,
@@ -59,9 +59,10 @@ _VERBS: Final = {"script": "runs", "function": "runs", "write": "writes"}
 
 async def changed_files(source: RunReader, records: RunRecords, base: Path, reruns: Reruns) -> list[FileChange]:
     """Return a change for each stale step of a run, except those that rerun. `base` is the flow's directory now."""
-    changes = await _off_loop(_Comparison(records, base, reruns).changes)
     recorded = {path for path, record in records.footprints if decode_footprint(record.footprint) is not None}
-    return changes + await changed_by_time(source, records.run, base, lambda path: path in recorded or reruns(path))
+    with fresh_digests():
+        changes = await _off_loop(_Comparison(records, base, reruns).changes)
+        return changes + await changed_by_time(source, records.run, base, lambda path: path in recorded or reruns(path))
 
 
 async def _off_loop(work: Callable[[], T]) -> T:
@@ -74,7 +75,7 @@ class _Comparison:
 
     def __init__(self, records: RunRecords, base: Path, reruns: Reruns) -> None:
         self._records = records
-        self._base = Path(os.path.abspath(base))
+        self._base = Path(normalize(base.absolute()))
         self._reruns = reruns
         self._abandoned = AbandonFlag()
         plan = records.run.plan
@@ -88,14 +89,20 @@ class _Comparison:
         self._writers = defaultdict[tuple[str, bytes], _Steps](list)
         self._written: set[str] = set()
         self._removed: set[str] = set()
+        self._guessed: set[str] = set()  # They have changed during a step that is not known to write them.
         self._all = [*records.footprints, *((record.path, record) for record in records.unfinished)]
 
     def changes(self) -> list[FileChange]:
+        certain: set[tuple[str, bytes]] = set()
         for step, record in self._all:
             for use in self._decode(record.footprint):
                 if use.is_written:
-                    self._writers[use.path(self._directory(record)), use.digest].append((step, record))
-        self._written = {path for path, digest in self._writers if digest != MISSING}
+                    content = (use.path(self._directory(record)), use.digest)
+                    self._writers[content].append((step, record))
+                    if not use.is_guess:
+                        certain.add(content)
+        self._written = {path for path, digest in certain if digest != MISSING}
+        self._guessed = {path for path, digest in self._writers.keys() - certain if digest == self._digest(path)}
         self._removed = {path for path, digest in self._writers if digest == MISSING}
         changes: dict[str, FileChange] = {}
         for step, record in self._records.footprints:
@@ -119,12 +126,13 @@ class _Comparison:
         def change(use: FileUse, file: str, event: str = "has changed", *, is_inconclusive: bool = False) -> FileChange:
             verb = _VERBS.get(use.kind, "reads")
             name = os.path.relpath(file, self._base) if Path(file).is_relative_to(self._base.parent) else file
+            is_inconclusive = is_inconclusive or use.is_guess or file in self._guessed
             return FileChange(
                 plan_path(record.path), step, name, verb, event, is_recorded=True, is_inconclusive=is_inconclusive
             )
 
         listed = {use.path(directory) for use in footprint if use.kind not in ("listing", "tree")}
-        written = {use.path(directory) for use in footprint if use.is_written}
+        written = {use.path(directory) for use in footprint if use.is_written and not use.is_guess}
         for use in footprint:
             path = use.path(directory)
             if use.kind == "write" or (use.kind in ("read", "script") and path not in written):
@@ -139,12 +147,14 @@ class _Comparison:
             elif use.kind == "listing":
                 reference = use.reference(directory)
                 # A file that another step has written is that step's concern.
-                new = (file for file in self._files(reference) if file not in listed and file not in self._written)
+                files = map(normalize, self._files(reference))
+                new = (file for file in files if file not in listed and file not in self._written)
                 yield from (change(use, file, "has appeared") for file in islice(new, 1))
             elif use.kind == "tree":
                 reference = use.reference(directory)
-                if self._has_tree_changed(record, reference, use.digest):
-                    yield change(use, _name_of(reference), is_inconclusive=not self._files(reference))
+                if self._has_tree_changed(record, reference, use):
+                    is_inconclusive = not self._files(reference) or any(map(reference.covers, self._guessed))
+                    yield change(use, _name_of(reference), is_inconclusive=is_inconclusive)
             elif use.kind == "function" and (module := self._changed_module(use, directory)):
                 yield change(use, module)
         if any(use.kind == "observed" for use in footprint):
@@ -202,6 +212,8 @@ class _Comparison:
         return any(use.kind == "write" and use.path(directory) == path for use in self._decode(record.footprint))
 
     def _later_writer(self, record: Record, path: str) -> Record | None:
+        if path in self._guessed:
+            return None
         return next((other for _, other in self._later_writers(record, path)), None)
 
     def _later_writers(self, record: Record, path: str) -> _Steps:
@@ -267,7 +279,8 @@ class _Comparison:
 
     # Directories and patterns with many files
 
-    def _has_tree_changed(self, record: Record, reference: FileReference, digest: bytes) -> bool:
+    def _has_tree_changed(self, record: Record, reference: FileReference, use: FileUse) -> bool:
+        digest = use.digest
         files = self._files(reference)
         name = _name_of(reference)
         removers = self._later(record, [*_with_parents(name), *filter(reference.covers, self._removed)], MISSING)
@@ -279,7 +292,7 @@ class _Comparison:
             with suppress(OSError):
                 if tree_digest(reference, {file: DIGESTS.digest(file, self._abandoned) for file in files}) == digest:
                     return False
-            if not (removers or any(map(reference.covers, self._written))):
+            if any(map(reference.covers, self._guessed)) or not (removers or any(map(reference.covers, self._written))):
                 return True
         # No digest tells the run's own work from other changes here, so whatever changed during a step counts as that.
         periods = [(other.started_at - CLOCK_TICK_MS, other.ended_at) for _, other in self._all]
@@ -288,7 +301,7 @@ class _Comparison:
                 changed_at = max(os.stat(path).st_ctime_ns, os.lstat(path).st_ctime_ns) // 1_000_000
                 if changed_at > record.started_at and not any(start <= changed_at <= end for start, end in periods):
                     return True
-        return not files
+        return not (files or use.is_guess)
 
     # Python code
 
@@ -316,7 +329,7 @@ def _with_parents(path: str) -> list[str]:
 
 
 def _name_of(reference: FileReference) -> str:
-    return os.path.normpath(reference.path / reference.pattern)
+    return normalize(reference.path / reference.pattern)
 
 
 def _event(before: bytes, now: bytes) -> str:

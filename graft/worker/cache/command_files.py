@@ -19,15 +19,15 @@ from attrs import evolve
 from graft.plan.actions import ExecAction, RunAction, StepService
 from graft.plan.artifacts import SCRATCH_VARIABLE, below_scratch, replace_stored
 from graft.platform.files import names_matching, read_file
-from graft.worker.cache.file_references import FileReference, Role, may_be_path, role_of
+from graft.worker.cache.file_references import FileReference, Role, may_be_path, normalize, role_of
+from graft.worker.cache.shell_variables import KEYWORDS, ShellVariables
 from graft.worker.cache.shell_words import UNKNOWN, SimpleCommand, expand_braces, simple_commands
 from graft.worker.cache.variable_reads import variables_read
 
 MAX_DEPTH: Final = 8  # nesting of scripts
 MAX_TEXT_CHARS: Final = 65_536  # longer values are data, and are not searched for names
 
-_KEYWORDS: Final = frozenset({"if", "then", "elif", "else", "while", "until", "do", "!", "{", "time", "exec", "env"})
-_DECLARATIONS: Final = frozenset({"export", "local", "readonly", "declare"})
+_PREFIXES: Final = KEYWORDS | {"export", "local", "readonly", "declare"}
 _SHELLS: Final = frozenset({"sh", "bash", "dash", "zsh", "ksh", "source", ".", "eval"})
 _TEXT_PROGRAMS: Final = frozenset({"echo", "printf", "expr", "tr", "case"})
 """Programs for which `.`, `*` or the name of a directory is most likely plain text."""
@@ -38,24 +38,45 @@ _ASSIGNMENT: Final = re.compile(r"([A-Za-z_]\w*)=(.*)", re.DOTALL)
 _FRAGMENT: Final = re.compile(r"""[^\s'"`=,:;@()<>|&\[\]{}]+""")
 _QUOTED: Final = re.compile(r"""'([^'\n]+)'|"([^"\n]+)\"""")
 _PYTHON: Final = re.compile(r"(?:python|pypy)[\d.]*")
+_IN_PLACE: Final = re.compile(r"-[A-Za-z]*i|--in-place")  # for `sed`
+_BRACKETS: Final = re.compile(r"\[\^[^]/]+\]|\[[^]/]*(?:\[:(?!space|blank)\w+:\][^][/]*)+\]")
+"""The bracket expressions that `glob` does not understand."""
+_SHARED_DIRECTORY: Final = re.compile(
+    r"/+[^/]*|/(?:home|Users|run|usr|usr/local)/[^/]+|/dev/shm|(?:/private)?/(?:tmp|var/(?:cache|lib|lock|run|tmp))"
+)
+"""The top-level, system and home directories, which commands name for other reasons than to read all their files."""
 
 
 class CommandFiles:
-    """The references of one command. `inputs` holds its evaluated fields. Construction raises OSError."""
+    """The references of one command. `inputs` holds its evaluated fields. Construction raises OSError.
+
+    The search takes each variable for one word with its latest value. If that is a guess, a second search adds what the
+    other possibilities name, given the `alternatives` for the ambiguous variables.
+    """
 
     def __init__(
-        self, action: RunAction | ExecAction, inputs: Mapping[str, Any], base: Path, environment: Mapping[str, str]
+        self,
+        action: RunAction | ExecAction,
+        inputs: Mapping[str, Any],
+        base: Path,
+        environment: Mapping[str, str],
+        alternatives: Mapping[str, str] | None = None,
     ) -> None:
+        self._alternatives = alternatives
+        self._shell_variables = ShellVariables()
+        self._may_split = False  # A variable has expanded to several words, unless it was quoted.
         self._base = _normalized(base)
         self._scratch = _normalized(environment.get(SCRATCH_VARIABLE, self._base))
         inner = below_scratch(cwd := str(inputs.get("cwd") or ""))
         self._directories = [self._base / cwd if inner is None else self._scratch / inner]  # several after `cd "$x"`
+        self._start = _normalized(self._directories[0])
         self._previous: list[list[Path]] = []
         self._references: dict[tuple[Path, str], FileReference] = {}
         self._mentioned: list[FileReference] = []  # these count unless the command only writes them
         self._written: set[Path] = set()
         self._appended: set[Path] = set()
         self._targets: list[FileReference] = []
+        self.destinations: set[tuple[Path, str]] = set()  # the outputs whose role is not guessed from a name
         self._uses: list[tuple[FileReference, Literal["append", "other"]]] = []
         self._scripts: set[Path] = set()
         self._depth = 0
@@ -87,6 +108,19 @@ class CommandFiles:
                 self._references[key] = evolve(known, role=reference.role) if known.role == "unknown" else known
             elif reference.path not in self._written:
                 self._add(reference)
+        if alternatives is None and ((ambiguous := self._shell_variables.alternatives()) or self._may_split):
+            self.inherited |= {name: self._environment[name] for name in ambiguous if name in self._environment}
+            self._merge(CommandFiles(action, inputs, base, environment, ambiguous))
+
+    def _merge(self, other: CommandFiles) -> None:
+        for reference in other.references:
+            known = self._references.setdefault(key := (reference.path, reference.pattern), reference)
+            if reference.includes_directories and not known.includes_directories and known.role != "code":
+                self._references[key] = reference
+        self.destinations |= other.destinations
+        self.inherited |= other.inherited
+        self.reads_step_path |= other.reads_step_path
+        self._targets += other._targets
 
     @property
     def references(self) -> list[FileReference]:
@@ -145,7 +179,9 @@ class CommandFiles:
             return
         self._depth += 1
         subshells = [self._directories]
-        for command in simple_commands(text, self._variable):
+        self._shell_variables.start_script(text)
+        for command in simple_commands(text, self._variable, splits_values=self._alternatives is not None):
+            self._shell_variables.start_command(command)
             if command.words == ["("]:
                 subshells.append(self._directories)
             elif command.words == [")"] and len(subshells) > 1:
@@ -160,14 +196,23 @@ class CommandFiles:
         self._expanded.add(name)
         if name in self._environment and self._variables[name] == self._environment[name]:
             self.inherited[name] = self._environment[name]
-        return "." if name == "PWD" else self._variables.get(name)
+        value = "." if name == "PWD" else self._variables.get(name)
+        self._shell_variables.use(name, value)
+        self._may_split |= value is not None and len(value) <= MAX_TEXT_CHARS and len(value.split(maxsplit=1)) > 1
+        return self._alternatives.get(name, value) if self._alternatives else value
+
+    def _assign(self, name: str, value: str) -> None:
+        self._shell_variables.assign(name, value, self._variables.get(name))
+        self._variables[name] = value
 
     def _command(self, command: SimpleCommand) -> None:
         words = list(command.words)
         self.reads_step_path |= any("GRAFT_STEP" in word for word in words)
-        while words and ((assigned := _ASSIGNMENT.fullmatch(words[0])) or words[0] in _KEYWORDS | _DECLARATIONS):
+        variables: list[str] = []
+        while words and ((assigned := _ASSIGNMENT.fullmatch(words[0])) or words[0] in _PREFIXES):
             if assigned:
-                self._variables[assigned[1]] = assigned[2][:MAX_TEXT_CHARS]
+                variables.append(assigned[1])
+                self._assign(assigned[1], assigned[2][:MAX_TEXT_CHARS])
                 self._mention(assigned[2], role_of(assigned[1]))
             del words[0]
         self._record_use((word for operator, word in command.redirections if ">>" in operator), "append")
@@ -177,7 +222,7 @@ class CommandFiles:
             case ["cd" | "pushd", *_, directory]:
                 self._enter(directory)
             case ["for", name, "in", *values]:
-                self._variables[name] = values[0] if len(values) == 1 else f"{{{','.join(values)}}}"
+                self._assign(name, values[0] if len(values) == 1 else f"{{{','.join(values)}}}")
                 self._arguments("for", values)
             case ["mkdir" | "rm" | "rmdir", *names] | ["tee", "-a", *names]:
                 self._ignore(names)
@@ -186,13 +231,14 @@ class CommandFiles:
             case [program, *arguments]:
                 self._program(program)
                 self._arguments(os.path.basename(program), arguments)
+                self._shell_variables.expire(variables)
         for operator, word in sorted(command.redirections, key=lambda redirection: ">" in redirection[0]):
             if "<<" in operator:
                 self._inline(word, words)
             elif "<" in operator:
                 self._argument(word, "input")
             elif operator in (">", "1>", ">|", "&>"):
-                self._argument(word, "output")
+                self._destination(word)
             else:
                 self._ignore([word])
                 if ">>" in operator:
@@ -205,6 +251,10 @@ class CommandFiles:
             for reference in self._resolve("*" if word == UNKNOWN else word, "unknown")
             for name in (sorted(names_matching(reference.path, reference.pattern)) if reference.pattern else [""])
         ]
+        if ".." in word and UNKNOWN not in word and not has_magic(word):
+            # `cd ..` returns through a link by which the shell came, but it did not come to its first directory.
+            logical = [_path(os.path.normpath(directory / word)) for directory in self._directories]
+            targets = logical if all(_is_within(path, self._start) for path in logical) else [*targets, *logical]
         existing = [path for path in dict.fromkeys(targets) if os.path.isdir(path)]
         unchanged = self._directories if UNKNOWN in word or not targets else []
         self._directories = list(dict.fromkeys([*unchanged, *(existing or targets[:1])]))
@@ -225,6 +275,8 @@ class CommandFiles:
         counts = Counter(arguments)
         operands = (index for index, word in enumerate(arguments) if not word.startswith("-"))
         regex = next(operands, None) if program.endswith("grep") else None
+        if program == "sed" and any(map(_IN_PLACE.match, arguments)):
+            self._targets += (reference for word in arguments for reference in self._resolve(word, "unknown"))
         for index, word in enumerate(arguments):
             before = words[index]
             option, equals, value = word.partition("=")
@@ -236,7 +288,7 @@ class CommandFiles:
             elif index == regex or program in _TEXT_PROGRAMS or (program in _FILTERS and word in (".", "..")):
                 self._mention(word)
             elif program == "tee" or (program in ("cp", "mv", "rsync") and index == len(arguments) - 1):
-                self._argument(word, "output")
+                self._destination(word)
             else:
                 if equals:
                     self._argument(value, role_of(option))
@@ -276,6 +328,10 @@ class CommandFiles:
         if role != "output":
             self._mention(word)
 
+    def _destination(self, word: str) -> None:
+        self._argument(word, "output")
+        self.destinations.update((reference.path, reference.pattern) for reference in self._resolve(word, "output"))
+
     def _mention(self, text: str, role: Role = "unknown") -> None:
         """Record the file names in text of an unknown syntax, such as SQL or a list."""
         if len(text) > MAX_TEXT_CHARS:
@@ -305,20 +361,32 @@ class CommandFiles:
                 pattern = re.sub(f"[*]*{UNKNOWN}[*{UNKNOWN}]*", "*", spelling)
                 for directory in directories:
                     path = _normalized(directory, pattern)
-                    is_local = _is_within(path, self._base) or _is_within(path, self._scratch)
-                    is_local = is_local or not (pattern[:1] == "/" or _is_within(self._base, path))
+                    is_outside = includes_directories and self._is_outside(path, pattern)
+                    descends = includes_directories and not (is_outside and self._is_shared_directory(path, spelling))
                     if not has_magic(pattern) or os.path.lexists(path):
-                        yield FileReference(path, role, "", includes_directories and is_local)
+                        yield FileReference(path, role, "", descends, is_outside=is_outside)
                     elif not re.match(r"/+[^/]*[*?\[]", pattern):  # never search the whole file system
-                        yield FileReference(
-                            directory, role, pattern, includes_directories and is_local, UNKNOWN in name
-                        )
+                        wider = _BRACKETS.sub("?", pattern) if includes_directories else pattern
+                        yield FileReference(directory, role, wider, descends, UNKNOWN in spelling, is_outside)
+
+    def _is_outside(self, path: Path, name: str) -> bool:
+        """Return whether a path is around the flow's directory, or elsewhere and named absolutely."""
+        if _is_within(path, self._base) or _is_within(path, self._scratch):
+            return False
+        return name.startswith("/") or _is_within(self._base, path)
+
+    def _is_shared_directory(self, path: Path, name: str) -> bool:
+        directory = str(path.parent if name.rstrip("/").endswith(f"/{UNKNOWN}") else path)
+        own = (self._variables.get(name, "").rstrip("/") for name in ("HOME", "TMPDIR"))
+        return directory in own or _SHARED_DIRECTORY.fullmatch(directory) is not None
 
     # Files
 
     def _add(self, reference: FileReference, language: str = "") -> None:
         """Record a reference. The first use of a path decides its role."""
         known = self._references.setdefault(key := (reference.path, reference.pattern), reference)
+        if known.is_guess and not reference.is_guess:
+            known = self._references[key] = evolve(known, is_guess=False)
         if known.role == "output":
             return
         if (known.role, reference.role) == ("input", "unknown"):
@@ -379,9 +447,11 @@ def _local_entries(search_path: str, base: Path) -> tuple[str, ...]:
     return tuple(entry for entry in search_path.split(":") if entry and (base / entry).is_relative_to(base))
 
 
-@lru_cache(maxsize=1024)
+_path: Final = lru_cache(maxsize=1024)(Path)
+
+
 def _normalized(directory: Path | str, name: str = "") -> Path:
-    return Path(os.path.normpath(os.path.join(directory, name)))
+    return _path(normalize(os.path.join(directory, name)))
 
 
 def _is_within(path: Path, directory: Path) -> bool:

@@ -44,7 +44,7 @@ from graft.ids import KeyParts
 from graft.worker.assignment import MAX_DEPENDENCY_BYTES, CacheHit
 from graft.worker.cache.accesses import Accesses, State, has_tree_changed, running, state_of
 from graft.worker.cache.digests import DIGESTS
-from graft.worker.cache.file_references import FileReference, with_write_ahead_log
+from graft.worker.cache.file_references import FileReference, normalize, with_write_ahead_log
 from graft.worker.cache.footprints import FileUse, Footprint, content_digest
 from graft.worker.cache.keys import CacheKey, Uncacheable
 from graft.worker.cache.retained_reads import inherited_accesses, may_open_natively
@@ -335,4 +335,4 @@ def compare_names(directory: str, digest: bytes, own: Set[str], removed: Set[str
 
 def _parse(entry: str, base: str) -> tuple[str, str]:
     kind, _, name = entry.partition(":")
-    return kind, os.path.normpath(os.path.join(base, os.fsdecode(unquote_to_bytes(name))))
+    return kind, normalize(os.path.join(base, os.fsdecode(unquote_to_bytes(name))))

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import os
 import re
+import time
 from collections.abc import Iterator
 from contextlib import suppress
 from fnmatch import fnmatchcase
 from glob import escape, has_magic, iglob
+from itertools import islice
 from pathlib import Path
 from typing import Final, Literal
 
@@ -17,10 +19,16 @@ from graft.platform.files import is_system_path
 from graft.usercode.by_value.files import DIRECTORY as TASKS_DIRECTORY
 
 MAX_PATH_CHARS: Final = 1024
+# These limits apply to each name or pattern.
+MAX_HASHED_FILES: Final = 10_000
+MAX_HASHED_BYTES: Final = 2 << 30
+RECHECK_SECONDS: Final = 60.0  # for a directory that exceeds them
+
 TOOL_DIRECTORIES: Final = frozenset(
     {".git", ".hg", ".svn", ".jj", ".graft", TASKS_DIRECTORY, "__pycache__", "node_modules"}
 )
-TOOL_MARKERS: Final = ({"pyvenv.cfg"}, {"CACHEDIR.TAG"}, {"format", "lock", ".gitignore"})
+DATA_MARKERS: Final = {"format", "lock", ".gitignore"}
+TOOL_MARKERS: Final = ({"pyvenv.cfg"}, {"CACHEDIR.TAG"}, DATA_MARKERS)
 """The files that identify a virtual environment, a cache and a data directory of Graft."""
 
 _OUTPUT_NAME: Final = re.compile(
@@ -29,12 +37,16 @@ _OUTPUT_NAME: Final = re.compile(
 
 Role = Literal["code", "input", "output", "unknown"]
 
+_oversized: Final[dict[tuple[Path, str], float]] = {}
+"""When each path and pattern of an `is_outside` reference was last found to exceed the limits."""
+
 
 @frozen
 class FileReference:
     """A file or directory that may not exist yet, or the matches of `pattern` in the directory `path`.
 
     `is_guess` marks a pattern in which a wildcard stands for a value that is known only when the command runs.
+    The directories of a reference that `is_outside` the flow's count only within the limits, and if all is readable.
     """
 
     path: Path
@@ -42,13 +54,21 @@ class FileReference:
     pattern: str = ""
     includes_directories: bool = True
     is_guess: bool = False
+    is_outside: bool = False
+
+    @property
+    def is_oversized(self) -> bool:
+        """True if the latest search has left out its directories."""
+        return self.is_outside and (self.path, self.pattern) in _oversized
 
     def files(self) -> Iterator[str]:
         """Yield the matching regular files in a stable order, as strings because `Path` is slow for large trees."""
-        for path in self._paths():
+        paths = self._paths()
+        descends = self._descends(paths)
+        for path in paths:
             if os.path.isfile(path):
                 yield from with_write_ahead_log(path)
-            elif self.includes_directories and os.path.isdir(path):
+            elif descends and os.path.isdir(path):
                 for _, files in _walk(path):
                     yield from files
 
@@ -59,8 +79,8 @@ class FileReference:
             if any(map(has_magic, parts[: count + 1])):
                 parents = _matches(str(self.path), os.path.join(*parts[:count])) if count else [str(self.path)]
                 yield from filter(os.path.isdir, parents)
-        if self.includes_directories:
-            yield from (directory for path in self._paths() for directory, _ in _walk(path))
+        if self._descends(paths := self._paths()):
+            yield from (directory for path in paths for directory, _ in _walk(path))
 
     def covers(self, file: str) -> bool:
         """Return whether `file` would match if it existed."""
@@ -72,11 +92,41 @@ class FileReference:
                 return any(match(patterns[1:], names[count:]) for count in range(len(names) + 1))
             return bool(names) and fnmatchcase(names[0], patterns[0]) and match(patterns[1:], names[1:])
 
-        return match(os.path.normpath(os.path.join(escape(str(self.path)), self.pattern)).split("/"), file.split("/"))
+        before, parent, after = self.pattern.rpartition("../")
+        start, pattern = (self.path, self.pattern) if has_magic(before) else (self.path / (before + parent), after)
+        return match(os.path.normpath(os.path.join(escape(normalize(start)), pattern)).split("/"), file.split("/"))
+
+    def _descends(self, paths: list[str]) -> bool:
+        """Return whether the files in the directories among its `paths` count."""
+        if not (self.includes_directories and self.is_outside):
+            return self.includes_directories
+        key = (self.path, self.pattern)
+        if key in _oversized and time.monotonic() - _oversized.get(key, 0) < RECHECK_SECONDS:
+            return False
+        if _fits_limits(paths):
+            _oversized.pop(key, None)
+            return True
+        _oversized[key] = time.monotonic()
+        return False
 
     def _paths(self) -> list[str]:
         paths = sorted(set(_matches(str(self.path), self.pattern))) if self.pattern else [str(self.path)]
         return [path for path in paths if not is_system_path(path)]
+
+
+def normalize(path: Path | str) -> str:
+    """Return `os.path.normpath` of an absolute path, but follow a link before `..`, as the kernel does."""
+    text = os.fspath(path)
+    if "/.." not in text:
+        return os.path.normpath(text)
+    normalized = "/"
+    for name in text.split("/"):
+        if name == os.pardir and os.path.islink(normalized):
+            target = os.path.realpath(normalized)
+            if os.path.dirname(target) != os.path.realpath(os.path.dirname(normalized)):
+                normalized = target
+        normalized = os.path.normpath(os.path.join(normalized, name))
+    return normalized
 
 
 def with_write_ahead_log(file: str) -> list[str]:
@@ -104,14 +154,30 @@ def _matches(directory: str, pattern: str) -> Iterator[str]:
             yield from _matches(inner, after.strip("/") or "*")
 
 
-def _walk(top: str, *, hidden: bool = True) -> Iterator[tuple[str, list[str]]]:
+def _fits_limits(paths: list[str]) -> bool:
+    """Return whether the directories among `paths` can be hashed, without searching much more than the limits allow."""
+    count = size = 0
+    for path in filter(os.path.isdir, paths):
+        for _, files in _walk(path, max_entries=MAX_HASHED_FILES + 1):
+            count += len(files) or 1
+            if count > MAX_HASHED_FILES:
+                return False
+            for file in files:
+                with suppress(OSError):  # It has just been removed.
+                    size += os.path.getsize(file)
+                    if size > MAX_HASHED_BYTES or not os.access(file, os.R_OK):
+                        return False
+    return True
+
+
+def _walk(top: str, *, hidden: bool = True, max_entries: int | None = None) -> Iterator[tuple[str, list[str]]]:
     """Yield each directory with its regular files. Links are followed, but no directory is visited twice."""
     visited: set[str] = set()
     pending = [top]
     while pending:
         try:
             with os.scandir(directory := pending.pop()) as listing:
-                entries = {entry.name: entry for entry in listing}
+                entries = {entry.name: entry for entry in islice(listing, max_entries)}
         except (OSError, ValueError):
             continue
         real = os.path.realpath(directory)

@@ -12,7 +12,7 @@ from __future__ import annotations
 import os
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from contextlib import suppress
 from functools import lru_cache, partial
 from itertools import islice
@@ -21,6 +21,8 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 import msgspec
 import trio
+from attrs import evolve
+from msgspec.structs import replace
 
 from graft.plan.actions import ExecAction, PythonAction, RunAction
 from graft.plan.artifacts import SCRATCH_VARIABLE, below_scratch, files_in
@@ -30,7 +32,7 @@ from graft.platform.files import read_file
 from graft.worker.assignment import MAX_FOOTPRINT_BYTES, Assignment, Outcome
 from graft.worker.cache.command_files import CommandFiles
 from graft.worker.cache.digests import DIGESTS
-from graft.worker.cache.file_references import FileReference
+from graft.worker.cache.file_references import MAX_HASHED_BYTES, MAX_HASHED_FILES, FileReference, normalize
 from graft.worker.cache.footprints import (
     MISSING,
     UNSTABLE,
@@ -54,11 +56,7 @@ if TYPE_CHECKING:
     from graft.worker.heartbeat import HeartbeatMonitor
     from graft.worker.resources import WorkerResources
 
-# These limits apply to each name or pattern.
-MAX_LISTED_FILES: Final = 100
-MAX_HASHED_FILES: Final = 10_000
-MAX_HASHED_BYTES: Final = 2 << 30
-
+MAX_LISTED_FILES: Final = 100  # for each name or pattern
 MAX_APPENDED_BYTES: Final = 1 << 20  # A longer log is not hashed after each step that extends it.
 MAX_ARGUMENT_VALUES: Final = 1000  # The strings and paths that are searched in a function's arguments or result.
 MAX_SECONDS: Final = 60.0  # The longest that the second pass delays an outcome.
@@ -115,7 +113,7 @@ class _RunMemory(NamedTuple):
 
 @lru_cache(maxsize=256)
 def _memory(scratch: bytes, generation: int, base: str) -> _RunMemory:
-    return _RunMemory(Path(os.path.normpath(base)), {}, set())
+    return _RunMemory(Path(normalize(base)), {}, set())
 
 
 @lru_cache(maxsize=256)
@@ -276,7 +274,7 @@ class FootprintRecorder:
         if not names:
             return
         with suppress(FileNotFoundError):  # The working directory has been deleted.
-            self._returned = {os.path.abspath(name.value): not isinstance(name.value, str) for name in names}
+            self._returned = {normalize(Path(name.value).absolute()): not isinstance(name.value, str) for name in names}
 
     async def finish(self, outcome: Outcome) -> bytes:
         """Return the encoded footprint, or nothing if the step has not started or its files cannot be read."""
@@ -309,7 +307,8 @@ class FootprintRecorder:
         if self._command is not None and self._may_name_secret():
             return None
         if self._cached is not None:
-            return []
+            outputs = (item for item, files in self._cached.items() if item.role == "output" and not item.pattern)
+            return [str(item.path) for item in outputs if str(item.path) not in self._cached[item]]
         for reference, before in self._before.items():
             if reference.pattern or before is None or before.keys() - {str(reference.path)}:
                 return None
@@ -323,13 +322,18 @@ class FootprintRecorder:
             for reference, hashes in self._cached.items():
                 self._hashes |= hashes
                 uses += self._describe(reference, list(hashes), set(hashes if reference.role == "output" else ()))
+                if self._may_be_input(reference):
+                    uses.append(self._guessed_tree(reference))
         else:
-            uses += self._rescan()
+            uses += self._rescan(outcome)
         # An observation overrides what the text of a command suggests about the same file.
         observed = {use.encoded_name for use in self.observed if use.kind != "observed"}
         scripts = {use.encoded_name for use in uses if use.kind == "script"}
+        named = observed if self._command is None else {use.encoded_name for use in uses}
         uses = [use for use in uses if use.kind not in ("read", "write") or use.encoded_name not in observed]
-        uses += (use for use in self.observed if use.kind != "read" or use.encoded_name not in scripts)
+        for use in self.observed:
+            if use.kind != "read" or use.encoded_name not in scripts:
+                uses.append(replace(use, is_named=use.encoded_name in named))
         removed = [] if self._mark is None else self._known.removed_by(self._assignment.path, self._mark)
         uses = [*self._without_secrets(uses), *self._as_removed(removed)]
         is_present = (use for use in uses if use.kind in ("read", "write") and use.digest != MISSING)
@@ -347,36 +351,74 @@ class FootprintRecorder:
         if outcome.status == "succeeded" and getattr(self._assignment.node.action, "output", "") in ("file", "files"):
             for record in files_in(msgspec.json.decode(outcome.value or b"null")):
                 if below_scratch(record["path"]) is None:
-                    file = os.path.normpath(self._base / record["path"])
+                    file = normalize(self._base / record["path"])
                     self._hashes[file] = record["sha256"]
                     yield self._use("write", file)
 
-    def _rescan(self) -> Iterator[FileUse]:
+    def _rescan(self, outcome: Outcome) -> Iterator[FileUse]:
         declared = set(self._hashes)
+        # A step that succeeds is taken for the writer of what changed, unless that has kept it from being cached.
+        has_failed = outcome.status == "failed"
+        is_refused = self._assignment.node.cache is not None and not (has_failed or outcome.cache_key or outcome.state)
         for reference, before in self._before.items():
             after = None if before is None else self._scan(reference)
             if before is None or after is None:
                 yield self._reference_use("tree", reference)
                 continue
             changed = {file for file, version in after.items() if before.get(file) != version}
+            files = [file for file in after if file not in declared]
             if reference.role == "output":
-                # The other files in an output directory are not this step's.
-                files = [file for file in after if file in changed or file == str(reference.path)]
-            else:
-                files = list(after)
+                yield from self._describe_output(reference, files, changed)
+                continue
+            if not reference.is_oversized:
                 yield from self._as_removed(sorted(before.keys() - after.keys()))
-            yield from self._describe(reference, [file for file in files if file not in declared], changed)
+            guessed = self._not_named_as_written(changed - declared) if before and (has_failed or is_refused) else set()
+            yield from self._describe(reference, files, changed, guessed)
+            for file in sorted(guessed)[:MAX_LISTED_FILES] if is_refused else ():
+                yield replace(self._use("read", file, UNSTABLE), is_guess=True)
         yield from self._alterations()
         yield from self._returned_files()
 
-    def _describe(self, reference: FileReference, files: list[str], changed: set[str]) -> Iterator[FileUse]:
-        """Yield the entries for the current files of a reference."""
+    def _not_named_as_written(self, files: set[str]) -> set[str]:
+        outputs = [item for item, before in self._before.items() if item.role == "output" or before == {}]
+        named = {file for file in files if any(output.covers(file) for output in outputs if not output.pattern)}
+        return {file for file in files - named if not (self._command and self._command.writes(file))}
+
+    def _describe_output(self, reference: FileReference, files: list[str], changed: set[str]) -> Iterator[FileUse]:
+        may_be_input = self._may_be_input(reference)
+        if may_be_input and files and not changed:
+            uses = self._describe(evolve(reference, role="input"), files, changed)
+            yield from (replace(use, is_guess=True) for use in uses)
+            return
+        # The other files in an output directory are not this step's.
+        written = [file for file in files if file in changed or file == str(reference.path)]
+        yield from self._describe(reference, written, changed)
+        if may_be_input:
+            yield self._guessed_tree(reference)
+
+    def _may_be_input(self, reference: FileReference) -> bool:
+        """Return whether a directory or a pattern is taken for an output only because of a name, such as `LOG_DIR`."""
+        if reference.role != "output" or reference.is_oversized:
+            return False
+        if self._command is not None and (reference.path, reference.pattern) in self._command.destinations:
+            return False
+        return bool(reference.pattern) or (reference.includes_directories and os.path.isdir(reference.path))
+
+    def _guessed_tree(self, reference: FileReference) -> FileUse:
+        """Return an entry without a digest, because later steps may add to an output directory without naming it."""
+        return replace(self._reference_use("tree", reference), is_guess=True)
+
+    def _describe(
+        self, reference: FileReference, files: list[str], changed: Set[str], guessed: Set[str] = frozenset()
+    ) -> Iterator[FileUse]:
+        """Yield the entries for the current files of a reference. `guessed` has the changes of unknown origin."""
         if len(files) > MAX_LISTED_FILES:
             self._present.update(files)
             # An output directory also has files that are not in `files`, so no digest describes it.
             is_whole = reference.role != "output"
             digest = tree_digest(reference, {file: self._hash(file) for file in files}) if is_whole else b""
             yield self._reference_use("tree", reference, digest)
+            yield from (replace(self._use("write", file), is_guess=True) for file in sorted(guessed)[:MAX_LISTED_FILES])
             return
         for file in files:
             kind = "script" if reference.role == "code" else "read"
@@ -385,11 +427,11 @@ class FootprintRecorder:
             elif file not in changed:
                 yield self._use(kind, file)
             elif reference.role == "unknown" or (self._command is not None and self._command.writes(file)):
-                yield self._use("write", file)
+                yield replace(self._use("write", file), is_guess=file in guessed)
             elif file in (self._before[reference] or ()):
                 yield self._use(kind, file, UNSTABLE)
             else:
-                yield self._use("write", file)
+                yield replace(self._use("write", file), is_guess=file in guessed)
         # An option or a word in plain text that names no file is most likely not a file name.
         is_operand = reference.includes_directories or reference.role != "unknown" or self._function is not None
         is_operand = is_operand and not reference.path.name.startswith("-")
@@ -425,7 +467,8 @@ class FootprintRecorder:
 
     def _reference_use(self, kind: str, reference: FileReference, digest: bytes = b"") -> FileUse:
         name = self._name(str(reference.path))
-        return FileUse(kind, name, digest, os.fsencode(reference.pattern), reference.includes_directories)
+        includes_directories = reference.includes_directories and not reference.is_oversized
+        return FileUse(kind, name, digest, os.fsencode(reference.pattern), includes_directories)
 
     def _name(self, file: str) -> bytes:
         return os.fsencode(os.curdir if file == str(self._base) else file.removeprefix(f"{self._base}/"))

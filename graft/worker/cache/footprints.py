@@ -29,7 +29,7 @@ import msgspec
 
 from graft.platform.files import read_file
 from graft.worker.cache.digests import DIGESTS
-from graft.worker.cache.file_references import FileReference, Role
+from graft.worker.cache.file_references import FileReference, Role, normalize
 from graft.worker.cache.values import digest_of
 from graft.worker.files.access import AbandonFlag
 
@@ -41,13 +41,19 @@ UNSTABLE: Final = b"?"
 
 
 class FileUse(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
-    """An entry of a footprint. Its path is relative to the directory of the step's flow, if it is inside that."""
+    """An entry of a footprint. Its path is relative to the directory of the step's flow, if it is inside that.
+
+    `is_guess` marks the `write` of a file that another process may have changed instead, and any other entry for a file
+    that the step may not have read.
+    """
 
     kind: str
     encoded_name: bytes  # A file name need not be UTF-8.
     digest: bytes = b""
     pattern: bytes = b""
     includes_directories: bool = True
+    is_named: bool = True  # False if a command was only seen to use the file.
+    is_guess: bool = False
 
     @property
     def name(self) -> str:
@@ -58,7 +64,7 @@ class FileUse(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
         return self.kind in ("write", "alter")
 
     def path(self, directory: Path) -> str:
-        return os.path.normpath(os.path.join(directory, self.name))
+        return normalize(os.path.join(directory, self.name))
 
     def reference(self, directory: Path, role: Role = "input") -> FileReference:
         """Return what a `listing` or a `tree` refers to."""

@@ -26,7 +26,7 @@ from graft.plan.records import CODE, FILES, INPUTS
 from graft.usercode.import_path import import_variables
 from graft.worker.cache.command_files import CommandFiles
 from graft.worker.cache.digests import DIGESTS
-from graft.worker.cache.file_references import FileReference, Role
+from graft.worker.cache.file_references import FileReference, Role, normalize
 from graft.worker.cache.function_inputs import (
     annotated_parameters,
     argument_references,
@@ -70,7 +70,7 @@ class CacheKey:
         assert node.cache is not None, f"{attempt.assignment.path} has no cache"
         self._attempt, self._action, self._key = attempt, node.action, node.cache.key
         self._added = added  # parts that the node does not list
-        self._base = Path(os.path.normpath(attempt.assignment.base))
+        self._base = Path(normalize(attempt.assignment.base))
         self._inputs = _inputs(attempt, function) if INPUTS in self._key else {}
         self._values = {
             part: expression_part(node, part, attempt.evaluate(part)) for part in self._key if isinstance(part, tuple)
@@ -281,7 +281,7 @@ class CacheKey:
         base, path = self._attempt.assignment.workspace.locate(self._base, path)
         if getattr(self._action, "output", "") == "files":
             return set(FileReference(base, "output", path).files())
-        return {os.path.normpath(base / path)}
+        return {normalize(base / path)}
 
 
 def _inputs(attempt: RunningAttempt, function: PythonFunction | None) -> dict[str, Any]:

@@ -90,6 +90,8 @@ async def run_cached(
             source += f"; {WARNING_PREFIX}{UNSEEN_OPENS}; {LIST_FILES}"
         if key.suspected_credentials and _is_first(attempt, warning := _credentials_warning(key.suspected_credentials)):
             source += f"; {WARNING_PREFIX}{warning}"
+        if warning := _oversized_warning(attempt, key):
+            source += f"; {WARNING_PREFIX}{warning}"
         return Outcome("succeeded", cached.value, source=source, key_digest=cached.key_digest)
     outcome = await run(attempt)
     if outcome.status != "succeeded" or outcome.state is not None:  # state updates are not cached
@@ -166,6 +168,8 @@ async def _record(attempt: RunningAttempt, key: CacheKey, dependencies: Dependen
     if changed is not None:
         hint = f"; {DECLARE_OUTPUT}" if attempt.assignment.node.kind in ("run", "exec") else ""
         raise Uncacheable(f"{changed} changed while the step ran{hint}")
+    if warning := _oversized_warning(attempt, key):
+        attempt.warn(warning)
     if command is not None and command.gap and not _lists_files(attempt) and _is_first(attempt, command.gap):
         attempt.warn(f"{command.gap}; {LIST_OTHER_FILES}")
     return record
@@ -176,6 +180,15 @@ def _credentials_warning(names: set[str]) -> str:
         f"the cache key leaves out {', '.join(f'${name}' for name in sorted(names))}, which may hold a credential; "
         "if the result depends on it, pass it as a param, and otherwise declare it as a secret"
     )
+
+
+def _oversized_warning(attempt: RunningAttempt, key: CacheKey) -> str:
+    """Return the warning for a named directory that the key leaves out, if one is due."""
+    path = next((item.path / item.pattern for item in key.contents if item.is_oversized), None)
+    if path is None or _lists_files(attempt) or not _is_first(attempt, str(path)):
+        return ""
+    text = f"the cache may miss changes in {path}, which is too large or has unreadable files; {LIST_OTHER_FILES}"
+    return attempt.redact(text.encode(errors="replace").decode())
 
 
 def _is_first(attempt: RunningAttempt, warning: str) -> bool:

@@ -17,6 +17,7 @@ UNKNOWN: Final = "\0"
 MAX_NESTING: Final = 32
 MAX_EXPANSIONS: Final = 10_000
 
+_SEPARATOR: Final = "\1"  # between the words of an unquoted value
 _BLANK: Final = re.compile(r"(?:[ \t]|\\\n)+|#[^\n]*")
 _REDIRECTION: Final = re.compile(r"([\d&]?(?:<<<|<<-?|>>|[<>]&|>\||<>|[<>]))(?!\()[ \t]*")
 _ARITHMETIC: Final = re.compile(r"\$?\(\((?:[^()`]|(?<!\$)\([^()]*\))*\)\)")
@@ -26,15 +27,21 @@ _BRACES: Final = re.compile(r"\{(?:([^{},]*,[^{}]*)|\w+\.\.[\w.]+)\}")
 
 @define
 class SimpleCommand:
-    """A command's words and its `(operator, word)` redirections. `(` and `)` alone mark the bounds of a subshell."""
+    """A command's words and its `(operator, word)` redirections. `(` and `)` alone mark the bounds of a subshell.
+
+    `condition` is the `&&` or `||` before it.
+    """
 
     words: list[str] = field(factory=list)
     redirections: list[tuple[str, str]] = field(factory=list)
+    condition: str = ""
 
 
-def simple_commands(script: str, variable: Callable[[str], str | None]) -> Iterator[SimpleCommand]:
+def simple_commands(
+    script: str, variable: Callable[[str], str | None], *, splits_values: bool = False
+) -> Iterator[SimpleCommand]:
     """Yield the commands in order of execution. They are parsed lazily, so `variable` can reflect earlier ones."""
-    return _Parser(script, variable).commands("", 0)
+    return _Parser(script, variable, splits_values).commands("", 0)
 
 
 def expand_braces(word: str) -> list[str]:
@@ -50,8 +57,11 @@ def expand_braces(word: str) -> list[str]:
 
 
 class _Parser:
-    def __init__(self, script: str, variable: Callable[[str], str | None]) -> None:
-        self._script, self._variable, self._position = script, variable, 0
+    def __init__(self, script: str, variable: Callable[[str], str | None], splits_values: bool) -> None:
+        self._script = script
+        self._variable = variable
+        self._splits_values = splits_values
+        self._position = 0
 
     def commands(self, closer: str, depth: int) -> Iterator[SimpleCommand]:
         command = SimpleCommand()
@@ -70,14 +80,17 @@ class _Parser:
                 continue
             elif char in "\n;&|()<>":
                 self._position += 1
+                condition = self._script[self._position - 2 : self._position]
+                if condition not in ("&&", "||"):
+                    condition = command.condition if char == "|" or (char == "\n" and not command.words) else ""
                 while char == "\n" and delimiters:
                     command.redirections.append(("<<", self._here_document(delimiters.pop(0))))
                 yield command
-                command = SimpleCommand()
+                command = SimpleCommand(condition=condition)
                 if char == "(":
                     yield from self._subshell(")", depth)
             else:
-                command.words.append(self._word(closer, depth, nested))
+                command.words += self._word(closer, depth, nested).split(_SEPARATOR)
             yield from nested
         self._position += 1
         yield command
@@ -93,7 +106,8 @@ class _Parser:
         word, quote = "", ""
         while (char := self._peek()) and (quote or char not in f" \t\n;&|()<>{closer}"):
             if char in "$`" and quote != "'":
-                word += self._expansion(depth, nested)
+                value = self._expansion(depth, nested)
+                word += _SEPARATOR.join(value.split()) if self._splits_values and not (quote or "=" in word) else value
                 continue
             self._position += 1
             if char == "\\" and quote != "'":

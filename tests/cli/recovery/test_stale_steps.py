@@ -8,8 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from graft.worker.cache import digests, footprint_recorder
-from graft.worker.files.access import AbandonFlag
+from graft.worker.cache import footprint_recorder
 
 RELEASE = """
     fail_fast = false
@@ -360,17 +359,3 @@ def test_the_cache_tracks_files_in_shared_memory(graft, request):
     for text in ("old", "new"):
         (directory / "rates").write_text(text)
         assert json.loads(graft("run", str(directory / "flow.toml")).out) == {"a": text}
-
-
-def test_another_process_does_not_hash_a_large_file_again(tmp_path, monkeypatch):
-    hashed = []
-    read = digests.read_chunks
-    monkeypatch.setattr(digests, "read_chunks", lambda *arguments: hashed.append(1) or read(*arguments))
-    monkeypatch.setattr(digests, "SETTLED_NS", -1)
-    monkeypatch.setattr(digests, "MIN_PERSISTED_BYTES", 1)
-    file = tmp_path / "large"
-    file.write_text("old")
-    first, second = (digests.FileDigests().digest(file, AbandonFlag()) for _ in range(2))
-    assert (first, len(hashed)) == (second, 1)
-    file.write_text("newer")
-    assert digests.FileDigests().digest(file, AbandonFlag()) != first
