@@ -17,7 +17,7 @@ import trio
 
 from graft import formatting
 from graft.api.operations import Approve, Reject
-from graft.cli.render.terminal import Paint, is_terminal, note
+from graft.cli.render.terminal import Paint, is_terminal, note, warn
 from graft.engine.driver.state.reasons import display_reason
 from graft.errors import Denied, GraftError, InvalidParams, RunConflict
 from graft.plan.actions import WaitAction
@@ -94,6 +94,10 @@ class _Prompt:
                         question.cancel()
 
     async def _dialogue(self) -> bool:
+        from graft.use_cases.analysis.stale_steps import retry_warnings, stale_in_answer
+
+        for text in retry_warnings(await stale_in_answer(self._engine, self._item.run_id), self._item.run_id):
+            warn(text)
         paint = Paint.of(sys.stderr)
         until = "" if self._item.until is None else f" (until {formatting.timestamp(self._item.until)})"
         note(f"\n{paint(self._item.path, 'bold')} asks{until}:\n{plain_text(self._item.ask)}")

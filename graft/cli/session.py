@@ -6,6 +6,7 @@ import os
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
+from shlex import quote
 from typing import TYPE_CHECKING
 
 from graft.api import exit_codes
@@ -21,7 +22,7 @@ from graft.cli.render.cache_misses import fetch_cache_misses
 from graft.cli.render.errors import leaves_of
 from graft.cli.render.summary import fetch_log_tails, print_blockers, print_summary, skipped_target_warnings
 from graft.cli.render.terminal import flush, note, out_json, silence_broken_pipes, warn
-from graft.errors import GraftError, NoQuorum, Unreachable
+from graft.errors import GraftError, NoQuorum, Unreachable, UsageError
 from graft.formatting import counted, join_names
 from graft.plan.placement import external_executors
 from graft.platform.terminal import terminal_variables
@@ -76,6 +77,26 @@ async def warn_of_stale_steps(source: RunReader, run_id: str, policy: Policy = N
     from graft.use_cases.analysis.stale_steps import retry_warnings, stale_in_resume
 
     for text in retry_warnings(await stale_in_resume(source, run_id, policy), run_id, flags):
+        warn(text)
+
+
+async def check_before_answer(source: RunReader, run_id: str, flags: str, *, may_refuse: bool = False) -> None:
+    """Name the stale steps of a run that is about to get an answer.
+
+    With `may_refuse`, raises UsageError if the policy is to fail and another run has overwritten one of their files.
+    """
+    from graft.use_cases.analysis.overwrites import find_overwrite
+    from graft.use_cases.analysis.stale_steps import retry_warnings, stale_in_answer
+
+    changes = await stale_in_answer(source, run_id)
+    is_strict = may_refuse and os.environ.get(STALE_VARIABLE) == "fail"
+    if changes and is_strict and (found := await find_overwrite(source, run_id, {change.step for change in changes})):
+        raise UsageError(
+            f"the answer was not sent: run {found.run_id} has overwritten {found.file}, which {found.step} used",
+            hint=f"to recompute the step, run `graft cancel {run_id}{flags}` and then "
+            f"`graft retry {run_id} --from {quote(found.step)}{flags}`; {STALE_VARIABLE}=keep accepts the file",
+        )
+    for text in retry_warnings(changes, run_id, flags):
         warn(text)
 
 

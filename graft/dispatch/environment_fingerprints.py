@@ -2,7 +2,7 @@
 
 The file marks a run as local, so that the next owner of the directory does not continue it in its own environment. It
 holds the names of the variables with a salted 24-bit digest of each value, which reveals which of them have changed.
-It also holds the run's working directory.
+It also holds the run's working directory, and the path that the data directory had when the run started.
 """
 
 from __future__ import annotations
@@ -47,14 +47,15 @@ class Fingerprint(msgspec.Struct, frozen=True):
     env_files: bytes = b""  # the paths from `--env-file`, which are read again when the run continues
     directory: bytes = b""  # empty if an earlier release started the run
     is_on_server: bool = False  # the run has moved to the server's environment, and only `directory` remains
+    data: bytes = b""  # empty if an earlier release started the run
 
     @classmethod
-    def of(cls, environment: CallerEnvironment, salt: bytes | None = None) -> Fingerprint:
+    def of(cls, environment: CallerEnvironment, salt: bytes | None = None, data: bytes = b"") -> Fingerprint:
         salt = os.urandom(16) if salt is None else salt
         values = {name_of(name): value for name, value in environment.variables.items()}
         values[INTERPRETER] = os.path.dirname(environment.interpreter)  # `python` and `python3` are the same
         digests = {name: blake2b(salt + value, digest_size=DIGEST_BYTES).digest() for name, value in values.items()}
-        return cls(salt, digests, os.getpid(), values.get(ENV_FILE_VARIABLE, b""), environment.directory)
+        return cls(salt, digests, os.getpid(), values.get(ENV_FILE_VARIABLE, b""), environment.directory, data=data)
 
     def with_directory(self, environment: CallerEnvironment) -> CallerEnvironment:
         """Return `environment` with the run's working directory, unless that no longer exists."""

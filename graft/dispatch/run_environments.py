@@ -72,6 +72,7 @@ class RunEnvironments(Stage, MemberObserver):
     def __init__(self, host: Host, hosts: HostedWorker, data: Path, own: CallerEnvironment | None = None) -> None:
         self._host, self._hosts, self.own = host, hosts, own
         self._fingerprints = FingerprintFiles(data)
+        self._data = os.fsencode(data.resolve())
         self._bindings: dict[str, _Binding] = {}
         self._schedules: dict[str, CallerEnvironment] = {}
         self._flows: dict[str, CallerEnvironment] = {}
@@ -223,7 +224,8 @@ class RunEnvironments(Stage, MemberObserver):
                 caller = fingerprint.with_directory(caller)
             # The runs that share a salt inherited it, so one warning about a changed environment covers them all.
             salt = fingerprint.salt if fingerprint is not None and operation != "start" else b""
-            self._store(root, _Binding(caller), Fingerprint.of(caller, salt or None), sync=operation != "start")
+            data = fingerprint.data if fingerprint is not None and operation != "start" else self._data
+            self._store(root, _Binding(caller), Fingerprint.of(caller, salt or None, data), sync=operation != "start")
         self._orphans.discard(root)
         self._requests[root] = trio.Event()
         try:

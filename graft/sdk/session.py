@@ -413,13 +413,15 @@ class CallerSession:
                     await self._check_common_params(existing, program, params, uploads)
                 else:
                     await self._check_is_same(existing, program, params, forms, uploads)
+                if existing.is_interrupted:
+                    await self._warn_of_stale_steps(run_id)
+                elif message is not None:
+                    await self._warn_before_answer(run_id)
                 if message is not None:
                     operation = Request if message.is_request else Signal
                     await self._submit(operation(run_id, message.name, message.data, message.id))
                 elif any(map(is_async, existing.plan.blocks)):  # Even a finished run may have left some interrupted.
                     self._resume_descendants_later(run_id)
-                if existing.is_interrupted:
-                    await self._warn_of_stale_steps(run_id)
                 await self._resume(run_id)
                 # The caller repeats this call if it loses the session.
                 return StartOutcome(run_id, created=is_new or existing.start_nonce == nonce)
@@ -694,6 +696,13 @@ class CallerSession:
 
         await _notify_of_stale_steps(await stale_in_resume(self._service, run_id, None), run_id)
 
+    async def _warn_before_answer(self, run_id: str) -> None:
+        # The runs of an app or a server hardly ever have local files, and their signals must stay cheap.
+        if not (self._is_for_apps_only or self._location.is_remote):
+            from graft.use_cases.analysis.stale_steps import stale_in_answer
+
+            await _notify_of_stale_steps(await stale_in_answer(self._service, run_id), run_id)
+
     async def _retry_async(self, view: RunView, path: str | None, program: Program | None, force: bool) -> None:
         """Retry with the current code of `program`. A rerun from `path` keeps the run's code if it has to."""
         from graft.use_cases.changed_flows import describe_python_changes
@@ -775,6 +784,8 @@ class CallerSession:
             with suppress(UsageError):  # the service also accepts the paths of steps that do not exist yet
                 view = await self._service.get(operation.run_id, brief=True)
                 operation = evolve(operation, path=_find_approval(view, operation.path))
+        if isinstance(operation, (Approve, Reject, Signal)):
+            await self._warn_before_answer(operation.run_id)
         await self._submit(operation)
         if await self._resume(operation.run_id) and isinstance(operation, Signal):
             # Only now can the flow validate the signal. A repeat delivers nothing, and reports the outcome.
@@ -790,6 +801,7 @@ class CallerSession:
         return view
 
     async def request(self, request: Request) -> None:
+        await self._warn_before_answer(request.run_id)
         await self._submit(request)
 
     async def reply(self, run_id: str, id: str, seconds: float | None, seconds_left: float | None) -> ReplyView:

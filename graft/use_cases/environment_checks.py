@@ -32,7 +32,7 @@ from graft.usercode.environments.flow_base import base_directory
 from graft.worker.hosts.caller import CallerEnvironment, is_session_variable
 
 if TYPE_CHECKING:
-    from graft.api.protocol import Service
+    from graft.api.protocol import RunReader, Service
     from graft.api.runs import RunView
     from graft.client import Client
     from graft.plan import Plan
@@ -51,6 +51,7 @@ class EnvironmentChecks:
         self._service, self._location, self._caller = service, location, caller
         self._fingerprints = FingerprintFiles(Path(location.data))
         self._has_reported = False
+        self._copies: set[str] = set()  # the runs that have been reported to work in the original of a copy
         self._warned: set[bytes | str] = set()  # salts, which a run shares with those that it started, or else ids
 
     @asynccontextmanager
@@ -63,6 +64,11 @@ class EnvironmentChecks:
         before, caller = self._fingerprint(run_id), self._caller
         if before and before.env_files and ENV_FILE_VARIABLE not in os.environ:
             caller = self._with_env_files(os.fsdecode(before.env_files), operation)
+        if before and not isinstance(operation, (Pause, Dismiss)) and run_id not in self._copies:
+            base = base_directory(operation.base) if isinstance(operation, Upgrade) else ""
+            if warning := await _describe_copy(self._service, self._location, run_id, before, base):
+                self._copies.add(run_id)
+                self._notify(f"warning: {warning}")
         changed = [] if before is None else before.differences(caller)
         withheld: list[str] = []
         if before and changed and not is_accepted(self._location) and await self._rebinds(operation, before):
@@ -157,6 +163,38 @@ class EnvironmentChecks:
                 f"an earlier command's process runs this, and its environment variables differ: {join_names(names)}"
             )
             self._notify("  to use yours, wait for that process to exit, or select another directory with --data")
+
+
+async def copy_warning(reader: RunReader, location: Location, run_id: str) -> str:
+    """Return a warning if the project has been copied with its data directory, and a run would work in the original."""
+    if location.is_remote:
+        return ""
+    fingerprint = FingerprintFiles(Path(location.data)).read(stored_name(location.namespace, run_id))
+    return "" if fingerprint is None else await _describe_copy(reader, location, run_id, fingerprint)
+
+
+async def _describe_copy(
+    reader: RunReader, location: Location, run_id: str, fingerprint: Fingerprint, base: str = ""
+) -> str:
+    old = Path(os.fsdecode(fingerprint.data))
+    new = Path(os.path.realpath(location.data))  # noqa: ASYNC240
+    if not fingerprint.data or old == new or old.name != new.name:
+        return ""
+    original = _original_of_copy(base or (await reader.get(run_id, brief=True)).flow_base, old.parent, new.parent)
+    if original is None:
+        return ""
+    return (
+        f"this project is a copy, but run {run_id} works in the original, {original}; to use the copy, start a new run"
+    )
+
+
+def _original_of_copy(base: str, old: Path, new: Path) -> Path | None:
+    """Return a flow's directory if it is in the project `old`, and the project `new` has a counterpart."""
+    directory = Path(os.path.realpath(base))
+    is_in_copy = directory.is_relative_to(new) and not old.is_relative_to(new)
+    if not (os.path.isabs(base) and directory.is_dir() and directory.is_relative_to(old)) or is_in_copy:
+        return None
+    return directory if (new / directory.relative_to(old)).is_dir() else None
 
 
 def _differences_from_owner(data: str) -> list[str]:

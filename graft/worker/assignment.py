@@ -44,6 +44,7 @@ class CacheHit(msgspec.Struct, frozen=True):
     has_dependents: bool = False  # a later step may rely on the files that this one writes
     key_digest: int = 0  # to report in the outcome
     is_final: bool = False  # No step follows this one. Only the workers of release 0.5 read this.
+    later_nodes: tuple[str, ...] | None = None  # the root nodes that may add files to its outputs, if they are known
 
 
 CacheLookup = Callable[[KeyParts, Callable[[CacheHit | None], None]], None]

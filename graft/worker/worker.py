@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import math
+import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextvars import copy_context
@@ -26,9 +27,12 @@ from graft.usercode.source_tracking import is_edited
 from graft.utilities.exception_groups import raise_unwrapped, unwrap_group
 from graft.worker.assignment import Assignment, Outcome, Settle
 from graft.worker.attempt import RunningAttempt
+from graft.worker.cache.digests import trust_digests_of
 from graft.worker.cache.footprint_recorder import FootprintRecorder, has_footprint
 from graft.worker.cache.lookup import run_cached
 from graft.worker.failures import AttemptLost, StepDeferred, StepFailure, StepSkipped, UnstorableResult
+from graft.worker.files.file_clock import file_clock_ns
+from graft.worker.files.step_periods import record_period
 from graft.worker.heartbeat import ProgressNote
 from graft.worker.kinds.handlers import PREPARATIONS, Handler
 from graft.worker.logs.store import LogStore
@@ -185,10 +189,14 @@ class Worker:
 
     async def _run(self, attempt: RunningAttempt) -> Outcome:
         self._resources.attempts.add(attempt)
-        if self._mock_handler is None and not self._resources.settings.is_job and has_footprint(attempt.assignment):
+        assignment = attempt.assignment
+        trust_digests_of((assignment.run_id, assignment.run_started_ms, assignment.key[0], assignment.token >> 32))
+        if self._mock_handler is None and not self._resources.settings.is_job and has_footprint(assignment):
             attempt.footprint = FootprintRecorder(attempt)
+        since_ns = file_clock_ns(time.time_ns())
         try:
             outcome = await self._run_to_outcome(attempt)
+            record_period(attempt.assignment, self._resources.output_locks, since_ns)
             # The attempt's scope has ended, so no cancellation discards the outcome. Its files are still locked.
             # A step that was stopped must settle promptly, so its files are not hashed.
             has_ended = outcome.status in ("succeeded", "failed", "skipped")

@@ -12,11 +12,14 @@ import trio
 from attrs import evolve, frozen
 
 from graft.engine.driver.state.cache_misses import (
+    APPEARED,
+    CHANGED,
+    DISAPPEARED,
     EXPIRED,
     READ_KINDS,
     MissContext,
-    describe_change,
     describe_dependency,
+    describe_files,
     describe_key_change,
     nearest_result,
 )
@@ -31,7 +34,7 @@ from graft.statuses import FINAL
 from graft.use_cases.analysis.outline import plan_path, walk
 from graft.use_cases.data_directory import require_data_directory
 from graft.worker.cache.dependencies import changed_paths
-from graft.worker.cache.footprints import Footprint, content_digest
+from graft.worker.cache.footprints import MISSING, Footprint, content_digest
 from graft.worker.files.access import AbandonFlag
 
 if TYPE_CHECKING:
@@ -43,6 +46,7 @@ if TYPE_CHECKING:
     from graft.use_cases.location import Location
 
 RESTORED: Final = "its output files would be restored"
+MAX_NEW_FILES: Final = 1000  # counted in one directory
 FLUSH_TIMEOUT_SECONDS: Final = 2.0  # how long to wait for the recent writes of the data directory's owner
 
 
@@ -160,19 +164,29 @@ class _MissReasons:
         )
         if same_key is None:
             return describe_key_change(earlier, lookup.parts, context.node, read or written)
-        return describe_change(read or written, earlier.run, earlier.path) if read or written else ""
+        return describe_files(read or written, earlier.run, earlier.path) if read or written else ""
 
 
-def _changed_files(footprint: Footprint, same_key: CachedResult | None, base: Path) -> tuple[list[str], list[str]]:
-    """Return the inputs and the outputs of an earlier step that are different now. This blocks."""
-    read: list[str] = []
-    written: list[str] = []
+def _changed_files(
+    footprint: Footprint, same_key: CachedResult | None, base: Path
+) -> tuple[dict[str, str], dict[str, str]]:
+    """Return what has happened to the inputs and the outputs of an earlier step that differ now. This blocks."""
+    read: dict[str, str] = {}
+    written: dict[str, str] = {}
+    listed = {use.path(base) for use in footprint if use.kind != "listing"}
     with suppress(OSError, ValueError):
         if same_key is not None:
             paths = changed_paths(same_key.dependencies, str(base), AbandonFlag(), outputs=False)
-            read += (path.removeprefix(f"{base}/") for path in islice(paths, 1))
+            read |= {path.removeprefix(f"{base}/"): CHANGED for path in islice(paths, 1)}
         for use in footprint:
-            is_input = use.kind in READ_KINDS and same_key is None  # An equal key vouches for the inputs.
-            if (is_input or use.kind == "write") and content_digest(use.path(base), AbandonFlag()) != use.digest:
-                (read if is_input else written).append(use.name)
+            if use.kind == "write":
+                if content_digest(use.path(base), AbandonFlag()) != use.digest:
+                    written[use.name] = CHANGED
+            elif same_key is not None:  # An equal key vouches for the inputs.
+                continue
+            elif use.kind == "listing":
+                new = (file for file in use.reference(base).files() if file not in listed)
+                read |= {file.removeprefix(f"{base}/"): APPEARED for file in islice(new, MAX_NEW_FILES)}
+            elif use.kind in READ_KINDS and (digest := content_digest(use.path(base), AbandonFlag())) != use.digest:
+                read[use.name] = DISAPPEARED if digest == MISSING else CHANGED
     return read, written

@@ -28,7 +28,7 @@ import trio
 
 from graft.use_cases.analysis.changes import FileChange
 from graft.use_cases.analysis.outline import plan_path, walk_nodes
-from graft.use_cases.analysis.run_records import Record, RunRecords
+from graft.use_cases.analysis.run_records import Record, RunRecords, step_directories, step_directory
 from graft.use_cases.analysis.unrecorded_files import CLOCK_TICK_MS, changed_by_time, literal_inputs, named_references
 from graft.worker.cache.digests import DIGESTS, fresh_digests
 from graft.worker.cache.file_references import FileReference, normalize, with_write_ahead_log
@@ -78,8 +78,7 @@ class _Comparison:
         self._base = Path(normalize(base.absolute()))
         self._reruns = reruns
         self._abandoned = AbandonFlag()
-        plan = records.run.plan
-        self._directories = {path: self._base / directory for path, _, directory in walk_nodes(plan, plan.root)}
+        self._directories = step_directories(records.run.plan, self._base)
         self._decode = cache(lambda data: decode_footprint(data) or ())
         # The items of a map mostly name the same files.
         self._digest = cache(self._read_digest)
@@ -113,11 +112,7 @@ class _Comparison:
         return list(changes.values())
 
     def _directory(self, record: Record) -> Path:
-        """Return the directory of a step's flow. A node that was added at run time has that of its parent."""
-        path = plan_path(record.path)
-        while path and path not in self._directories:
-            path = path.rpartition("/")[0]
-        return self._directories.get(path, self._base)
+        return step_directory(self._directories, record, self._base)
 
     def _changes_of(self, step: str, record: Record) -> Iterator[FileChange]:
         directory = self._directory(record)

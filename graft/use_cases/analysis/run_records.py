@@ -6,8 +6,9 @@ their ancestors. It can therefore be checked, retried and reused in turn, even a
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import attrs
@@ -21,7 +22,7 @@ from graft.errors import Denied, GraftError, UsageError
 from graft.plan.migration import definition
 from graft.plan.state import validate_update
 from graft.statuses import NOT_SELECTED, REUSED
-from graft.use_cases.analysis.outline import plan_path, root_name
+from graft.use_cases.analysis.outline import plan_path, root_name, walk_nodes
 from graft.worker.cache.values import digest_of
 
 if TYPE_CHECKING:
@@ -118,6 +119,19 @@ async def read_records(source: RunReader, run: RunView) -> RunRecords:
         definitions = {name: digest for name, digest in inheritance.definitions.items() if name in heirs}
     updates = sorted((step for step in steps if step.update), key=lambda step: step.update_number)
     return RunRecords(run, footprints, unfinished, updates, definitions)
+
+
+def step_directories(plan: Plan, base: Path) -> dict[str, Path]:
+    """Return the directory of each node's flow, by the node's path."""
+    return {path: base / directory for path, _, directory in walk_nodes(plan, plan.root)}
+
+
+def step_directory(directories: Mapping[str, Path], record: Record, base: Path) -> Path:
+    """Return the directory of a step's flow. A node that was added at run time has that of its parent."""
+    path = plan_path(record.path)
+    while path and path not in directories:
+        path = path.rpartition("/")[0]
+    return directories.get(path, base)
 
 
 def _top_steps(run: RunView) -> Iterator[StepView]:

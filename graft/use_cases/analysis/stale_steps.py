@@ -8,8 +8,8 @@ ordinary                                               It is kept with a warning
 `once`, with an undo, or upstream of such a step       It is kept with a warning. Only `--from` reruns it.
 =====================================================  ==========================================================
 
-An upgrade also reruns an ordinary command whose script has changed, since that is an edit of the flow. An output that
-is merely missing changes no result, so by default it reruns its step only if that repeats no finished ordinary step.
+An upgrade also reruns an ordinary command whose script has changed, since that is an edit of the flow. An inconclusive
+change, such as a missing output, reruns its step by default only if that repeats no finished ordinary step.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from attrs import frozen
 
 from graft.api.bundles import is_directory_base, split_base
 from graft.api.json_records import walk_steps
-from graft.errors import UsageError
+from graft.errors import Denied, UnknownRun, UsageError
 from graft.formatting import counted
 from graft.plan.actions import PythonAction, ValueAction
 from graft.plan.added_nodes import GROUP
@@ -110,6 +110,14 @@ async def stale_in_resume(source: RunReader, run_id: str, policy: Policy) -> Seq
     run = await source.get(run_id, summarize=True)
     decision = _Decision(run, run.plan, _Paths(), "fail" if policy == "fail" else "keep")
     return (await decision.decide(source, Path(run.flow_base))).kept
+
+
+async def stale_in_answer(source: RunReader, run_id: str) -> Sequence[FileChange]:
+    """Return the stale steps of a run that is about to get an answer, which reruns none of them."""
+    try:
+        return await stale_in_resume(source, run_id, None)
+    except (Denied, UnknownRun):  # The caller may only be allowed to answer, or the answer starts the run.
+        return ()
 
 
 async def stale_in_upgrade(
@@ -264,7 +272,7 @@ class _Decision:
         if self._policy is not None or node is None:
             return self._policy == "rerun"
         is_script = change.is_code and not isinstance(node.action, PythonAction)
-        if change.is_missing_output and self._repeats_ordinary_step(self._start(change)):
+        if change.is_inconclusive and self._repeats_ordinary_step(self._start(change)):
             return False
         return _is_repeatable(node) or (self._is_upgrade and is_script)
 

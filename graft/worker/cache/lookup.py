@@ -49,7 +49,7 @@ async def run_cached(
     from graft.usercode.path_prediction import may_return_paths
     from graft.worker.cache.dependencies import NATIVE_UNSEEN, as_file_uses
     from graft.worker.cache.keys import CacheKey, Uncacheable  # flows without a cache start faster
-    from graft.worker.cache.output_files import put_outputs_in_place
+    from graft.worker.cache.output_files import list_other_files, put_outputs_in_place
 
     # The signature of a Python step's function tells which arguments are paths.
     action = attempt.assignment.node.action
@@ -106,12 +106,14 @@ async def run_cached(
     outcome = _with_miss_reason(outcome, dependencies)
     # The key covers the outputs too. If the cache has the key that they now give, nothing else caused the miss.
     if key.rewritten and attempt.assignment.workspace.is_shared and await _look_up(attempt, key.parts) is not None:
-        changed_output = key.rewritten[0]
-    reason = "" if changed_output is None else f"ran because {changed_output[:MAX_NAME]} was missing or had changed"
+        changed_output = f"{key.rewritten[0][:MAX_NAME]} was missing or had changed"
+    reason = "" if changed_output is None else f"ran because {changed_output}"
     if dependencies is not None and dependencies.new_file:
         reason = f"ran because {dependencies.new_file[:MAX_NAME]} had appeared"
     if reason and not attempt.warning:
         outcome = replace(outcome, source=attempt.redact(reason.encode(errors="replace").decode()))
+    if others := await list_other_files(attempt, outcome.value):
+        outcome = replace(outcome, dependencies=(*outcome.dependencies, *others))
     if attempt.has_masked_value:
         outcome = replace(outcome, dependencies=(*outcome.dependencies, _MASKED_MARKER))
     return replace(outcome, cache_key=(*key.parts, *checks) if needs_checks(outcome.value or b"null") else key.parts)

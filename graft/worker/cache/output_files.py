@@ -2,44 +2,126 @@
 
 Any later step can open such a file by name, and the user expects to find it, so a hit counts only once the files match
 the result. One that does not is restored from its stored copy if that loses nothing, and otherwise the step runs.
+
+A file that has appeared there since the step ended is never deleted, since only the step knows whether it would remove
+it. The step runs instead, unless a later step of the flow wrote the file. To tell which files are new, a result lists
+the others that were there among its dependencies.
 """
 
 from __future__ import annotations
 
 import os
+from contextlib import suppress
+from functools import cache, partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
 from graft.errors import StorageError
+from graft.ids import KeyParts
 from graft.plan.artifacts import files_in, is_stored, mode_of
 from graft.platform.files import temporary_sibling
 from graft.worker.cache.digests import DIGESTS
+from graft.worker.cache.values import MAX_NAME
 from graft.worker.files.access import AbandonFlag, in_thread
 from graft.worker.files.output_claim import writes_nothing
-from graft.worker.files.write_ledger import WriteLedger
+from graft.worker.files.output_paths import OutputPath
+from graft.worker.files.step_periods import periods_of, start_recording_periods
+from graft.worker.files.write_ledger import WriteLedger, short_digest
 
 if TYPE_CHECKING:
     from graft.worker.assignment import CacheHit
     from graft.worker.attempt import RunningAttempt
     from graft.worker.cache.keys import CacheKey
 
+MAX_OTHER_FILES: Final = 2000  # With more, as for a result of an earlier release, timestamps tell which are new.
+_PRESENT: Final = "present:"  # Followed by the digest of a name. By itself, it marks a complete list.
+
 _Records = dict[str, dict[str, Any]]
 """The stored files of a result, by their locations."""
 
 
 async def put_outputs_in_place(attempt: RunningAttempt, key: CacheKey, cached: CacheHit) -> str | None:
-    """Make the files at `output_path` match a cached result. Return the name of one for which the step has to run."""
+    """Make the files at `output_path` match a cached result. If the step has to run instead, return why."""
     if getattr(attempt.assignment.node.action, "output", "") not in ("file", "files"):
         return None
     files = files_in(msgspec.json.decode(cached.value))
     records = {_location(attempt, record): record for record in files}
     abandoned = AbandonFlag()
     access = attempt.resources.file_systems.access
-    records = await access(records, lambda: _differing(records, abandoned))
-    if not records:
-        return None
+    pattern = _own_pattern(attempt)
+
+    async def check_additions() -> str | None:
+        added = pattern and await in_thread(partial(_find_added_file, attempt, pattern, records, cached), abandoned)
+        return f"{added[:MAX_NAME]} had appeared" if added else None
+
+    if reason := await check_additions():
+        return reason
+    differing = await access(records, lambda: _differing(records, abandoned))
+    if differing and (obstacle := await _restore_if_safe(attempt, key, differing)) is not None:
+        return f"{obstacle[:MAX_NAME]} was missing or had changed"
+    # Another run may have added a file while this one waited for the lock.
+    if differing and (reason := await check_additions()):
+        await attempt.files.release_claim()
+        return reason
+    if pattern is not None:
+        start_recording_periods(attempt.assignment)
+    return None
+
+
+async def list_other_files(attempt: RunningAttempt, value: bytes | None) -> KeyParts:
+    """Return the dependencies that list the matches of `output_path` which are not in the result of a finished step."""
+    pattern = _own_pattern(attempt)
+    if pattern is None:
+        return ()
+    start_recording_periods(attempt.assignment)
+    records = {_location(attempt, record): record for record in files_in(msgspec.json.decode(value or b"null"))}
+    others = await in_thread(lambda: _other_files(pattern, records), AbandonFlag())
+    if len(others) > MAX_OTHER_FILES:
+        return ()
+    return ((_PRESENT, b""), *((_PRESENT + short_digest(name), b"") for name in others))
+
+
+def _own_pattern(attempt: RunningAttempt) -> OutputPath | None:
+    """Return the pattern in `output_path`, unless the items of a map or a loop share it, and add files in turn."""
+    return None if "[" in attempt.assignment.path else attempt.files.output_pattern()
+
+
+def _other_files(pattern: OutputPath, records: _Records) -> dict[str, str]:
+    """Return the matches that are not among `records`, by their relative names."""
+    files = (file for file in map(os.path.normpath, pattern.files()) if file not in records)
+    return {os.path.relpath(file, pattern.directory): file for file in files}
+
+
+def _find_added_file(attempt: RunningAttempt, pattern: OutputPath, records: _Records, cached: CacheHit) -> str | None:
+    """Return the name of a match that was absent when the cached step ended, and that no later step has written."""
+    assignment = attempt.assignment
+    locks = attempt.resources.output_locks
+    present = {name.removeprefix(_PRESENT) for name, _ in cached.dependencies if name.startswith(_PRESENT)}
+    # The later calls of an async flow are not known in advance.
+    nodes = None if assignment.is_awaited else cached.later_nodes
+    periods = cache(lambda: list(periods_of(assignment, locks, nodes)))
+    for name, file in _other_files(pattern, records).items():
+        if short_digest(name) in present:
+            continue
+        with suppress(OSError):
+            ctime_ns = max(os.stat(file).st_ctime_ns, os.lstat(file).st_ctime_ns)
+            if not present and ctime_ns // 1_000_000 <= cached.created_at:
+                continue
+            ledger = WriteLedger(locks.directory(), assignment)
+            last_write = ledger.get(file)
+            # This node's own file from another run stays that, even if a later step has edited it.
+            is_own = last_write is not None and last_write.writer == ledger.writer
+            if is_own or not any(ctime_ns in period for period in periods()):
+                return name
+    return None
+
+
+async def _restore_if_safe(attempt: RunningAttempt, key: CacheKey, records: _Records) -> str | None:
+    """Restore the files that differ. Return the name of one for which the step has to run."""
+    abandoned = AbandonFlag()
+    access = attempt.resources.file_systems.access
 
     def find_obstacle() -> str | None:
         blocked = (record for file, record in records.items() if not _may_restore(attempt, key, file, record))

@@ -37,7 +37,7 @@ from graft.worker.files.artifact_patterns import evaluate_pattern
 from graft.worker.files.file_clock import file_clock_ns
 from graft.worker.files.output_claim import ClaimedPaths, OutputClaim
 from graft.worker.files.output_paths import OutputPath
-from graft.worker.files.shared_results import SHARED_BY_DESIGN, SharedResults
+from graft.worker.files.shared_results import SHARED_BY_DESIGN, SharedInputs, SharedResults
 from graft.worker.files.write_ledger import WriteLedger
 from graft.worker.inputs import field_values
 
@@ -66,6 +66,8 @@ class FileAttempt(Protocol):
     def evaluate(self, tree: Tree) -> Any: ...
 
     def set_waiting(self, is_waiting: bool) -> None: ...
+
+    def warn(self, text: str) -> None: ...
 
     def redact_result(self, data: bytes) -> bytes: ...
 
@@ -144,7 +146,8 @@ class StepFiles:
         build_inputs: str,
         on_wait: Callable[[], None] | None,
     ) -> None:
-        attempt, read = self._attempt, {}
+        attempt = self._attempt
+        read = SharedInputs({}, None)
 
         def report(owner: str) -> None:
             attempt.log.note(f"waiting for {owner}, which may use the same output path")
@@ -155,14 +158,17 @@ class StepFiles:
             with self._waiting():
                 if attempt.assignment.may_read_shared_results():
                     read = await self._shared.read_by(self._inputs)
-                paths = ClaimedPaths(declared, returned, [OutputPath("/", file) for file in read])
+                locked = [OutputPath("/", file) for file in read.files]
+                if read.directories is not None:
+                    locked += (OutputPath(directory, ".", is_pattern=True) for directory in read.directories.protected)
+                paths = ClaimedPaths(declared, returned, locked)
                 if any(paths) or self.keeps_files:
                     self.claim = OutputClaim(
                         attempt.assignment, attempt.resources, paths, build_inputs, self._appends_to
                     )
                     await self.claim.acquire(function, report)
-                if read:
-                    await self._shared.verify(read)
+                if any(read) and (warning := await self._shared.verify(read)):
+                    attempt.warn(warning)
         except OSError as error:
             raise AttemptLost("shortage", f"cannot lock the step's output paths: {error}") from None
 
@@ -189,7 +195,19 @@ class StepFiles:
         """Record the shared files in a JSON result, so that later steps notice if another run overwrites them."""
         if self._attempt.assignment.workspace.is_shared and (b'"' if self.returns_paths else b'"sha256"') in result:
             with self._waiting(), suppress(OSError):
-                await self._shared.record(msgspec.json.decode(result), self._since_ns, has_paths=self.returns_paths)
+                pattern = self.output_pattern()
+                declared = "" if pattern is None else pattern.root()
+                value = msgspec.json.decode(result)
+                await self._shared.record(value, self._since_ns, has_paths=self.returns_paths, declared=declared)
+
+    def output_pattern(self) -> OutputPath | None:
+        """Return the `output_path` of a step with `output = "files"`. Raises StepFailure."""
+        assignment = self._attempt.assignment
+        action = assignment.node.action
+        if getattr(action, "output", "") != "files":
+            return None
+        name = evaluate_path(self._attempt, getattr(action, "output_path", None), "output_path")
+        return None if name is None else self._output_path(assignment.base, name)
 
     def _output_path(self, directory: Path, name: str, *, is_pattern: bool = True) -> OutputPath:
         workspace = self._attempt.assignment.workspace

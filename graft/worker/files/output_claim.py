@@ -25,7 +25,7 @@ from graft.worker.files.appends import FileTail
 from graft.worker.files.file_clock import file_clock_ns, is_current_tick, wait_for_file_clock
 from graft.worker.files.output_locks import INHERITED, LockRequest, OutputLock
 from graft.worker.files.output_paths import OutputPath, Region
-from graft.worker.files.write_ledger import LedgerEntry, WriteLedger, short_digest
+from graft.worker.files.write_ledger import REMOVED, LedgerEntry, WriteLedger, short_digest
 
 if TYPE_CHECKING:
     from graft.worker.resources import WorkerResources
@@ -230,7 +230,10 @@ class OutputClaim:
 
     def _record_writes(self) -> None:
         if self._before is not None:
-            for file, version in _versions(self._paths).items() - self._before.items():
+            after = _versions(self._paths)
+            for file in self._before.keys() - after.keys():
+                self._ledger.put(file, LedgerEntry(0, self._run, REMOVED))
+            for file, version in after.items() - self._before.items():
                 if foreign := self._extended_entry(file):  # a retry must not take the file for its run's
                     self._ledger.put(file, foreign._replace(ctime_ns=version.ctime_ns))
                 elif (entry := self._ledger.entry(version.ctime_ns, self._build_inputs)) != self._ledger.get(file):

@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterator
 from fnmatch import fnmatchcase
 from functools import cache
+from itertools import takewhile
 from pathlib import Path
 from typing import Final
 
@@ -41,6 +42,11 @@ class OutputPath(msgspec.Struct, frozen=True):
         root = os.path.join(os.path.realpath(directory), "")
         paths = {path for name in set(names_matching(directory, self.name)) for path in _walk(directory / name)}
         return sorted(path for path in paths if os.path.isfile(path) and os.path.realpath(path).startswith(root))
+
+    def root(self) -> str:
+        """Return the path up to its first wildcard."""
+        parts = takewhile(lambda part: not _WILDCARD.search(part), Path(self.name).parts)
+        return os.path.normpath(os.path.join(self.directory, *parts))
 
     def regions(self) -> list[Region]:
         """Return the regions that this path covers, in canonical form."""

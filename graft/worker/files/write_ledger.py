@@ -15,16 +15,20 @@ import re
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from hashlib import blake2b
+from hashlib import blake2b, sha256
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from graft.worker.assignment import Assignment
+from graft.worker.files.access import AbandonFlag, read_chunks
 from graft.worker.workspace import LEDGER_SUFFIX
 
 EXPIRY_SECONDS: Final = 7 * 24 * 3600
 PRUNE_SECONDS: Final = 24 * 3600
 DIGESTS_DIRECTORY: Final = "digests"  # see `graft.worker.cache.digests`
+COMMANDS_DIRECTORY: Final = "commands"  # see `graft.worker.cache.observed_commands`
+PERIODS_DIRECTORY: Final = "periods"  # see `graft.worker.files.step_periods`
+REMOVED: Final = "removed"  # the `writer` of a file that a step has removed
 _INDEX: Final = re.compile(r"\[[^\]]*\]")
 
 
@@ -37,6 +41,13 @@ class LedgerEntry(NamedTuple):
 
 def short_digest(text: str) -> str:
     return blake2b(text.encode(errors="surrogatepass"), digest_size=6).hexdigest()  # an entry fits in its inode
+
+
+def hash_file(file: str) -> str:
+    digest = sha256()
+    for chunk in read_chunks(Path(file), AbandonFlag()):
+        digest.update(chunk)
+    return digest.hexdigest()
 
 
 def writer_of(assignment: Assignment) -> str:
@@ -90,6 +101,15 @@ class WriteLedger:
     def put(self, file: str, entry: LedgerEntry, *, is_result: bool = False) -> None:
         write_entry(self._link(file, is_result), entry)
 
+    def is_overwritten(self, file: str, ours: LedgerEntry) -> bool:
+        """Return whether another run has changed a file since this one recorded it as a result. Raises OSError."""
+        last_write = self.get(file)
+        if last_write is None or last_write.run == ours.run:
+            return False
+        # A cached result may be older than the file that it was recorded with.
+        is_older = bool(ours.digest) and last_write.ctime_ns == os.stat(file).st_ctime_ns
+        return (last_write.ctime_ns > ours.ctime_ns or is_older) and short_digest(hash_file(file)) != ours.digest
+
     def exchange(self, file: str, entry: LedgerEntry) -> LedgerEntry | None:
         """Replace the entry of a file that the caller has no lock for, and return the previous one."""
         with _exclusive(self._link(file).parent):
@@ -107,8 +127,16 @@ class WriteLedger:
         """Remove expired entries and abandoned locks."""
         self._shared.with_name("pruned").touch()
         now = time.time()
+        periods = self._locks.with_name(PERIODS_DIRECTORY)
+        commands = self._locks.with_name(COMMANDS_DIRECTORY)
         digests = self._locks.with_name(DIGESTS_DIRECTORY)
-        for path in (*self._shared.glob("*"), *self._locks.glob("*"), *digests.glob("*")):
+        for path in (
+            *self._shared.glob("*"),
+            *self._locks.glob("*"),
+            *periods.glob("*"),
+            *commands.glob("*"),
+            *digests.glob("*"),
+        ):
             with suppress(OSError):
                 if now - path.lstat().st_mtime > EXPIRY_SECONDS:
                     path.unlink()

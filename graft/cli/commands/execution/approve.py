@@ -30,7 +30,10 @@ if TYPE_CHECKING:
     from graft.api.protocol import Service
     from graft.api.runs import RunSummary
 
-Responder = Callable[["Service", str], Awaitable[tuple[str, str]]]
+Check = Callable[["Service", str], Awaitable[None]]
+"""A function that is called with the id of a run just before a response is submitted to it."""
+
+Responder = Callable[["Service", str, Check], Awaitable[tuple[str, str]]]
 """A function that submits a response under an idempotency key and returns (run id, message)."""
 
 note_option = click.option(
@@ -54,21 +57,43 @@ POLL_SECONDS = 0.05
 PARKED_POLL_SECONDS = 1.0
 
 
+def _stale_check(location: Location, *, may_refuse: bool) -> Check:
+    """Return a check for stale steps that passes only once, since a repeated response may have counted already."""
+    from graft.cli.session import check_before_answer
+
+    has_passed = False
+
+    async def check(engine: Service, run_id: str) -> None:
+        nonlocal has_passed
+        if not has_passed:
+            await check_before_answer(engine, run_id, location.flags, may_refuse=may_refuse)
+            has_passed = True
+
+    return check
+
+
 def submit_response(
-    answer: Responder, location: Location, *, no_wait: bool, as_json: bool, signal: Signal | None = None
+    answer: Responder,
+    location: Location,
+    *,
+    no_wait: bool,
+    as_json: bool,
+    signal: Signal | None = None,
+    may_refuse: bool = True,
 ) -> int:
     """Submit a response. If the run is interrupted, resume it here and return its exit code.
 
     If the response is a `signal`, the resumed flow validates it before it is reported as sent.
     """
-    from graft.cli.session import attach_to_run, run_with_service, warn_of_stale_steps
+    from graft.cli.session import attach_to_run, run_with_service
 
     id, answered = secrets.token_hex(8), list[str]()  # holds the run id once the response is accepted
+    check = _stale_check(location, may_refuse=may_refuse)
 
     async def body(engine: Service) -> int:
         since = None
         if not answered:
-            run_id, message = await answer(engine, id)
+            run_id, message = await answer(engine, id, check)
             if signal and await _has_yet_to_react(engine, run_id):
                 since = await last_event(engine, run_id)
                 await engine.submit(Resume(run_id))
@@ -83,7 +108,6 @@ def submit_response(
             note(f"run {run_id} is still paused: see `graft inbox{location.flags}`")
             return exit_codes.SUCCEEDED
         if run.is_interrupted:
-            await warn_of_stale_steps(engine, run_id, flags=location.flags)
             note(_describe_resume(engine, run_id))
             await engine.submit(Resume(run_id))
         if engine.is_remote:
@@ -111,7 +135,7 @@ def approval_responder(
     """Build an approval or rejection. The step defaults to the run's only pending approval."""
     target: tuple[str, str] | None = None  # resolved once: an answer whose response was lost may have ended the run
 
-    async def answer(engine: Service, id: str) -> tuple[str, str]:
+    async def answer(engine: Service, id: str, check: Check) -> tuple[str, str]:
         nonlocal target
         if target is None:
             view, name = await find_target(engine, run, step_name)
@@ -119,6 +143,7 @@ def approval_responder(
                 raise RunConflict(f"run {view.run_id} has already finished: {view.status}")
             target = view.run_id, only_pending_approval(view) if name is None else find_step(view, name)
         run_id, path = target
+        await check(engine, run_id)
         await engine.submit(operation(run_id, path=path, id=id))
         return run_id, f"{message} {run_id}/{path}"
 
@@ -126,14 +151,16 @@ def approval_responder(
 
 
 def signal_responder(run: str, name: str, data: Any, start: tuple[str, dict[str, Any]] | None = None) -> Responder:
-    async def answer(engine: Service, id: str) -> tuple[str, str]:
-        run_id = await _send(engine, Signal(run, name, data, id), start)
+    async def answer(engine: Service, id: str, check: Check) -> tuple[str, str]:
+        run_id = await _send(engine, Signal(run, name, data, id), start, check)
         return run_id, f"sent {name} to {run_id}"
 
     return answer
 
 
-async def _send(engine: Service, operation: Signal | Request, start: tuple[str, dict[str, Any]] | None) -> str:
+async def _send(
+    engine: Service, operation: Signal | Request, start: tuple[str, dict[str, Any]] | None, check: Check
+) -> str:
     """Submit an operation, and return the id of its run. With `start`, that is never a prefix."""
     from graft.api.deployed_flows import submit_with_start
 
@@ -141,8 +168,10 @@ async def _send(engine: Service, operation: Signal | Request, start: tuple[str, 
         note(f"run {run_id} has closed the signal {operation.name}: waiting for it to finish, to start the next run")
 
     if start is not None:
+        await check(engine, operation.run_id)
         return await submit_with_start(engine, operation, *start, on_wait=report_wait)
     run_id = await resolve_run_id(engine, operation.run_id, answer_id(operation))
+    await check(engine, run_id)
     await engine.submit(evolve(operation, run_id=run_id))
     return run_id
 
@@ -210,7 +239,7 @@ def reject(
     STEP and interrupted runs are handled as in `graft approve`.
     """
     answer = approval_responder(partial(Reject, reason=reason, force=force), "rejected", run, step_name)
-    return submit_response(answer, location, no_wait=no_wait, as_json=as_json)
+    return submit_response(answer, location, no_wait=no_wait, as_json=as_json, may_refuse=False)
 
 
 @click.command("signal")
@@ -278,16 +307,19 @@ def request(
     """
     import trio
 
-    from graft.cli.session import resume_if_interrupted, run_with_service
+    from graft.cli.session import run_with_service
+    from graft.use_cases.cooperation.related_runs import resume_interrupted
 
     if seconds <= 0:
         raise UsageError("--timeout must be greater than zero")
     operation = Request(run, name, _read(content, "request"), id or secrets.token_hex(8))
     start = _start(flow, params)
+    check = _stale_check(location, may_refuse=False)
 
     async def body(engine: Service) -> int:
-        run_id = await _send(engine, operation, start)
-        await resume_if_interrupted(engine, run_id)
+        run_id = await _send(engine, operation, start, check)
+        if await resume_interrupted(engine, run_id):
+            note(f"run {run_id} was interrupted: resuming it")
         with trio.move_on_after(seconds) as scope:
             reply = await _wait_for_reply(engine, run_id, operation.id, location)
         if scope.cancelled_caught:

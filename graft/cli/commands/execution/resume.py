@@ -230,7 +230,11 @@ def retry(
     prepare = partial(prepare_retry, run=run, step=from_node, upgrade=upgrade, flags=location.flags, policy=stale)
     with Interrupts() as interrupts:
         if plan_only:
+            from graft.use_cases.environment_checks import copy_warning
+
             preview = read(location, prepare)
+            if warning := read(location, partial(copy_warning, location=location, run_id=preview.run_id)):
+                warn(warning)
             for line in preview.description:
                 note(line)
             _warn_of_kept(preview, preview.stale.kept, location.flags)

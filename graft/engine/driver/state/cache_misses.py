@@ -5,7 +5,9 @@ An entry has only a digest for each key part. The file behind a changed part com
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+import os
+from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import unquote
 
@@ -27,6 +29,9 @@ if TYPE_CHECKING:
 
 MAX_NAMED: Final = 3  # files and key parts in the reason for a miss
 READ_KINDS: Final = ("read", "script")  # of the inputs in a footprint
+CHANGED: Final = "changed"
+APPEARED: Final = "appeared"
+DISAPPEARED: Final = "disappeared"
 RAN_BECAUSE: Final = "it ran because "
 EXPIRED: Final = "its cached result had expired"
 HINT_SEPARATOR: Final = "; `needs` waits for all items of a map: "
@@ -88,10 +93,29 @@ def explain_cache_miss(results: Sequence[CachedResult], run: Run, path: str, con
         return ""
     if context is None:
         return RAN_BECAUSE + describe_key_change(nearest, current.parts)
-    before = {use.name: use.digest for use in context.footprint_of(nearest) if use.kind in READ_KINDS}
-    read = (use for use in context.footprint_of(current) if use.kind in READ_KINDS)
-    files = [use.name for use in read if before.get(use.name, use.digest) != use.digest]
+    files = _file_changes(context.footprint_of(nearest), context.footprint_of(current))
     return RAN_BECAUSE + describe_key_change(nearest, current.parts, context.node, files)
+
+
+def _file_changes(before: Footprint, after: Footprint) -> dict[str, str]:
+    """Return what has happened to each input that differs between two footprints."""
+    kinds = (*READ_KINDS, "tree")
+    old = {(use.name, use.pattern): use.digest for use in before if use.kind in kinds}
+    edited = (use for use in after if use.kind in kinds and old.get((use.name, use.pattern), use.digest) != use.digest)
+    changes = {os.path.normpath(os.path.join(use.name, os.fsdecode(use.pattern))): CHANGED for use in edited}
+    # A file that only one of the steps has looked for shows an edit of the step instead.
+    for footprint, other, event in ((after, before, APPEARED), (before, after, DISAPPEARED)):
+        searched = [use.reference(Path("/")) for use in other if use.kind == "listing"]
+        for name in _read_only_in(footprint, other):
+            if any(reference.covers(os.path.normpath(os.path.join("/", name))) for reference in searched):
+                changes[name] = event
+    return changes
+
+
+def _read_only_in(footprint: Footprint, other: Footprint) -> list[str]:
+    """Return the inputs of a footprint that the other does not list as files."""
+    known = {use.name for use in other if use.kind != "listing"}
+    return [use.name for use in footprint if use.kind in READ_KINDS and use.name not in known]
 
 
 def nearest_result(results: Iterable[CachedResult], path: str, parts: KeyParts) -> CachedResult | None:
@@ -108,14 +132,15 @@ def nearest_result(results: Iterable[CachedResult], path: str, parts: KeyParts) 
 
 
 def describe_key_change(
-    earlier: CachedResult, parts: KeyParts, node: Node | None = None, files: Sequence[str] = ()
+    earlier: CachedResult, parts: KeyParts, node: Node | None = None, files: Mapping[str, str] | None = None
 ) -> str:
-    """Name the changed key parts. The `files` that have changed replace the parts of `node` that cover files."""
+    """Name the changed key parts. The `files`, each with its event, replace the parts of `node` that cover files."""
     names = [part[0] for part in parts if part not in earlier.parts]
     is_function = node is not None and node.kind == "python"
     covering = [name for name in names if name.startswith(FILES) or name == (INPUTS if is_function else CODE)]
     if files and covering:
-        names = [*dict.fromkeys(files), *(name for name in names if name not in covering)]
+        others = dict.fromkeys((name for name in names if name not in covering), CHANGED)
+        return describe_files({**files, **others}, earlier.run, earlier.path)
     return describe_change(names or ["cache.key"], earlier.run, earlier.path)
 
 
@@ -130,10 +155,16 @@ def describe_dependency(dependency: str, run_id: str, path: str, context: MissCo
     return text
 
 
-def describe_change(names: Sequence[str], run_id: str, path: str) -> str:
+def describe_files(events: Mapping[str, str], run_id: str, path: str) -> str:
+    """Say what has happened to some files since the step `path` of a run. Different events are all changes."""
+    event, *others = set(events.values())
+    return describe_change(list(events), run_id, path, CHANGED if others else event)
+
+
+def describe_change(names: Sequence[str], run_id: str, path: str, event: str = CHANGED) -> str:
     """Say that the first few `names` have changed since the step `path` of a run."""
     subject = ", ".join(f"`{name}`" for name in names[:MAX_NAMED])
     if len(names) > MAX_NAMED:
         subject += f" and {len(names) - MAX_NAMED} more"
     # A file name need not be valid Unicode, which a response must be.
-    return f"{subject} changed since {unqualified(run_id)}/{path}".encode(errors="backslashreplace").decode()
+    return f"{subject} {event} since {unqualified(run_id)}/{path}".encode(errors="backslashreplace").decode()

@@ -91,6 +91,21 @@ class NeededKeys:
         """Return whether no later step depends on this one, or on one of its groups."""
         return not any(self._values.graph(scope).successors[ordinal] for scope, ordinal in self._positions(key))
 
+    def later_nodes(self, key: StepKey, path: str) -> tuple[str, ...]:
+        """Return the root nodes that may run a step after this one, other than the items of its own node."""
+        *_, (scope, ordinal) = self._positions(key)
+        graph = self._values.graph(scope)
+        earlier = {ordinal}
+        pending = [ordinal]
+        while pending:
+            node = graph.nodes[pending.pop()]
+            needs = {graph.ordinals[name] for name in (*node.needs, *node.after)} - earlier
+            earlier |= needs
+            pending += needs
+        if "/" in path:
+            earlier.remove(ordinal)
+        return tuple(node.name for index, node in enumerate(graph.nodes) if index not in earlier)
+
     def _positions(self, key: StepKey) -> Iterator[tuple[Scope, int]]:
         return node_positions(self._values, key)
 
@@ -152,7 +167,9 @@ def cache_lookup(
         return lambda _parts, take: take(None)
     run, name = state.run_of(step), state.name_of(step)
     needs = needed.of(key, node)
-    return partial(_look_up, view, state, run, name, path, needs, needed.has_dependents(key), needed.is_final(key))
+    later = needed.later_nodes(key, path) if getattr(node.action, "output", "") == "files" else None
+    has_dependents = needed.has_dependents(key)
+    return partial(_look_up, view, state, run, name, path, needs, has_dependents, needed.is_final(key), later)
 
 
 def _look_up(
@@ -164,6 +181,7 @@ def _look_up(
     needs: KeyParts,
     has_dependents: bool,
     is_final: bool,
+    later: tuple[str, ...] | None,
     parts: KeyParts,
     take: Callable[[CacheHit | None], None],
 ) -> None:
@@ -178,7 +196,7 @@ def _look_up(
     age = _format_age(state.meta.wall - cached.created_at)
     source = f"{_origin(cached.run, cached.path)}{age} old"
     created_at, digest = cached.created_at + state.meta.clock_offset, key_digest(parts, cached.dependencies)
-    take(None if value is None else CacheHit(value, source, created_at, files, has_dependents, digest, is_final))
+    take(None if value is None else CacheHit(value, source, created_at, files, has_dependents, digest, is_final, later))
 
 
 def _origin(run_id: str, path: str) -> str:

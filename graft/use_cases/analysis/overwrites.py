@@ -1,0 +1,67 @@
+"""The search for another run that has overwritten a file of a stale step, by comparing their footprints."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import trio
+
+from graft.errors import Denied, UnknownRun
+from graft.use_cases.analysis.run_records import RunRecords, read_records, step_directories, step_directory
+from graft.worker.cache.footprints import MISSING, content_digest, decode_footprint
+from graft.worker.files.access import AbandonFlag
+from graft.worker.files.shared_results import SHARED_BY_DESIGN
+
+if TYPE_CHECKING:
+    from graft.api.protocol import RunReader
+
+MAX_RUNS: Final = 200  # The newest ones are searched.
+
+
+class Overwrite(NamedTuple):
+    """A file of the step `step` whose content is now that which the run `run_id` wrote."""
+
+    step: str
+    file: str
+    run_id: str
+
+
+async def find_overwrite(source: RunReader, run_id: str, stale: Collection[str]) -> Overwrite | None:
+    """Return a file of one of the `stale` steps that another run has overwritten."""
+    run = await source.get(run_id, summarize=True)
+    ours = _contents(await read_records(source, run), ("read", "script", "write"))
+    files = {file: step for (file, _), step in ours.items() if step in stale and not file.endswith(SHARED_BY_DESIGN)}
+    foreign = await trio.to_thread.run_sync(_current_contents, files, abandon_on_cancel=True) - ours.keys()
+    for other in await source.list(MAX_RUNS) if foreign else ():
+        if other.run_id != run.run_id and (other.ended_at is None or other.ended_at >= run.started_at):
+            with suppress(Denied, UnknownRun):
+                records = await read_records(source, await source.get(other.run_id, brief=True))
+                if matches := foreign & _contents(records, ("write",)).keys():
+                    file, _ = min(matches)
+                    return Overwrite(files[file], file.removeprefix(f"{run.flow_base}/"), other.run_id)
+    return None
+
+
+def _contents(records: RunRecords, kinds: Collection[str]) -> dict[tuple[str, bytes], str]:
+    """Return the first step that has recorded each file with each digest."""
+    base = Path(records.run.flow_base)
+    directories = step_directories(records.run.plan, base)
+    contents: dict[tuple[str, bytes], str] = {}
+    for step, record in sorted(records.footprints, key=lambda entry: entry[1].started_at):
+        directory = step_directory(directories, record, base)
+        for use in decode_footprint(record.footprint) or ():
+            if use.kind in kinds:
+                contents.setdefault((use.path(directory), use.digest), step)
+    return contents
+
+
+def _current_contents(files: Collection[str]) -> set[tuple[str, bytes]]:
+    contents = set()
+    for file in files:
+        with suppress(OSError, ValueError):
+            if (digest := content_digest(file, AbandonFlag())) != MISSING:
+                contents.add((file, digest))
+    return contents

@@ -1,0 +1,100 @@
+"""Detect that another run has changed a directory which one step passes to a later one by name.
+
+A directory stands for the results that the run has recorded under it (`graft.worker.files.shared_results`). Naming a
+directory does not prove that a step reads each of its files, so the step fails only if it names a declared output
+directory, or one inside it, in which another run has overwritten or removed a result. Any other conflict is a warning.
+
+The names of ledger entries are digests, so a run also lists its results in a journal. Everything here blocks.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, Literal, NamedTuple
+
+from graft.worker.cache.file_references import FileReference
+from graft.worker.files.write_ledger import REMOVED, LedgerEntry, WriteLedger
+from graft.worker.workspace import Workspace
+
+_JOURNAL: Final = "results"
+
+
+class Conflict(NamedTuple):
+    file: str
+    event: Literal["overwritten", "removed", "added"]
+    is_fatal: bool
+
+
+def append_results(workspace: Workspace, declared: str, results: Mapping[str, LedgerEntry]) -> None:
+    """List the files of one result. `declared` is the directory that its `output_path` names, or "". Raises OSError."""
+    files = {os.path.realpath(file): entry for file, entry in results.items()}
+    # Unlike msgspec, `json` can escape any file name.
+    line = json.dumps([declared and os.path.realpath(declared), files])
+    with open(os.path.join(workspace.ledger, _JOURNAL), "ab", buffering=0) as journal:
+        journal.write(f"\n{line}".encode())
+
+
+def _read_results(workspace: Workspace) -> Iterator[tuple[str, dict[str, LedgerEntry]]]:
+    with suppress(OSError), open(os.path.join(workspace.ledger, _JOURNAL), "rb") as journal:
+        for line in journal:
+            with suppress(ValueError):  # A crash has cut the line short.
+                declared, files = json.loads(line)
+                yield declared, {file: LedgerEntry(*entry) for file, entry in files.items()}
+
+
+class SharedDirectories:
+    """The results of other nodes under the directories that a step names.
+
+    `named` tells for each directory whether the step probably reads the files in it.
+
+    Attributes:
+        protected: The directories in which a conflict fails the step, and which it therefore locks.
+    """
+
+    def __init__(self, workspace: Workspace, ledger: WriteLedger, named: Mapping[str, bool]) -> None:
+        self._workspace = workspace
+        self._ledger = ledger
+        self._results: dict[str, LedgerEntry] = {}
+        self._outputs: set[str] = set()  # the named parts of declared directories
+        self.protected: set[str] = set()
+        directories = {os.path.join(os.path.realpath(path), ""): is_read for path, is_read in named.items()}
+        prefixes = tuple(directories)
+        for declared, files in _read_results(workspace):
+            results = {file: entry for file, entry in files.items() if file.startswith(prefixes)}
+            self._results |= results
+            if declared and any(entry.writer != ledger.writer for entry in results.values()):
+                inside = [path for path in directories if path.startswith(os.path.join(declared, ""))]
+                self._outputs.update(inside)
+                self.protected.update(path for path in inside if directories[path])
+
+    def find_conflict(self) -> Conflict | None:
+        """Return the most serious conflict. The caller has locked the `protected` directories."""
+        return min(self._conflicts(), key=lambda conflict: (not conflict.is_fatal, conflict.file), default=None)
+
+    def _conflicts(self) -> Iterator[Conflict]:
+        protected = tuple(self.protected)
+        for file, ours in self._results.items():
+            if ours.writer == self._ledger.writer:
+                continue
+            try:
+                if os.stat(file).st_ctime_ns != ours.ctime_ns and self._ledger.is_overwritten(file, ours):
+                    yield Conflict(file, "overwritten", file.startswith(protected))
+            except OSError:
+                last_write = self._ledger.get(file)
+                if last_write is not None and last_write.writer == REMOVED and last_write.run != ours.run:
+                    yield Conflict(file, "removed", file.startswith(protected))
+        for directory in self._outputs:
+            added = (file for file in FileReference(Path(directory), "input").files() if self._is_added(file))
+            yield from (Conflict(file, "added", is_fatal=False) for file in added)
+
+    def _is_added(self, file: str) -> bool:
+        """Return whether another run has put a file there since this one started."""
+        with suppress(OSError):
+            if file not in self._results and (ctime_ns := os.stat(file).st_ctime_ns) >= self._workspace.since_ns:
+                last_write = self._ledger.get(file)
+                return last_write is not None and last_write.run != self._ledger.run and last_write.ctime_ns == ctime_ns
+        return False
