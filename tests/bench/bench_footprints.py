@@ -1,7 +1,8 @@
 """The cost of recording the files of steps, compared with release 0.5.0: `python -m tests.bench footprints`.
 
 Both trees run the same `graft run` in turn, each in its own directory, after two runs that fill the caches. The figures
-are the medians of the ratios of whole commands.
+are the medians of the ratios of whole commands. `python -m tests.bench.bench_footprints TEXT` runs only the flows
+whose labels contain the text.
 """
 
 import os
@@ -53,6 +54,8 @@ def main():
         with open(scratch / "large", "wb") as large:
             large.truncate(1 << 30)
         for number, (label, flow) in enumerate(FLOWS.items()):
+            if " ".join(sys.argv[1:]) not in label:
+                continue
             sides = [(tree, prepare(scratch / f"{number}-{i}", flow, large.name)) for i, tree in enumerate(trees)]
             # The digest of a file that has just changed is not remembered.
             time.sleep(SETTLED_NS / 1e9)

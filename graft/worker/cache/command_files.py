@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import re
-from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from glob import has_magic
@@ -38,6 +37,9 @@ _ASSIGNMENT: Final = re.compile(r"([A-Za-z_]\w*)=(.*)", re.DOTALL)
 _FRAGMENT: Final = re.compile(r"""[^\s'"`=,:;@()<>|&\[\]{}]+""")
 _QUOTED: Final = re.compile(r"""'([^'\n]+)'|"([^"\n]+)\"""")
 _PYTHON: Final = re.compile(r"(?:python|pypy)[\d.]*")
+_WORD: Final = re.compile(r"\w")
+_CODE_OPTION: Final = re.compile(r"-[A-Za-z]*c")
+_WILDCARD: Final = re.compile(f"[*]*{UNKNOWN}[*{UNKNOWN}]*")
 _IN_PLACE: Final = re.compile(r"-[A-Za-z]*i|--in-place")  # for `sed`
 _BRACKETS: Final = re.compile(r"\[\^[^]/]+\]|\[[^]/]*(?:\[:(?!space|blank)\w+:\][^][/]*)+\]")
 """The bracket expressions that `glob` does not understand."""
@@ -68,8 +70,9 @@ class CommandFiles:
         self._base = _normalized(base)
         self._scratch = _normalized(environment.get(SCRATCH_VARIABLE, self._base))
         inner = below_scratch(cwd := str(inputs.get("cwd") or ""))
-        self._directories = [self._base / cwd if inner is None else self._scratch / inner]  # several after `cd "$x"`
-        self._start = _normalized(self._directories[0])
+        first = self._base / cwd if inner is None else self._scratch / inner
+        self._start = _normalized(first)
+        self._directories = [first]  # several after `cd "$x"`
         self._previous: list[list[Path]] = []
         self._references: dict[tuple[Path, str], FileReference] = {}
         self._mentioned: list[FileReference] = []  # these count unless the command only writes them
@@ -253,7 +256,7 @@ class CommandFiles:
         ]
         if ".." in word and UNKNOWN not in word and not has_magic(word):
             # `cd ..` returns through a link by which the shell came, but it did not come to its first directory.
-            logical = [_path(os.path.normpath(directory / word)) for directory in self._directories]
+            logical = [_joined(directory, word) for directory in self._directories]
             targets = logical if all(_is_within(path, self._start) for path in logical) else [*targets, *logical]
         existing = [path for path in dict.fromkeys(targets) if os.path.isdir(path)]
         unchanged = self._directories if UNKNOWN in word or not targets else []
@@ -272,7 +275,6 @@ class CommandFiles:
 
     def _arguments(self, program: str, arguments: Sequence[str]) -> None:
         words, start = [program, *arguments], self._directories
-        counts = Counter(arguments)
         operands = (index for index, word in enumerate(arguments) if not word.startswith("-"))
         regex = next(operands, None) if program.endswith("grep") else None
         if program == "sed" and any(map(_IN_PLACE.match, arguments)):
@@ -280,7 +282,7 @@ class CommandFiles:
         for index, word in enumerate(arguments):
             before = words[index]
             option, equals, value = word.partition("=")
-            if before == "eval" or (re.fullmatch(r"-[A-Za-z]*c", before) and _language(words[:index])):
+            if before == "eval" or (_CODE_OPTION.fullmatch(before) and _language(words[:index])):
                 self._inline(word, words[:index])
             elif before == "-m" or (word.startswith("-m") and _PYTHON.fullmatch(program)):
                 self._python_module(word.removeprefix("-m"))
@@ -294,10 +296,10 @@ class CommandFiles:
                     self._argument(value, role_of(option))
                 elif re.match(r"-\w.", word):
                     self._mention(word[2:], role_of(word[:2]))
-                if re.fullmatch(r"-[A-Za-z]*c", word) and _language(words[: index + 1]):
+                if _CODE_OPTION.fullmatch(word) and _language(words[: index + 1]):
                     continue  # The option that introduces inline code is no file.
                 role = role_of(before) if before.startswith("-") else "unknown"
-                if role == "output" and counts[word] > 1:  # in place, as in `sort -o x x`
+                if role == "output" and arguments.count(word) > 1:  # in place, as in `sort -o x x`
                     self._argument(word, "input")
                 self._argument(word, "input" if program in _READERS else role, "" if index else _language([program]))
             if before in ("-C", "--directory", "--chdir"):
@@ -334,13 +336,13 @@ class CommandFiles:
 
     def _mention(self, text: str, role: Role = "unknown") -> None:
         """Record the file names in text of an unknown syntax, such as SQL or a list."""
-        if len(text) > MAX_TEXT_CHARS:
+        if len(text) > MAX_TEXT_CHARS or not _WORD.search(text):
             return
         quoted = (single or double for single, double in _QUOTED.findall(text))
         earlier = (directory for directories in self._previous for directory in directories)  # `cd` may be conditional
         current, self._directories = self._directories, list(dict.fromkeys([*self._directories, *earlier]))
         for word in dict.fromkeys([text, *_FRAGMENT.findall(text), *quoted]):
-            if re.search(r"\w", word):
+            if _WORD.search(word):
                 self._mentioned += self._resolve(word, role, includes_directories=False)
         self._directories = current
 
@@ -351,14 +353,15 @@ class CommandFiles:
 
     def _resolve(self, word: str, role: Role, *, includes_directories: bool = True) -> Iterator[FileReference]:
         for name in expand_braces(word) if may_be_path(word) else ():
-            if not name or (UNKNOWN in name and (role == "output" or not re.search(r"\w", name))):
+            if not name or (UNKNOWN in name and (role == "output" or not _WORD.search(name))):
                 continue
             directories = self._directories
             if name.startswith(f"{UNKNOWN}/"):  # `$(pwd)/x` or `$(dirname "$0")/x`
                 directories = list(dict.fromkeys([*directories, *sorted(script.parent for script in self._scripts)]))
-            name = re.sub(r"^~(?=/)", lambda _: self._variables.get("HOME", "~"), name)
+            if name.startswith("~/"):
+                name = self._variables.get("HOME", "~") + name[1:]
             for spelling in dict.fromkeys([name, name.removeprefix(f"{UNKNOWN}/")]):
-                pattern = re.sub(f"[*]*{UNKNOWN}[*{UNKNOWN}]*", "*", spelling)
+                pattern = _WILDCARD.sub("*", spelling)
                 for directory in directories:
                     path = _normalized(directory, pattern)
                     is_outside = includes_directories and self._is_outside(path, pattern)
@@ -447,11 +450,15 @@ def _local_entries(search_path: str, base: Path) -> tuple[str, ...]:
     return tuple(entry for entry in search_path.split(":") if entry and (base / entry).is_relative_to(base))
 
 
-_path: Final = lru_cache(maxsize=1024)(Path)
+@lru_cache(maxsize=1024)
+def _joined(directory: Path | str, name: str) -> Path:
+    return Path(os.path.normpath(os.path.join(directory, name)))
 
 
 def _normalized(directory: Path | str, name: str = "") -> Path:
-    return _path(normalize(os.path.join(directory, name)))
+    if os.pardir in name or os.pardir in str(directory):  # A link may have changed, so this is not cached.
+        return Path(normalize(os.path.join(directory, name)))
+    return _joined(directory, name)
 
 
 def _is_within(path: Path, directory: Path) -> bool:

@@ -115,11 +115,11 @@ class FileReference:
 
 
 def normalize(path: Path | str) -> str:
-    """Return `os.path.normpath` of an absolute path, but follow a link before `..`, as the kernel does."""
+    """Return `os.path.normpath` of a path, but follow a link before `..`, as the kernel does."""
     text = os.fspath(path)
     if "/.." not in text:
         return os.path.normpath(text)
-    normalized = "/"
+    normalized = "/" if text.startswith("/") else ""
     for name in text.split("/"):
         if name == os.pardir and os.path.islink(normalized):
             target = os.path.realpath(normalized)

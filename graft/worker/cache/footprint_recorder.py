@@ -342,6 +342,8 @@ class FootprintRecorder:
 
     def _as_removed(self, removed: list[str]) -> Iterator[FileUse]:
         """Yield the entries for files that the step has removed. A directory stands for many."""
+        if not removed:
+            return
         counts = Counter(map(os.path.dirname, removed))
         for file in removed:
             directory = os.path.dirname(file)

@@ -39,7 +39,7 @@ from graft.platform import file_tracing
 from graft.worker.assignment import MAX_DEPENDENCY_BYTES, CacheHit
 from graft.worker.cache.accesses import State, is_foreign, is_outside_data, state_of
 from graft.worker.cache.dependencies import SEEN, Dependencies, digest_state, is_modified
-from graft.worker.cache.file_references import DATA_MARKERS
+from graft.worker.cache.file_references import DATA_MARKERS, normalize
 from graft.worker.cache.footprints import UNSTABLE
 from graft.worker.cache.keys import CacheKey
 from graft.worker.cache.retained_reads import project_roots
@@ -103,7 +103,7 @@ class CommandDependencies(Dependencies):
         self._obstacle = "" if self._is_off else self._find_obstacle()
         self.is_tracing = not (self._is_off or self._obstacle)
         if self.is_tracing:
-            self._key.observe({os.path.normpath(assignment.base / os.fsdecode(name)) for name in self._lessons.logs})
+            self._key.observe({normalize(assignment.base / os.fsdecode(name)) for name in self._lessons.logs})
 
     def _find_obstacle(self) -> str:
         attempt = self._attempt

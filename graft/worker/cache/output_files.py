@@ -23,6 +23,7 @@ from graft.ids import KeyParts
 from graft.plan.artifacts import files_in, is_stored, mode_of
 from graft.platform.files import temporary_sibling
 from graft.worker.cache.digests import DIGESTS
+from graft.worker.cache.file_references import normalize
 from graft.worker.cache.values import MAX_NAME
 from graft.worker.files.access import AbandonFlag, in_thread
 from graft.worker.files.output_claim import writes_nothing
@@ -90,7 +91,7 @@ def _own_pattern(attempt: RunningAttempt) -> OutputPath | None:
 
 def _other_files(pattern: OutputPath, records: _Records) -> dict[str, str]:
     """Return the matches that are not among `records`, by their relative names."""
-    files = (file for file in map(os.path.normpath, pattern.files()) if file not in records)
+    files = (file for file in map(normalize, pattern.files()) if file not in records)
     return {os.path.relpath(file, pattern.directory): file for file in files}
 
 
@@ -142,7 +143,7 @@ async def _restore_if_safe(attempt: RunningAttempt, key: CacheKey, records: _Rec
 
 
 def _location(attempt: RunningAttempt, record: dict[str, Any]) -> str:
-    return os.path.normpath(attempt.files.locate(record["path"]))
+    return normalize(attempt.files.locate(record["path"]))
 
 
 def _differing(records: _Records, abandoned: AbandonFlag) -> _Records:

@@ -40,6 +40,8 @@ class KnownFiles:
         """Return the files that `begin` or `removed_by` would access, or None if they may exceed `limit`."""
         if not self._is_loaded or self._gone or self.count > limit or step in self._removed:
             return None
+        if not self.count:
+            return []
         with self._lock:
             return [os.path.join(directory, name) for directory, names in self._present.items() for name in names]
 

@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple
 
 from graft.plan.actions import Action, ExecAction, RunAction
 from graft.platform.files import read_file
+from graft.worker.cache.file_references import normalize
 
 TAIL_BYTES: Final = 16 * 1024
 _MODE: Final = r"""(?:open\((?:.*, *)?|mode *= *)["']{}[bt+]*["']"""
@@ -61,7 +62,7 @@ def append_predicate(
     python_appends = _APPENDS.search(source) is not None and _PREPARES.search(source) is None
 
     def appends_to(file: str) -> bool:
-        use = command and command.first_use(os.path.normpath(file))
+        use = command and command.first_use(normalize(file))
         return use == "append" if use else python_appends
 
     return appends_to

@@ -14,6 +14,7 @@ from typing import Final
 import msgspec
 
 from graft.platform.files import names_matching
+from graft.worker.cache.file_references import normalize
 
 Region = tuple[str, ...]
 """The components of an absolute, resolved path. One that starts with `GLOB` is a pattern; the others are literal."""
@@ -46,7 +47,7 @@ class OutputPath(msgspec.Struct, frozen=True):
     def root(self) -> str:
         """Return the path up to its first wildcard."""
         parts = takewhile(lambda part: not _WILDCARD.search(part), Path(self.name).parts)
-        return os.path.normpath(os.path.join(self.directory, *parts))
+        return normalize(os.path.join(self.directory, *parts))
 
     def regions(self) -> list[Region]:
         """Return the regions that this path covers, in canonical form."""

@@ -20,7 +20,7 @@ from graft.plan.actions import ExecAction, RunAction
 from graft.plan.artifacts import files_in, is_stored
 from graft.platform.files import names_matching
 from graft.worker.assignment import Assignment
-from graft.worker.cache.file_references import FileReference, may_be_path
+from graft.worker.cache.file_references import FileReference, may_be_path, normalize
 from graft.worker.failures import StepFailure
 from graft.worker.files.access import AbandonFlag, in_thread, is_os_safe
 from graft.worker.files.file_systems import FileSystems
@@ -100,7 +100,7 @@ class SharedResults:
 
     def _originals(self, value: Any) -> dict[str, str]:
         files = (file for file in files_in(value) if is_os_safe(file["path"]))
-        return {os.path.normpath(self._assignment.base / file["path"]): file["sha256"] for file in files}
+        return {normalize(self._assignment.base / file["path"]): file["sha256"] for file in files}
 
     def _named_in(self, value: Any) -> set[str]:
         """Return the strings in a JSON value that may name shared files, as absolute paths."""

@@ -25,7 +25,6 @@ from graft.worker.workspace import LEDGER_SUFFIX
 
 EXPIRY_SECONDS: Final = 7 * 24 * 3600
 PRUNE_SECONDS: Final = 24 * 3600
-DIGESTS_DIRECTORY: Final = "digests"  # see `graft.worker.cache.digests`
 COMMANDS_DIRECTORY: Final = "commands"  # see `graft.worker.cache.observed_commands`
 PERIODS_DIRECTORY: Final = "periods"  # see `graft.worker.files.step_periods`
 REMOVED: Final = "removed"  # the `writer` of a file that a step has removed
@@ -129,13 +128,11 @@ class WriteLedger:
         now = time.time()
         periods = self._locks.with_name(PERIODS_DIRECTORY)
         commands = self._locks.with_name(COMMANDS_DIRECTORY)
-        digests = self._locks.with_name(DIGESTS_DIRECTORY)
         for path in (
             *self._shared.glob("*"),
             *self._locks.glob("*"),
             *periods.glob("*"),
             *commands.glob("*"),
-            *digests.glob("*"),
         ):
             with suppress(OSError):
                 if now - path.lstat().st_mtime > EXPIRY_SECONDS:
