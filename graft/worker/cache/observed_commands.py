@@ -54,7 +54,7 @@ if TYPE_CHECKING:
 VARIABLE: Final = "GRAFT_OBSERVE"
 DEBUGGERS: Final = frozenset({"gdb", "lldb", "ltrace", "rr", "strace"})
 _TURNED_OFF: Final = ("unobserved:", b"")  # Such a result is not reused once observation is turned on.
-_WRITES: Final = frozenset({"write", "append", "mkdir"})
+_WRITES: Final = frozenset({"write", "patch", "append", "mkdir"})
 
 _Entry = tuple[str, str, State]
 """The kind of a dependency, its path, and the state that it must keep."""
@@ -247,7 +247,7 @@ class CommandDependencies(Dependencies):
         base = self._attempt.assignment.base
         self._learn(_Lessons(logs=frozenset(os.fsencode(os.path.relpath(named[path], base)) for path in logs)))
         self._key.observe({named[path] for path in logs})
-        self.overwritten = {file for path, file in named.items() if _first_use(accesses.get(path, {})) == "write"}
+        self.overwritten = {file for path, file in named.items() if _is_replaced(accesses.get(path, {}))}
         return record
 
     def _counts(self, path: str, is_data: Callable[[str], bool]) -> bool:
@@ -273,9 +273,7 @@ class CommandDependencies(Dependencies):
         if not states:
             return
         before = states[0]
-        is_read = _first_use(kinds) in ("read", "use") or (
-            "write" not in kinds and not {"read", "use"}.isdisjoint(kinds)
-        )
+        is_read = _is_read(kinds)
         is_written = bool(_WRITES.intersection(kinds)) or ("use" in kinds and is_modified(before, now))
         if not is_written:
             if is_modified(before, now):
@@ -287,7 +285,7 @@ class CommandDependencies(Dependencies):
                 yield "file", path, None
         elif now == () and not os.path.islink(path):
             yield "own", path, now
-        elif "write" in kinds or (is_read and before is None):
+        elif "write" in kinds or _is_replaced(kinds) or (is_read and before is None):
             yield "output", path, now
         else:
             yield "own", path, now
@@ -300,14 +298,19 @@ class CommandDependencies(Dependencies):
     @cached_property
     def _read_directories(self) -> set[str]:
         """The directories that had a file which the command has read before writing it."""
-        files = (path for path, kinds in self._accesses.items() if _first_use(kinds) == "read" and kinds["read"])
+        files = (path for path, kinds in self._accesses.items() if _is_read(kinds) and kinds.get("read"))
         return {
             str(parent) for directory in set(map(os.path.dirname, files)) for parent in Path(directory, "x").parents
         }
 
 
-def _first_use(kinds: dict[str, State]) -> str:
-    return next((kind for kind in kinds if kind in ("read", "use") or kind in _WRITES), "")
+def _is_read(kinds: dict[str, State]) -> bool:
+    """Return whether a file's earlier content may have been read."""
+    return next((kind for kind in kinds if kind in ("read", "use", "write")), "write") != "write"
+
+
+def _is_replaced(kinds: dict[str, State]) -> bool:
+    return ("write" in kinds or "patch" in kinds) and not _is_read(kinds)
 
 
 def _is_data_directory(path: str) -> bool:

@@ -13,6 +13,7 @@ kind         meaning
 `read`       The file was opened for reading, executed, renamed or linked to.
 `use`        It was opened for both reading and writing.
 `write`      It was overwritten, replaced or removed.
+`patch`      It was opened for writing without being emptied, as by `touch`.
 `append`     It was opened for appending.
 `mkdir`      The directory was created, unless it existed.
 `probe`      It was checked, as by `stat`.
@@ -179,8 +180,8 @@ class _Recorder:
                 if file_tracing.grants_privileges(path, tracees.thread):
                     return f"it runs {os.fsdecode(path)}, which needs privileges"
                 self._access("read", path)
-            case "create":
-                self._access("write", path)
+            case "write" | "patch":
+                self._access(action, path)
             case "rename" | "link":
                 self._record_move(call.source, path, is_removed=action == "rename")
             case _:
@@ -318,7 +319,7 @@ def _kind_of_open(flags: int) -> str:
     if flags & os.O_TRUNC or (flags & os.O_EXCL and flags & os.O_CREAT):
         return "write"
     if flags & os.O_ACCMODE == os.O_WRONLY:
-        return "append" if flags & os.O_APPEND else "write"
+        return "append" if flags & os.O_APPEND else "patch"
     return "use" if flags & (os.O_RDWR | os.O_CREAT) else "read"
 
 

@@ -136,7 +136,7 @@ def test_patterns_cover_directories_and_links_and_report_no_match(graft, write, 
 
 @pytest.mark.parametrize("part", ["inputs", "code"])
 def test_explicit_keys_keep_their_parts(graft, write, part):
-    write_flow({"a": "exec = ['cat', '${ params.script }']"}, f"{{ key = ['{part}'], ttl = '1d' }}")
+    write_flow({"a": "exec = ['cat', '${ params.script }']"}, f"{{ key = ['{part}'], ttl = '1d', observe = false }}")
     for version in "12":
         write("v.txt", version)
         assert run(graft, "flow.toml", "--script", "v.txt")[0] == {"a": "1"}
