@@ -12,6 +12,9 @@ from random import Random
 
 EFFECTS = ("ordinary", "cached", "pure", "once", "undo")
 STRUCTURES = ("map", "gather", "group", "subflow", "state", "condition", "keep_going", "cleanup")
+# A flow has at most one theme, and then at most one structure.
+THEMES = ("", "unnamed files", "input directories", "output directories", "cleanup step", "approval", "overlap")
+OPENERS = ("sh", "py", "pl", "awk")
 ITEMS = ("a", "b")
 
 
@@ -40,6 +43,18 @@ class Link:
         return self.kind in ("named", "path", "listed")
 
 
+@dataclass(frozen=True)
+class Cleanup:
+    """The removal of the files of `source`: by `name`, by `pattern`, or in a `script` that computes their names."""
+
+    source: Step
+    style: str
+
+    @property
+    def files(self) -> list[str]:
+        return [task.output_file for task in self.source.tasks]
+
+
 @dataclass(eq=False)
 class Step:
     """A command or a function, whose value spells out everything that went into it."""
@@ -50,8 +65,11 @@ class Step:
     effect: str = "ordinary"
     is_map: bool = False
     source: str = ""  # the stem of the source file that it reads
+    source_directory: str = ""  # "inside" or "outside" the project, if the source is a directory
+    opener: str = ""  # the language of the script that opens its files, which the step then does not name
     reads_param: bool = False
-    output: str = ""  # "redirected" for `>`, or "declared" for `output = "file"`
+    output: str = ""  # "redirected" for `>`, "declared" for `output = "file"`, or "directory" for `output = "files"`
+    cleanup: Cleanup | None = field(default=None, repr=False)
     links: list[Link] = field(default_factory=list, repr=False)
     updates_state: bool = False
     reads_state: bool = False
@@ -71,6 +89,14 @@ class Step:
         return f"{self.scope}/{self.name}" if self.scope else self.name
 
     @property
+    def declares_output(self) -> bool:
+        return self.output in ("declared", "directory")
+
+    @property
+    def has_unnamed_files(self) -> bool:
+        return bool(self.opener) or any(link.kind == "listed" for link in self.links)
+
+    @property
     def code_file(self) -> str:
         return {"shell": "", "script": f"code{self.number}.sh", "python": f"code{self.number}.py"}[self.language]
 
@@ -85,7 +111,10 @@ class Step:
 
 @dataclass(frozen=True)
 class Task:
-    """A step, or one item of a map."""
+    """A step, or one item of a map.
+
+    Its source or its output may be a directory, whose name ends in `.d`. That has the file `1`, and at times `2`.
+    """
 
     step: Step
     item: str
@@ -101,11 +130,17 @@ class Task:
 
     @property
     def source_file(self) -> str:
-        return f"{self.step.source}{self.item}.src" if self.step.source else ""
+        suffix = "d" if self.step.source_directory else "src"
+        return f"{self.step.source}{self.item}.{suffix}" if self.step.source else ""
+
+    @property
+    def source_path(self) -> str:
+        return f"../outside/{self.source_file}" if self.step.source_directory == "outside" else self.source_file
 
     @property
     def output_file(self) -> str:
-        return f"out{self.step.number}{self.item}.txt" if self.step.output else ""
+        suffix = "d" if self.step.output == "directory" else "txt"
+        return f"out{self.step.number}{self.item}.{suffix}" if self.step.output else ""
 
 
 @dataclass
@@ -114,6 +149,13 @@ class Flow:
 
     steps: list[Step]
     fail_fast: bool = True
+    theme: str = ""
+    cleanup: Cleanup | None = None  # in `finally`
+
+    @property
+    def has_gate(self) -> bool:
+        """Whether the node `gate` precedes the last step: an approval, or a command that a history can hold up."""
+        return self.theme in ("approval", "overlap")
 
     @property
     def tasks(self) -> list[Task]:
@@ -158,9 +200,13 @@ class Flow:
 
 
 def generate_flow(rng: Random) -> Flow:
-    structures = rng.sample(STRUCTURES, rng.choice([0, 1, 1, 2]))
+    theme = rng.choice(["", *THEMES])
+    structures = rng.sample(STRUCTURES, rng.choice([0, 1] if theme else [0, 1, 1, 2]))
+    if theme in ("cleanup step", "approval", "overlap"):
+        # These add plain dependencies, which a skipped step would not satisfy, and decide who reads the first file.
+        structures = [name for name in structures if name not in ("condition", "cleanup")]
     steps = [Step(number) for number in range(1, rng.randint(3, 6) + 1)]
-    flow = Flow(steps, fail_fast="keep_going" not in structures)
+    flow = Flow(steps, fail_fast="keep_going" not in structures, theme=theme)
     _choose_structure(rng, steps, structures)
     _choose_behaviour(rng, steps)
     # Chance would rarely give the first step the kind of file that these features need.
@@ -171,6 +217,7 @@ def generate_flow(rng: Random) -> Flow:
         steps[1].effect = "ordinary"
     elif "cleanup" in structures:
         _make_writer(steps[0], "redirected")
+    _choose_files(rng, steps, theme)
     for index, step in enumerate(steps[1:], start=1):
         # Most flows are nearly chains, so that a change has far to travel.
         sources = [steps[index - 1] if rng.random() < 0.7 else rng.choice(steps[:index])]
@@ -183,6 +230,10 @@ def generate_flow(rng: Random) -> Flow:
         _add_state(rng, flow)
     if "cleanup" in structures:
         _add_cleanup(rng, steps)
+    if theme == "cleanup step":
+        _add_cleanup_step(rng, flow)
+    if flow.has_gate:
+        _add_gate(rng, flow)
     return flow
 
 
@@ -217,6 +268,34 @@ def _choose_behaviour(rng: Random, steps: list[Step]) -> None:
         steps[-1].effect = "ordinary"
 
 
+def _choose_files(rng: Random, steps: list[Step], theme: str) -> None:
+    """Give the steps the kinds of files that the theme is about."""
+    first = steps[0]
+    if theme == "unnamed files":
+        first.effect = "cached"
+        # Graft promises nothing about the unnamed files of other steps.
+        for step in steps:
+            if step.effect == "cached":
+                step.opener = rng.choice(OPENERS)
+    elif theme == "input directories":
+        location = rng.choice(["inside", "outside", "outside"])
+        for step in steps:
+            step.source_directory = location
+    elif theme == "output directories":
+        _make_writer(first, "directory")
+        first.effect = rng.choice(["cached", first.effect])
+    elif theme == "cleanup step":
+        _make_writer(first, "redirected")
+        first.effect = rng.choice(["cached", "cached", "pure", "ordinary"])
+        steps[1].effect = "ordinary"
+    elif theme == "approval":
+        _make_writer(first, rng.choice(["redirected", "declared", "directory"]))
+    elif theme == "overlap":
+        _make_writer(first, rng.choice(["declared", "directory"]))
+    if first.is_map and first.output == "directory":
+        first.output = "declared"
+
+
 def _make_writer(step: Step, output: str) -> None:
     step.language = "shell"
     step.output = output
@@ -224,14 +303,15 @@ def _make_writer(step: Step, output: str) -> None:
 
 
 def _choose_link_kind(rng: Random, source: Step, reader: Step) -> str:
-    if source.output != "declared":
+    if not source.declares_output:
         return rng.choice(["named", "named", "named", "result"]) if source.output else "result"
     if source.scope != reader.scope:
         return "named"
+    if source.output == "directory":
+        return rng.choice(["stored", "named", "named"])
     if not source.is_map:
         return rng.choice(["stored", "stored", "named", "path"])
-    # The key of a cached reader would not cover the files that it finds in JSON.
-    if reader.language == "python" or reader.effect == "cached":
+    if reader.language == "python":
         return rng.choice(["stored", "named"])
     return rng.choice(["listed", "listed", "listed", "stored", "named"])
 
@@ -259,6 +339,7 @@ def _add_state(rng: Random, flow: Flow) -> None:
             reader.reads_state = True
             if step.effect == "cached":
                 step.effect = "pure"
+                step.opener = ""
             if step.tasks[0] not in flow.with_ancestors(reader.tasks):
                 reader.links.append(Link(step, "order"))
 
@@ -272,3 +353,34 @@ def _add_cleanup(rng: Random, steps: list[Step]) -> None:
         ((reader, link),) = readers
         if link.kind == "named" and reader.language != "python" and reader.effect != "cached" and not reader.is_map:
             reader.links[reader.links.index(link)] = Link(source, "named", rng.choice(["rm", "sed"]))
+
+
+def _add_cleanup_step(rng: Random, flow: Flow) -> None:
+    """Let the second step alone read the file of the first, and a later step or `finally` remove it."""
+    writer, reader, *others = flow.steps
+    reader.links = [Link(writer, "named")]
+    for step in others:
+        step.links = [Link(writer, "result") if link.source is writer else link for link in step.links]
+    cleanup = Cleanup(writer, rng.choice(["name", "pattern", "script"]))
+    cleaners = [step for step in others if step.language != "python" and step.effect != "cached" and not step.is_map]
+    if not cleaners or rng.random() < 0.35:
+        flow.cleanup = cleanup
+        return
+    cleaners[0].cleanup = cleanup
+    if not set(reader.tasks) <= flow.with_ancestors(cleaners[0].tasks):
+        cleaners[0].links.append(Link(reader, "order"))
+
+
+def _add_gate(rng: Random, flow: Flow) -> None:
+    """Let the last step follow all others, and read the file of the first."""
+    first, *others, last = flow.steps
+    kind = _choose_link_kind(rng, first, last)
+    last.links = [Link(first, kind), *(link for link in last.links if link.source is not first)]
+    if flow.theme == "overlap":
+        # Graft protects a file from a concurrent run only if one step declares it and the other names it.
+        for index, link in enumerate(last.links):
+            if link.kind == "listed" or not link.source.declares_output:
+                last.links[index] = Link(link.source, "named" if link.source.declares_output else "result")
+    for step in reversed(others):
+        if step.tasks[0] not in flow.with_ancestors(last.tasks):
+            last.links.append(Link(step, "order"))

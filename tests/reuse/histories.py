@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from random import Random
 
-from tests.reuse.flows import Flow, Step, Task
+from tests.reuse.flows import Flow, Step
 
 EPISODES = 3
 REUSES = ("cache", "up-to", "retry", "retry-from", "resume", "from", "only", "upgrade")
@@ -19,16 +19,16 @@ EDIT_STYLES = ("in place", "renamed", "linked", "during a run")
 
 @dataclass(frozen=True)
 class Fault:
-    """What happens when `task` starts: it will `fail`, `kill` Graft, or `edit` a file by running `script`."""
+    """What the task `label` does when it starts: `fail`, `kill` Graft, `hold` its run, or `edit` a file by `script`."""
 
     kind: str
-    task: Task
+    label: str
     script: str = ""
 
 
 @dataclass(frozen=True)
 class Command:
-    """An invocation of `graft run`, `retry`, `resume` or `upgrade`."""
+    """An invocation of `graft run`, `retry`, `resume`, `upgrade` or `approve`, or the `release` of a held run."""
 
     verb: str
     run_id: str
@@ -70,8 +70,14 @@ class History:
 def generate_history(rng: Random, flow: Flow) -> History:
     writer = _HistoryWriter(rng, flow)
     reuses = rng.choices(REUSES, weights=[2, 1, 3, 2, 2, 2, 2, 2], k=2)
+    reuses[0] = {"output directories": "cache", "cleanup step": "retry"}.get(flow.theme, reuses[0])
     for _ in range(EPISODES):
-        writer.add_episode(rng.choice(reuses))
+        if flow.theme == "approval":
+            writer.add_approval()
+        elif flow.theme == "overlap":
+            writer.add_overlap()
+        else:
+            writer.add_episode(rng.choice(reuses))
     return History(writer.actions, writer.edit_style)
 
 
@@ -87,7 +93,8 @@ class _HistoryWriter:
         self._outputs = [task.output_file for task in flow.tasks if task.output_file]
         self._code_files = [step.code_file for step in flow.steps if step.code_file]
         # Edits return to the same two files and the same step, so that they undo each other.
-        self._sources = rng.choices([task.source_file for task in flow.tasks if task.source_file], k=2)
+        sources = rng.choices([task.source_path for task in flow.tasks if task.source_file], k=2)
+        self._sources = list(map(self._choose_file, sources))
         self._redefined = rng.choice(flow.steps)
         has_outputs = bool(self._outputs)
         weights = [5, 3 * bool(self._code_files), 1, 3, 2, 2 * has_outputs, 2 * has_outputs, 1]
@@ -122,6 +129,34 @@ class _HistoryWriter:
         else:
             self._add_recovery(reuse)
 
+    def add_approval(self) -> None:
+        """Add a run that is disturbed while it waits. A retry of it may wait again."""
+        fault = self._rng.choice([None, None, self._fault("fail", self._flow.steps[-1:])])
+        run_id = self._run()
+        if self._rng.random() < 0.3:
+            self._add_disturbance("param")
+        self._disturb()
+        self._approve(run_id, fault)
+        if fault:
+            self._continue("retry", run_id)
+            self._approve(run_id)
+
+    def add_overlap(self) -> None:
+        """Add a run that another one overtakes. Graft promises nothing about a user's edits while a run is active."""
+        run_id = self._run(fault=Fault("hold", "gate"))
+        self._mode = self._rng.choice(["x", "y", "y"])
+        self._run(self._rng.choice(["", "--up-to"]), self._flow.nodes[0])
+        self._mode = "x"
+        display = next(action.display for action in self.actions if getattr(action, "run_id", "") == run_id)
+        self.actions.append(Command("release", run_id, display=display))
+        self._continue("retry", run_id)
+
+    def _approve(self, run_id: str, fault: Fault | None = None) -> None:
+        stale = self._rng.choice(["", "", "rerun", "fail"])
+        display = self._rng.choice(["", "--json"])
+        command = Command("approve", run_id, stale=stale, is_stale_a_variable=True, display=display, fault=fault)
+        self.actions.append(command)
+
     def _add_recovery(self, verb: str) -> None:
         """Add a run that fails or is killed, perhaps twice, and its recovery."""
         fault_kinds = {"retry": "fail", "resume": "kill"}
@@ -136,7 +171,7 @@ class _HistoryWriter:
     def _run(self, option: str = "", node: str = "", fault: Fault | None = None) -> str:
         self._run_count += 1
         run_id = f"run-{self._run_count}"
-        if fault is None and not option and self.edit_style == "during a run":
+        if fault is None and not option and self.edit_style == "during a run" and not self._flow.has_gate:
             fault = self._late_edit()
         display = self._choose_display()
         self.actions.append(Command("run", run_id, self._mode, option, node, display=display, fault=fault))
@@ -164,15 +199,15 @@ class _HistoryWriter:
         if steps is None:
             steps = [step for step in self._flow.steps[1:] if step.effect != "cached" and not step.condition]
         step = self._rng.choice([*steps, steps[-1]])
-        return Fault(kind, self._rng.choice(step.tasks))
+        return Fault(kind, self._rng.choice(step.tasks).label)
 
     def _late_edit(self) -> Fault | None:
         """Return an edit of a source while the last step runs, if all its readers have finished by then."""
         file = self._rng.choice(self._sources)
         last = self._flow.tasks[-1]
-        readers = {task for task in self._flow.tasks if task.source_file == file}
+        readers = {task for task in self._flow.tasks if task.source_path in (file, file.rpartition("/")[0])}
         if readers <= self._flow.with_ancestors([last]) - {last}:
-            return Fault("edit", last, f"echo {self._switch(file)} > {file}")
+            return Fault("edit", last.label, self._source_edit(file))
         return None
 
     def _disturb(self) -> None:
@@ -183,7 +218,7 @@ class _HistoryWriter:
         rng = self._rng
         source = rng.choice(self._sources)
         if kind == "source":
-            self._edit_source(source)
+            self.actions.append(self._source_edit(source))
         elif kind == "code":
             file = rng.choice(self._code_files)
             self.actions.append(f"""sed -i '1s/.*/CODE="{self._switch(file)}"/' {file}""")
@@ -194,26 +229,32 @@ class _HistoryWriter:
             self._run()
             self._mode = "x"
         elif kind == "detour":
-            self._edit_source(source)
+            self.actions.append(self._source_edit(source))
             if rng.random() < 0.7:
                 self._run()
-            self._edit_source(source)
+            self.actions.append(self._source_edit(source))
         elif kind == "delete":
-            self.actions.append(f"rm -f {rng.choice(self._outputs)}")
+            self.actions.append(f"rm -rf {rng.choice(self._outputs)}")
         elif kind == "overwrite":
-            self.actions.append(f"echo junk > {rng.choice(self._outputs)}")
+            file = self._choose_file(rng.choice(self._outputs))
+            self.actions.append(f"mkdir -p $(dirname {file}); echo junk > {file}")
         else:
             self.actions.append(f"touch -c {rng.choice([source, *self._outputs, *self._code_files])}")
 
-    def _edit_source(self, file: str) -> None:
+    def _choose_file(self, path: str) -> str:
+        """Return `path`, or one of the two files that it may have if it is a directory."""
+        return f"{path}/{self._rng.choice('122')}" if path.endswith(".d") else path
+
+    def _source_edit(self, file: str) -> str:
+        """Return a script that switches a source to its other version."""
         content = self._switch(file)
+        if file.endswith("/2"):
+            return f"echo B > {file}" if content == "B" else f"rm -f {file}"
         if self.edit_style == "renamed":
-            script = f"echo {content} > new && touch -r {file} new && mv new {file}"
-        elif self.edit_style == "linked":
-            script = f"ln -sf ../versions/{content} {file}"
-        else:
-            script = f"echo {content} > {file}"
-        self.actions.append(script)
+            return f"echo {content} > new && touch -r {file} new && mv new {file}"
+        if self.edit_style == "linked":
+            return f'ln -sf "$PWD/../versions/{content}" {file}'
+        return f"echo {content} > {file}"
 
     def _edit_definition(self, step: Step) -> None:
         version = {"A": "v1", "B": "v2"}[self._switch(step.name)]

@@ -5,21 +5,30 @@ A warning excuses only the step that it names, and the results that were compute
 
 from __future__ import annotations
 
-import hashlib
 import json
 import re
 from dataclasses import dataclass
 
 from graft.statuses import NOT_SELECTED
 from tests.reuse import model
-from tests.reuse.flows import ITEMS, Flow, Step, Task
-from tests.reuse.harness import Observation
+from tests.reuse.clean_runs import (
+    Result,
+    as_text,
+    clean_run,
+    comparable,
+    expected_output,
+    output_content,
+    read_plan,
+    state_notes,
+)
+from tests.reuse.flows import ITEMS, Flow, Task
+from tests.reuse.harness import WAITING, Observation
 from tests.reuse.histories import Command
-from tests.reuse.model import Result, Run
+from tests.reuse.model import Run
 from tests.reuse.staleness import Staleness
 
 REFUSED = 2
-FILE_NAME = re.compile(r"\b(?:in|out|code)\d[ab]?\.(?:src|txt|sh|py)\b")
+FILE_NAME = re.compile(r"\b(?:in|out|code)\d[ab]?\.(?:src|txt|sh|py|d)\b")
 STEP_PATH = re.compile(r"\b(?:(?:group|subflow)\d(?:/step\d)?|step\d(?:\[[ab]\])?)(?![\w.]\w)")
 
 
@@ -72,7 +81,8 @@ class Oracle:
         self._flow = flow
         self._edit_style = edit_style
         self._runs: dict[str, Run] = {}
-        self._cache: set[tuple] = set()  # the lineages of the results that the cache must have
+        self._cache = {task: set() for task in flow.tasks}  # the lineages of the results that the cache must have
+        self._writes: list[tuple[str, str, str | None]] = []  # the run, the file and its content, in order
 
     def is_applicable(self, command: Command) -> bool:
         """Return whether the run is in the state that the history assumes. It may have been refused, for example."""
@@ -82,6 +92,8 @@ class Oracle:
             "retry": ("failed", "succeeded") if command.node else ("failed",),
             "resume": ("interrupted",),
             "upgrade": ("failed", "succeeded", "interrupted"),
+            "approve": ("waiting",),
+            "release": ("waiting",),
         }
         run = self._runs.get(command.run_id)
         if run is None or run.status not in statuses[command.verb]:
@@ -97,24 +109,37 @@ class Oracle:
         run = self._prepare_run(command, observation)
         staleness = Staleness(flow, run, command, observation.files_before)
         finished = model.apply_observation(flow, run, observation)
-        lines = observation.stderr.splitlines()
+        # A warning comes too late once the approval has counted.
+        lines = observation.stderr.partition(f"approved {command.run_id}")[0].splitlines()
         warnings = [Message.parse(line) for line in lines if line.lstrip().startswith("warning:")]
 
-        _check_exit_code(command, observation, staleness)
+        _check_exit_code(flow, command, observation, staleness, finished)
         self._check_reruns(command, observation, run, staleness, finished)
         for warning in warnings:
             _check_warning(warning, staleness, finished)
         if observation.exit_code == 0:
             _check_outputs(flow, command, observation, run)
-            for task, files in _find_culprits(flow, run, observation):
+            for task, files in _find_culprits(flow, command, run, observation):
                 self._check_culprit(command, staleness, warnings, task, files)
+                if command.stale == "fail" and self._is_overwritten(command, observation, files):
+                    raise Violation("missing refusal", f"another run has overwritten a file of {task.path}")
+        for task in finished & run.results.keys():
+            self._writes += [(command.run_id, file, text) for file, text in run.results[task].left.items()]
+
+    def _is_overwritten(self, command: Command, observation: Observation, files: set[str]) -> bool:
+        """Return whether one of `files` was last written by another run, and is still as that run left it."""
+        last = {file: (run_id, text) for run_id, file, text in self._writes if file in files and text is not None}
+        return any(
+            run_id != command.run_id and text == observation.files_before.get(file)
+            for file, (run_id, text) in last.items()
+        )
 
     def _prepare_run(self, command: Command, observation: Observation) -> Run:
         flow = self._flow
         if command.verb != "run":
             run = self._runs[command.run_id]
             if command.verb == "upgrade":
-                run.plan = model.read_plan(flow, observation.files_before)
+                run.plan = read_plan(flow, observation.files_before)
             return run
 
         run = model.new_run(flow, command, observation.files_before)
@@ -145,13 +170,16 @@ class Oracle:
                 raise Violation("wrong result", f"{task.path} succeeded without running")
             if count and task.step.effect == "cached":
                 is_intact = all(observation.files_before.get(file) == text for file, text in result.left.items())
-                if uses_cache and is_intact and result.lineage in self._cache:
+                if uses_cache and is_intact and result.lineage in self._cache[task]:
                     raise Violation("needless rerun", f"{task.path} missed the cache")
+                # Unnamed files are not part of the key, so a result for other contents replaces the entry.
+                if task.step.has_unnamed_files:
+                    self._cache[task].clear()
                 # The key of a step that follows a reused one may lack that step's key. Its entry replaces the other.
                 if run.reused:
-                    self._cache.discard(result.lineage)
+                    self._cache[task].discard(result.lineage)
                 else:
-                    self._cache.add(result.lineage)
+                    self._cache[task].add(result.lineage)
 
     def _check_culprit(
         self, command: Command, staleness: Staleness, warnings: list[Message], task: Task, files: set[str]
@@ -164,13 +192,13 @@ class Oracle:
             raise Violation("silently stale", cause)
         if not files & changed:
             return
-        if command.stale == "fail":
+        if command.stale == "fail" and command.verb != "approve":
             raise Violation("missing refusal", cause)
         if staleness.must_rerun(task):
             raise Violation("missing rerun", cause)
         if command.verb == "run" and task in self._direct_tasks(command) and self._edit_style == "in place":
             is_needed = any(task in self._flow.parents(other) for other in self._runs[command.run_id].selected)
-            is_needed_output = is_needed and task.step.output == "declared" and task.output_file in files
+            is_needed_output = is_needed and task.step.declares_output and task.output_file in files
             if is_needed_output or files & {task.source_file, task.step.code_file}:
                 raise Violation("missing refusal", cause)
 
@@ -224,21 +252,28 @@ class Oracle:
         if self._was_undone(run.reused, run.mode):
             return None
         if command.verb == "upgrade":
-            plan = model.read_plan(self._flow, observation.files_before)
+            plan = read_plan(self._flow, observation.files_before)
             if plan == run.plan and "already uses this plan" in observation.stderr:
                 return None
         if command.stale != "fail":
             return set()
-        return Staleness(self._flow, run, command, observation.files_before).stale_tasks
+        staleness = Staleness(self._flow, run, command, observation.files_before)
+        if command.verb == "approve":
+            foreign = {file for run_id, file, _ in self._writes if run_id != command.run_id}
+            return {task for task in staleness.stale_tasks if staleness.changed_files(task) & foreign}
+        return staleness.stale_tasks
 
     def _was_undone(self, tasks: set[Task], mode: str) -> bool:
         return any(run.undone & tasks for run in self._runs.values() if run.mode == mode)
 
 
-def _check_exit_code(command: Command, observation: Observation, staleness: Staleness) -> None:
-    expected = {0}
+def _check_exit_code(
+    flow: Flow, command: Command, observation: Observation, staleness: Staleness, finished: set[Task]
+) -> None:
+    # An approval holds only for the results that it followed.
+    expected = {WAITING if flow.theme == "approval" and finished - {flow.tasks[-1]} else 0}
     if observation.labels("fault"):
-        expected = {{"fail": 1, "kill": -9, "edit": 0}[command.fault.kind]}
+        expected = {{"fail": 1, "kill": -9, "edit": 0, "hold": WAITING}[command.fault.kind]}
     # A step fails if it cannot open the file of a stale step, or if Graft finds that another run has written that file.
     if any(task.output_file in staleness.changed_files(task) for task in staleness.stale_tasks):
         expected.add(1)
@@ -267,35 +302,23 @@ def _check_outputs(flow: Flow, command: Command, observation: Observation, run: 
     if run.targets.startswith(("group", "subflow")):
         outputs = outputs[run.targets]
     steps = flow.steps_of(run.targets) if run.targets else flow.steps
-    expected = {step.name: _expected_output(step, run.results) for step in steps}
+    expected = {step.name: expected_output(step, run.results) for step in steps}
     if flow.updaters and not run.targets:
-        expected["notes"] = model.state_notes(flow, run.results)
+        expected["notes"] = state_notes(flow, run.results)
     for name, value in expected.items():
-        if _comparable(outputs.get(name)) != value:
+        if comparable(outputs.get(name)) != value:
             raise Violation("wrong result", f"expected {name} to be {value}, got {outputs.get(name)}")
 
 
-def _expected_output(step: Step, results: dict[Task, Result]) -> str | list[str]:
-    values = [results[task].value or "none" for task in step.tasks]
-    if step.output == "declared":
-        values = [hashlib.sha256(f"{value}\n".encode()).hexdigest() for value in values]
-    return values if step.is_map else values[0]
-
-
-def _comparable(output: object) -> object:
-    if isinstance(output, list):
-        return [_comparable(item) for item in output]
-    return output["sha256"] if isinstance(output, dict) else output or "none"
-
-
-def _find_culprits(flow: Flow, run: Run, observation: Observation) -> list[tuple[Task, set[str]]]:
+def _find_culprits(flow: Flow, command: Command, run: Run, observation: Observation) -> list[tuple[Task, set[str]]]:
     """Return the first causes of all differences from a clean run: tasks, with the files that make them stale."""
     files = observation.files_before
-    clean = model.clean_results(flow, run, files)
+    clean, _ = clean_run(flow, run.plan, run.mode, files)
     culprits = []
     for task in filter(run.results.__contains__, flow.tasks):
         result = run.results[task]
-        if _has_wrong_declared_file(flow, task, result, clean[task], observation):
+        # Of two overlapping runs, only one can leave its files.
+        if command.verb != "release" and _has_wrong_declared_file(task, result, clean[task], observation):
             culprits.append((task, {task.output_file}))
         if result.value == clean[task].value:
             continue
@@ -308,16 +331,13 @@ def _find_culprits(flow: Flow, run: Run, observation: Observation) -> list[tuple
             if parent in run.results and earlier.value != run.results[parent].value:
                 raise Violation("missing rerun", f"{task.path} is kept, but {parent.path} has a new result")
             content = result.seen.get(parent.output_file)
-            if content is not None and content.strip() != earlier.value:
+            if content is not None and as_text(content) != as_text(output_content(parent.step, earlier.value)):
                 culprits.append((parent, {parent.output_file}))
     return culprits
 
 
-def _has_wrong_declared_file(flow: Flow, task: Task, result: Result, clean: Result, observation: Observation) -> bool:
-    if task.step.output != "declared":
+def _has_wrong_declared_file(task: Task, result: Result, clean: Result, observation: Observation) -> bool:
+    if not task.step.declares_output:
         return False
-    # A cache hit need not restore a file of which every reader gets a stored copy.
-    kinds = {link.kind for step in flow.steps for link in step.links if link.source is task.step}
-    if result.is_cache_hit and kinds == {"stored"}:
-        return False
-    return observation.files_after.get(task.output_file) not in (f"{result.value}\n", f"{clean.value}\n")
+    file = task.output_file
+    return observation.files_after.get(file) not in (result.left[file], clean.left[file])

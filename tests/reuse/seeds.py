@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack
 from pathlib import Path
 from random import Random
 
 from tests.reuse.flows import generate_flow
 from tests.reuse.harness import Project
-from tests.reuse.histories import generate_history
+from tests.reuse.histories import History, generate_history
 from tests.reuse.oracle import Oracle, Violation
 from tests.reuse.sources import render_project
 
@@ -20,8 +21,13 @@ def check_seed(seed: int, directory: Path) -> int:
     rng = Random(seed)
     flow = generate_flow(rng)
     history = generate_history(rng, flow)
-    project = Project(directory, render_project(flow))
-    oracle = Oracle(flow, history.edit_style)
+    directory /= "project"
+    with ExitStack() as cleanup:
+        project = Project(directory, render_project(flow, directory), cleanup)
+        return _check_history(seed, history, project, Oracle(flow, history.edit_style))
+
+
+def _check_history(seed: int, history: History, project: Project, oracle: Oracle) -> int:
     count = 0
     for action in history.actions:
         if isinstance(action, str):

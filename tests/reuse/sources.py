@@ -7,8 +7,9 @@ outside the project, so that none of its files becomes an input of the step.
 from __future__ import annotations
 
 import json
+from pathlib import Path
 
-from tests.reuse.flows import ITEMS, Flow, Link, Step
+from tests.reuse.flows import ITEMS, Cleanup, Flow, Link, Step, Task
 
 EFFECT_KEYS = {
     "ordinary": {},
@@ -19,10 +20,18 @@ EFFECT_KEYS = {
     "undo": {},
 }
 STATE = "join(sorted(state.notes), '+')"
+# Each script prints the file whose stem and suffix are its arguments. These are their interpreters and their texts.
+OPENERS = {
+    "sh": ("sh", 'cat "$1.$2"'),
+    "py": ("python3 -S", "import sys; print(open('.'.join(sys.argv[1:])).read(), end='')"),
+    "pl": ("perl", "open(my $file, '<', join('.', @ARGV)) or die; print <$file>;"),
+    "awk": ("awk -f", 'BEGIN { if ((getline line < (ARGV[1] "." ARGV[2])) < 0) exit 1; print line }'),
+}
+GATES = {"approval": {"wait": "approval", "ask": "Continue?"}, "overlap": {"run": "probe run gate"}}
 
 
-def render_project(flow: Flow) -> dict[str, str]:
-    """Return the first version of the project's files, by name."""
+def render_project(flow: Flow, directory: Path) -> dict[str, str]:
+    """Return the first version of the files of a project in the absolute `directory`, by their relative paths."""
     files = {"flow.toml": _render_flow(flow)}
     for step in flow.steps:
         if step.definition_file not in files:
@@ -31,7 +40,14 @@ def render_project(flow: Flow) -> dict[str, str]:
             files[step.code_file] = f'CODE="A"\nset -euo pipefail\n{_render_command(step)}'
         if step.language == "python":
             files[step.code_file] = _render_module(step)
-    return files | {task.source_file: "A\n" for task in flow.tasks if task.source_file}
+        if step.opener:
+            files[f"open.{step.opener}"] = OPENERS[step.opener][1] + "\n"
+    if flow.theme == "cleanup step":
+        files["tidy.sh"] = 'for stem in "$@"; do rm -f "$stem.txt"; done\n'
+    for task in flow.tasks:
+        if task.source_file:
+            files[f"{task.source_path}/1" if task.step.source_directory else task.source_path] = "A\n"
+    return {name: text.replace("../outside", str(directory.parent / "outside")) for name, text in files.items()}
 
 
 def _render_flow(flow: Flow) -> str:
@@ -45,6 +61,9 @@ def _render_flow(flow: Flow) -> str:
         steps = flow.steps_of(node)
         links = flow.outer_links(node)
         keys = _dependency_keys(links, scope="")
+        if flow.has_gate and node == flow.nodes[-1]:
+            tables.append(_table("nodes.gate", {"needs": flow.nodes[:-1]} | GATES[flow.theme]))
+            keys["needs"] = [*keys.get("needs", []), "gate"]
         if node.startswith("subflow"):
             params = {link.source.name: _template(_text(link, scope="")) for link in links if link.kind == "result"}
             keys |= {"flow": f"{node}.toml", "with": {"mode": _template("params.mode")} | params}
@@ -54,6 +73,8 @@ def _render_flow(flow: Flow) -> str:
             tables += [_render_inner_step(f"nodes.{node}.nodes", step) for step in steps]
         else:
             tables.append(_table(f"nodes.{node}", keys | _step_keys(steps[0])))
+    if flow.cleanup:
+        tables.append(_table("finally.tidy", {"run": f"probe run tidy; {_render_cleanup(flow.cleanup)}"}))
     return "\n".join([*tables, _table("outputs", outputs)])
 
 
@@ -92,8 +113,9 @@ def _step_keys(step: Step) -> dict:
         keys["env"] = {name.upper(): value for name, value in arguments.items()}
     if step.is_map:
         keys |= {"for_each": list(ITEMS), "each_key": item}
-    if step.output == "declared":
-        keys |= {"output": "file", "output_path": f"out{step.number}{item}.txt"}
+    if step.declares_output:
+        keys["output"] = "files" if step.output == "directory" else "file"
+        keys["output_path"] = Task(step, item).output_file
     if step.effect == "undo":
         keys["undo"] = {"run": 'probe undo "$LABEL"', "env": {"LABEL": step.name + item}}
     if step.condition:
@@ -107,7 +129,7 @@ def _arguments(step: Step, item: str) -> dict:
     is_python = step.language == "python"
     arguments = {"version": f"{step.name}.v1", "part": item}
     if is_python and step.source:
-        arguments["source"] = f"{step.source}{item}.src"
+        arguments["source"] = _argument(step, Task(step, item).source_path)
     if is_python and step.output:
         arguments["out"] = f"out{step.number}{item}.txt"
     if step.reads_param:
@@ -125,8 +147,13 @@ def _arguments(step: Step, item: str) -> dict:
         if link.kind in expressions:
             arguments[link.source.name] = _template(expressions[link.kind])
         elif link.kind == "named" and is_python:
-            arguments[link.source.name] = [task.output_file for task in link.source.tasks]
+            arguments[link.source.name] = [_argument(step, task.output_file) for task in link.source.tasks]
     return arguments
+
+
+def _argument(step: Step, file: str) -> str:
+    """Return the name of a function's file, in a disguise that the function removes if it must not be named."""
+    return file.replace(".", "@") if step.opener else file
 
 
 def _result(source: Step, scope: str) -> str:
@@ -148,7 +175,7 @@ def _render_command(step: Step) -> str:
     lines = [f'probe run "{step.name}{part}"']
     inputs = ["$CODE"] if step.code_file else []
     if step.source:
-        lines.append(f'source=$(cat "{step.source}{part}.src")')
+        lines.append(f"source=$({_render_printing(step, [Task(step, part).source_path])})")
         inputs.append("$source")
     if step.reads_param:
         inputs.append("$MODE")
@@ -156,32 +183,65 @@ def _render_command(step: Step) -> str:
         if link.kind == "result":
             inputs.append(f"${link.source.name.upper()}")
         elif link.kind != "order":
-            lines += _render_reading(link)
+            lines += _render_reading(step, link)
             inputs.append(f"${link.source.name}")
     if step.reads_state:
         inputs.append("$NOTES")
     lines.append(f'value="$VERSION{part}({",".join(inputs)})"')
-    if step.output:
-        lines.append(f'echo "$value" > "out{step.number}{part}.txt"')
+    output = Task(step, part).output_file
+    if step.output == "directory":
+        lines += [f"rm -rf {output}", f"mkdir {output}", f'echo "$value" > {output}/1']
+        lines.append(f'case "$value" in *[By]*) echo more > {output}/2;; esac')
+    elif step.output:
+        lines.append(f'echo "$value" > "{output}"')
+    if step.cleanup:
+        lines.append(_render_cleanup(step.cleanup))
     if step.updates_state:
         lines.append("""printf '{"notes": "%s"}' "$value" > "$GRAFT_STATE\"""")
     lines.append('echo "$value"')
     return "\n".join(lines) + "\n"
 
 
-def _render_reading(link: Link) -> list[str]:
+def _render_printing(step: Step, files: list[str]) -> str:
+    """Return a pipeline that prints the lines of some files, or of one directory, joined by `+`."""
+    if files[0].endswith(".d"):
+        by_name = f'grep -R . "{files[0]}" | sort | cut -d: -f2'
+        command = by_name if step.number % 3 else f'cat "{files[0]}"/*'
+    elif step.opener:
+        script = f"{OPENERS[step.opener][0]} open.{step.opener}"
+        command = "(" + " && ".join(f"{script} {file.replace('.', ' ')}" for file in files) + ")"
+    else:
+        command = "cat " + " ".join(f'"{file}"' for file in files)
+    return f" {command} | tr -d ' ' | paste -sd+"
+
+
+def _render_cleanup(cleanup: Cleanup) -> str:
+    names = " ".join(cleanup.files)
+    commands = {
+        "name": f"rm -f {names}",
+        "pattern": f"rm -f out{cleanup.source.number}*.txt",
+        "script": f"sh tidy.sh {names.replace('.txt', '')}",
+    }
+    return commands[cleanup.style]
+
+
+def _render_reading(step: Step, link: Link) -> list[str]:
     variable = f'"${link.source.name.upper()}"'
     names = " ".join(task.output_file for task in link.source.tasks)
     stored_list = f"""echo {variable} | tr , '\\n' | cut -d'"' -f2 | xargs cat | paste -sd+"""
     commands = {
-        "stored": stored_list if link.source.is_map else f"cat {variable}",
+        "stored": stored_list if _is_list(link.source) else f"cat {variable}",
         "path": f"cat {variable}",
-        "named": f"cat {names} | tr -d ' ' | paste -sd+",
+        "named": _render_printing(step, names.split()),
         "listed": f"""echo {variable} | tr , '\\n' | grep path | cut -d'"' -f4 | xargs cat | paste -sd+""",
     }
     # The rewrite only pads the line, so that the step may run twice.
     cleanups = {"": [], "rm": [f"rm {names}"], "sed": [f"sed -i 's/ *$/ /' {names}"]}
     return [f"{link.source.name}=$({commands[link.kind]})", *cleanups[link.cleanup]]
+
+
+def _is_list(step: Step) -> bool:
+    return step.is_map or step.output == "directory"
 
 
 def _render_module(step: Step) -> str:
@@ -195,7 +255,7 @@ def _render_module(step: Step) -> str:
         if link.kind == "result":
             inputs.append(name)
         elif link.kind != "order":
-            is_list = link.kind == "named" or link.source.is_map
+            is_list = link.kind == "named" or _is_list(link.source)
             inputs.append(f"read({name})" if is_list else f"read([{name}])")
     if step.reads_state:
         inputs.append("notes")
@@ -205,7 +265,10 @@ def _render_module(step: Step) -> str:
         "from pathlib import Path",
         "from graft import NodeResult",
         "def read(files):",
-        "    return '+'.join(Path(file).read_text().strip() for file in files)",
+        "    paths = [Path(str(file).replace('@', '.')) for file in files]",
+        "    if paths[0].suffix == '.d':",
+        "        paths = sorted(paths[0].iterdir())",
+        "    return '+'.join(path.read_text().strip() for path in paths)",
         f"def compute({', '.join(_arguments(step, ''))}):",
         f"    subprocess.run(['probe', 'run', '{step.name}' + part], check=True)",
         f"    value = version + part + '(' + ','.join([{', '.join(inputs)}]) + ')'",

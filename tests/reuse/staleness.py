@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from tests.reuse.clean_runs import Files
 from tests.reuse.flows import Flow, Task
-from tests.reuse.harness import Files
 from tests.reuse.histories import Command
 from tests.reuse.model import Run
 
@@ -16,6 +16,8 @@ class Staleness:
         self._command = command
         self._files = files
         self._results = dict(run.results)
+        removed = {file for result in run.results.values() for file, text in result.left.items() if text is None}
+        self._cleaned_up = (removed | run.tidied) - files.keys()
         self.redefined = {task for task, result in run.results.items() if result.version != run.plan[task.step]}
 
         # These tasks would run even if no file had changed.
@@ -49,20 +51,34 @@ class Staleness:
         if result is None:
             return set()
         known = result.seen | result.left
-        return {file for file, content in known.items() if self._files.get(file) != content}
+        changed = {file for file, content in known.items() if self._files.get(file) != content}
+        return {file for file in changed if file not in self._cleaned_up or self._is_needed(file)}
+
+    def _is_needed(self, file: str) -> bool:
+        """Return whether a task that may run could open an output: it names the file, or directly needs its writer."""
+        writer = next(task for task in self._flow.tasks if task.output_file == file)
+        return any(
+            writer in self._flow.parents(task) or (task.step.cleanup and file in task.step.cleanup.files)
+            for task in self.may_run
+        )
 
     def must_rerun(self, task: Task) -> bool:
         """Return whether a warning is not enough if `task` is stale."""
-        return self._is_rerun_chosen(task) and not self._is_protected(task, ignored=set())
+        return self._is_rerun_chosen(task, ignored=self.due) and not self._is_protected(task, ignored=set())
 
     def _may_rerun(self, task: Task) -> bool:
-        is_chosen = self._is_rerun_chosen(task) or self._has_new_script(task)
+        is_chosen = self._is_rerun_chosen(task, ignored=self.may_run) or self._has_new_script(task)
         return is_chosen and bool(self.changed_files(task)) and not self._is_protected(task, ignored=self.may_run)
 
-    def _is_rerun_chosen(self, task: Task) -> bool:
+    def _is_rerun_chosen(self, task: Task, ignored: set[Task]) -> bool:
         if self._command.verb not in ("retry", "upgrade"):
             return False
-        return self._command.stale == "rerun" or (not self._command.stale and task.step.effect in ("cached", "pure"))
+        if self._command.stale:
+            return self._command.stale == "rerun"
+        # An output that is merely missing is no reason to repeat an ordinary step, other than those of `ignored`.
+        if self.changed_files(task) == {task.output_file} and task.output_file not in self._files:
+            return self._repeated_effects(task, ignored) <= {"cached", "pure"}
+        return task.step.effect in ("cached", "pure")
 
     def _has_new_script(self, task: Task) -> bool:
         is_script = task.step.language == "script"
@@ -70,6 +86,8 @@ class Staleness:
 
     def _is_protected(self, task: Task, ignored: set[Task]) -> bool:
         """Return whether a rerun would repeat an effect that stands, other than those of `ignored`."""
+        return not self._repeated_effects(task, ignored).isdisjoint(["once", "undo"])
+
+    def _repeated_effects(self, task: Task, ignored: set[Task]) -> set[str]:
         finished = {other for other, result in self._results.items() if result.value is not None}
-        affected = self._flow.with_dependents([task]) & finished - ignored
-        return any(other.step.effect in ("once", "undo") for other in affected)
+        return {other.step.effect for other in self._flow.with_dependents([task]) & finished - ignored}
