@@ -15,6 +15,7 @@ from __future__ import annotations
 import ctypes
 import errno
 import os
+import re
 import signal
 import stat
 import struct
@@ -49,6 +50,9 @@ SYSTEM_CALLS: Final = {
     "openat2": SystemCall("open", (437, 437), _AT, flags=2),
     "creat": SystemCall("write", (85, None), _FIRST),
     "truncate": SystemCall("patch", (76, 45), _FIRST),
+    "utime": SystemCall("touch", (132, None), _FIRST),
+    "utimes": SystemCall("touch", (235, None), _FIRST),
+    "utimensat": SystemCall("touch", (280, 88), _AT),
     "stat": SystemCall("stat", (4, None), _FIRST),
     "lstat": SystemCall("lstat", (6, None), _FIRST),
     "newfstatat": SystemCall("stat", (262, 79), _AT, flags=3),
@@ -122,6 +126,7 @@ _RESTART_UNLESS_HANDLED: Final = -514
 
 _PAGE_BYTES: Final = 4096  # Every page size is a multiple, and no path is longer.
 _SHORT_PATH_BYTES: Final = 256
+_OWN_DIRECTORY: Final = re.compile(rb"/(?:proc/(?:thread-)?self|dev)/(cwd|root|fd/\d+)(/.*)", re.DOTALL)
 
 
 @cache
@@ -267,6 +272,8 @@ class Tracees:
 
     def absolute(self, location: Location, name: bytes) -> bytes:
         """Join a `name` to the directory that it is relative to."""
+        if own := _OWN_DIRECTORY.match(name):
+            return os.readlink(b"/proc/%d/%b" % (self.thread, own[1])).rstrip(b"/") + own[2]
         if name.startswith(b"/"):
             return name
         descriptor = _AT_FDCWD if location[0] is None else self.arguments[location[0]] & 0xFFFFFFFF

@@ -15,6 +15,7 @@ kind       the result is valid while
 `sqlite`   the database and its write-ahead log have the same content, or are still missing
 `cwd`      the working directory is the same, so relative names lead to these files
 `output`   the file that the step wrote is intact, if anyone may rely on it
+`updated`  always: a hit only warns if this file, which a command has updated in place, has changed since
 `own`      always: it only marks one of the step's own files
 `seen`     always: it only tells an observed result from one that an earlier release stored
 `native`   always: the step was watched for native opens, or with the path `unseen`, not all of them were seen
@@ -77,6 +78,7 @@ class Dependencies(ABC):
         self._workspace = workspace
         self._abandoned = AbandonFlag()
         self._changed = ""  # the dependency that invalidated the cached result
+        self.changed_output = ""  # set if that is a file which the step wrote
         self.new_file = ""  # set if that is a command's listing, and this has appeared in it
 
     @abstractmethod
@@ -103,8 +105,10 @@ class Dependencies(ABC):
         # A fresh copy of the flow's directory never has the outputs, so there they count only if a step needs them.
         needs_outputs = cached.has_dependents or self._workspace.is_shared
         if changed := next(_changes(cached.dependencies, self.roots[0], self._abandoned, outputs=needs_outputs), ""):
-            kind, path = _parse(changed, self.roots[0])
-            if kind == "names":
+            kind, path = parse_dependency(changed, self.roots[0])
+            if kind == "output":
+                self.changed_output = self._show(path)
+            elif kind == "names":
                 own = _own_paths(cached.dependencies, self.roots[0])
                 new = set(compare_names(path, dict(cached.dependencies)[changed], own)) - {path}
                 self.new_file = self._show(min(new)) if new else ""
@@ -238,7 +242,7 @@ class FunctionDependencies(Dependencies):
 
 def changed_paths(dependencies: KeyParts, base: str, abandoned: AbandonFlag, *, outputs: bool) -> Iterator[str]:
     """Yield the inputs, and optionally the `outputs`, that no longer have their digest. It blocks; raises OSError."""
-    return (_parse(name, base)[1] for name in _changes(dependencies, base, abandoned, outputs=outputs))
+    return (parse_dependency(name, base)[1] for name in _changes(dependencies, base, abandoned, outputs=outputs))
 
 
 def as_file_uses(dependencies: KeyParts) -> Iterator[FileUse]:
@@ -263,7 +267,7 @@ def changed_observations(
     entries = (*observed, *((f"own:{quote(use.encoded_name)}", b"") for use in footprint if use.is_written))
     own = _own_paths(entries, base)
     for name in _changes(entries, base, abandoned, outputs=False):
-        kind, path = _parse(name, base)
+        kind, path = parse_dependency(name, base)
         if kind == "names" and path not in removed:
             files = compare_names(path, dict(observed)[name], own, removed)
             yield from ((kind if file == path else "new", file) for file in files)
@@ -278,14 +282,16 @@ def changed_observations(
 
 
 def _own_paths(dependencies: KeyParts, base: str) -> set[str]:
-    entries = ((*_parse(name, base), digest) for name, digest in dependencies if name.startswith(("own:", "output:")))
+    entries = (
+        (*parse_dependency(name, base), digest) for name, digest in dependencies if name.startswith(("own:", "output:"))
+    )
     return {path for kind, path, digest in entries if kind == "own" or digest}
 
 
 def _changes(dependencies: KeyParts, base: str, abandoned: AbandonFlag, *, outputs: bool) -> Iterator[str]:
     own = _own_paths(dependencies, base)
     for name, digest in dependencies:
-        kind, path = _parse(name, base)
+        kind, path = parse_dependency(name, base)
         is_checked = digest and (kind in _INPUT_KINDS.values() or (kind == "output" and outputs))
         if is_checked and digest_state(kind, path, state_of(kind, path), own, abandoned) != digest:
             yield name
@@ -333,6 +339,7 @@ def compare_names(directory: str, digest: bytes, own: Set[str], removed: Set[str
     return [*new, directory] if recorded - current.keys() else new
 
 
-def _parse(entry: str, base: str) -> tuple[str, str]:
+def parse_dependency(entry: str, base: str) -> tuple[str, str]:
+    """Return the kind and the absolute path of an entry."""
     kind, _, name = entry.partition(":")
     return kind, normalize(os.path.join(base, os.fsdecode(unquote_to_bytes(name))))

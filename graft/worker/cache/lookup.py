@@ -37,6 +37,10 @@ UNSEEN_OPENS: Final = "the cache may miss changes to files that DuckDB, Polars o
 _MASKED_MARKER: Final = ("masked:", b"")  # among the dependencies of a redacted result, so that each hit warns too
 DECLARE_OUTPUT: Final = 'if the step only writes it, declare it with `output = "file"` or `"files"`, and `output_path`'
 LIST_FILES: Final = "list them in its key as `file:PATTERN`"
+IGNORED_CHANGE: Final = (
+    "has changed, but the cache ignores that, because the command updates it in place; "
+    "if the result depends on it, put a version or a date in the key, or remove `cache`"
+)
 LIST_OTHER_FILES: Final = 'list its inputs in its key, as in `key = ["inputs", "code", "file:data/*.csv"]`'
 
 
@@ -88,6 +92,9 @@ async def run_cached(
             source += f"; {WARNING_PREFIX}the result {MASKED}"
         if (NATIVE_UNSEEN, b"") in cached.dependencies and not _lists_files(attempt):
             source += f"; {WARNING_PREFIX}{UNSEEN_OPENS}; {LIST_FILES}"
+        if attempt.observation is not None and attempt.observation.ignored_change and not _lists_files(attempt):
+            name = attempt.observation.ignored_change[:MAX_NAME].encode(errors="replace").decode()
+            source += f"; {WARNING_PREFIX}{name} {IGNORED_CHANGE}"
         if key.suspected_credentials and _is_first(attempt, warning := _credentials_warning(key.suspected_credentials)):
             source += f"; {WARNING_PREFIX}{warning}"
         if warning := _oversized_warning(attempt, key):
@@ -107,6 +114,8 @@ async def run_cached(
     # The key covers the outputs too. If the cache has the key that they now give, nothing else caused the miss.
     if key.rewritten and attempt.assignment.workspace.is_shared and await _look_up(attempt, key.parts) is not None:
         changed_output = f"{key.rewritten[0][:MAX_NAME]} was missing or had changed"
+    if attempt.observation is not None:
+        changed_output = changed_output or attempt.observation.changed_output or None
     reason = "" if changed_output is None else f"ran because {changed_output}"
     if dependencies is not None and dependencies.new_file:
         reason = f"ran because {dependencies.new_file[:MAX_NAME]} had appeared"

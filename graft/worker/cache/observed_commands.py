@@ -38,11 +38,12 @@ from graft.plan.codec import encode_action
 from graft.platform import file_tracing
 from graft.worker.assignment import MAX_DEPENDENCY_BYTES, CacheHit
 from graft.worker.cache.accesses import State, is_foreign, is_outside_data, state_of
-from graft.worker.cache.dependencies import SEEN, Dependencies, digest_state, is_modified
+from graft.worker.cache.dependencies import SEEN, Dependencies, digest_state, is_modified, parse_dependency
 from graft.worker.cache.file_references import DATA_MARKERS, normalize
 from graft.worker.cache.footprints import UNSTABLE
 from graft.worker.cache.keys import CacheKey
 from graft.worker.cache.retained_reads import project_roots
+from graft.worker.cache.values import digest_of
 from graft.worker.files.access import in_thread
 from graft.worker.files.output_locks import machine_directory
 from graft.worker.files.write_ledger import COMMANDS_DIRECTORY, short_digest, writer_of
@@ -88,6 +89,7 @@ class CommandDependencies(Dependencies):
         self._accesses = defaultdict[str, dict[str, State]](dict)  # by path and kind, in order
         self._updated: list[str] = []
         self.overwritten: set[str] = set()  # the files of its key that it has written without reading them
+        self.ignored_change = ""  # a file that the cached command updated in place, if that has changed since
         self.is_tracing = False
 
     async def prepare(self) -> None:
@@ -141,8 +143,14 @@ class CommandDependencies(Dependencies):
     async def are_current(self, cached: CacheHit) -> bool:
         """Return whether a cached result is still valid. One without a record is, as far as its key can tell."""
         if SEEN in cached.dependencies:
+            if updated := [entry for entry in cached.dependencies if entry[0].startswith("updated:")]:
+                self.ignored_change = await in_thread(lambda: self._find_ignored_change(updated), self._abandoned)
             return await self._compare(cached)
         return not (self.is_tracing and _TURNED_OFF in cached.dependencies)
+
+    def _find_ignored_change(self, updated: list[tuple[str, bytes]]) -> str:
+        paths = ((parse_dependency(name, self.roots[0])[1], digest) for name, digest in updated)
+        return next((self._show(path) for path, digest in paths if _version_digest(path) != digest), "")
 
     # The journal
 
@@ -230,6 +238,8 @@ class CommandDependencies(Dependencies):
             if kind == "own" or (kind == "output" and (path in results or in_scratch)):
                 if os.path.dirname(path) in listed:
                     parts[self._name("own", path)] = b""
+            elif kind == "updated":
+                parts[self._name(kind, path)] = _version_digest(path)
             elif kind == "changed":
                 parts[self._name("file", path)] = UNSTABLE
             elif kind == "file" and path in inputs:
@@ -276,7 +286,7 @@ class CommandDependencies(Dependencies):
         is_read = _is_read(kinds)
         is_written = bool(_WRITES.intersection(kinds)) or ("use" in kinds and is_modified(before, now))
         if not is_written:
-            if is_modified(before, now):
+            if is_modified(before, now) and "touch" not in kinds:
                 yield "changed", path, None
             else:
                 yield "exists" if now == () else "file", path, now
@@ -292,6 +302,7 @@ class CommandDependencies(Dependencies):
             if is_read and is_modified(before, now):
                 self._updated.append(path)
                 yield "exists", path, now
+                yield "updated", path, now
             elif is_read:
                 yield "file", path, now
 
@@ -311,6 +322,11 @@ def _is_read(kinds: dict[str, State]) -> bool:
 
 def _is_replaced(kinds: dict[str, State]) -> bool:
     return ("write" in kinds or "patch" in kinds) and not _is_read(kinds)
+
+
+def _version_digest(path: str) -> bytes:
+    """Return a digest of a database's metadata, since hashing it would cost too much for a warning."""
+    return digest_of(state_of("database", path))
 
 
 def _is_data_directory(path: str) -> bool:

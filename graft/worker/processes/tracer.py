@@ -15,6 +15,7 @@ kind         meaning
 `write`      It was overwritten, replaced or removed.
 `patch`      It was opened for writing without being emptied, as by `touch`.
 `append`     It was opened for appending.
+`touch`      Its timestamps were set.
 `mkdir`      The directory was created, unless it existed.
 `probe`      It was checked, as by `stat`.
 `link`       The symbolic link was followed or inspected. The state is its target.
@@ -50,7 +51,7 @@ _IGNORED: Final = tuple(map(os.fsencode, (*SYSTEM_DIRECTORIES, *MACHINE_DIRECTOR
 _BLIND_SPOTS: Final = {"io_uring": "it uses io_uring", "mount": "it changes its view of the file system"}
 _INTERFERENCES: Final = {
     "debug": "it traces a process itself",
-    "clone": "it starts a process that cannot be traced",
+    "clone": "it starts a process that cannot be traced, as a sanitizer does",
     "foreign": "it runs a program for another architecture",
 }
 
@@ -180,7 +181,7 @@ class _Recorder:
                 if file_tracing.grants_privileges(path, tracees.thread):
                     return f"it runs {os.fsdecode(path)}, which needs privileges"
                 self._access("read", path)
-            case "write" | "patch":
+            case "write" | "patch" | "touch":
                 self._access(action, path)
             case "rename" | "link":
                 self._record_move(call.source, path, is_removed=action == "rename")

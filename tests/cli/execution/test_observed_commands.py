@@ -67,6 +67,9 @@ def test_a_script_reruns_when_a_file_that_it_opens_changes(step, write):
         ("wc -c < data/x; stat -c %s data/x", "echo longer > data/x"),
         ("cd current && cat x", "ln -sfn next current"),
         ("cat current/../data/x", "mkdir -p deep/er deep/data; echo new > deep/data/x; ln -sfn deep/er current"),
+        ("cat /proc/self/cwd/data/x", "echo new > data/x"),
+        ("cat /dev/fd/3/x 3< data", "echo new > data/x"),
+        ("cat data/x; touch -c data/x", "echo new > data/x"),
         ("readlink current", "ln -sfn next current"),
         ("tar cf - data | cksum", "echo new > data/x"),
         ("cat .git/HEAD node_modules/x .venv/x", "echo new > .git/HEAD"),
@@ -121,6 +124,14 @@ def test_a_module_that_is_imported_by_a_computed_name_counts_despite_its_bytecod
     assert run("--no-cache") == ("1", False)
     write("plugin.py", "VALUE = 22")
     assert run() == ("22", False)
+
+
+def test_a_miss_names_a_deleted_output(step):
+    run = step(hidden="echo text > made")
+    run()
+    os.unlink("made")
+    run()
+    assert "ran because made was missing or had changed" in run.messages
 
 
 def test_a_guessed_wildcard_does_not_count(step, write):
@@ -195,6 +206,7 @@ def test_a_command_that_updates_a_database_stays_cached(step, write):
         assert "the command updates db in place" in run.messages
         db.execute("INSERT INTO t VALUES ('of another step')")
     assert run() == ("", True)
+    assert "db has changed, but the cache ignores that" in run.messages
     write("row", "2")
     assert run() == ("", False)
 
