@@ -71,15 +71,19 @@ _INPUT_KINDS: Final = {"read": "file", "use": "file", "probe": "exists", "databa
 
 
 class Dependencies(ABC):
-    """The dependencies of one attempt. `roots` are its project's directories, as in an `Observer`."""
+    """The dependencies of one attempt."""
 
-    def __init__(self, workspace: Workspace, roots: tuple[str, ...] = ()) -> None:
-        self.roots = roots
+    def __init__(self, workspace: Workspace) -> None:
         self._workspace = workspace
         self._abandoned = AbandonFlag()
         self._changed = ""  # the dependency that invalidated the cached result
         self.changed_output = ""  # set if that is a file which the step wrote
         self.new_file = ""  # set if that is a command's listing, and this has appeared in it
+
+    @property
+    @abstractmethod
+    def roots(self) -> tuple[str, ...]:
+        """The project's directories, as in an `Observer`. The first use may block."""
 
     @abstractmethod
     async def are_current(self, cached: CacheHit) -> bool:
@@ -131,13 +135,17 @@ class FunctionDependencies(Dependencies):
     """The dependencies of one attempt of a function. Construction raises OSError."""
 
     def __init__(self, step: PythonStep, function: PythonFunction, workspace: Workspace) -> None:
-        super().__init__(workspace, running[step].roots)
+        super().__init__(workspace)
         self._function = function
         self._step = step
         self._observer = running[step]
         self._base = self.roots[0]
         self._directory = digest_of(ascii(os.curdir if workspace.bundle else os.path.relpath(os.curdir, self._base)))
         self._started_ns = time.time_ns()
+
+    @property
+    def roots(self) -> tuple[str, ...]:
+        return self._observer.roots
 
     async def are_current(self, cached: CacheHit) -> bool:
         """Return whether the dependencies of a cached result are known and unchanged."""

@@ -187,8 +187,10 @@ class CacheKey:
         return (*map(self._part, self._key), *self._added)
 
     @property
-    def unobserved_parts(self) -> KeyParts:
-        """The parts under which a result is stored if its command is not observed."""
+    def unobserved_parts(self) -> KeyParts | None:
+        """The parts under which a result is stored if its command is not observed, or None if they must be `parts`."""
+        if not (self._logs or any(files for reference, files in self.contents.items() if reference.is_guess)):
+            return None
         unobserved = copy(self)
         unobserved.stop_observing()
         return unobserved.parts

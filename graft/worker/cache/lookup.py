@@ -61,7 +61,7 @@ async def run_cached(
     key = CacheKey(attempt, function, attempt.resources.code.cache_key_parts(attempt.assignment.node))
     try:
         await key.read()
-        dependencies = await _dependencies(attempt, key, function)
+        dependencies = _dependencies(attempt, key, function)
     except OSError as error:
         attempt.log.note(f"cache bypassed: {_describe(error)}")
         return await run(attempt)
@@ -100,6 +100,8 @@ async def run_cached(
         if warning := _oversized_warning(attempt, key):
             source += f"; {WARNING_PREFIX}{warning}"
         return Outcome("succeeded", cached.value, source=source, key_digest=cached.key_digest)
+    if attempt.observation is not None:
+        await attempt.observation.start()
     outcome = await run(attempt)
     if outcome.status != "succeeded" or outcome.state is not None:  # state updates are not cached
         return outcome
@@ -114,8 +116,8 @@ async def run_cached(
     # The key covers the outputs too. If the cache has the key that they now give, nothing else caused the miss.
     if key.rewritten and attempt.assignment.workspace.is_shared and await _look_up(attempt, key.parts) is not None:
         changed_output = f"{key.rewritten[0][:MAX_NAME]} was missing or had changed"
-    if attempt.observation is not None:
-        changed_output = changed_output or attempt.observation.changed_output or None
+    elif attempt.observation is not None and attempt.observation.changed_output:
+        changed_output = f"{attempt.observation.changed_output[:MAX_NAME]} was missing or had changed"
     reason = "" if changed_output is None else f"ran because {changed_output}"
     if dependencies is not None and dependencies.new_file:
         reason = f"ran because {dependencies.new_file[:MAX_NAME]} had appeared"
@@ -128,7 +130,7 @@ async def run_cached(
     return replace(outcome, cache_key=(*key.parts, *checks) if needs_checks(outcome.value or b"null") else key.parts)
 
 
-async def _dependencies(attempt: RunningAttempt, key: CacheKey, function: PythonFunction | None) -> Dependencies | None:
+def _dependencies(attempt: RunningAttempt, key: CacheKey, function: PythonFunction | None) -> Dependencies | None:
     """Return the observed dependencies of a step. A key without `code` covers only what it lists. Raises OSError."""
     from graft.worker.cache.dependencies import FunctionDependencies
 
@@ -136,7 +138,6 @@ async def _dependencies(attempt: RunningAttempt, key: CacheKey, function: Python
         from graft.worker.cache.observed_commands import CommandDependencies
 
         attempt.observation = CommandDependencies(attempt, key)
-        await attempt.observation.prepare()
         return attempt.observation
     cache = attempt.assignment.node.cache
     if function and attempt.python_step and cache and CODE in cache.key:
@@ -148,8 +149,8 @@ async def _find_result(attempt: RunningAttempt, key: CacheKey) -> CacheHit | Non
     """Return the latest result for a key. That of an unobserved command is stored under the guessed files too."""
     from graft.worker.cache.dependencies import SEEN
 
-    cached = await _look_up(attempt, parts := key.parts)
-    if attempt.observation is None or (unobserved_parts := key.unobserved_parts) == parts:
+    cached = await _look_up(attempt, key.parts)
+    if attempt.observation is None or (unobserved_parts := key.unobserved_parts) is None:
         return cached
     unobserved = await _look_up(attempt, unobserved_parts)
     results = [cached] if cached is not None and SEEN in cached.dependencies else []

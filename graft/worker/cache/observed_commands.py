@@ -27,7 +27,7 @@ import shutil
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from functools import cache, cached_property
+from functools import cache, cached_property, lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -74,7 +74,7 @@ class _Lessons(msgspec.Struct):
 
 
 class CommandDependencies(Dependencies):
-    """The observation of one attempt of a command whose key has `code`. Call `prepare` first."""
+    """The observation of one attempt of a command whose key has `code`. The key has been read."""
 
     def __init__(self, attempt: RunningAttempt, key: CacheKey) -> None:
         assignment = attempt.assignment
@@ -91,21 +91,22 @@ class CommandDependencies(Dependencies):
         self.overwritten: set[str] = set()  # the files of its key that it has written without reading them
         self.ignored_change = ""  # a file that the cached command updated in place, if that has changed since
         self.is_tracing = False
-
-    async def prepare(self) -> None:
-        """Decide whether to observe the command. The key has been read. Raises OSError."""
-        await in_thread(self._prepare, self._abandoned)
-
-    def _prepare(self) -> None:
-        assignment = self._attempt.assignment
-        self.roots = project_roots(assignment.base, str(assignment.base), bool(assignment.workspace.bundle))
         with suppress(OSError, msgspec.DecodeError):
             self._lessons = msgspec.msgpack.decode(self._lessons_file().read_bytes(), type=_Lessons)
             self._lessons_file().touch()
-        self._obstacle = "" if self._is_off else self._find_obstacle()
-        self.is_tracing = not (self._is_off or self._obstacle)
-        if self.is_tracing:
-            self._key.observe({normalize(assignment.base / os.fsdecode(name)) for name in self._lessons.logs})
+        key.observe({os.path.normpath(assignment.base / os.fsdecode(name)) for name in self._lessons.logs})
+
+    @cached_property
+    def roots(self) -> tuple[str, ...]:
+        assignment = self._attempt.assignment
+        return _roots_in_run(assignment.run_id, assignment.base, bool(assignment.workspace.bundle))
+
+    async def start(self) -> None:
+        """Decide whether to trace the command, which is about to run."""
+        obstacle = "" if self._is_off else await in_thread(self._find_obstacle, self._abandoned)
+        self.is_tracing = True
+        if self._is_off or obstacle:
+            self._fall_back(obstacle)
 
     def _find_obstacle(self) -> str:
         attempt = self._attempt
@@ -117,10 +118,11 @@ class CommandDependencies(Dependencies):
             return "that needs cluster version 12"
         if obstacle := file_tracing.find_obstacle() or self._lessons.interference:
             return obstacle
+        directory = self.roots[0]
         for name in sorted(self._key.command.programs if self._key.command else ()):
             if os.path.basename(name) in DEBUGGERS:
                 return f"it runs {name}"
-            program = os.path.join(self.roots[0], name) if "/" in name else shutil.which(name)
+            program = os.path.join(directory, name) if "/" in name else shutil.which(name)
             if program and file_tracing.grants_privileges(program):
                 return f"it runs {name}, which needs privileges"
         return ""
@@ -146,7 +148,7 @@ class CommandDependencies(Dependencies):
             if updated := [entry for entry in cached.dependencies if entry[0].startswith("updated:")]:
                 self.ignored_change = await in_thread(lambda: self._find_ignored_change(updated), self._abandoned)
             return await self._compare(cached)
-        return not (self.is_tracing and _TURNED_OFF in cached.dependencies)
+        return self._is_off or _TURNED_OFF not in cached.dependencies
 
     def _find_ignored_change(self, updated: list[tuple[str, bytes]]) -> str:
         paths = ((parse_dependency(name, self.roots[0])[1], digest) for name, digest in updated)
@@ -223,7 +225,8 @@ class CommandDependencies(Dependencies):
             for path, kinds in self._accesses.items()
             if not f"{path}/".startswith(staged) and self._counts(path, is_data)
         }
-        results = set(map(os.path.realpath, self._key.result_files()))
+        # The key or the result already covers these as outputs.
+        outputs = {*map(os.path.realpath, self._key.result_files()), *(named.keys() - inputs)}
         own = {path for path, kinds in accesses.items() if _WRITES.intersection(kinds)}
         entries = [entry for path, kinds in accesses.items() for entry in self._entries(path, kinds)]
         logs = {path for path in named if accesses.get(path, {}).keys() - {"probe"} == {"append"}}
@@ -235,7 +238,7 @@ class CommandDependencies(Dependencies):
         parts = {}
         for kind, path, state in entries:
             in_scratch = self._workspace.in_scratch(f"{path}/")
-            if kind == "own" or (kind == "output" and (path in results or in_scratch)):
+            if kind == "own" or (kind == "output" and (path in outputs or in_scratch)):
                 if os.path.dirname(path) in listed:
                     parts[self._name("own", path)] = b""
             elif kind == "updated":
@@ -313,6 +316,11 @@ class CommandDependencies(Dependencies):
         return {
             str(parent) for directory in set(map(os.path.dirname, files)) for parent in Path(directory, "x").parents
         }
+
+
+@lru_cache(maxsize=64)
+def _roots_in_run(run_id: str, base: Path, is_bundled: bool) -> tuple[str, ...]:
+    return project_roots(base, str(base), is_bundled)
 
 
 def _is_read(kinds: dict[str, State]) -> bool:
