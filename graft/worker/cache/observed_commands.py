@@ -94,7 +94,7 @@ class CommandDependencies(Dependencies):
         with suppress(OSError, msgspec.DecodeError):
             self._lessons = msgspec.msgpack.decode(self._lessons_file().read_bytes(), type=_Lessons)
             self._lessons_file().touch()
-        key.observe({os.path.normpath(assignment.base / os.fsdecode(name)) for name in self._lessons.logs})
+        key.observe({normalize(assignment.base / os.fsdecode(name)) for name in self._lessons.logs})
 
     @cached_property
     def roots(self) -> tuple[str, ...]:
