@@ -156,8 +156,8 @@ async def _watch_with_retries(source: PeerSource, discovery: RunningDiscovery, j
         started_at = trio.current_time()
         try:
             await source.watch(discovery._report)
-        except DiscoveryError as error:
-            discovery._record_failure(str(error))
+        except Exception as error:  # All members poll the same source, so one bad response could end them all.
+            discovery._record_failure(str(error) if isinstance(error, DiscoveryError) else repr(error))
         else:
             return
         if trio.current_time() - started_at > BACKOFF_RESET_SECONDS:

@@ -35,7 +35,7 @@ class PeerSource(Protocol):
 
         Raises:
             DiscoveryError: On a transient failure. It is logged, the known peers remain, and `watch` is called again
-                after a backoff. Any other exception stops discovery.
+                after a backoff. Any other exception is treated in the same way.
         """
         ...
 

@@ -12,7 +12,7 @@ import trio
 
 from graft import interfaces
 from graft.errors import DiscoveryError
-from graft.member.discovery import GROUP, PeerChange, RunningDiscovery, open_discovery
+from graft.member.discovery import GROUP, Peer, PeerChange, RunningDiscovery, open_discovery
 from graft.member.discovery.kinds import KINDS
 from tests.support.discovery import WORLDS, MdnsWorld, PluginWorld, World, has_multicast, settings
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS
@@ -193,3 +193,27 @@ async def test_failures_are_reported_and_retried_with_backoff(
     pauses = [round(later - earlier, 3) for earlier, later in zip(source.times, source.times[1:], strict=False)]
     assert pauses == [0.2, 0.4, 0.8, 1.6, 3.2, 6.4, 12.8, 25.6, 30.0]
     assert sum("nobody answers" in record.message for record in caplog.records) == 1  # not once per retry
+
+
+@pytest.mark.parametrize("error", [ValueError("half a file"), ExceptionGroup("", [ValueError("half a file")])])
+async def test_an_unexpected_error_is_retried_too(autojump_clock, caplog, error):
+    first, second = Peer("a:1", source="file"), Peer("b:1", source="file")
+
+    class Inventory:
+        about = "the inventory"
+        is_broken = True
+
+        async def watch(self, report):
+            if self.is_broken:
+                report([first])
+                raise error
+            report([second])
+
+    source = Inventory()
+    async with open_discovery(settings(), source=source) as discovery:
+        await trio.sleep(0.05)
+        assert discovery.peers == {first}
+        assert "ValueError('half a file')" in caplog.text
+        source.is_broken = False
+        await trio.sleep(1)
+        assert (discovery.peers, discovery.problem) == ({second}, None)
