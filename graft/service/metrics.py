@@ -9,6 +9,7 @@ from graft import raft
 from graft.engine.driver.host import Host
 from graft.interfaces import Counter, Gauge
 from graft.observability.instruments import Reading, measure
+from graft.service.maintenance.retention import removes_early
 from graft.service.queries.queues import count_unfinished
 
 if TYPE_CHECKING:
@@ -67,6 +68,7 @@ HOST_METRICS: Final[tuple[Reading[Host], ...]] = (
         _queued_steps,
     ),
     Reading(Gauge("graft_steps_running", "Attempts running on this member."), lambda host: host.running),
+    Reading(Gauge("graft_store_removes_early", "Whether task runs are kept for less time, for space."), removes_early),
     Reading(Gauge("graft_slots", "Concurrency limit by node kind; * is the total.", ("kind",)), _slots),
 )
 

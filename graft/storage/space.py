@@ -40,6 +40,9 @@ EARLY_REMOVAL_START_FRACTION: Final = 0.85
 EARLY_REMOVAL_STOP_FRACTION: Final = 0.75
 """The fractions of the quota from which, and down to which, the default retention removes runs early."""
 
+EARLY_REMOVAL_WARNING_FRACTION: Final = 0.88
+"""The fraction of the quota from which a store warns while early removal is in use, whose cycle is normal."""
+
 
 def capacity_bytes(usage: Usage) -> int:
     """Return the size to which a store can grow before it reaches its quota or fills its disk."""

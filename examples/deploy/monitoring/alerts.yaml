@@ -69,12 +69,21 @@ groups:
           summary: "Commits on {{ $labels.instance }} are slow"
           runbook: docs/reference/alerts.md#graftcommitsslow
       - alert: GraftStoreNearlyFull
-        expr: graft_store_used_bytes / (graft_store_quota_bytes > 0) > 0.8 or graft_store_free_bytes < 2^30
+        expr: | # early removal moves the usage between 75% and 85%
+          (graft_store_used_bytes / (graft_store_quota_bytes > 0) > 0.8 unless graft_store_removes_early == 1)
+            or graft_store_used_bytes / (graft_store_quota_bytes > 0) > 0.88
+            or graft_store_free_bytes < 2^30
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The store of {{ $labels.instance }} is nearly full"
           runbook: docs/reference/alerts.md#graftstorenearlyfull
+      - alert: GraftStartsRejected
+        expr: sum by (job, namespace) (increase(graft_starts_rejected_total[10m])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The cluster {{ $labels.job }} rejects new runs for lack of space"
+          runbook: docs/reference/alerts.md#graftstartsrejected
       - alert: GraftCertificateExpiring
         expr: graft_certificate_expires_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}

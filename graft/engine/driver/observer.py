@@ -43,7 +43,7 @@ class MemberObserver:
         """Handle an installed snapshot. The events that it covers were never reported."""
 
     def space_changed(self, text: str, *, is_short: bool) -> None:
-        """Handle a message that the store is low on space, or has recovered."""
+        """Handle a message about space in the store, which is a warning if `is_short`."""
 
     # Cluster members only
 

@@ -29,7 +29,7 @@ from graft.plan.deployment import KEEP_ALL
 from graft.plan.types import parse_duration_seconds
 from graft.service.maintenance.quota_fill import IDLE_SECONDS, QuotaFill
 from graft.service.maintenance.removal_pacer import RemovalPacer
-from graft.service.maintenance.retention import REMOVAL_BATCH_SIZE, SUCCESSFUL_TASKS, Pruner
+from graft.service.maintenance.retention import REMOVAL_BATCH_SIZE, Pruner, removes_early
 from graft.service.maintenance.store_space import POLL_SECONDS
 from graft.storage.space import EARLY_REMOVAL_START_FRACTION, EARLY_REMOVAL_STOP_FRACTION
 
@@ -54,9 +54,9 @@ def _min_age_ms() -> int:
 
 def period_warnings(host: Host) -> tuple[str, ...]:
     """Return a warning with the effective period of the default retention, if early removal has shortened it."""
-    cutoff = host.engine.state.meta.early_cutoff
-    if not cutoff or (period_ms := host.orchestrator.time.clock() - cutoff) >= SUCCESSFUL_TASKS.age_ms:
+    if not removes_early(host):
         return ()
+    period_ms = host.orchestrator.time.clock() - host.engine.state.meta.early_cutoff
     warning = (
         f"the default retention keeps successful task runs for {duration(period_ms)} instead of 7 days, because the "
         f"store reached {EARLY_REMOVAL_START_FRACTION:.0%} of its quota; raise `storage.quota` to keep them longer"
@@ -166,4 +166,4 @@ class EarlyRemoval:
         self._logged_at = trio.current_time()
         for warning in period_warnings(self._host):
             for observer in self._host.observers:
-                observer.space_changed(warning, is_short=True)
+                observer.space_changed(warning, is_short=False)

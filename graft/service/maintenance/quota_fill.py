@@ -1,8 +1,7 @@
 """The fraction of the quota that the cluster uses, as the leader needs it for early removal.
 
 The leader's own store is not enough. One that came from a snapshot is denser than the others, so those could reject
-starts while it still has space. As for that rejection (`graft.service.maintenance.store_space`), the fullest member of
-the emptiest majority counts.
+starts while it still has space. The same voters count as for that rejection (`SpaceMonitor.deciding_voters`).
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ import trio
 from graft.api.starts import GENERATED_IDS_SINCE
 from graft.engine.driver.host import Host
 from graft.service.maintenance.store_space import POLL_SECONDS, REPORT_TTL_SECONDS, SpaceMonitor
-from graft.storage.space import EARLY_REMOVAL_STOP_FRACTION
+from graft.storage.space import EARLY_REMOVAL_STOP_FRACTION, Level
 
 if TYPE_CHECKING:
     from graft.transport.rpc import PeerRpc
@@ -47,9 +46,9 @@ class QuotaFill:
         now = host.environment.clock.monotonic()
         known = {peer: fraction for peer, (fraction, at) in self._reports.items() if now - at < REPORT_TTL_SECONDS}
         known[host.member] = self._own_fraction()
-        voters = [member.id for member in host.driver.configuration.members if member.role == "voter"]
-        available = [voter for voter in voters if voter in known or self._space.is_live(voter)] or [host.member]
-        return sorted(known.get(voter, 0.0) for voter in available)[: len(voters) // 2 + 1][-1]
+        # Once starts are rejected, space on any voter may restore a majority, since removal cannot help a full disk.
+        voters = self._space.deciding_voters(known) if self._space.level < Level.REFUSING else self._space.voters()
+        return max((known.get(voter, 0.0) for voter in voters), default=0.0)
 
     async def run(self) -> None:
         """Report to the leader while this store is too full, and once afterwards, until cancelled."""

@@ -42,6 +42,12 @@ SUCCESSFUL_TASKS: Final = RunRetention(age_ms=7 * _DAY_MS)
 UNSUCCESSFUL_TASKS: Final = RunRetention(age_ms=30 * _DAY_MS)
 
 
+def removes_early(host: Host) -> bool:
+    """Return whether early removal has shortened the period for which the default retention keeps task runs."""
+    cutoff = host.engine.state.meta.early_cutoff
+    return cutoff > 0 and host.orchestrator.time.clock() - cutoff < SUCCESSFUL_TASKS.age_ms
+
+
 def removal_batches(view: StateView, runs: Sequence[Run]) -> list[Sequence[Run]]:
     """Split the runs into batches. Hooks go first, because removing a run frees the id that theirs derive from."""
     hooks = [hook for run in runs for hook in view.hooks_of(run, run.hooks)]
@@ -106,7 +112,7 @@ class Pruner(MemberObserver):
                 while self._finished < max(REMOVAL_BATCH_SIZE, self._retained // SCANS_PER_FINISHED_RUN):
                     await self._progress.park()
                 return
-            factor = IDLE_FACTOR if self._host.space_warning() is None else URGENT_IDLE_FACTOR
+            factor = URGENT_IDLE_FACTOR if self._host.space_warning() or removes_early(self._host) else IDLE_FACTOR
             if self._policies() != policies or trio.current_time() - idle_since >= factor * scan_seconds:
                 return
 

@@ -14,6 +14,7 @@ store the log any more, it also lets its lease expire (`graft.member.cluster.lea
 from __future__ import annotations
 
 import math
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
@@ -36,14 +37,22 @@ from graft.engine.commands import (
 from graft.engine.driver.host import Host
 from graft.engine.records import id_key
 from graft.errors import FREE_SPACE_HINT, NoRoom, StorageError
-from graft.interfaces import Usage
+from graft.interfaces import Counter, Usage
 from graft.service.maintenance.blob_collector import referenced_values
 from graft.service.maintenance.early_compaction import EarlyCompaction
-from graft.service.maintenance.retention import IDLE_FACTOR
+from graft.service.maintenance.retention import IDLE_FACTOR, removes_early
 from graft.statuses import FINAL, STORE_FULL
 from graft.storage.batches import mebibytes
 from graft.storage.blobs import BlobDirectory
-from graft.storage.space import EARLY_WARNING_FRACTION, Level, capacity_bytes, describe, disk_level, level_of
+from graft.storage.space import (
+    EARLY_REMOVAL_WARNING_FRACTION,
+    EARLY_WARNING_FRACTION,
+    Level,
+    capacity_bytes,
+    describe,
+    disk_level,
+    level_of,
+)
 
 INTERVAL_SECONDS: Final = 1.0
 MIN_BLOB_BYTES: Final = 1 << 20  # less than this in total is not worth a scan
@@ -90,6 +99,8 @@ REPORT_SECONDS: Final = 1.0  # before repeating an unchanged report
 REPORT_TTL_SECONDS: Final = 5.0  # after this, the sender is assumed to be down or healthy
 DEBOUNCE_SECONDS: Final = 30.0  # delay before logging an improvement, since compaction makes usage flap
 
+STARTS_REJECTED: Final = Counter("graft_starts_rejected_total", "Starts that this leader rejected for lack of space.")
+
 RETENTION_HINT: Final = (
     'to delete finished runs, set or shorten `App(retention={"age": "7d"})`, or use `graft prune --older-than 7d`; '
     "only without a policy are the runs of tasks removed early to make space"
@@ -131,6 +142,7 @@ class SpaceMonitor:
         self._polled, self._checked_at = trio.Event(), -math.inf
         self._compaction = EarlyCompaction(host)
         self._own = self._report(self.usage())
+        host.environment.instruments.add(STARTS_REJECTED, 0)  # Prometheus sees no increase in a series' first sample.
         host.admission_check = self.check_admission
         host.space_warning = self.warning_for_apps
         if rpc is not None:
@@ -146,7 +158,16 @@ class SpaceMonitor:
         full = self._host.driver.full
         if full is not None:
             return SpaceReport(Level.PAUSING, full.message)
-        return SpaceReport(level_of(usage), describe(usage))
+        level = level_of(usage)
+        if level == Level.WARNING and self._is_steady(usage):
+            level = Level.FREE
+        return SpaceReport(level, describe(usage))
+
+    def _is_steady(self, usage: Usage) -> bool:
+        """Return whether early removal keeps the usage in check, so that it needs no warning."""
+        has_disk_space = disk_level(usage) == Level.FREE and capacity_bytes(usage) == usage.quota_bytes
+        is_in_range = usage.used_bytes < EARLY_REMOVAL_WARNING_FRACTION * usage.quota_bytes
+        return has_disk_space and is_in_range and removes_early(self._host)
 
     def _current_reports(self) -> dict[str, SpaceReport]:
         now = self._clock.monotonic()
@@ -159,13 +180,21 @@ class SpaceMonitor:
         host, reports = self._host, self._current_reports()
         if len(reports) == 1 and not self._own.level:
             return host.member, self._own
-        voters = [member.id for member in host.driver.configuration.members if member.role == "voter"]
-        available = [voter for voter in voters if voter in reports or self.is_live(voter)] or [host.member]
-        available.sort(key=lambda voter: (reports.get(voter, _FREE).level, voter))
-        member = available[: len(voters) // 2 + 1][-1]
+        member = self.deciding_voters({})[-1]
         return member, reports.get(member, _FREE)
 
-    def is_live(self, member: str) -> bool:
+    def deciding_voters(self, fractions: Mapping[str, float]) -> list[str]:
+        """Return the emptiest majority of the live voters, fullest last. `fractions` of the quota break ties."""
+        voters = self.voters()
+        reports = self._current_reports()
+        available = [voter for voter in voters if voter in reports or self._is_live(voter)] or [self._host.member]
+        available.sort(key=lambda voter: (reports.get(voter, _FREE).level, fractions.get(voter, 0.0), voter))
+        return available[: len(voters) // 2 + 1]
+
+    def voters(self) -> list[str]:
+        return [member.id for member in self._host.driver.configuration.members if member.role == "voter"]
+
+    def _is_live(self, member: str) -> bool:
         record = self._host.engine.state.members.get(member)
         return record is None or record.live  # a voter without a record is about to register
 
@@ -196,7 +225,7 @@ class SpaceMonitor:
             return report.level, f"{self._describe(member, report)}; {RETENTION_HINT}"
         usage = self.usage()
         capacity = capacity_bytes(usage)
-        if usage.used_bytes < EARLY_WARNING_FRACTION * capacity:
+        if usage.used_bytes < EARLY_WARNING_FRACTION * capacity or self._is_steady(usage):
             return None
         used = f"{mebibytes(usage.used_bytes)} of {mebibytes(capacity)} are used"
         return Level.FREE, f"the store is filling up: {used}, and a full one rejects new runs; {RETENTION_HINT}"
@@ -224,6 +253,8 @@ class SpaceMonitor:
         member, report = self._limiting()
         if report.level < threshold or self._is_existing_work(command):
             return None
+        if isinstance(command, StartRun | FireSchedule | FireTrigger | RetryRun):
+            self._host.environment.instruments.add(STARTS_REJECTED)
         return NoRoom(self._describe(member, report), hint=FREE_SPACE_HINT)
 
     def _is_existing_work(self, command: Any) -> bool:
@@ -255,7 +286,7 @@ class SpaceMonitor:
         applied = 0
         while True:
             usage = self._values.usage()
-            if self._report(usage).level >= Level.WARNING:
+            if self._host.driver.full is not None or level_of(usage) >= Level.WARNING:
                 self._compaction.compact()
             usage = self._compaction.without_held_log(usage)
             self._own = self._report(usage)
@@ -340,11 +371,11 @@ class SpaceMonitor:
     async def _hand_over(self) -> None:
         """Transfer leadership to the most current voter that has space. Raises Rejected."""
         driver = self._host.driver
-        voters = {member.id for member in driver.configuration.members if member.role == "voter"}
+        voters = self.voters()
         candidates = [
             follower
             for follower in driver.status().followers
-            if follower.id in voters and self.is_live(follower.id) and not self.is_short(follower.id)
+            if follower.id in voters and self._is_live(follower.id) and not self.is_short(follower.id)
         ]
         if candidates:
             target = max(candidates, key=lambda follower: (follower.match, -follower.heard_seconds))

@@ -39,6 +39,16 @@ def queue_age(values, instance="a"):
     return {f'graft_queue_age_seconds{{job="graft",flow="order",instance="{instance}"}}': values}
 
 
+def store(percent, *, removes_early=0, rejected="0x60"):
+    values = {
+        "graft_store_used_bytes": f"{percent}x60",
+        "graft_store_quota_bytes": "100x60",
+        "graft_store_removes_early": f"{removes_early}x60",
+        "graft_starts_rejected_total": rejected,
+    }
+    return {f'{name}{{job="graft",instance="a"}}': series for name, series in values.items()}
+
+
 TWO = member("a", leads=1) | member("b")
 THREE = TWO | member("c")
 PARKED_RUN = blocked("parked", "1x60") | {'graft_runs_parked{job="graft",flow="order"}': "1x60"}
@@ -55,6 +65,11 @@ SCENARIOS = {
     "its workers restart": (THREE | blocked("no_worker", "_x30 1 stale"), 30, []),
     "a queue stalls": (THREE | queue_age("0+60x60"), 30, ["BacklogOld"]),
     "only a lagging member sees a queue": (THREE | queue_age("0+60x60") | queue_age("0x60", "b"), 30, []),
+    "a store fills up": (THREE | store(81), 30, ["StoreNearlyFull"]),
+    "early removal makes space": (THREE | store(85, removes_early=1), 30, []),
+    "early removal falls behind": (THREE | store(89, removes_early=1), 30, ["StoreNearlyFull"]),
+    "a start is rejected": (THREE | store(50, rejected="0x27 1x30"), 30, ["StartsRejected"]),
+    "starts are accepted again": (THREE | store(50, rejected="0x5 1x50"), 30, []),
     "a run is parked": (THREE | PARKED_RUN, 30, ["RunsParked"]),
     "a step of another flow is parked too": (
         THREE | PARKED_RUN | blocked("parked", "1x60", "other"),

@@ -9,18 +9,20 @@ from types import SimpleNamespace
 import pytest
 import trio
 from attrs import evolve
+from msgspec.structs import replace
 
 import graft
 from graft.api.deployed_flows import deployed_start
 from graft.client.start_requests import generate_run_id
 from graft.client.starts import StartRequests
 from graft.engine.commands import CLUSTER_VERSION, RemoveRuns
-from graft.errors import UnknownRun, UsageError
+from graft.errors import NoRoom, UnknownRun, UsageError
 from graft.plan.deployment import RunRetention
 from graft.service.maintenance import early_removal, retention
 from graft.service.maintenance.early_removal import MIN_AGE_VARIABLE, EarlyRemoval
 from graft.service.maintenance.removal_pacer import RemovalPacer
 from graft.service.maintenance.retention import Pruner
+from graft.service.metrics import collect_metrics
 from graft.use_cases.runs import find_run
 from tests.apps.attached import finished, open_standalone, open_workers
 from tests.member.cluster.members import open_cluster
@@ -240,6 +242,58 @@ async def test_the_leader_acts_on_the_fullest_store_of_a_majority(tmp_path, monk
         await until(lambda: leader.member.fill.fraction() == 0.86)
         monkeypatch.setattr(second, "_own_fraction", lambda: 0.5)
         await until(lambda: leader.member.fill.fraction() <= 0.5)
+
+
+def set_usage(monkeypatch, space, percent, free_mib=1000):
+    usage = replace(space.usage(), used_bytes=percent << 20, quota_bytes=100 << 20, free_bytes=free_mib << 20)
+    monkeypatch.setattr(space._values, "usage", lambda: replace(usage, log_bytes=0))
+
+
+@pytest.mark.parametrize(("percent", "free_mib"), [(86, 0), (91, 10)])
+async def test_a_member_with_a_full_disk_does_not_stop_early_removal(tmp_path, monkeypatch, percent, free_mib):
+    async with open_cluster(tmp_path, "abc") as cluster:
+        leader = await cluster.leader()
+        healthy, full = (node.member.space for node in cluster.running if node is not leader)
+        set_usage(monkeypatch, full, 50, free_mib)
+        set_usage(monkeypatch, healthy, percent)
+        await until(lambda: len(leader.member.space._reports) == 2 and leader.member.fill._reports)
+        assert leader.member.fill.fraction() == percent / 100
+
+
+async def test_the_cycle_of_early_removal_causes_no_warning(tmp_path, monkeypatch):
+    async with open_store(tmp_path, monkeypatch) as store:
+        space = store.host.admission_check.__self__
+        logged = []
+        monkeypatch.setattr(store.pruner, "space_changed", lambda text, is_short: is_short and logged.append(text))
+
+        async def warnings(percent, free_mib=1000):
+            """Return whether `graft status` and the workers of apps warn."""
+            set_usage(monkeypatch, space, percent, free_mib)
+            await space._polled.wait()
+            return bool(space.warnings()), bool(space.warning_for_apps())
+
+        await store.run()
+        assert await store.free_space(85)
+        assert await warnings(86) == (False, False)
+        assert not logged
+        assert collect_metrics(store.host).summarize()["graft_store_removes_early"] == 1
+        assert await warnings(88) == (True, True)
+        assert logged
+        assert await warnings(82, free_mib=60) == (True, True)
+        store.skipped_ms = 8 * 24 * HOUR_MS  # Nothing has been removed early for a week.
+        assert await warnings(80) == (True, True)
+
+
+async def test_rejected_starts_are_counted(tmp_path, monkeypatch):
+    async with open_store(tmp_path, monkeypatch) as store:
+        await store.run()
+        assert collect_metrics(store.host).summarize()["graft_starts_rejected_total"] == 0
+        space = store.host.admission_check.__self__
+        set_usage(monkeypatch, space, 90)
+        await until(space.warnings)
+        with pytest.raises(NoRoom):
+            await store.run()
+        assert collect_metrics(store.host).summarize()["graft_starts_rejected_total"] == 1
 
 
 def test_the_age_for_tests_must_be_a_duration(monkeypatch):

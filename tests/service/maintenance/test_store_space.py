@@ -22,6 +22,7 @@ from graft.engine.records import Scope
 from graft.errors import NoRoom, StoreFull
 from graft.interfaces import Usage, WriteBatch
 from graft.member.embedded.engine import open_embedded
+from graft.observability.instruments import NULL_INSTRUMENTS
 from graft.platform.system import SystemClock
 from graft.raft import Configuration
 from graft.service.maintenance.store_space import SpaceMonitor
@@ -359,9 +360,10 @@ def test_warning_is_immediate_and_recovery_is_debounced() -> None:
     reports: list[tuple[bool, str]] = []
     clock, store = FakeClock(), MemoryStore(quota_bytes=100)
     observer = SimpleNamespace(space_changed=lambda text, is_short: reports.append((is_short, text.partition(": ")[0])))
-    environment = SimpleNamespace(store=store, clock=clock)
+    environment = SimpleNamespace(store=store, clock=clock, instruments=NULL_INSTRUMENTS)
     driver = SimpleNamespace(full=None, configuration=Configuration(()))
     host: Any = SimpleNamespace(driver=driver, member="a", environment=environment, observers=[observer])
+    host.engine = SimpleNamespace(state=SimpleNamespace(meta=SimpleNamespace(early_cutoff=0)))
     monitor = SpaceMonitor(host)
     for seconds, used in ((0, 50), (1, 81), (2, 79), (3, 82), (4, 95), (5, 85), (6, 91), (20, 70), (40, 70), (51, 70)):
         clock.now = seconds
@@ -393,7 +395,7 @@ async def test_runs_are_scanned_only_when_some_may_be_paused(autojump_clock: Any
         member="a",
         observers=[],
         propose=propose,
-        environment=SimpleNamespace(store=store, clock=FakeClock()),
+        environment=SimpleNamespace(store=store, clock=FakeClock(), instruments=NULL_INSTRUMENTS),
         stamp=dict,
     )
     monitor = SpaceMonitor(host)
