@@ -180,6 +180,8 @@ class FlowDecl:
     timeout_ms: int | None = None
     hosts: Literal["private", "shared"] | None = None  # None if not declared
     hold_alias: bool = True
+    carry_files: bool = True
+    missing_files: Literal["warn", "fail"] = "warn"
     fail_fast: bool = True
     targets: tuple[str, ...] = ()  # as written; empty if all nodes run
     params: dict[str, ParamDecl] = field(factory=dict)

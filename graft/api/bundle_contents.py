@@ -16,6 +16,7 @@ import os
 import re
 import stat
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import cache
 from hashlib import sha256
 from pathlib import Path, PurePosixPath
 from typing import Final, Literal, NamedTuple
@@ -94,7 +95,7 @@ class IgnoreRules:
 
     def __init__(self, root: Path) -> None:
         self._root = root
-        self._defaults = [*_parse(CLUTTER, "ignore", "send"), *_parse(SECRETS, "secret", "send")]
+        self._defaults = [*_parse(CLUTTER, "ignore", "send"), *_credential_rules()]
         self._by_directory: dict[str, list[_Rule]] = {}
 
     def classify(self, name: str) -> Verdict:
@@ -121,6 +122,19 @@ class IgnoreRules:
             except ValueError as error:
                 raise UsageError(f"{file}:{error}", hint="use .gitignore syntax") from None
         return self._by_directory[directory]
+
+
+def is_likely_credential(path: str) -> bool:
+    """Return whether a bundle would by default leave out a file, or one of its directories, as a credential."""
+    parts = path.split("/")
+    candidates = [[*parts[:end], _DIRECTORY] for end in range(1, len(parts))] + [[*parts, _FILE]]
+    matches = (_matching(_credential_rules(), candidate) for candidate in candidates)
+    return any(rules and rules[-1].verdict == "secret" for rules in matches)
+
+
+@cache
+def _credential_rules() -> list[_Rule]:
+    return _parse(SECRETS, "secret", "send")
 
 
 def _matching(rules: Iterable[_Rule], parts: list[str]) -> list[_Rule]:

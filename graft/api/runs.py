@@ -319,6 +319,7 @@ class RunView(RunSummary):
         is_log_empty: True if the run has finished and is known to have no log lines, which saves reading them.
         templates: The plans of the calls among its steps.
         left_out: In a brief view, the number of successful calls omitted from `steps`.
+        file_warnings: The first few steps that have used a file which stayed on another member, each in a sentence.
         contested_signal: The first signal that several of its sub-flows have waited for at once, if there is one.
         exception: The stored form of the exception that an async flow has raised, if that is the run's `error`.
         notices: The problems that keep it in the inbox until it is dismissed, such as a possible effect of a step.
@@ -346,11 +347,13 @@ class RunView(RunSummary):
     contested_signal: str = ""
     notices: tuple[str, ...] = ()
     failure_warning: str = field(default="", kw_only=True)
+    file_warnings: tuple[str, ...] = field(default=(), kw_only=True)
 
     @property
     def warnings(self) -> tuple[str, ...]:
-        """The warnings about failures, signals and cleanup that did not run, and the notices."""
-        return tuple(filter(None, (self.failure_warning, self.signal_warning, self.cleanup_warning, *self.notices)))
+        """The warnings about failures, signals, cleanup that did not run and missing files, and the notices."""
+        warnings = (self.failure_warning, self.signal_warning, self.cleanup_warning, *self.file_warnings)
+        return tuple(filter(None, (*warnings, *self.notices)))
 
     @property
     def cleanup_warning(self) -> str:

@@ -459,6 +459,11 @@ class EngineSettings:
         "[limits](limits.md) apply.",
         check=lambda size: at_least(1024, BYTES)(size) if size else None,
     )
+    max_carried_size: Size = setting(
+        Size(256 * MIB),
+        "Maximum total size of the [files that follow one run](deployments.md#files-between-members) to other members.",
+        kw_only=True,
+    )
     result_buffer: Size = setting(
         Size(64 * MIB),
         "Memory for results that are not yet persisted. The member starts fewer steps when it is nearly full.",

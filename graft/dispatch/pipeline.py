@@ -7,6 +7,7 @@ stage                 what it does                                     why it is
 ====================  ===============================================  =================================================
 `Tracing`             adds the trace context                           first: it reads the log as of the start
 `Workspaces`          provides the scratch and code directories        the stages below grant and read them
+`CarriedFiles`        shares those directories' files with members     only a cluster has it, and apps do not
 `BlobClaims`          limits reads to the namespace; claims outputs    a claim is recorded once the file is durable
 `Replication`         fetches missing inputs; replicates outputs       it works on the member's store…
 `Confinement`         applies the namespace's user and executors       …and this moves files between that and the user's
@@ -63,6 +64,7 @@ async def open_pipeline(
     data: Path,
     own: CallerEnvironment | None = None,
     files: FileReplicas | None = None,
+    max_carried_bytes: int = 0,
     traceparent: Callable[[Assignment], str] | None = None,
 ) -> AsyncIterator[tuple[Pipeline, RunEnvironments | None, AppWorkers]]:
     """Open the pipeline of a member with the data directory `data`. Its background tasks run in `nursery`.
@@ -86,9 +88,16 @@ async def open_pipeline(
         tracing = None if traceparent is None else Tracing(traceparent)
         claims = BlobClaims(host, nursery) if has_files else None
         replication = None if files is None else Replication(files, nursery)
+        workspaces = Workspaces(host, settings.directory, nursery, fetch, owner_of) if has_files else None
+        carried = None
+        if workspaces is not None and files is not None:
+            from graft.dispatch.carried_files.stage import CarriedFiles
+
+            carried = CarriedFiles(host, files, workspaces, hosts.settings, max_carried_bytes)
         stages = (
             tracing,
-            Workspaces(host, settings.directory, nursery, fetch, owner_of) if has_files else None,
+            workspaces,
+            carried,
             claims,
             replication,
             confinement,

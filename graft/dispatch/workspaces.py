@@ -72,15 +72,15 @@ class Workspaces(Stage):
         self._host, self._fetch = host, fetch
         self._blobs: BlobStore = host.environment.blobs
         self._root, self._boot = directory.resolve(), boot_id()[:8]
-        self._owner_of = owner_of or (lambda run_id: _joined(self._root, FILES))
-        self._directories = RunDirectories(host, self._root, nursery)
+        self.owner_of = owner_of or (lambda run_id: _joined(self._root, FILES))
+        self.directories = RunDirectories(host, self._root, nursery)
         self._manifests: dict[str, Sequence[BundledFile]] = {}  # by bundle, the oldest first
         self._writers: dict[tuple[StepKey, int], RunPaths] = {}  # see `RunPaths.writers`
         self._unpacking = WeakValueDictionary[str, trio.CapacityLimiter]()  # by bundle
 
     def prepare(self, attempt: Attempt) -> Outcome | Wait | None:
         assignment = attempt.assignment
-        paths = self._directories.paths_of(assignment.key[0])
+        paths = self.directories.paths_of(assignment.key[0])
         scratch = os.fsencode(paths.scratch)
         modes = self._host.environment.transport is None or self._host.driver.version >= WORKSPACES_SINCE
         bundle, subpath = split_base(str(assignment.base)) or ("", "")
@@ -134,12 +134,12 @@ class Workspaces(Stage):
 
     async def _check_copy(self, paths: RunPaths, bundle: str, unpacked_ns: int, outcome: Outcome) -> Outcome:
         with suppress(GraftError):
-            files = await self._read_manifest(bundle)
+            files = await self.read_manifest(bundle)
             changed = await trio.to_thread.run_sync(changed_files, self._bundle_path(paths, bundle), files, unpacked_ns)
             return _report_changes(paths, changed, outcome)
         return outcome
 
-    async def _read_manifest(self, bundle: str) -> Sequence[BundledFile]:
+    async def read_manifest(self, bundle: str) -> Sequence[BundledFile]:
         if (files := self._manifests.get(bundle)) is None:
             files = await read_bundle(self._blobs, self._fetch, bundle)
             self._manifests[bundle] = files
@@ -150,11 +150,11 @@ class Workspaces(Stage):
     def _shared_paths(self, assignment: Assignment, bundle: str) -> RunPaths | None:
         """Return the directories of the run's code if other runs share it. A hook follows the run that called it."""
         run = self._host.values.run(assignment.key[0])
-        root = (run.caller and self._directories.find_run(run.caller)) or run
+        root = (run.caller and self.directories.find_run(run.caller)) or run
         if not assignment.workspace.code_bundle and self._host.values.plan(root.no).plan.hosts != "shared":
             return None
-        version = (namespace_of(run.id), self._owner_of(run.id).name, root.plan, bundle)
-        return self._directories.shared_paths(version, run.no)
+        version = (namespace_of(run.id), self.owner_of(run.id).name, root.plan, bundle)
+        return self.directories.shared_paths(version, run.no)
 
     def _follows_reuse(self, assignment: Assignment) -> bool:
         """Return whether a step with output paths may collect the files of an earlier one that did not have to run."""
@@ -177,14 +177,14 @@ class Workspaces(Stage):
         assignment, outcome = attempt.assignment, None
         try:
             if paths.is_archived:
-                await self._directories.restore(paths)
+                await self.directories.restore(paths)
             if bundle:
-                await self._ensure_unpacked(code, bundle, self._owner_of(assignment.run_id), code is not paths)
+                await self._ensure_unpacked(code, bundle, self.owner_of(assignment.run_id), code is not paths)
         except GraftError as error:
             subject = "run's archived files" if paths.is_archived else "flow's bundle"
             outcome = attempt.outcome_lost(f"cannot unpack the {subject}: {error.message}")
         finally:
-            self._directories.release(assignment.key[0])
+            self.directories.release(assignment.key[0])
         is_current = assignment.key in self._host.engine.state.steps  # or else the run continued without this member
         return outcome if is_current or assignment.trial_base is not None else Outcome("cancelled")
 
@@ -194,7 +194,7 @@ class Workspaces(Stage):
                 return
             target = self._bundle_path(paths, bundle)
             if not target.is_dir():  # otherwise it was unpacked before a restart
-                files = await self._read_manifest(bundle)
+                files = await self.read_manifest(bundle)
                 hashes = {file.sha256 for file in files}
                 missing = await trio.to_thread.run_sync(lambda: [name for name in hashes if not self._blobs.has(name)])
                 if missing and await fetch_all(self._blobs, self._fetch, missing):

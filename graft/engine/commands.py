@@ -1014,6 +1014,21 @@ class AddLogChunks(Command):
     chunks: tuple[tuple[str, int, bytes], ...]
 
 
+class RecordFiles(Command):
+    """Append an attempt's `entry` to its run's journal of changed files, whose contents have `size` bytes.
+
+    A `warning` says that the attempt has used a file which it did not get. See `graft.dispatch.carried_files`.
+    """
+
+    tag = 165
+    since_version = 16
+    step: tuple[int, int, int]
+    token: int
+    entry: bytes = b""
+    size: int = 0
+    warning: str = ""
+
+
 class ClaimBlobs(Command):
     """Write or renew timestamped rows of the `keys` table, which record the namespaces that own a blob."""
 

@@ -57,6 +57,7 @@ CHUNKS: Final = 18  # a part of the stream, by the offset of its last item: see 
 CONVERTED: Final = 19  # the value that an async flow has converted a wait's message to, or an exception's classes
 ALIASED: Final = 20  # the `alias_message_key` of an answer, under its number: see `slot_key`
 INHERITED: Final = 21  # of the run (scope 0, ordinal NONE): see `StartRun.inherited`
+FILE_CHANGES: Final = 22  # an entry of the journal of changed files, by its position: see `series_key`
 RETRY_GRANT: Final = 27  # see `graft.engine.operations.joint_retries`, by the child's number: see `slot_key`
 OLD_HISTORY: Final = 28  # what a restart left behind, by its number in the run: see `series_key`
 ANOMALY: Final = 29  # an anomaly that started a hook, by its id: see `anomaly_key`
@@ -406,6 +407,10 @@ class Run(Record):
     has_generated_id: bool = False
     # The queue that the start of a task has chosen, or empty. Unlike the plan, it stays through a change of release.
     queue: str = ""
+    # Its journal of changed files (`graft.engine.registries.carried_files`).
+    file_changes: int = 0  # the number of entries
+    carried_bytes: int = 0
+    file_warnings: tuple[str, ...] = ()
 
     def has_left_unread(self, id: str) -> bool:
         """Return whether the run has finished without reading or passing on the message with this id."""

@@ -87,6 +87,8 @@ ADDED_FIELDS: dict[type[Any], dict[str, int]] = {
         "up_to": 14,
         "targets": 15,
         "all_blocks": 15,
+        "carry_files": 16,
+        "missing_files": 16,
     },
 }
 """Fields added to format 1, with the cluster version that introduced each. Kinds and join rules have `since`."""

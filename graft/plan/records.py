@@ -322,6 +322,8 @@ class Plan:
     # If the flow's `targets` leave out a node: those targets, sorted, and the blocks from which they have selected.
     targets: tuple[str, ...] = ()
     all_blocks: tuple[Block, ...] = ()
+    carry_files: bool = True  # whether the files that steps leave follow a run to other members
+    missing_files: Literal["warn", "fail"] = "warn"  # for a step that uses one which has not followed
 
     @property
     def stored_name(self) -> str:

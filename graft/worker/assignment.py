@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from graft.expressions import ProgramCache
 
 MAX_DEPENDENCY_BYTES: Final = 512 << 10  # of a cached result, encoded
+MAX_MISSING_FILES_CHARS: Final = 1000
 MAX_FOOTPRINT_BYTES: Final = 64 << 10
 
 _ANY_FUNCTION: Final = Node(FUNCTION_NAME, PythonAction("", role="flow"))
@@ -187,6 +188,7 @@ class Outcome(msgspec.Struct, frozen=True, eq=False, omit_defaults=True):
     footprint: bytes = b""  # see `graft.worker.cache.footprints`
     scratch_id: int = 0  # of the scratch directory in which it has left files (`graft.worker.files.scratch_changes`)
     had_no_effect: bool = False  # the exception behind `error` rules out the effect of a `once` step
+    missing_files: str = ""  # the end of a warning that it has used some of `Workspace.missing`
 
     def stored_hashes(self) -> set[str]:
         """Return the hashes of the stored files that recording it would reference."""

@@ -123,6 +123,7 @@ class RunningAttempt:
         self.warning = ""  # the first
         self.site_warnings: dict[str, str] = {}  # in an app: see `warn_about_site`
         self.has_warned_of_scratch = False
+        self.missing_files = ""  # see `Outcome.missing_files`
         self.run_waits: list[None] = []  # one for each of its code's waits for another run; threads share it
         self.has_masked_value = False  # see `mask_value`
         self.footprint: FootprintRecorder | None = None  # unless the attempt records none
@@ -504,6 +505,8 @@ class RunningAttempt:
             outcome = replace(outcome, source=f"leftover files ignored: {self._files.ignored} (see the log)")
         if not is_function(self.assignment.node) and (scratch_id := scratch_to_report(self.assignment.workspace)):
             outcome = replace(outcome, scratch_id=scratch_id)
+        if self.missing_files:
+            outcome = replace(outcome, missing_files=self.missing_files)
         artifacts = None if self._files is None else self._files.artifacts
         return outcome if artifacts is None else replace(outcome, artifacts=artifacts)
 

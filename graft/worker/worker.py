@@ -226,6 +226,10 @@ class Worker:
                 if self._resources.settings.serves_one_run and self._resources.run_directory.enter(assignment):
                     self._resources.process_state.forget_imports()
                 is_pinned = is_real and kind is PythonAction and _enter_code(attempt)
+                if assignment.workspace.missing:
+                    from graft.worker.files.missing_files import check_command
+
+                    await check_command(attempt)
                 attempt.start_timeout()
                 # A cache key covers the current files, so it does not describe an earlier version of the code.
                 may_reuse = assignment.node.cache is not None and is_real and not (is_pinned and is_edited())
@@ -233,6 +237,10 @@ class Worker:
                     outcome = await run_cached(attempt, self._execute, self._process.load_function)
                 else:
                     outcome = await self._execute(attempt)
+                if outcome.dependencies and assignment.workspace.missing:
+                    from graft.worker.files.missing_files import check_dependencies
+
+                    await check_dependencies(attempt, outcome.dependencies)
                 if outcome.cache_key and assignment.workspace.appears_in(outcome.value or b""):
                     attempt.log.note("the result is not cached: it contains a path that is private to this run")
                     outcome = replace(outcome, cache_key=())

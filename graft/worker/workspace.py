@@ -17,6 +17,18 @@ MAX_SCRATCH_ID: Final = 1 << 52
 LEDGER_SUFFIX: Final = ".writers"  # next to a scratch directory: see `graft.worker.files.write_ledger`
 
 
+class MissingFile(msgspec.Struct, frozen=True, array_like=True):
+    """A file or a directory that an earlier step has left, and that this attempt does not get.
+
+    `path` starts with `.` or `$GRAFT_SCRATCH`, and `reason` completes "FILE …".
+    """
+
+    path: bytes
+    reason: str
+    mtime_ns: int = 0  # of the version that is missing
+    is_tool: bool = False  # It is a directory such as a virtual environment.
+
+
 class Workspace(msgspec.Struct, frozen=True, array_like=True):
     """A run's private directories. Paths are absolute and resolved; they are bytes because they need not be UTF-8."""
 
@@ -35,6 +47,8 @@ class Workspace(msgspec.Struct, frozen=True, array_like=True):
     # In an app, where each worker has its own scratch directories (`graft.worker.files.scratch_changes`).
     scratch_id: int = 0
     earlier_scratch_id: int = 0  # see `Run.scratch_id`
+    missing: tuple[MissingFile, ...] = ()  # see `graft.worker.files.missing_files`
+    fails_if_missing: bool = False
 
     @property
     def ledger(self) -> str:

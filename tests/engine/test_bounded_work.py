@@ -224,6 +224,7 @@ def operate_on_runs(cluster, runs):
     cluster.accept(c.RetryRun(run, NONE, NONE))
     cluster.accept(c.UpgradeRun(run, cluster.register("slot", flow(task("work"))), 2, b"{}"))
     cluster.accept(c.ReportAnomalies(1, 1, cluster.plans["signal"], (), is_final=False))
+    cluster.accept(c.RecordFiles((1, 0, 0), 1, b"{}"))
     cluster.accept(c.AddLogChunks((("r0", 1, b"{}"),)))
     cluster.accept(c.AnswerWait(1, "id", NONE, NONE, "go", b"1"))
     cluster.catch_up()

@@ -124,6 +124,8 @@ class _FlowReader:
             "fail_fast",
             "hosts",
             "hold_alias",
+            "carry_files",
+            "missing_files",
             "retention",
             "operators",
         )
@@ -151,6 +153,8 @@ class _FlowReader:
         self.flow.fail_fast = valid.get("fail_fast", True)
         self.flow.hosts = valid.get("hosts")
         self.flow.hold_alias = valid.get("hold_alias", True)
+        self.flow.carry_files = valid.get("carry_files", True)
+        self.flow.missing_files = valid.get("missing_files", "warn")
         self.flow.has_python_operators = "operators" in valid
         self.flow.retention = valid.get("retention", {})
 

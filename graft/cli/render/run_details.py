@@ -111,6 +111,7 @@ RENDERED_FIELDS: Final = OMITTED | {
     *("tolerated", "error_line", "contested_signal", "starter", "awaited_run", "is_parked", "notices", "has_notices"),
     "is_queued",
     "failure_warning",
+    "file_warnings",
 }
 """Run fields that are rendered separately, and so are omitted from the generic list."""
 HASH_DIGITS: Final = 12  # digits of the bundle hash to show

@@ -244,7 +244,14 @@ async def _open_member(parts: _Components, peers: Peers) -> AsyncIterator[None]:
         traceparent = serving.monitor.traceparent
         pipeline, environments, apps = await stack.enter_async_context(
             open_pipeline(
-                member.host, worker, nursery, jobs, data=parts.directory, files=files, traceparent=traceparent
+                member.host,
+                worker,
+                nursery,
+                jobs,
+                data=parts.directory,
+                files=files,
+                max_carried_bytes=settings.engine.max_carried_size,
+                traceparent=traceparent,
             )
         )
         assert environments is not None, "a server binds runs to environments"

@@ -412,6 +412,7 @@ class TreeBuilder:
             upgrades=len(run.previous_plans),
             unread_signals=tuple(answer.to for answer in unread if addressee(answer) is None),
             contested_signal=run.contested_signal,
+            file_warnings=run.file_warnings,
             notices=tuple(describe_notice(self._paths, run, notice) for notice in run.notices),
             failure_warning=failure_warning(self._view, self._paths, run),
             templates=tuple(Template(key, plan) for key, plan in self._templates.items()),

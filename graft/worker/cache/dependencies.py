@@ -253,6 +253,14 @@ def changed_paths(dependencies: KeyParts, base: str, abandoned: AbandonFlag, *, 
     return (parse_dependency(name, base)[1] for name in _changes(dependencies, base, abandoned, outputs=outputs))
 
 
+def input_paths(dependencies: KeyParts, base: str, scratch: str) -> Iterator[tuple[str, bool]]:
+    """Yield the path of each input, and whether that is a directory which was listed."""
+    for name, digest in dependencies:
+        kind, path = parse_dependency(name.removeprefix(_SCRATCH), scratch if name.startswith(_SCRATCH) else base)
+        if digest and kind in _INPUT_KINDS.values():
+            yield path, kind in ("list", "names", "tree")
+
+
 def as_file_uses(dependencies: KeyParts) -> Iterator[FileUse]:
     """Yield the entries of a footprint for the dependencies of a cached result. Both use the same digests."""
     for name, digest in dependencies:

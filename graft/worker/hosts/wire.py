@@ -49,6 +49,7 @@ from graft.utilities.safe_text import shorten
 from graft.worker.assignment import (
     MAX_DEPENDENCY_BYTES,
     MAX_FOOTPRINT_BYTES,
+    MAX_MISSING_FILES_CHARS,
     Assignment,
     CacheHit,
     CacheLookup,
@@ -313,6 +314,8 @@ def validate_outcome(outcome: Outcome, assignment: Assignment) -> Outcome:
         raise ProtocolError("a malformed hash")
     if len(outcome.footprint) > MAX_FOOTPRINT_BYTES:
         raise ProtocolError("an oversized footprint")
+    if len(outcome.missing_files) > MAX_MISSING_FILES_CHARS:
+        raise ProtocolError("an oversized warning")
     if not 0 <= outcome.scratch_id <= MAX_SCRATCH_ID:
         raise ProtocolError("a malformed id of a scratch directory")
     check_heartbeat(outcome.heartbeat)
@@ -358,6 +361,7 @@ def validate_outcome(outcome: Outcome, assignment: Assignment) -> Outcome:
         heartbeat=outcome.heartbeat,
         footprint=outcome.footprint,
         scratch_id=outcome.scratch_id,
+        missing_files=outcome.missing_files,
     )
 
 

@@ -365,6 +365,10 @@ async def prepare_call(
     """Claim the files of a call whose arguments are bound, and enter its trace."""
     if attempt.assignment.node.cache is not None and attempt.python_step is not None:
         attempt.python_step.arguments = bound
+    if attempt.assignment.workspace.missing:
+        from graft.worker.files.missing_files import check_arguments
+
+        await check_arguments(attempt, function, bound)
     await _claim_outputs(attempt, function, bound, context)
     if attempt.footprint is not None:
         await attempt.footprint.watch_function(function, bound)
