@@ -34,6 +34,9 @@ def resend_overdue(s: RaftState) -> None:
             sender.send(s, p)
         elif p.state == "snapshot":
             resend_snapshot(s, p)
+        elif p.inflight and p.large_round is not None and p.next >= s.log.first:
+            p.caught_up = False
+            probe_for_lost_appends(s, p, s.now)
         else:
             if p.state == "replicate":
                 p.transition("timed_out", s.now)
@@ -72,6 +75,8 @@ def handle_heartbeat_reply(s: RaftState, m: HeartbeatReply) -> None:
             return
     elif extends_lease:
         rounds.confirm(s)  # an append reply already confirmed this round, but carried no lease promise
+    if p.large_round is not None and m.round > p.large_round and not p.timed_out(s.now, s.config.rpc_timeout_seconds):
+        p.large_round = None  # the link is fast, or has drained
     if p.state == "replicate":
         if p.inflight:
             probe_for_lost_appends(s, p, rounds.round_start_time(s, m.round))
@@ -83,7 +88,7 @@ def handle_heartbeat_reply(s: RaftState, m: HeartbeatReply) -> None:
 
 
 def probe_for_lost_appends(s: RaftState, p: Progress, round_started: float) -> None:
-    """Probe a follower that acknowledged a heartbeat but not the appends sent before it.
+    """Probe a follower whose appends are overdue, or that acknowledged a heartbeat but not the appends before it.
 
     The follower rejects the empty append if those were lost. Otherwise, losing a full window would go unnoticed until
     the RPC timeout.

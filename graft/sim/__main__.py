@@ -16,7 +16,7 @@ from pathlib import Path
 from graft.sim.engine import command
 from graft.sim.executors import command as executors_command
 from graft.sim.raft.bugbank import BUGS, BY_NAME, KINDS, Bug, planted, shipped
-from graft.sim.raft.faults import SimulationPlan, draw, draw_nearly_full, loads
+from graft.sim.raft.faults import SimulationPlan, draw, draw_nearly_full, draw_slow_link, loads
 from graft.sim.raft.phases import Result, run
 from graft.sim.raft.region_plans import draw_regional
 from graft.sim.raft.shrink import shrink
@@ -25,7 +25,11 @@ from graft.sim.sweeps import BLOCK, add_budget_options, describe_seeds, limit_se
 
 RANGES = 9
 END = "<!-- end measured -->"
-VARIANTS: dict[str, Callable[[int], SimulationPlan]] = {"--regions": draw_regional, "--nearly-full": draw_nearly_full}
+VARIANTS: dict[str, Callable[[int], SimulationPlan]] = {
+    "--regions": draw_regional,
+    "--nearly-full": draw_nearly_full,
+    "--slow-link": draw_slow_link,
+}
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -53,7 +57,8 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--ranges", metavar="N", type=int, default=RANGES, help="with --bugs: number of seed ranges")
     parser.add_argument("--table", metavar="FILE", type=Path, help="with --bugs: write the table into this page")
     variants = parser.add_mutually_exclusive_group()
-    for flag, subject in (("--regions", "a region loss or a failover"), ("--nearly-full", "nearly full stores")):
+    subjects = ("a region loss or a failover", "nearly full stores", "a catch-up over a slow link")
+    for flag, subject in zip(VARIANTS, subjects, strict=True):
         variants.add_argument(flag, dest="variant", action="store_const", const=flag, help=f"draw plans with {subject}")
     parser.add_argument("--engine", action="store_true", help="simulate the workflow engine (see --engine --help)")
     parser.add_argument("--executors", action="store_true", help="simulate external jobs (see --executors --help)")

@@ -2,7 +2,8 @@
 
 A link can drop, duplicate, delay and reorder messages, and has a bounded queue. A clogged link holds messages and
 releases them in a burst. A cut link also drops messages in flight; cuts are counted, so overlapping partitions heal
-independently. A deaf link drops only responses, like a half-open connection.
+independently. A deaf link drops only responses, like a half-open connection. A link with limited bandwidth carries
+one message at a time, in order, like a TCP connection.
 
 Every message consumes the same number of random draws whatever the rates, so removing a fault does not shift the random
 stream.
@@ -39,11 +40,24 @@ ROUND_TRIP_US = 80_000  # between regions
 
 
 class _Link:
-    __slots__ = ("clogs", "cuts", "deaf", "distance_us", "held", "in_flight", "rates", "recent")
+    __slots__ = (
+        "busy_until_us",
+        "clogs",
+        "cost_us",
+        "cuts",
+        "deaf",
+        "distance_us",
+        "held",
+        "in_flight",
+        "rates",
+        "recent",
+    )
 
     def __init__(self) -> None:
         self.rates: Rates | None = None  # overrides the network's rates
         self.distance_us = 0  # added to every delay
+        self.cost_us: Callable[[Any], int] | None = None  # a message's transmission time, if bandwidth is limited
+        self.busy_until_us = 0
         self.cuts = 0
         self.clogs = 0
         self.deaf = 0
@@ -78,6 +92,10 @@ class Network:
             if regions[source] != regions[target]:
                 self._link((source, target)).distance_us = ROUND_TRIP_US // 2
 
+    def limit_bandwidth(self, pair: Pair, bytes_per_second: int, size_of: Callable[[Any], int]) -> None:
+        """Limit the bandwidth of a link. Healing does not remove the limit."""
+        self._link(pair).cost_us = lambda message: size_of(message) * 1_000_000 // bytes_per_second
+
     def send(self, source: str, target: str, message: Any) -> None:
         link = self._links.get((source, target))
         if link is None:
@@ -96,6 +114,9 @@ class Network:
         elif link.in_flight >= rates.queue:
             self._fired["net.overflow"] += 1
         else:
+            if link.cost_us is not None:
+                link.busy_until_us = max(link.busy_until_us, heap.now_us + delay) + link.cost_us(message)
+                delay = link.busy_until_us - heap.now_us
             link.in_flight += 1
             heap.after(delay, self._arrive, link, source, target, message)
             if (noise >> 20 & 0xFFFFF) * 1000 >> 20 < rates.duplicate:

@@ -24,11 +24,17 @@ from graft.raft import (
 from graft.raft import effects as fx
 from graft.raft import events as ev
 from graft.raft import messages as ms
-from graft.raft.leader import handle_snapshot_reply, resend_overdue
+from graft.raft.leader import (
+    handle_append_accepted,
+    handle_append_rejected,
+    handle_heartbeat_reply,
+    handle_snapshot_reply,
+    resend_overdue,
+)
 from graft.raft.log import Log
 from graft.raft.membership import recovery
 from graft.raft.pending import RepairSearch
-from graft.raft.replication import retention, snapshot_install
+from graft.raft.replication import proposals, retention, sender, snapshot_install
 from graft.raft.replication.progress import Progress
 from graft.raft.state import RaftState
 from tests.raft.cluster import founding
@@ -235,6 +241,33 @@ def test_slow_transfer_backs_off_until_it_ends() -> None:
     p.transition("abandoned", s.now)
     needy(s, **IN_TRANSIT)
     assert seconds_until_resend() == 0.5
+
+
+def appended_to_b(s: RaftState, seconds: float = 0) -> list[int]:
+    """Let time pass, and return the number of entries in each append to `b`."""
+    for _ in range(int(seconds * 4)):
+        s.now += 0.25
+        resend_overdue(s)
+    return [len(m.entries) for m in sent(s) if isinstance(m, ms.AppendEntries) and m.target == "b"]
+
+
+def test_large_append_is_resent_only_once_it_is_known_to_be_lost() -> None:
+    s = leader()
+    p = s.lead.progress["b"]
+    handle_append_accepted(s, p, 1)
+    proposals.append(s, EntryKind.COMMAND, bytes(200_000))
+    sender.send(s, p)
+    assert appended_to_b(s) == [1]
+    assert appended_to_b(s, 0.5) == [0]
+    assert set(appended_to_b(s, 60)) == {0}
+    handle_append_rejected(s, p, ms.AppendReply("b", "a", 1, s.term, False, 0, 2, 1, 2, 0, 1))
+    assert appended_to_b(s) == [1]
+    assert set(appended_to_b(s, 60)) == {0}
+    handle_append_accepted(s, p, 1)  # the reply to an empty probe, so the entry was lost again
+    assert appended_to_b(s) == [1]
+    s.lead.round += 1
+    handle_heartbeat_reply(s, ms.HeartbeatReply("b", "a", 1, s.term, s.lead.round, False, 1, 2))
+    assert appended_to_b(s, 0.5)[-1] == 1
 
 
 def test_purge_waits_for_minimum_batch() -> None:

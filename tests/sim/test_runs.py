@@ -19,7 +19,17 @@ from graft.sim.network import Rates
 from graft.sim.raft.bugbank import BY_NAME, hunt, planted
 from graft.sim.raft.bugbank import regressions as found
 from graft.sim.raft.chaos import INJECTORS
-from graft.sim.raft.faults import GAPS, KINDS, SECOND, SimulationPlan, draw, draw_nearly_full, loads, span
+from graft.sim.raft.faults import (
+    GAPS,
+    KINDS,
+    SECOND,
+    SimulationPlan,
+    draw,
+    draw_nearly_full,
+    draw_slow_link,
+    loads,
+    span,
+)
 from graft.sim.raft.phases import run
 from graft.sim.raft.shrink import shrink
 from graft.sim.raft.sweep import MIN_SEEDS_FOR_COVERAGE, MIN_SEEDS_FOR_RARE, RARE, REQUIRED, Summary, run_seeds, sweep
@@ -84,6 +94,14 @@ def test_invariants_hold_with_nearly_full_stores(count: int) -> None:
     assert summary.failures == []
     assert summary.fired["disk.nearly_full"]
     assert summary.fired["snapshot.installed"]
+
+
+@pytest.mark.slow
+@sizes("count", 6, 60)
+def test_followers_catch_up_over_slow_links(count: int) -> None:
+    summary = run_seeds(range(count), draw_slow_link)
+    assert summary.failures == []
+    assert summary.fired["reached.slow_link"]
 
 
 def test_only_the_nearly_full_variant_has_nearly_full_stores() -> None:
@@ -250,6 +268,7 @@ _PLANS = st.builds(
     held_bytes=st.sampled_from([0, 200, 512 * 1024 * 1024]),
     silence_seconds=st.sampled_from([0.0, 0.3, 30.0]),
     nearly_full=st.booleans(),
+    bandwidth=st.integers(0, 10**9),
 )
 
 

@@ -6,14 +6,20 @@
 
 No state can block forever, because unacknowledged messages are resent after `rpc_timeout_seconds`. A snapshot
 transfer backs off from that (see `snapshots`).
+
+On a slow link, large appends may still be in transit by then, and copies would queue behind them without end. So more
+than `MAX_RESEND_BYTES` are resent only if a later heartbeat was answered in time, or an empty append has shown that
+they were lost. Unlike a longer timeout, this suits any bandwidth, and does not postpone the detection of a loss.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from typing import Literal
+from typing import Final, Literal
 
 from graft.raft.records import SnapshotMeta
+
+MAX_RESEND_BYTES: Final = 16 * 1024
 
 ProgressState = Literal["probe", "replicate", "snapshot"]
 
@@ -46,6 +52,7 @@ class Progress:
         "id",
         "inflight",
         "inflight_bytes",
+        "large_round",
         "last_reply_at",
         "lease_round",
         "loss_reported_at",
@@ -78,6 +85,7 @@ class Progress:
         self.last_reply_at = float("-inf")  # time of the last reply
         self.commit_sent = 0  # highest commit index sent
         self.probed = False  # a probe is in flight
+        self.large_round: int | None = None  # the round of the last large append, while it may be in transit
         self.inflight: deque[tuple[int, int]] = deque()  # (last index, bytes) of unacknowledged appends
         self.inflight_bytes = 0
         self.waiting_since = now  # time of the oldest unacknowledged message, or of the last progress
@@ -105,6 +113,7 @@ class Progress:
         self.inflight.clear()
         self.inflight_bytes = 0
         self.probed = False
+        self.large_round = None
         self.snapshot = None
         self.chunk_backoff = 1
         self.waiting_since = now

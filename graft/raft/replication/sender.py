@@ -13,7 +13,7 @@ from graft.raft.log import OVERHEAD_BYTES
 from graft.raft.messages import AppendEntries, Heartbeat
 from graft.raft.records import Entry
 from graft.raft.replication import snapshots
-from graft.raft.replication.progress import Progress
+from graft.raft.replication.progress import MAX_RESEND_BYTES, Progress
 from graft.raft.state import RaftState
 
 SMALL_BACKLOG: Final = 16  # applying this many entries is faster than building a message
@@ -73,6 +73,10 @@ def send_entries(s: RaftState, p: Progress, entries: tuple[Entry, ...]) -> None:
     """Send entries starting at `p.next`, and record them as in flight."""
     prev = p.next - 1
     size = sum([len(entry.data) for entry in entries]) + OVERHEAD_BYTES * len(entries)
+    if p.state == "probe" and p.large_round is not None:
+        entries = ()
+    elif p.inflight_bytes + size > MAX_RESEND_BYTES:
+        p.large_round = s.lead.round
     p.commit_sent = max(p.commit_sent, min(s.commit, prev + len(entries)))
     send_append(s, p, entries)
     p.record_sent(prev + len(entries), size, s.now)

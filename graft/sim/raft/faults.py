@@ -66,6 +66,7 @@ class SimulationPlan:
     held_bytes: int = 512 * 1024 * 1024  # log retained for a follower that is receiving a snapshot
     silence_seconds: float = 30.0  # that hold is released after this much silence
     nearly_full: bool = False  # every member keeps requesting purges, as it does from 80% of its quota
+    bandwidth: int = 0  # bytes per second of one follower's link in the final catch-up check, or 0 to skip it
 
     inflight_bytes: int = 4 * 1024 * 1024
     uncommitted_bytes: int = 32 * 1024 * 1024
@@ -256,6 +257,11 @@ def draw(seed: int, **fixed: Any) -> SimulationPlan:
 def draw_nearly_full(seed: int) -> SimulationPlan:
     """Draw a seed's plan with nearly full stores. `draw` never does, so that saved seeds keep their plans."""
     return draw(seed, nearly_full=True)
+
+
+def draw_slow_link(seed: int) -> SimulationPlan:
+    """Draw a seed's plan with a final catch-up over a slow link."""
+    return draw(seed, bandwidth=stream(seed, "bandwidth").choice((30_000, 300_000, 1_000_000)))
 
 
 def _budgets(defaults: SimulationPlan) -> dict[str, Any]:

@@ -21,7 +21,7 @@ from graft.sim.raft.faults import SimulationPlan
 from graft.sim.raft.invariants import Violation
 from graft.sim.raft.linearizability import Verdict, check
 from graft.sim.raft.member import SimulatedMember
-from graft.sim.raft.recovery_check import check_recovery
+from graft.sim.raft.recovery_check import check_catch_up, check_recovery
 from graft.sim.raft.world import World
 from graft.sim.rng import stream
 from graft.sim.trace import Record
@@ -81,6 +81,9 @@ def _run(world: World) -> None:
     _settle(world, clients)
     check_recovery(world)
     _settle_again(world)
+    if plan.bandwidth:
+        check_catch_up(world)
+        _settle_again(world)
     _check_history(world, clients)
 
 
@@ -102,9 +105,12 @@ def _heal(world: World) -> None:
 
 
 def _choose_core(world: World) -> list[str]:
-    """Choose the members to heal. Without check-quorum an isolated leader never steps down, so heal them all."""
+    """Choose the members to heal. Without check-quorum an isolated leader never steps down, so heal them all.
+
+    The catch-up check also heals them all, since it needs a quorum without its slow follower.
+    """
     rng = stream(world.plan.seed, "core")
-    skip_rate = 700 if world.plan.check_quorum and world.plan.pre_vote else 0
+    skip_rate = 700 if world.plan.check_quorum and world.plan.pre_vote and not world.plan.bandwidth else 0
     survivors = world.ledger.promises.keys() - world.ledger.lost
     core = [id for id in sorted(world.members) if world.members[id].identity in survivors]
     for id in rng.sample(core, len(core)):

@@ -3,6 +3,8 @@
 Leaked flow-control budget shows only in throughput. So the leader and a healed follower receive the largest burst that
 the plan's limits allow. No request may be rejected as overloaded, and the burst must not take much longer than on a
 fresh cluster with the same settings.
+
+If the plan limits bandwidth, a follower must also receive large entries in about the time that their bytes need.
 """
 
 from __future__ import annotations
@@ -14,8 +16,9 @@ from typing import Final
 from attrs import evolve
 
 from graft.raft.log import OVERHEAD_BYTES
+from graft.raft.messages import AppendEntries, Message
 from graft.sim.network import RELIABLE, ROUND_TRIP_US
-from graft.sim.raft.faults import SimulationPlan
+from graft.sim.raft.faults import SECOND, SimulationPlan
 from graft.sim.raft.invariants import Violation
 from graft.sim.raft.member import SimulatedMember
 from graft.sim.raft.registers import RegisterCommand
@@ -26,6 +29,7 @@ WRITES, READS = 16, 8
 TRIES: Final = 20  # reordering occasionally costs a heartbeat interval, whereas a leak always does
 MAX_SLOWDOWN: Final = 4  # allowed slowdown factor, as sync and apply times are random
 TIMEOUT_US: Final = 5_000_000
+LARGE_WRITES, LARGE_BYTES = 10, 200_000
 
 
 class Burst:
@@ -97,6 +101,34 @@ def check_recovery(world: World) -> None:
         text = f"a burst took {best_us} us at {leader.identity}, expected at most {allowed_us}"
     if text:
         raise Violation("throughput", text)
+
+
+def check_catch_up(world: World) -> None:
+    """Raise `Violation` if a follower behind a slow link needs much longer for large entries than their bytes do."""
+    leader = world.leader()
+    if leader is None or not _is_undisturbed(world, leader) or (follower := _follower(world, leader)) is None:
+        return
+    voters = [member.id for member in leader.watch.configuration.members if member.role == "voter"]
+    if 2 * sum(id in world.context.core and id != follower.id for id in voters) <= len(voters):
+        return  # heartbeats queue behind the entries, so the leader needs a quorum without this follower
+    world.network.limit_bandwidth((leader.id, follower.id), world.plan.bandwidth, _wire_bytes)
+    allowed_us = LARGE_WRITES * LARGE_BYTES * SECOND // world.plan.bandwidth * 5 // 4 + 2 * SECOND
+    end_us = world.now() + allowed_us
+    for number in range(LARGE_WRITES):
+        # Parsing a number skips the tabs, so they enlarge the entry but not the state.
+        data = RegisterCommand(f"large{number}", "cas", "d0", 0, 0).encode().ljust(LARGE_BYTES, b"\t")
+        leader.service.write(data, lambda response: None)
+        world.heap.run_until(world.now() + 50_000)
+    while lag := follower.describe_lag(leader):
+        if world.now() > end_us:
+            raise Violation("throughput", f"after {allowed_us} us behind a slow link, {lag}")
+        world.heap.run_until(world.now() + 20_000)
+    world.fired["reached.slow_link"] += 1
+
+
+def _wire_bytes(message: Message) -> int:
+    entries = message.entries if isinstance(message, AppendEntries) else ()
+    return OVERHEAD_BYTES + sum(OVERHEAD_BYTES + len(entry.data) for entry in entries)
 
 
 def _check_lease_reads(world: World, leader: SimulatedMember) -> None:

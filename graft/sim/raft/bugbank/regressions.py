@@ -120,4 +120,10 @@ BUGS: Final[tuple[Bug, ...]] = (
         retain=2,
         voters=1,
     ),
+    synthetic(
+        "found15",
+        "large appends are resent behind themselves on a slow link",
+        edit("raft.replication.sender:send_entries", "p.large_round = s.lead.round", "pass"),
+        bandwidth=300_000,
+    ),
 )
