@@ -25,7 +25,7 @@ def handle_read_request(s: RaftState, event: ReadRequested) -> None:
     elif len(s.reads_waiting) + len(s.follower_reads) >= s.config.max_pending_reads:
         s.emit(RefuseRead((event.request,), "overloaded", s.leader))
     else:
-        s.reads_waiting.append(WaitingRead(event.request))
+        s.reads_waiting.append(WaitingRead(event.request, deferrable=event.deferrable))
 
 
 def handle_read_index(s: RaftState, m: ReadIndex) -> None:
@@ -47,12 +47,14 @@ def flush(s: RaftState) -> None:
         rounds.start_read_round(s)
         return
     requests = tuple(read.request for read in s.reads_waiting)
+    # Deferrable reads are in no hurry, so they also succeed where a round trip exceeds the RPC timeout.
+    grace = s.config.election_timeout_seconds if all(read.deferrable for read in s.reads_waiting) else 0
     s.reads_waiting = []
     if s.leader is None:
         s.emit(RefuseRead(requests, "not_leader", None))
         return
     s.next_read_batch += 1
-    s.follower_reads[s.next_read_batch] = (requests, s.now)
+    s.follower_reads[s.next_read_batch] = (requests, s.now + grace)
     s.send(s.leader, ReadIndex, request=s.next_read_batch)
 
 
@@ -75,5 +77,5 @@ def expire_follower_reads(s: RaftState) -> None:
 
 
 def next_follower_deadline(s: RaftState) -> float | None:
-    """Return when the oldest batch times out, if there is one."""
-    return next((sent + s.config.rpc_timeout_seconds for _, sent in s.follower_reads.values()), None)
+    """Return when the next batch times out, if there is one."""
+    return min((sent + s.config.rpc_timeout_seconds for _, sent in s.follower_reads.values()), default=None)

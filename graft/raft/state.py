@@ -137,7 +137,7 @@ class RaftState:
         self.next_read = 0
         self.store_reads: dict[int, ReadPurpose] = {}
         self.reads_waiting: list[WaitingRead] = []  # not yet in a round
-        self.follower_reads: dict[int, tuple[tuple[int, ...], float]] = {}  # batch -> (requests, sent at)
+        self.follower_reads: dict[int, tuple[tuple[int, ...], float]] = {}  # batch -> (requests, timeout start)
         self.next_read_batch = entropy()  # random, so that replies to a previous process do not match
 
         # Snapshots and repair

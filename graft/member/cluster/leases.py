@@ -10,6 +10,9 @@ A renewal is confirmed by a heartbeat round that started after the request arriv
 A new leader waits a full lease from its first commit, so it never declares a member dead that may still run attempts.
 The member shortens its lease to allow for clock drift, so failover is not delayed (decision 10).
 
+A member registers only once it has caught up with the leader. It gets attempts as soon as the leader has applied its
+registration, but renews only when it has applied that too, so one that is far behind would be declared dead with them.
+
 A grant carries the commit index. The member starts an attempt only once it has applied that index and the attempt is
 still assigned to it, which forces it to catch up after a restart or a partition.
 
@@ -85,6 +88,7 @@ class Lease:
         self._leader_lease = times.lease
         self._until = -math.inf
         self._commit = 0
+        self._previous_commit = 0
         self._is_leaving = False
         # The renewals whose grants would extend the lease, oldest first.
         self._requests: list[_Request] = []
@@ -94,12 +98,13 @@ class Lease:
         self._is_declared_dead = False
         self._timeout = Timer(runtime, self._timed_out)
         self._retry = Timer(runtime, self._renew)
+        self._catch_up_timer = Timer(runtime, self._catch_up)
         self._expiry = Timer(runtime, self._check_expiry)
         self.holds = False
         self.on_registered: Callable[[], None] = lambda: None
 
     def start(self) -> None:
-        self._register()
+        self._catch_up_timer.start(0)
         self._schedule_refresh()
 
     def start_with_lease(self) -> None:
@@ -109,6 +114,7 @@ class Lease:
 
     def role_changed(self) -> None:
         self._retry.expedite()
+        self._catch_up_timer.expedite()
 
     def leave(self) -> None:
         """Do not register again once the cluster has marked this incarnation as down."""
@@ -120,6 +126,10 @@ class Lease:
         # A registration from before the version was raised has no origin, so lost attempts would not be tracked.
         return is_leased and (self._has_origin() or self._host.driver.version < ConfirmStopped.since_version)
 
+    def is_behind(self) -> bool:
+        """Return whether the local state is older than the renewal before the last, which a healthy one never is."""
+        return self._host.driver.applied < self._previous_commit
+
     def _has_origin(self) -> bool:
         record = self._host.engine.state.members.get(self._host.member)
         return record is not None and bool(record.origin)
@@ -130,20 +140,29 @@ class Lease:
 
     # Registration
 
-    def _register(self) -> None:
-        self._submissions.request(self._host.registration(), self._deferred(self._registered))
+    def _catch_up(self) -> None:
+        register = self._deferred(self._register, self._clock.monotonic())
+        self._runtime.read_index(register, patient=not self._host.driver.leads)
+
+    def _register(self, started: float, index: int | Exception) -> None:
+        if isinstance(index, Exception):
+            self._registered(index)
+        elif self._clock.monotonic() - started > self._times.held:
+            self._catch_up()  # the log has grown meanwhile
+        else:
+            self._submissions.request(self._host.registration(), self._deferred(self._registered))
 
     def _registered(self, result: Applied | Exception) -> None:
         if isinstance(result, Exception):
             if _rejection_reason(result) == "stopping":
                 raise result
-            self._runtime.call_later(RETRY_SECONDS, self._register)
+            self._catch_up_timer.start(RETRY_SECONDS)
         elif result.refused is None:
             self.on_registered()
             self._renew()
         else:
             self._host.new_incarnation()
-            self._register()
+            self._catch_up()
 
     def _schedule_refresh(self) -> None:
         self._runtime.call_later(self._times.period if self._has_origin() else RETRY_SECONDS, self._refresh)
@@ -232,7 +251,7 @@ class Lease:
         self.holds, self._until = False, -math.inf  # the cluster has declared this incarnation dead
         if not self._is_leaving:
             self._host.new_incarnation()
-            self._register()
+            self._catch_up()
 
     def _granted(self, leader: str, sent: float, commit: int, lease: float) -> None:
         self._adopt_duration(leader, lease)
@@ -251,6 +270,7 @@ class Lease:
 
     def _extend(self, sent: float, commit: int) -> None:
         self._abandon_requests(sent_by=sent)
+        self._previous_commit = self._commit
         self._until, self._commit = sent + self._times.held, commit
         self.holds = self.holds or self._clock.monotonic() < self._until
         self._check_expiry()  # a late grant may have expired already

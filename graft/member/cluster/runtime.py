@@ -76,7 +76,8 @@ class Runtime(Protocol):
     def read_index(self, done: Callable[[int | Exception], None], *, patient: bool) -> None:
         """Confirm leadership with a quorum, then pass the applied index or the error to `done`.
 
-        A `patient` read waits for the next regular heartbeats instead of triggering a round.
+        A `patient` read waits for the next regular heartbeats instead of triggering a round. On a follower,
+        it waits longer for the leader's reply.
         """
 
 

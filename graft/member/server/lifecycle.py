@@ -219,7 +219,9 @@ class MemberProcess:
             return ["no leader is known: there is no quorum"]
         if failure := member.host.orchestrator.host_failure:
             return [f"{HOSTS_FAIL}{member.id}: {failure}"]
-        return [] if member.lease.may_start() else [f"{member.id} holds no lease and cannot start steps"]
+        if not member.lease.holds:
+            return [f"{member.id} holds no lease and cannot start steps"]
+        return [f"{member.id} is behind the leader and cannot start steps"] if member.lease.is_behind() else []
 
     # Shutdown
 

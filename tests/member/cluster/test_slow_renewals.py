@@ -32,14 +32,16 @@ class Member(MemberObserver):
         self.losses = 0
         self.observers = [self]
         self.attempts = SimpleNamespace(incarnation=1, running=0)
-        self.driver = SimpleNamespace(leader="a", full=None, applied=0, when_applied=lambda *callbacks: None)
+        self.driver = SimpleNamespace(
+            leader="a", leads=False, full=None, applied=0, when_applied=lambda *callbacks: None
+        )
         self._answer = answer
         self._timers = []
         self._order = itertools.count()
         self.rpc = RpcEndpoint("b", 1, self)
         # A registration never completes, so the renewals end with the first incarnation.
-        submissions = SimpleNamespace(request=lambda command, done: None)
-        self.lease = Lease(self, self.rpc, self, self, TIMES, submissions)
+        self.read_index = lambda done, patient: None
+        self.lease = Lease(self, self.rpc, self, self, TIMES, None)
         self.lease.start_with_lease()
 
     def monotonic(self):
@@ -70,9 +72,6 @@ class Member(MemberObserver):
 
     def new_incarnation(self):
         self.attempts.incarnation += 1
-
-    def registration(self):
-        return None
 
 
 @pytest.mark.parametrize("delay", [0.1, 0.99, 1.1, 2, 3])
