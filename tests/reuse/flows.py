@@ -233,7 +233,7 @@ def generate_flow(rng: Random) -> Flow:
     if theme == "cleanup step":
         _add_cleanup_step(rng, flow)
     if flow.has_gate:
-        _add_gate(rng, flow)
+        _add_gate(flow)
     return flow
 
 
@@ -371,11 +371,10 @@ def _add_cleanup_step(rng: Random, flow: Flow) -> None:
         cleaners[0].links.append(Link(reader, "order"))
 
 
-def _add_gate(rng: Random, flow: Flow) -> None:
-    """Let the last step follow all others, and read the file of the first."""
+def _add_gate(flow: Flow) -> None:
+    """Let the last step follow all others, and name the file of the first."""
     first, *others, last = flow.steps
-    kind = _choose_link_kind(rng, first, last)
-    last.links = [Link(first, kind), *(link for link in last.links if link.source is not first)]
+    last.links = [Link(first, "named"), *(link for link in last.links if link.source is not first)]
     if flow.theme == "overlap":
         # Graft protects a file from a concurrent run only if one step declares it and the other names it.
         for index, link in enumerate(last.links):

@@ -204,6 +204,9 @@ class _HistoryWriter:
     def _late_edit(self) -> Fault | None:
         """Return an edit of a source while the last step runs, if all its readers have finished by then."""
         file = self._rng.choice(self._sources)
+        if file.endswith("/2") and file in self._edited:
+            # The step itself would remove the file, which is the run's own cleanup.
+            return None
         last = self._flow.tasks[-1]
         readers = {task for task in self._flow.tasks if task.source_path in (file, file.rpartition("/")[0])}
         if readers <= self._flow.with_ancestors([last]) - {last}:

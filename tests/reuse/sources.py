@@ -16,7 +16,7 @@ EFFECT_KEYS = {
     "cached": {"cache": "1d"},
     "pure": {"effect": "pure"},
     # The check reports that there was no effect, so that an interrupted step needs no operator.
-    "once": {"effect": "once", "check": {"run": "false"}},
+    "once": {"effect": "once", "check": {"run": "false"}, "check_delay": "0s"},
     "undo": {},
 }
 STATE = "join(sorted(state.notes), '+')"
@@ -191,7 +191,7 @@ def _render_command(step: Step) -> str:
     output = Task(step, part).output_file
     if step.output == "directory":
         lines += [f"rm -rf {output}", f"mkdir {output}", f'echo "$value" > {output}/1']
-        lines.append(f'case "$value" in *[By]*) echo more > {output}/2;; esac')
+        lines.append(f'test "$value" = "$(echo "$value" | tr -d By)" || echo more > {output}/2')
     elif step.output:
         lines.append(f'echo "$value" > "{output}"')
     if step.cleanup:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from graft.statuses import NOT_SELECTED
 from tests.reuse.clean_runs import Files
 from tests.reuse.flows import Flow, Task
 from tests.reuse.histories import Command
@@ -16,8 +17,16 @@ class Staleness:
         self._command = command
         self._files = files
         self._results = dict(run.results)
+        self._reused = set(run.reused)
         removed = {file for result in run.results.values() for file, text in result.left.items() if text is None}
-        self._cleaned_up = (removed | run.tidied) - files.keys()
+        # A retry discards the record of the `finally` step, so Graft may warn until that step has run again.
+        if run.status in ("succeeded", "failed"):
+            removed |= run.tidied
+        self._cleaned_up = removed - files.keys()
+        # `--only` gives a run no results for these, so a rerun of a reused step starts those that it needs.
+        self._excluded = {
+            task for task in flow.tasks if run.steps.get(task.step.node, {}).get("reason") == NOT_SELECTED
+        }
         self.redefined = {task for task, result in run.results.items() if result.version != run.plan[task.step]}
 
         # These tasks would run even if no file had changed.
@@ -39,7 +48,10 @@ class Staleness:
                     stale |= flow.tasks_of(task.step.node)
                 if self._has_new_script(task) or run.status == "interrupted":
                     stale |= set(task.step.tasks)
-            self.may_run |= flow.with_dependents(stale) & scope
+            stale = flow.with_dependents(stale) & scope
+            self.may_run |= (
+                flow.with_dependents(stale | (flow.with_ancestors(stale & run.reused) & self._excluded)) & scope
+            )
 
     @property
     def stale_tasks(self) -> set[Task]:
@@ -64,6 +76,8 @@ class Staleness:
 
     def must_rerun(self, task: Task) -> bool:
         """Return whether a warning is not enough if `task` is stale."""
+        if any(other.step.effect in ("once", "undo") for other in self._excluded) and task in self._reused:
+            return False
         return self._is_rerun_chosen(task, ignored=self.due) and not self._is_protected(task, ignored=set())
 
     def _may_rerun(self, task: Task) -> bool:

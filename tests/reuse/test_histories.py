@@ -10,11 +10,12 @@ from tests.support.matrices import release_unless
 
 # Each of these finds a fault that Graft has had. A change to a generator needs a new choice.
 CI_SEEDS = {
-    4: "--from loses the state updates of reused steps",
-    8: "a retry keeps the result of an old source",
-    21: "a cache hit leaves another run's file at its output path",
-    28: "--only misses a change two steps back",
-    30: "an upgrade keeps a step whose output file a run with another param has overwritten",
+    7: "a retry repeats finished steps because `finally` has removed a temporary file",
+    8: "--from misses a change in a directory outside the project",
+    22: "an upgrade keeps a cached command whose script has opened an edited file",
+    23: "a cache hit leaves another run's file in its output directory",
+    40: "a step reads a directory that a concurrent run has overwritten",
+    44: "an approval does not warn of an overwritten file",
 }
 
 
