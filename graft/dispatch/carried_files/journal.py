@@ -59,6 +59,7 @@ class Entry(msgspec.Struct, frozen=True):
     """The changes that a member has found after a step of the scope `scope`, in its copy of `bundle`.
 
     It is stored as JSON, in which the blob collector finds `pack`, the reference to the contents of its files.
+    `follows_loss` says that they may be those of an attempt that has replaced a lost one.
     """
 
     scope: int
@@ -66,6 +67,7 @@ class Entry(msgspec.Struct, frozen=True):
     bundle: str
     compressed: bytes
     pack: dict[str, Any] | None = None
+    follows_loss: bool = False
 
     @property
     def changes(self) -> list[Change]:
@@ -104,6 +106,7 @@ class CopyState:
         self._pending: dict[bytes, Pending] = {}  # the heads that are not on the disk
         self._failures: dict[bytes, str] = {}  # why the latest try to apply a pending change failed
         self._conflicts: set[bytes] = set()
+        self._redone_ns: dict[bytes, int] = {}  # when the successor of a lost attempt last wrote in each directory
 
     def read(self, entry: Entry) -> None:
         self.cursor += 1
@@ -112,6 +115,9 @@ class CopyState:
             path = change.path
             if path.startswith(b".") and entry.bundle != self._bundle:
                 continue  # An upgrade starts with a fresh copy, as it does on one member.
+            if entry.follows_loss:
+                directory = os.path.dirname(path)
+                self._redone_ns[directory] = max(change.mtime_ns, self._redone_ns.get(directory, 0))
             head = self._heads.get(path)
             if change.kind != "file":
                 self._conflicts.discard(path)
@@ -146,6 +152,17 @@ class CopyState:
     def is_settled(self, pending: Pending) -> bool:
         """Return whether trying a change again is pointless."""
         return bool(pending.change.problem) and pending.change.path in self._failures
+
+    def is_superseded(self, path: bytes, changed_ns: int) -> bool:
+        """Return whether the journal lacks a file that a lost attempt left, and a successor has written beside it."""
+        if changed_ns >= self._redone_ns.get(os.path.dirname(path), 0):
+            return False
+        if path in self._heads:
+            return self._heads[path].kind == "deleted"
+        while path := os.path.dirname(path):
+            if path in self._heads and self._heads[path].kind == "opaque":
+                return False
+        return True
 
     def version_of(self, path: bytes) -> bytes:
         return self._present[path].version if path in self._present else b""

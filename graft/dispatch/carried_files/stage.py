@@ -71,6 +71,7 @@ class _Copy:
         # A lost attempt leaves changes that would compete with those of its successor on another member.
         self.may_have_leftovers = False
         self.leftovers: Scan = {}
+        self.bundled: set[bytes] = set()  # the paths of the bundle's files
         self.started: dict[tuple[StepKey, int], int] = {}  # when each attempt began whose changes are unrecorded
         self.hidden: set[str] = set()  # the values of the run's secret params
         self.scans = 0  # how many have begun
@@ -189,6 +190,7 @@ class CarriedFiles(Stage):
                     files = await self._workspaces.read_manifest(copy.bundle) if copy.bundle else ()
                     found = await trio.to_thread.run_sync(copy.tree.scan)
                     copy.known = as_bundled(found, files, copy.unpacked_ns)
+                    copy.bundled = {b"./" + os.fsencode(file.path) for file in files}
                     # Without a journal, they may be from before the cluster had a second member.
                     copy.may_have_leftovers = found != copy.known and run is not None and run.file_changes > 0
                     copy.is_scanned = True
@@ -199,6 +201,7 @@ class CarriedFiles(Stage):
                     await self._apply(copy, due, assignment)
                 if copy.may_have_leftovers:
                     await _find_leftovers(copy)
+                await self._remove_superseded(copy)
         except (GraftError, OSError) as error:
             return attempt.outcome_lost(f"cannot read the run's directory: {error}")
         if assignment.key not in self._host.engine.state.steps:  # The run has continued without this member.
@@ -225,6 +228,20 @@ class CarriedFiles(Stage):
         # The member that changed a bundled file has already warned about it.
         paths = self._workspaces.directories.paths_of(assignment.key[0])
         paths.changed.update(os.fsdecode(path[2:]) for path in signatures if path.startswith(b"./"))
+
+    async def _remove_superseded(self, copy: _Copy) -> None:
+        """Remove what a lost attempt has added, such as a temporary file, once its successor has run elsewhere."""
+        deletions = [
+            journal.Pending(Change(path, "deleted"), "", ())
+            for path, signature in copy.leftovers.items()
+            if path not in copy.known
+            and path not in copy.bundled
+            and copy.state.is_superseded(path, signature.ctime_ns)
+        ]
+        if deletions:
+            removed, _ = await trio.to_thread.run_sync(copy.tree.apply, deletions, {}, copy.busy_since_ns, self._blobs)
+            for path in removed:
+                copy.leftovers.pop(path, None)
 
     # After an attempt
 
@@ -274,7 +291,10 @@ class CarriedFiles(Stage):
         for change in changes:
             change.before = copy.state.version_of(change.path)
         if changes:
-            entry = Entry(assignment.key[1], assignment.node.runs_on, copy.bundle, journal.compress(changes), pack)
+            steps = self._host.engine.state.steps
+            follows_loss = any(steps[key].lost for key, _ in copy.started if key in steps)
+            compressed = journal.compress(changes)
+            entry = Entry(assignment.key[1], assignment.node.runs_on, copy.bundle, compressed, pack, follows_loss)
             if not await self._submit(assignment, entry=msgspec.json.encode(entry), size=pack["size"] if pack else 0):
                 return
         copy.state.note_present(changes)
