@@ -101,7 +101,7 @@ def _connected_receivers() -> dict[tuple[int, object], str]:
     for signal in [value for value in gc.get_objects() if issubclass(type(value), signal_class)]:
         for key, reference, *_ in () if signal is only_in_tests else signal.receivers:
             receiver = reference() if isinstance(reference, weakref.ref) else reference
-            named = receiver if hasattr(receiver, "__qualname__") else type(receiver)
+            named: Any = receiver if hasattr(receiver, "__qualname__") else type(receiver)
             name = f"{getattr(named, '__module__', '')}.{named.__qualname__}"
             if receiver is not None and not name.startswith("django."):
                 names[id(signal), key] = name

@@ -169,14 +169,15 @@ class Tree:
         root, *names = path.split(b"/")
         if creates:
             os.makedirs(os.path.dirname(self._roots[root]), exist_ok=True)
-        descriptor = None
+        descriptor: int | None = None
         try:
             for name in (self._roots[root], *names):
                 if creates:
                     with suppress(FileExistsError):
                         os.mkdir(name, 0o700 if descriptor is None else 0o755, dir_fd=descriptor)
                         self._give_away(name, descriptor)
-                parent, descriptor = descriptor, os.open(name, _DIRECTORY_FLAGS, dir_fd=descriptor)
+                parent = descriptor
+                descriptor = os.open(name, _DIRECTORY_FLAGS, dir_fd=parent)
                 if parent is not None:
                     os.close(parent)
                 self._check_owner(descriptor)

@@ -54,7 +54,9 @@ async def put_outputs_in_place(attempt: RunningAttempt, key: CacheKey, cached: C
     pattern = _own_pattern(attempt)
 
     async def check_additions() -> str | None:
-        added = pattern and await in_thread(partial(_find_added_file, attempt, pattern, records, cached), abandoned)
+        if pattern is None:
+            return None
+        added = await in_thread(partial(_find_added_file, attempt, pattern, records, cached), abandoned)
         return f"{added[:MAX_NAME]} had appeared" if added else None
 
     if reason := await check_additions():

@@ -55,6 +55,8 @@ _INTERFERENCES: Final = {
     "foreign": "it runs a program for another architecture",
 }
 
+_State = tuple[int, ...] | frozenset[str] | bytes | str | None
+
 
 class Tracer:
     """The supervisor's handle on a tracer. `roots` are the project's directories, in which nothing is ignored."""
@@ -247,7 +249,7 @@ class _Recorder:
         is_machine = directory.startswith(_IGNORED) and not directory.startswith(self._counted)
         return path.startswith(b"/") and not is_machine and b"/__pycache__/" not in directory
 
-    def _add(self, kind: str, path: bytes, state: object) -> None:
+    def _add(self, kind: str, path: bytes, state: _State) -> None:
         self._entries.add((kind, path))
         self._append(kind, path, state)
         if len(self._entries) > MAX_ENTRIES:
@@ -258,7 +260,7 @@ class _Recorder:
             self._append("blind", b"", reason)
             self._is_blind = True
 
-    def _append(self, kind: str, path: bytes, state: object) -> None:
+    def _append(self, kind: str, path: bytes, state: _State) -> None:
         os.write(self._journal, marshal.dumps((kind, path, state)))
 
 

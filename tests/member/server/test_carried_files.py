@@ -1,0 +1,170 @@
+"""A step sees the files that the steps before it have left on other members, or is told that it does not."""
+
+import os
+from contextlib import asynccontextmanager
+from textwrap import dedent
+from types import SimpleNamespace
+
+import pytest
+
+from graft.dispatch.carried_files import journal
+from graft.storage.blobs import BlobDirectory
+from graft_dsl import compile_file
+from tests.member.server.harness import Field
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+
+READER = 'needs = ["write"], affinity.apart_from = ["write"]'
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    @asynccontextmanager
+    async def serve(**settings):
+        field = Field(tmp_path, "abc")
+        directory = tmp_path / "flow"
+        directory.mkdir()
+
+        async def run(text, params=None, *, is_bundled=True):
+            (directory / "flow.toml").write_text(dedent(text))
+            location = {"bundle" if is_bundled else "base": directory}
+            return await client.wait(await client.start(compile_file(directory / "flow.toml").plan, params, **location))
+
+        async def exchange(write, read, head="", reader="", params=None):
+            """Run two commands on different members."""
+            nodes = f"nodes.write.run = '''{write}'''\nnodes.read = {{ {READER}, run = '''{read}''' {reader} }}"
+            return await run(f"{head}\n{nodes}\noutputs.read = '${{ read.out }}'", params)
+
+        async with field.together("abc", **{"engine.lease": "30s"} | settings) as members, field.client() as client:
+            await until(lambda: all(member.has_joined for member in members.values()))
+            yield SimpleNamespace(run=run, exchange=exchange, client=client, directory=directory)
+
+    return serve
+
+
+def read_by(view):
+    assert view.status == "succeeded", view.error or view.steps
+    return view.outputs["read"]
+
+
+async def test_files_follow_a_run(cluster, tmp_path):
+    async with cluster() as flows:
+        gather = """
+            [nodes.build]
+            for_each = ["a", "b", "c"]
+            run = 'mkdir -p out; echo "$PART" > "out/$PART.txt"; echo "$PART" > scrap'
+            env.PART = "${ item }"
+            affinity.spread = "members"
+            [nodes.gather]
+            needs = ["build"]
+            run = "cat out/*.txt | xargs"
+            [outputs]
+            read = "${ gather.out }"
+        """
+        view = await flows.run(gather)
+        assert (read_by(view), view.warnings) == ("a b c", ())
+        assert len({item.member for item in view.steps[0].children}) == 3
+
+        (flows.directory / "gone").write_text("bundled")
+        write = """rm gone; mkdir -m 750 empty; echo 'echo hi' > tool; chmod 4751 tool; touch -d @1000 tool
+            ln -s "$PWD/tool" link; echo private > "$GRAFT_SCRATCH/x"; touch $'not-utf8-\\xff'"""
+        read = """stat -c '%a %Y' tool; stat -c %a empty; sh link
+            cat "$GRAFT_SCRATCH/x"; ls gone not-* 2>&- | wc -l || :"""
+        assert read_by(await flows.exchange(write, read)).split("\n") == ["751 1000", "750", "hi", "private", "1"]
+
+        # A later step can collect them, and a flow without a bundle shares only its scratch directory.
+        view = await flows.exchange(
+            "mkdir out; echo 1 > out/x", "true", reader=', output = "files", output_path = "out"'
+        )
+        assert [file["path"] for file in read_by(view)] == ["out/x"]
+        unbundled = f"""
+            nodes.write.run = 'echo 1 > "$GRAFT_SCRATCH/x"; echo shared > kept'
+            nodes.read = {{ {READER}, run = 'cat "$GRAFT_SCRATCH/x"; stat -c %i kept' }}
+            outputs.read = "${{ read.out }}"
+        """
+        view = await flows.run(unbundled, is_bundled=False)
+        assert read_by(view).split() == ["1", str((flows.directory / "kept").stat().st_ino)]
+
+        # Items that run one at a time build on each other.
+        ledger = gather.replace("> scrap", ">> ledger").replace("cat out/*.txt", "cat ledger")
+        view = await flows.run(ledger.replace("env.PART", "max_parallel = 1\nenv.PART"))
+        assert (read_by(view), view.warnings) == ("a b c", ())
+        view = await flows.run(ledger)
+        assert view.warnings[0].startswith("gather uses ledger, which was changed differently on several members; pass")
+
+        # A failed attempt's files reach a retry, a `finally` step and a hook.
+        failing = f"""
+            nodes.write.run = "echo kept > x"
+            nodes.read = {{ {READER}, run = "cat x; test -e tried || {{ touch tried; exit 1; }}" }}
+            on.failure = {{ run = "ls x tried > {tmp_path}/hooked" }}
+            outputs.read = "${{ read.out }}"
+        """
+        view = await flows.run(failing)
+        assert view.status == "failed"
+        await until(lambda: (tmp_path / "hooked").exists() and (tmp_path / "hooked").read_text() == "tried\nx\n")
+        await flows.client.retry(view.run_id)
+        assert read_by(await flows.client.wait(view.run_id)) == "kept"
+
+
+async def test_a_step_is_told_about_files_that_do_not_follow(cluster, tmp_path, monkeypatch):
+    secrets = 'params.key = { type = "string", secret = true }\nsecrets.token = { file = "%s" }' % (tmp_path / "token")
+    (tmp_path / "token").write_text("declared-hunter2\n")
+    monkeypatch.setattr(journal, "MAX_CHANGES", 20)
+    (tmp_path / "key").touch(0o600)
+    (tmp_path / "key").write_text(os.urandom(32).hex())
+    async with cluster(
+        **{
+            "engine.max_carried_size": "1KiB",
+            "encryption.key_file": str(tmp_path / "key"),
+            "security.secrets_key": os.urandom(32).hex(),
+        }
+    ) as flows:
+        write = f"""head -c 2000 /dev/zero > large; echo small > small; echo hunter2-name > .env
+            mkdir -p env/bin; touch env/pyvenv.cfg env/bin/tool; cp {tmp_path}/token copied
+            echo is param-hunter2 > leaked"""
+        write = write.replace("hunter2-name", "hunter''2-name").replace("param-hunter2", "param-hunter''2")
+        params = {"key": "param-hunter2"}
+        view = await flows.exchange(write, "cat small", secrets, params=params)
+        assert (read_by(view), view.warnings) == ("small", ())
+        reasons = {"large": journal.TOO_LARGE, "env/bin/tool": journal.TOOL}
+        for name, reason in (reasons | dict.fromkeys((".env", "copied", "leaked"), journal.CREDENTIAL)).items():
+            view = await flows.exchange(write, f"cat {name}", secrets, params=params)
+            assert view.status == "failed"
+            assert view.warnings[0].startswith(f"read uses {name.partition('/')[0]}, which {reason}; pass such a file")
+        stored = (BlobDirectory(tmp_path / name / "files") for name in "abc")
+        assert not any(b"hunter2" in b"".join(blobs.read(blob)) for blobs in stored for blob in blobs.hashes())
+
+        view = await flows.exchange("mkdir out; touch out/{1..30}", "ls out/* | wc -l || true")
+        assert view.warnings[0].startswith("read uses out, which is part of a change of more than")
+        view = await flows.exchange("touch x", "ls x || true", "carry_files = false")
+        assert (read_by(view), "because of `carry_files = false`" in view.warnings[0]) == ("", True)
+        view = await flows.exchange(write, f"touch {tmp_path}/began; cat large", 'missing_files = "fail"')
+        assert "the step uses large, which exceeds" in view.error.title
+        assert not (tmp_path / "began").exists()
+
+        # A cached command is seen to use a file, and a function names one.
+        (flows.directory / "hidden").write_text("cat large || true")
+        view = await flows.exchange(write, 'eval "$(cat hidden)"', reader=', cache = "1d"')
+        assert view.warnings[0].startswith("read uses large")
+        (flows.directory / "sizes.py").write_text("import os\ndef exists(name='large'): return os.path.exists(name)")
+        view = await flows.run(f"nodes.write.run = '''{write}'''\nnodes.read = {{ {READER}, python = 'sizes:exists' }}")
+        assert view.warnings[0].startswith("read uses large")
+
+
+async def test_a_step_with_other_labels_gets_a_warning_instead_of_a_copy(cluster):
+    async with cluster(**{"resources.labels": {"gpu": "yes"}}) as flows:
+        view = await flows.exchange("touch x", "ls x || true", reader=', runs_on.gpu = "yes"')
+        assert read_by(view) == ""
+        assert view.warnings[0].startswith(f"read uses x, which {journal.OTHER_PLACE}")
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can run steps as another user")
+@pytest.mark.unforked
+async def test_files_belong_to_the_user_of_the_steps(cluster, tmp_path):
+    for directory in (tmp_path, *tmp_path.parents[:2]):
+        directory.chmod(directory.stat().st_mode | 0o111)
+    async with cluster(**{"resources.worker_user": "nobody"}) as flows:
+        write = 'mkdir out; echo 1 > out/x; echo 2 > "$GRAFT_SCRATCH/x"'
+        view = await flows.exchange(write, 'echo 3 >> out/x; stat -c %U out out/x "$GRAFT_SCRATCH/x"; cat out/x')
+        assert read_by(view).split() == ["nobody", "nobody", "nobody", "1", "3"]
