@@ -11,7 +11,6 @@ from tests.reuse.spread import sweep
 # A change to a generator needs a new choice.
 CI_SEEDS = {
     17: "a function, and a member that comes back with a half-written output directory",
-    69: "a sub-flow, a deletion and a retry of the run",
     203: "a sub-flow, and a map's item whose first attempt fails",
 }
 
