@@ -64,7 +64,7 @@ async def open_pipeline(
     data: Path,
     own: CallerEnvironment | None = None,
     files: FileReplicas | None = None,
-    max_carried_bytes: int = 0,
+    max_carried_bytes: int | None = None,
     traceparent: Callable[[Assignment], str] | None = None,
 ) -> AsyncIterator[tuple[Pipeline, RunEnvironments | None, AppWorkers]]:
     """Open the pipeline of a member with the data directory `data`. Its background tasks run in `nursery`.
@@ -90,7 +90,7 @@ async def open_pipeline(
         replication = None if files is None else Replication(files, nursery)
         workspaces = Workspaces(host, settings.directory, nursery, fetch, owner_of) if has_files else None
         carried = None
-        if workspaces is not None and files is not None:
+        if workspaces is not None and files is not None and max_carried_bytes is not None:
             from graft.dispatch.carried_files.stage import CarriedFiles
 
             carried = CarriedFiles(host, files, workspaces, hosts.settings, max_carried_bytes)

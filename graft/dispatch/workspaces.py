@@ -13,6 +13,7 @@ import math
 import os
 import shutil
 import tempfile
+import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
@@ -43,7 +44,7 @@ from graft.statuses import WARNING_PREFIX
 from graft.storage.directory import FILES
 from graft.storage.failures import translate
 from graft.worker import Assignment, Outcome
-from graft.worker.files.file_clock import wait_for_file_clock
+from graft.worker.files.file_clock import file_clock_ns, wait_for_file_clock
 from graft.worker.workspace import Workspace
 
 STAGING_PREFIX: Final = ".new-"
@@ -179,7 +180,11 @@ class Workspaces(Stage):
             if paths.is_archived:
                 await self.directories.restore(paths)
             if bundle:
-                await self._ensure_unpacked(code, bundle, self.owner_of(assignment.run_id), code is not paths)
+                # The files must be older than what the run has built from them on other members, as for `make`.
+                run = self.directories.find_run(assignment.key[0])
+                is_first = run is not None and not run.previous_plans
+                mtime_ns = min(paths.since_ns, file_clock_ns(time.time_ns())) if is_first else None
+                await self._ensure_unpacked(code, bundle, self.owner_of(assignment.run_id), code is not paths, mtime_ns)
         except GraftError as error:
             subject = "run's archived files" if paths.is_archived else "flow's bundle"
             outcome = attempt.outcome_lost(f"cannot unpack the {subject}: {error.message}")
@@ -188,7 +193,9 @@ class Workspaces(Stage):
         is_current = assignment.key in self._host.engine.state.steps  # or else the run continued without this member
         return outcome if is_current or assignment.trial_base is not None else Outcome("cancelled")
 
-    async def _ensure_unpacked(self, paths: RunPaths, bundle: str, owner: Path, is_read_only: bool) -> None:
+    async def _ensure_unpacked(
+        self, paths: RunPaths, bundle: str, owner: Path, is_read_only: bool, mtime_ns: int | None
+    ) -> None:
         async with paths.unpacking, self._unpacking.setdefault(bundle, trio.CapacityLimiter(MAX_UNPACKING)):
             if bundle in paths.unpacked:
                 return
@@ -199,7 +206,7 @@ class Workspaces(Stage):
                 missing = await trio.to_thread.run_sync(lambda: [name for name in hashes if not self._blobs.has(name)])
                 if missing and await fetch_all(self._blobs, self._fetch, missing):
                     raise StoreCorrupt("some of its files are not on any reachable member")
-                await trio.to_thread.run_sync(unpack, self._blobs, files, target, owner, is_read_only)
+                await trio.to_thread.run_sync(unpack, self._blobs, files, target, owner, is_read_only, mtime_ns)
             paths.unpacked[bundle] = await trio.to_thread.run_sync(_open_for_steps, target.parent)
 
 
@@ -237,7 +244,12 @@ def _open_for_steps(directory: Path) -> int:
 
 
 def unpack(
-    blobs: BlobStore, files: Sequence[BundledFile], target: Path, owner: Path, is_read_only: bool = False
+    blobs: BlobStore,
+    files: Sequence[BundledFile],
+    target: Path,
+    owner: Path,
+    is_read_only: bool = False,
+    mtime_ns: int | None = None,
 ) -> None:
     """Atomically unpack a bundle into `target`. Raises StorageError.
 
@@ -251,6 +263,8 @@ def unpack(
         staging = Path(tempfile.mkdtemp(prefix=STAGING_PREFIX, dir=target.parent))
         for file in create_layout(files, staging):
             _write(blobs, file, staging / file.path)
+            if mtime_ns is not None:
+                os.utime(staging / file.path, ns=(mtime_ns, mtime_ns))
         _finish_tree(staging, os.stat(owner), 0o555 if is_read_only else 0o777)
         shutil.rmtree(target, ignore_errors=True)
         rename_directory(staging, target)

@@ -7,7 +7,7 @@ import re
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 import msgspec
 import trio
@@ -49,7 +49,6 @@ from graft.worker.workspace import scratch_to_report
 
 if TYPE_CHECKING:
     from graft.worker.cache.footprint_recorder import FootprintRecorder
-    from graft.worker.cache.observed_commands import CommandDependencies
     from graft.worker.files.output_claim import OutputClaim
     from graft.worker.logs.redaction import Redactor
     from graft.worker.python.current_step import PythonStep
@@ -66,6 +65,17 @@ NESTED_STORE_HINT = (
 _DENIED = re.compile(
     "permission(?!error)|EACCES|read-?only|(unable to|cannot|could not) (open|create|write)", re.IGNORECASE
 )
+
+
+class Observation(Protocol):
+    """The part of `graft.worker.cache.observed_commands.CommandDependencies` that running a command needs."""
+
+    is_tracing: bool
+
+    @property
+    def roots(self) -> tuple[str, ...]: ...
+
+    async def receive(self, journal: bytes) -> str: ...
 
 
 def reducible(fields: Sequence[StateField], data: bytes) -> bytes:
@@ -113,7 +123,7 @@ class RunningAttempt:
         self.keeps_result = assignment.node.effect == "once"
         self.shortage: str | None = None  # the resource shortage that is delaying the start
         self.python_step: PythonStep | None = None  # Python steps only
-        self.observation: CommandDependencies | None = None  # cached commands only
+        self.observation: Observation | None = None  # cached commands only
         self.exception: BaseException | None = None  # what the step's code, or the flow's function, has raised
         self.heartbeat: HeartbeatMonitor | None = None  # steps with `heartbeat` only
         self.heartbeat_value: bytes | None = None  # the JSON that its next attempt gets

@@ -193,10 +193,12 @@ class Worker:
         trust_digests_of((assignment.run_id, assignment.run_started_ms, assignment.key[0], assignment.token >> 32))
         if self._mock_handler is None and not self._resources.settings.is_job and has_footprint(assignment):
             attempt.footprint = FootprintRecorder(attempt)
-        since_ns = file_clock_ns(time.time_ns())
+        is_real = self._mock_handler is None  # A simulation must not read the real clock.
+        since_ns = file_clock_ns(time.time_ns()) if is_real and assignment.workspace.is_shared else 0
         try:
             outcome = await self._run_to_outcome(attempt)
-            record_period(attempt.assignment, self._resources.output_locks, since_ns)
+            if since_ns:
+                record_period(attempt.assignment, self._resources.output_locks, since_ns)
             # The attempt's scope has ended, so no cancellation discards the outcome. Its files are still locked.
             # A step that was stopped must settle promptly, so its files are not hashed.
             has_ended = outcome.status in ("succeeded", "failed", "skipped")

@@ -27,6 +27,7 @@ class MissingFile(msgspec.Struct, frozen=True, array_like=True):
     reason: str
     mtime_ns: int = 0  # of the version that is missing
     is_tool: bool = False  # It is a directory such as a virtual environment.
+    may_be_result: bool = True  # Storing it as a step's result is a remedy.
 
 
 class Workspace(msgspec.Struct, frozen=True, array_like=True):

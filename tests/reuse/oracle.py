@@ -53,7 +53,7 @@ class Message:
     def parse(cls, text: str) -> Message:
         prose = re.sub(r"`(?:graft |--)[^`]*`", "", text)
         # The step that has changed a file is not the one that is stale.
-        prose = re.sub(r"changed by \S+", "changed", prose)
+        prose = re.sub(r"(changed|removed) by \S+", "changed", prose)
         paths = set(STEP_PATH.findall(prose))
         files = set(FILE_NAME.findall(prose))
         if "other item" in prose:

@@ -59,7 +59,8 @@ class Entry(msgspec.Struct, frozen=True):
     """The changes that a member has found after a step of the scope `scope`, in its copy of `bundle`.
 
     It is stored as JSON, in which the blob collector finds `pack`, the reference to the contents of its files.
-    `follows_loss` says that they may be those of an attempt that has replaced a lost one.
+    `follows_loss` says that they may be those of an attempt that has replaced a lost one. `has_paths` says that a
+    step's result has an absolute path into the member's copy.
     """
 
     scope: int
@@ -68,6 +69,7 @@ class Entry(msgspec.Struct, frozen=True):
     compressed: bytes
     pack: dict[str, Any] | None = None
     follows_loss: bool = False
+    has_paths: bool = False
 
     @property
     def changes(self) -> list[Change]:
@@ -100,6 +102,8 @@ class CopyState:
 
     def __init__(self, bundle: str) -> None:
         self.cursor = 0
+        self.bundled: set[bytes] = set()  # the paths of the bundle's files
+        self.has_paths = False  # see `Entry`
         self._bundle = bundle
         self._heads: dict[bytes, Change] = {}  # the latest in the journal
         self._present: dict[bytes, Change] = {}  # the latest on the disk
@@ -110,11 +114,12 @@ class CopyState:
 
     def read(self, entry: Entry) -> None:
         self.cursor += 1
+        self.has_paths |= entry.has_paths
         pack = "" if entry.pack is None else entry.pack["sha256"]
         for change in entry.changes:
             path = change.path
-            if path.startswith(b".") and entry.bundle != self._bundle:
-                continue  # An upgrade starts with a fresh copy, as it does on one member.
+            if entry.bundle != self._bundle and path in self.bundled:
+                continue  # An upgrade has brought another version.
             if entry.follows_loss:
                 directory = os.path.dirname(path)
                 self._redone_ns[directory] = max(change.mtime_ns, self._redone_ns.get(directory, 0))
@@ -157,8 +162,8 @@ class CopyState:
         """Return whether the journal lacks a file that a lost attempt left, and a successor has written beside it."""
         if changed_ns >= self._redone_ns.get(os.path.dirname(path), 0):
             return False
-        if path in self._heads:
-            return self._heads[path].kind == "deleted"
+        if path in self._heads or path in self.bundled:
+            return path not in self.bundled and self._heads[path].kind == "deleted"
         while path := os.path.dirname(path):
             if path in self._heads and self._heads[path].kind == "opaque":
                 return False
@@ -175,4 +180,10 @@ class CopyState:
         for change in changes:
             if change.kind not in ("directory", "deleted") or change.path in self._failures:
                 reason = self._failures.get(change.path) or change.problem or OTHER_PLACE
-                yield MissingFile(change.path, reason, change.mtime_ns, is_tool=change.problem == TOOL)
+                yield MissingFile(
+                    change.path,
+                    reason,
+                    change.mtime_ns,
+                    change.problem == TOOL,
+                    change.problem not in (TOOL, CREDENTIAL),
+                )

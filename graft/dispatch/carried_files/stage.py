@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import math
 import os
+import re
 import stat
 import tempfile
 import time
@@ -21,7 +22,7 @@ import trio
 from msgspec.structs import replace
 
 from graft.api.bundles import split_base
-from graft.dispatch.blobs import FileReplicas
+from graft.dispatch.blobs import FileReplicas, input_hashes
 from graft.dispatch.carried_files import journal
 from graft.dispatch.carried_files.journal import Change, CopyState, Entry
 from graft.dispatch.carried_files.trees import CHUNK_BYTES, Scan, TooManyFiles, Tree, as_bundled
@@ -35,16 +36,17 @@ from graft.engine.registries import carried_files, quotas
 from graft.errors import GraftError, Rejected, StorageError
 from graft.ids import StepKey
 from graft.namespaces import namespace_of
-from graft.plan import Plan
+from graft.plan import ErrorRecord, Plan
 from graft.plan.artifacts import SCRATCH_VARIABLE, stored_file
 from graft.plan.calls import is_async, is_function
 from graft.platform.files import read_file
+from graft.storage.directory import BUNDLES
 from graft.worker import Assignment, HostSettings, Outcome
 from graft.worker.files.file_clock import file_clock_ns
 from graft.worker.hosts.environment import host_environment
 from graft.worker.logs.redaction import Redactor
 from graft.worker.secrets import MAX_SECRET_BYTES
-from graft.worker.workspace import MissingFile
+from graft.worker.workspace import SCRATCH, MissingFile
 
 INLINE_FILES: Final = 64  # A copy with no more paths is scanned without a thread.
 MAX_MISSING: Final = 1000  # Beyond this, an attempt is told about directories instead of their files.
@@ -52,6 +54,7 @@ SPOOLED_BYTES: Final = 8 << 20
 FETCH_SECONDS: Final = 10.0
 STORE_SECONDS: Final = 120.0  # After this, as in an outage of a bucket, only names are recorded.
 RETRY_SECONDS: Final = 0.2
+FOREIGN_PATH: Final = "an absolute path into the run's directory on another member; return a relative path instead"
 
 log = logging.getLogger("graft.maintenance")
 
@@ -71,7 +74,6 @@ class _Copy:
         # A lost attempt leaves changes that would compete with those of its successor on another member.
         self.may_have_leftovers = False
         self.leftovers: Scan = {}
-        self.bundled: set[bytes] = set()  # the paths of the bundle's files
         self.started: dict[tuple[StepKey, int], int] = {}  # when each attempt began whose changes are unrecorded
         self.hidden: set[str] = set()  # the values of the run's secret params
         self.scans = 0  # how many have begun
@@ -98,10 +100,11 @@ class CarriedFiles(Stage):
         self._max_bytes = max_bytes
         self._copies = WeakKeyDictionary[RunPaths, _Copy]()
         self._attempts: dict[tuple[StepKey, int], _Copy] = {}
+        self._foreign: set[tuple[StepKey, int]] = set()  # the attempts that are given a path of another member
 
     # Before an attempt
 
-    def prepare(self, attempt: Attempt) -> Wait | None:
+    def prepare(self, attempt: Attempt) -> Outcome | Wait | None:
         assignment = attempt.assignment
         run = self._journal_run(assignment)
         if run is None:
@@ -119,13 +122,20 @@ class CarriedFiles(Stage):
             ):
                 return Wait(partial(self._catch_up, copy, attempt))
         identity = (assignment.key, assignment.token)
+        is_strict = self._plan_of(run).missing_files == "fail"
+        if copy.state.has_paths and _has_foreign_path(assignment):
+            if is_strict:
+                error = ErrorRecord(
+                    "expression", f"the step uses {FOREIGN_PATH}", "", assignment.path, assignment.attempt
+                )
+                return Outcome("failed", error=error)
+            self._foreign.add(identity)
         self._attempts[identity] = copy
         copy.started.setdefault(identity, file_clock_ns(time.time_ns()))
         copy.hidden |= assignment.hidden
         if assignment.token != 1:  # A repeated attempt may build on them.
             copy.leftovers = {}
         if missing := _limited(list(copy.state.missing(is_job=assignment.job is not None))):
-            is_strict = self._plan_of(run).missing_files == "fail"
             workspace = replace(assignment.workspace, missing=missing, fails_if_missing=is_strict)
             attempt.assignment = replace(assignment, workspace=workspace)
         return None
@@ -190,7 +200,7 @@ class CarriedFiles(Stage):
                     files = await self._workspaces.read_manifest(copy.bundle) if copy.bundle else ()
                     found = await trio.to_thread.run_sync(copy.tree.scan)
                     copy.known = as_bundled(found, files, copy.unpacked_ns)
-                    copy.bundled = {b"./" + os.fsencode(file.path) for file in files}
+                    copy.state.bundled = {b"./" + os.fsencode(file.path) for file in files}
                     # Without a journal, they may be from before the cluster had a second member.
                     copy.may_have_leftovers = found != copy.known and run is not None and run.file_changes > 0
                     copy.is_scanned = True
@@ -234,9 +244,7 @@ class CarriedFiles(Stage):
         deletions = [
             journal.Pending(Change(path, "deleted"), "", ())
             for path, signature in copy.leftovers.items()
-            if path not in copy.known
-            and path not in copy.bundled
-            and copy.state.is_superseded(path, signature.ctime_ns)
+            if path not in copy.known and copy.state.is_superseded(path, signature.ctime_ns)
         ]
         if deletions:
             removed, _ = await trio.to_thread.run_sync(copy.tree.apply, deletions, {}, copy.busy_since_ns, self._blobs)
@@ -250,11 +258,14 @@ class CarriedFiles(Stage):
         copy = self._attempts.pop((assignment.key, assignment.token), None)
         if copy is None:
             return outcome
+        if (assignment.key, assignment.token) in self._foreign:
+            self._foreign.remove((assignment.key, assignment.token))
+            outcome = replace(outcome, missing_files=FOREIGN_PATH)
         run = self._host.engine.state.runs.get(assignment.key[0])
         copy.may_have_leftovers |= outcome.status == "lost" or not self._is_current(assignment)
         # No step follows a hook.
         is_wanted = outcome.status not in ("lost", "deferred") and run is not None and not run.caller
-        if outcome.missing_files or (is_wanted and not _is_unchanged(copy)):
+        if outcome.missing_files or _reveals_path(copy, assignment, outcome) or (is_wanted and not _is_unchanged(copy)):
             return Wait(partial(self._conclude, copy, copy.scans if is_wanted else -1, assignment, outcome), math.inf)
         del copy.started[assignment.key, assignment.token]
         return outcome
@@ -265,6 +276,9 @@ class CarriedFiles(Stage):
             if outcome.missing_files:
                 await self._submit(assignment, warning=f"{assignment.path} uses {outcome.missing_files}")
             async with copy.lock:
+                if _reveals_path(copy, assignment, outcome):
+                    entry = Entry(assignment.key[1], (), copy.bundle, journal.compress([]), has_paths=True)
+                    copy.state.has_paths = await self._submit(assignment, entry=msgspec.json.encode(entry))
                 if copy.recorded_scan <= scans and self._is_current(assignment):
                     await self._record(copy, assignment)
         except OSError as error:
@@ -369,6 +383,21 @@ async def _find_leftovers(copy: _Copy) -> None:
     found = await trio.to_thread.run_sync(copy.tree.scan)
     changed = ((path, signature) for path, signature in found.items() if signature != copy.known.get(path))
     copy.leftovers = {path: signature for path, signature in changed if 0 < signature.ctime_ns < busy_since_ns}
+
+
+def _reveals_path(copy: _Copy, assignment: Assignment, outcome: Outcome) -> bool:
+    """Return whether a result is the run's first with an absolute path into a copy."""
+    return not copy.state.has_paths and assignment.workspace.appears_in(outcome.value or b"")
+
+
+def _has_foreign_path(assignment: Assignment) -> bool:
+    """Return whether an attempt's inputs have an absolute path into another member's copy."""
+    workspace = assignment.workspace
+    # A run's directories have the same name on every member.
+    name = re.escape(os.path.basename(workspace.scratch))
+    pattern = re.compile(rb'"(/[^"]*?/(?:%b/%b|%b/%b/[^/"]+))[/"]' % (SCRATCH.encode(), name, BUNDLES.encode(), name))
+    roots = input_hashes(assignment, lambda data: map(os.fsdecode, pattern.findall(data)))
+    return not roots <= {os.fsdecode(workspace.scratch), os.fsdecode(workspace.bundle)}
 
 
 def _is_unchanged(copy: _Copy) -> bool:

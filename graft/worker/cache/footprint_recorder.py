@@ -335,7 +335,9 @@ class FootprintRecorder:
             if use.kind != "read" or use.encoded_name not in scripts:
                 uses.append(replace(use, is_named=use.encoded_name in named))
         removed = [] if self._mark is None else self._known.removed_by(self._assignment.path, self._mark)
-        uses = [*self._without_secrets(uses), *self._as_removed(removed)]
+        # A failed step is not assumed to have removed a source that it does not name.
+        removals = (replace(use, is_guess=outcome.status == "failed") for use in self._as_removed(removed))
+        uses = [*self._without_secrets(uses), *removals]
         is_present = (use for use in uses if use.kind in ("read", "write") and use.digest != MISSING)
         self._known.add({*self._present, *(use.path(self._base) for use in is_present)})
         return uses

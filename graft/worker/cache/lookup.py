@@ -7,7 +7,7 @@ import os
 from collections.abc import Awaitable, Callable, Iterator
 from functools import lru_cache
 from itertools import count
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 from urllib.parse import unquote
 
 import msgspec
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from graft.worker.attempt import RunningAttempt
     from graft.worker.cache.dependencies import Dependencies
     from graft.worker.cache.keys import CacheKey
+    from graft.worker.cache.observed_commands import CommandDependencies
 
 UNSEEN_OPENS: Final = "the cache may miss changes to files that DuckDB, Polars or PyArrow open"
 _MASKED_MARKER: Final = ("masked:", b"")  # among the dependencies of a redacted result, so that each hit warns too
@@ -67,6 +68,7 @@ async def run_cached(
         return await run(attempt)
     if empty := key.empty_patterns:
         return _not_cached(attempt, await run(attempt), f"no file matches `{'`, `'.join(empty)}`")
+    command = _command_of(attempt)
     cached = await _find_result(attempt, key)
     checks, needs_checks = _type_checks(attempt, function)
     if checks and (cached is None or needs_checks(cached.value)):
@@ -92,16 +94,16 @@ async def run_cached(
             source += f"; {WARNING_PREFIX}the result {MASKED}"
         if (NATIVE_UNSEEN, b"") in cached.dependencies and not _lists_files(attempt):
             source += f"; {WARNING_PREFIX}{UNSEEN_OPENS}; {LIST_FILES}"
-        if attempt.observation is not None and attempt.observation.ignored_change and not _lists_files(attempt):
-            name = attempt.observation.ignored_change[:MAX_NAME].encode(errors="replace").decode()
+        if command is not None and command.ignored_change and not _lists_files(attempt):
+            name = command.ignored_change[:MAX_NAME].encode(errors="replace").decode()
             source += f"; {WARNING_PREFIX}{name} {IGNORED_CHANGE}"
         if key.suspected_credentials and _is_first(attempt, warning := _credentials_warning(key.suspected_credentials)):
             source += f"; {WARNING_PREFIX}{warning}"
         if warning := _oversized_warning(attempt, key):
             source += f"; {WARNING_PREFIX}{warning}"
         return Outcome("succeeded", cached.value, source=source, key_digest=cached.key_digest)
-    if attempt.observation is not None:
-        await attempt.observation.start()
+    if command is not None:
+        await command.start()
     outcome = await run(attempt)
     if outcome.status != "succeeded" or outcome.state is not None:  # state updates are not cached
         return outcome
@@ -116,8 +118,8 @@ async def run_cached(
     # The key covers the outputs too. If the cache has the key that they now give, nothing else caused the miss.
     if key.rewritten and attempt.assignment.workspace.is_shared and await _look_up(attempt, key.parts) is not None:
         changed_output = f"{key.rewritten[0][:MAX_NAME]} was missing or had changed"
-    elif attempt.observation is not None and attempt.observation.changed_output:
-        changed_output = f"{attempt.observation.changed_output[:MAX_NAME]} was missing or had changed"
+    elif command is not None and command.changed_output:
+        changed_output = f"{command.changed_output[:MAX_NAME]} was missing or had changed"
     reason = "" if changed_output is None else f"ran because {changed_output}"
     if dependencies is not None and dependencies.new_file:
         reason = f"ran because {dependencies.new_file[:MAX_NAME]} had appeared"
@@ -137,12 +139,16 @@ def _dependencies(attempt: RunningAttempt, key: CacheKey, function: PythonFuncti
     if key.command is not None:
         from graft.worker.cache.observed_commands import CommandDependencies
 
-        attempt.observation = CommandDependencies(attempt, key)
-        return attempt.observation
+        attempt.observation = command = CommandDependencies(attempt, key)
+        return command
     cache = attempt.assignment.node.cache
     if function and attempt.python_step and cache and CODE in cache.key:
         return FunctionDependencies(attempt.python_step, function, attempt.assignment.workspace)
     return None
+
+
+def _command_of(attempt: RunningAttempt) -> CommandDependencies | None:
+    return cast("CommandDependencies | None", attempt.observation)
 
 
 async def _find_result(attempt: RunningAttempt, key: CacheKey) -> CacheHit | None:
@@ -165,7 +171,7 @@ async def _record(attempt: RunningAttempt, key: CacheKey, dependencies: Dependen
     from graft.worker.cache.keys import Uncacheable
 
     function = dependencies if isinstance(dependencies, FunctionDependencies) else None
-    command = attempt.observation
+    command = _command_of(attempt)
     if function is not None and (problem := function.stop_recording()) and not _lists_files(attempt):
         attempt.warn(f"{UNSEEN_OPENS}, because {problem}; {LIST_FILES}")
     await key.refresh()

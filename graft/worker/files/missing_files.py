@@ -32,7 +32,8 @@ if TYPE_CHECKING:
 
 MAX_NAMED: Final = 3
 MAX_ARGUMENT_VALUES: Final = 1000
-HINT: Final = 'pass such a file as a result, with `output = "file"`, or keep the steps on one member, with `affinity`'
+KEEP_TOGETHER: Final = "keep the steps on one member, with `affinity`"
+HINT: Final = f'pass such a file as a result, with `output = "file"`, or {KEEP_TOGETHER}'
 
 
 async def check_command(attempt: RunningAttempt) -> None:
@@ -78,9 +79,10 @@ async def _check(attempt: RunningAttempt, references: Iterable[FileReference]) -
     if len(used) > MAX_NAMED:
         names.append(f"and {len(used) - MAX_NAMED} more")
     text = attempt.redact("; ".join(names).encode(errors="replace").decode())[: MAX_MISSING_FILES_CHARS - 200]
+    hint = HINT if any(file.may_be_result for file in used) else KEEP_TOGETHER
     if workspace.fails_if_missing:
-        raise StepFailure("expression", f"the step uses {text}", HINT)
-    attempt.missing_files = f"{text}; {HINT}"
+        raise StepFailure("expression", f"the step uses {text}", hint)
+    attempt.missing_files = f"{text}; {hint}"
     attempt.log.note(f"warning: the step uses {attempt.missing_files}")
 
 

@@ -126,3 +126,13 @@ def test_a_cleanup_that_runs_again_does_not_need_what_it_has_removed(graft, writ
     write("chat-is-up", "")
     assert graft("retry", "r", "--stale", "rerun").code == 0
     assert lines("table.csv") == ["1", "2", "3"]
+
+
+def test_a_source_that_is_removed_while_a_step_fails_is_not_its_cleanup(graft, write):
+    write(
+        "flow.toml", """nodes.a.run = 'cat source'\nnodes.b = { needs = ['a'], run = 'eval "$(cat editor)"; false' }"""
+    )
+    write("source", "")
+    write("editor", "rm source")
+    assert graft("run", "flow.toml", "--id", "r").code == 1
+    assert "source, which a reads, no longer exists" in graft("retry", "r", "--plan").err

@@ -37,7 +37,8 @@ def cluster(tmp_path):
             return await run(f"{head}\n{nodes}\noutputs.read = '${{ read.out }}'", params)
 
         async with field.together("abc", **{"engine.lease": "30s"} | settings) as members, field.client() as client:
-            await until(lambda: all(member.has_joined for member in members.values()))
+            await until(lambda: all(len(process.member.host.engine.state.members) == 3 for process in members.values()))
+            await until(lambda: all(process.has_joined for process in members.values()))
             yield SimpleNamespace(run=run, exchange=exchange, client=client, directory=directory)
 
     return serve
@@ -86,6 +87,11 @@ async def test_files_follow_a_run(cluster, tmp_path):
         view = await flows.run(unbundled, is_bundled=False)
         assert read_by(view).split() == ["1", str((flows.directory / "kept").stat().st_ino)]
 
+        # An output is newer than its bundled source, also on a member that unpacks the bundle later.
+        assert read_by(await flows.exchange("cp gone built", "test built -nt gone && echo fresh")) == "fresh"
+        view = await flows.exchange('echo "$GRAFT_SCRATCH/x"', 'true "$X"', reader=', env.X = "${ write.out }"')
+        assert view.warnings[0].startswith("read uses an absolute path into the run's directory on another member")
+
         # Items that run one at a time build on each other.
         ledger = gather.replace("> scrap", ">> ledger").replace("cat out/*.txt", "cat ledger")
         view = await flows.run(ledger.replace("env.PART", "max_parallel = 1\nenv.PART"))
@@ -131,7 +137,8 @@ async def test_a_step_is_told_about_files_that_do_not_follow(cluster, tmp_path, 
         for name, reason in (reasons | dict.fromkeys((".env", "copied", "leaked"), journal.CREDENTIAL)).items():
             view = await flows.exchange(write, f"cat {name}", secrets, params=params)
             assert view.status == "failed"
-            assert view.warnings[0].startswith(f"read uses {name.partition('/')[0]}, which {reason}; pass such a file")
+            assert view.warnings[0].startswith(f"read uses {name.partition('/')[0]}, which {reason}; ")
+            assert ("output =" in view.warnings[0]) == (name == "large")
         stored = (BlobDirectory(tmp_path / name / "files") for name in "abc")
         assert not any(b"hunter2" in b"".join(blobs.read(blob)) for blobs in stored for blob in blobs.hashes())
 
@@ -152,6 +159,20 @@ async def test_a_step_is_told_about_files_that_do_not_follow(cluster, tmp_path, 
         assert view.warnings[0].startswith("read uses large")
 
 
+@pytest.mark.release
+async def test_the_files_of_a_kept_step_survive_an_upgrade(cluster):
+    async with cluster() as flows:
+        (flows.directory / "source").write_text("old\n")
+        view = await flows.exchange("echo kept > x; echo edited > source", "false")
+        (flows.directory / "source").write_text("new\n")
+        file = flows.directory / "flow.toml"
+        file.write_text(file.read_text().replace("false", "cat x source"))
+        plan = compile_file(file).plan
+        await flows.client.upgrade(view.run_id, plan, (await flows.client.send_bundle(plan, flows.directory)).base)
+        assert read_by(await flows.client.wait(view.run_id)) == "kept\nnew"
+
+
+@pytest.mark.release
 async def test_a_step_with_other_labels_gets_a_warning_instead_of_a_copy(cluster):
     async with cluster(**{"resources.labels": {"gpu": "yes"}}) as flows:
         view = await flows.exchange("touch x", "ls x || true", reader=', runs_on.gpu = "yes"')
@@ -160,6 +181,7 @@ async def test_a_step_with_other_labels_gets_a_warning_instead_of_a_copy(cluster
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can run steps as another user")
+@pytest.mark.release
 @pytest.mark.unforked
 async def test_files_belong_to_the_user_of_the_steps(cluster, tmp_path):
     for directory in (tmp_path, *tmp_path.parents[:2]):
