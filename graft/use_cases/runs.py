@@ -38,9 +38,10 @@ async def resolve_run_id(source: RunReader, name: str, answer_id: str = "") -> s
         try:
             return (await source.summary(name)).run_id
         except UnknownRun as error:
-            newest = await source.list(MAX_PREFIX_MATCHES, prefix=name)
-            if not newest and error.hint == REMOVED_EARLY_HINT:  # A similar id would be that of another run.
-                raise
+            unknown = error
+        newest = await source.list(MAX_PREFIX_MATCHES, prefix=name)
+        if not newest and unknown.hint == REMOVED_EARLY_HINT:  # A similar id would be that of another run.
+            raise unknown
         newest = newest or await source.list(MAX_SUGGESTION_RUNS)
     return match_run_id(name, [run.run_id for run in newest])
 

@@ -43,6 +43,7 @@ from graft.engine.commands import (
     ForceFailover,
     ForgetJobs,
     MoveRun,
+    RecordFiles,
     RecordLateResult,
     ReleaseClaims,
     RemoveDeployment,
@@ -289,6 +290,21 @@ async def log_chunks(base: Path) -> None:
     run = harness.state.runs[1]
     harness.end()
     harness.apply(AddLogChunks(((run.id, run.no, b"{}"), (run.id, run.no + 1, b"{}"), ("removed", 9, b"{}"))))
+
+
+async def carried_files(base: Path) -> None:
+    """Record an entry and a repeated warning, and ignore the entries of a stale and of a finished attempt."""
+    await trio.lowlevel.checkpoint()
+    harness = started(job())
+    run = harness.state.runs[1]
+    key = (1, 0, 0)
+    token = harness.state.steps[key].token
+    harness.apply(RecordFiles(key, token, b"{}", 3, "warning"))
+    harness.apply(RecordFiles(key, token, warning="warning"))
+    harness.apply(RecordFiles(key, token + 1, b"{}", 5))
+    harness.end()
+    harness.apply(RecordFiles(key, token, b"{}", 7))
+    assert (run.file_changes, run.carried_bytes, run.file_warnings) == (1, 3, ("warning",))
 
 
 async def accounting(base: Path) -> None:
@@ -629,6 +645,7 @@ TOGETHER: Final = {
     "jobs": jobs,
     "standbys": standbys,
     "log_chunks": log_chunks,
+    "carried_files": carried_files,
     "members": members,
     "merged_starts": merged_starts,
     "threads": threads,

@@ -20,6 +20,7 @@ STATES = {
     "backfills": (19, "c94c9f7a06a56418"),
     "backlog": (79, "783a8538c91fd7df"),
     "cache": (15, "31149d10c1a9a2e9"),
+    "carried_files": (9, "535e62e3d14b55f5"),
     "catches": (38, "8a56cf2b45a1c4a8"),  # the example `orders`, when errors matched only by name
     "claims": (7, "cf6727cec97fca5d"),
     "costs": (10, "2e5aa5a1c13a08da"),

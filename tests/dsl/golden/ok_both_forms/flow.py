@@ -49,6 +49,8 @@ DAILY = {"cron": "@daily", "catch_up": "last", "params": {"day": expression("sch
     triggers=[{"flow": "ingest"}],
     hosts="shared",
     hold_alias=False,
+    carry_files=False,
+    missing_files="fail",
     retention={"age": "30d"},
 )
 def rest(
