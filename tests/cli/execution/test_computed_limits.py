@@ -124,7 +124,8 @@ def test_an_item_in_artifacts_matches_only_itself(graft, write):
     assert "x.log" not in listing
 
 
-def test_a_rebuilt_output_is_cached_once_it_is_declared(graft, write):
+def test_an_unobserved_rebuilt_output_is_cached_once_it_is_declared(graft, write, monkeypatch):
+    monkeypatch.setenv("GRAFT_OBSERVE", "off")
     Path("build.sh").write_text('mkdir -p "$1"; echo built > "$1/log"')
     node = "[nodes.a]\nrun = 'sh build.sh results/a'\ncache = '1d'\n"
     Path("results/a").mkdir(parents=True)
