@@ -6,7 +6,7 @@ the paths in `Start.workspace` are unused. `docs/internals/apps.md` explains the
 Changing the protocol
 ---------------------
 A worker offers its version, and a member serves every version up to its own. Only the member therefore has to adapt.
-The first change after a release raises `VERSION`, and adds the released version to the tables below.
+The first change after a release that concerns apps raises `VERSION`, and adds the released version to the tables below.
 
 * A new field goes last, with a default that means the earlier behaviour. `frame` leaves it out for an older worker,
   and the member reads the default in that worker's messages.
@@ -34,7 +34,7 @@ from graft.worker.assignment import ContinuationOffer
 from graft.worker.hosts import wire
 
 VERSION: Final = 3
-"""The version of the protocol that a worker offers. Graft 0.4.0 has version 1, and 0.5.0 has version 2."""
+"""The version of the protocol that a worker offers. Graft 0.4.0 has version 1, 0.5.0 has 2, and 0.6.0 has 3."""
 
 RECLAIM_VERSION: Final = 2
 """The first version whose workers keep their attempts when a stream ends."""
