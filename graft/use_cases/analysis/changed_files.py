@@ -145,6 +145,10 @@ class _Comparison:
                 files = map(normalize, self._files(reference))
                 new = (file for file in files if file not in listed and file not in self._written)
                 yield from (change(use, file, "has appeared") for file in islice(new, 1))
+            elif use.kind == "outputs":
+                others = (file for file in self._files(use.reference(directory)) if file not in self._written)
+                for file in islice((file for file in others if self._is_foreign_change(record, file)), 1):
+                    yield change(FileUse("write", b""), file, "has appeared", is_inconclusive=True)
             elif use.kind == "tree":
                 reference = use.reference(directory)
                 if self._has_tree_changed(record, reference, use):
@@ -192,6 +196,13 @@ class _Comparison:
             for _, other in self._writers.get((path, use.digest), ())
         )
         return not (is_intermediate or self._later_writer(record, path))
+
+    def _is_foreign_change(self, record: Record, path: str) -> bool:
+        """Return whether a file has changed since a step ended, and while no later one was running."""
+        with suppress(OSError):
+            is_newer = os.lstat(path).st_ctime_ns // 1_000_000 > record.ended_at
+            return is_newer and not self._changed_during_later_step(record, path)
+        return False
 
     def _changed_during_later_step(self, record: Record, path: str) -> bool:
         """Return whether a script of the run may have changed a file without naming it."""

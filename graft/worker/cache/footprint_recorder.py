@@ -148,6 +148,7 @@ class FootprintRecorder:
         self._before: dict[FileReference, _Versions | None] = {}
         self._cached: Mapping[FileReference, Mapping[str, str]] | None = None
         self._hashes: dict[str, str] = {}
+        self._outputs: FileReference | None = None
         self._is_watching = False
         self.observed: tuple[FileUse, ...] = ()  # the files that a cached step was seen to use
 
@@ -293,6 +294,7 @@ class FootprintRecorder:
                 uses = await self._attempt.resources.file_systems.access(files, partial(self._uses, outcome))
             self._abandoned.is_set = uses is None
 
+        self._note_output_pattern(outcome)
         named = self._files_to_read()
         files = None if named is None or known is None else [*named, *known]
         if files == []:
@@ -301,6 +303,15 @@ class FootprintRecorder:
             await self._guarded(collect)
         data = b"" if uses is None else encode_footprint(dict.fromkeys(uses))
         return data if len(data) <= MAX_FOOTPRINT_BYTES else b""
+
+    def _note_output_pattern(self, outcome: Outcome) -> None:
+        """Note the `output_path` of several files, unless the items of a map or a loop share it."""
+        action = self._assignment.node.action
+        is_own = outcome.status == "succeeded" and "[" not in self._assignment.path
+        if is_own and isinstance(action, (RunAction, ExecAction)) and action.output == "files":
+            pattern = field_values(action, self._attempt.evaluate).get("output_path")
+            if isinstance(pattern, str) and below_scratch(pattern) is None:
+                self._outputs = FileReference(self._base, "output", pattern)
 
     def _files_to_read(self) -> list[str] | None:
         """Return the files that the second pass accesses, or None if they may be many, or are not known yet."""
@@ -317,6 +328,8 @@ class FootprintRecorder:
 
     def _uses(self, outcome: Outcome) -> list[FileUse]:
         uses = list(self._declared_outputs(outcome))
+        if self._outputs is not None:
+            uses.append(self._reference_use("outputs", self._outputs))
         uses += filter(None, [self._code])
         if self._cached is not None:
             for reference, hashes in self._cached.items():

@@ -11,6 +11,7 @@ kind        meaning
 `write`     The step left this content in the file.
 `alter`     The step appended to the file or removed it. This only accounts for a change, and is never checked.
 `listing`   The name or pattern matched no files but those that the footprint lists.
+`outputs`   The `output_path` matched the step's own files, and any that were there before.
 `tree`      One digest for a name or pattern with too many files to list. It is empty if they are too large to hash.
 `function`  The code of a Python task: the module `name`, the target `pattern`, and the project modules it imports.
 `observed`  Any other dependency of a cached function. For its name, see `graft.worker.cache.dependencies`.

@@ -359,3 +359,14 @@ def test_the_cache_tracks_files_in_shared_memory(graft, request):
     for text in ("old", "new"):
         (directory / "rates").write_text(text)
         assert json.loads(graft("run", str(directory / "flow.toml")).out) == {"a": text}
+
+
+def test_a_file_that_appears_in_a_declared_output_directory_makes_its_step_stale(graft, write):
+    build = "nodes.a = { run = 'echo 1 > site/index', output = 'files', output_path = 'site' }"
+    write("flow.toml", build + """\nnodes.b = { needs = ['a'], run = 'eval "$(cat later)"; false' }""")
+    write("later", "touch site/sitemap")
+    write("site/CNAME", "")
+    assert graft("run", "flow.toml", "--id", "r").code == 1
+    assert "warning" not in graft("retry", "r", "--plan").err
+    write("site/draft", "")
+    assert "site/draft, which a writes, has appeared" in graft("retry", "r", "--plan").err
