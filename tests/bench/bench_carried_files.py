@@ -1,4 +1,4 @@
-"""What looking for changed files costs a map that passes only results: `python -m tests.bench carried_files`.
+"""The cost of scanning for changed files in a map that passes only results: `python -m tests.bench carried_files`.
 
 Two clusters of three members, one of release 0.6.0, run the same bundled flow in turn. The figure is the median ratio
 of their wall times.

@@ -1,4 +1,4 @@
-"""What the steps of a generated flow compute, and so the results and files of a clean run.
+"""The expected results and files of a clean run of a generated flow.
 
 Like `flows.py` and `sources.py`, this depends on neither Graft nor the harness, so it can judge a run anywhere.
 """

@@ -19,7 +19,7 @@ EDIT_STYLES = ("in place", "renamed", "linked", "during a run")
 
 @dataclass(frozen=True)
 class Fault:
-    """What the task `label` does when it starts: `fail`, `kill` Graft, `hold` its run, or `edit` a file by `script`."""
+    """The fault that the task `label` injects: `fail`, `kill` Graft, `hold` its run, or `edit` a file by `script`."""
 
     kind: str
     label: str

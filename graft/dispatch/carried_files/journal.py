@@ -98,7 +98,7 @@ class Pending(NamedTuple):
 
 
 class CopyState:
-    """What one copy of a run's directories has of the journal. `cursor` counts the entries that it has read."""
+    """The journal's state in one copy of a run's directories. `cursor` counts the entries read so far."""
 
     def __init__(self, bundle: str) -> None:
         self.cursor = 0

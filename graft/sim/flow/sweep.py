@@ -337,7 +337,7 @@ class FlowSimulator:
 
     @property
     def baseline_problems(self) -> set[str]:
-        """What went wrong without faults: the violated rules, the real tasks that raised, and the run's failure."""
+        """The problems without faults: the violated rules, the real tasks that raised, and the run's failure."""
         baseline = self.baseline
         problems = {finding.rule for finding in baseline.findings} | baseline.coverage.raised
         return problems | {"failed"} if baseline.status == "failed" else problems

@@ -1,4 +1,4 @@
-"""What an answer to a wait says about stale steps, and a retry about a copied project."""
+"""Warnings about stale steps when a wait is answered, or when a copied project is retried."""
 
 import shutil
 from pathlib import Path
