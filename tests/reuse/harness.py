@@ -22,6 +22,7 @@ from tests.support.processes import marked
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until_sync
 
 WAITING = 3  # The exit code of a run that waits for an approval also stands for one that is held at its gate.
+UNCERTAIN = 7
 
 PROBE = """\
 #!/bin/sh

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 
-from graft.statuses import NOT_SELECTED, REUSED
+from graft.statuses import GAVE_UP, NOT_SELECTED, REUSED
 from tests.reuse.clean_runs import Files, Plan, Result, execute, read_plan
 from tests.reuse.flows import Flow, Task
-from tests.reuse.harness import WAITING, Observation
+from tests.reuse.harness import UNCERTAIN, WAITING, Observation
 from tests.reuse.histories import Command
 
 
@@ -88,6 +88,9 @@ def apply_observation(flow: Flow, run: Run, observation: Observation) -> set[Tas
             run.undone.add(task)
     run.steps = observation.steps
     run.status = {0: "succeeded", WAITING: "waiting", -9: "interrupted"}.get(observation.exit_code, "failed")
+    is_parked = any((row["reason"] or "").startswith(GAVE_UP) for row in run.steps.values())
+    if is_parked or observation.exit_code == UNCERTAIN:
+        run.status = "blocked"  # No command of a history continues such a run.
     return finished
 
 

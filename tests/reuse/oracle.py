@@ -23,7 +23,7 @@ from tests.reuse.clean_runs import (
     state_notes,
 )
 from tests.reuse.flows import ITEMS, Flow, Task
-from tests.reuse.harness import WAITING, Observation
+from tests.reuse.harness import UNCERTAIN, WAITING, Observation
 from tests.reuse.histories import Command
 from tests.reuse.model import Run
 from tests.reuse.staleness import Staleness
@@ -280,6 +280,11 @@ def _check_exit_code(
     # A step fails if it cannot open the file of a stale step, or if Graft finds that another run has written that file.
     if any(task.output_file in staleness.changed_files(task) for task in staleness.stale_tasks):
         expected.add(1)
+    # An undo or a check inherits the paths that its step was passed, so it is refused too, and needs an operator.
+    overwritten = {task.step for task in staleness.stale_tasks if task.output_file in staleness.changed_files(task)}
+    for step in flow.steps:
+        if any(link.kind == "path" and link.source in overwritten for link in step.links):
+            expected |= {"undo": {WAITING}, "once": {UNCERTAIN}}.get(step.effect, set())
     if observation.exit_code not in expected:
         raise Violation("wrong exit code", f"expected {sorted(expected)}, got {observation.exit_code}")
 
