@@ -21,7 +21,7 @@ from graft.errors import GraftError, Rejected, RunConflict, UnknownRun, Unreacha
 from graft.plan import Plan
 from graft.statuses import FINAL
 from graft_dsl import compile_text
-from tests.chaos.attending import attend
+from tests.chaos.attending import Operator
 from tests.chaos.evidence import Execution, read_evidence
 from tests.chaos.fleet import Fleet, wall_ms
 from tests.chaos.flows import LICENSES, ORDER, SHOPS, flow_texts
@@ -132,9 +132,8 @@ class Load:
                 await trio.sleep(cancelled_after)
                 with suppress(RunConflict):  # already finished
                     await client.cancel(run_id)
-            with trio.fail_after(RUN_SECONDS):
-                while (view := await client.wait(run_id)).status not in FINAL:
-                    await attend(self.fleet, self.evidence_file, view)
+            operator = Operator(self.fleet, self.evidence_file, run_id)
+            view = await operator.finish(client, trio.current_time() + RUN_SECONDS)
         except (Unreachable, Rejected) as error:
             record.status = f"given up: {error.message}"  # the final check determines its outcome
             return

@@ -16,7 +16,7 @@ from graft.api.runs import EventView
 from graft.client.client import Client
 from graft.errors import UnknownRun
 from graft.statuses import FINAL, LOST_MEMBER
-from tests.chaos.attending import attend
+from tests.chaos.attending import Operator
 from tests.chaos.checker import check_orders, grouped, over_limit, undone_for_nothing
 from tests.chaos.evidence import Execution
 from tests.chaos.flows import MAP_LIMIT, ORDER, RESULT
@@ -56,21 +56,20 @@ async def judge(load: Load) -> Counter[str]:
 async def _await_ends(load: Load, client: Client) -> dict[str, str]:
     """Return the final statuses, checking that every acknowledged run exists and finishes as expected."""
     statuses = {}
-    with trio.fail_after(END_SECONDS):
-        for run_id, record in load.runs.items():
-            try:
-                while (run := await client.summary(run_id)).status not in FINAL:
-                    if run.waiting is not None:
-                        await attend(load.fleet, load.evidence_file, await client.get(run_id))
-                    await trio.sleep(0.1)
-            except UnknownRun:
-                assert record.started is None, f"the acknowledged run {run_id} is lost"
-                continue
-            statuses[run_id] = run.status
-            assert run.status in record.may_end, f"{run_id} {run.status}: {run.reason}"
-            if record.flow != ORDER:
-                outputs = (await client.get(run_id)).outputs
-                assert outputs == {"result": RESULT}, f"{run_id}: {outputs}"
+    deadline = trio.current_time() + END_SECONDS
+    for run_id, record in load.runs.items():
+        try:
+            with trio.fail_at(deadline):
+                run = await client.get(run_id)
+        except UnknownRun:
+            assert record.started is None, f"the acknowledged run {run_id} is lost"
+            continue
+        if run.status not in FINAL:
+            run = await Operator(load.fleet, load.evidence_file, run_id).finish(client, deadline)
+        statuses[run_id] = run.status
+        assert run.status in record.may_end, f"{run_id} {run.status}: {run.reason}"
+        if record.flow != ORDER:
+            assert run.outputs == {"result": RESULT}, f"{run_id}: {run.outputs}"
     return statuses
 
 
