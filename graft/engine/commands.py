@@ -41,13 +41,13 @@ CLUSTER_VERSION: Final = 16
 OUTCOMES_SINCE: Final = {"skipped": 2, "deferred": 4}
 """The cluster version that introduced each outcome. Older releases treat it as a failure."""
 
-RULES: Final = 12
+RULES: Final = 13
 """The latest version of the replay rules. A registration activates it, so older logs replay unchanged.
 
 `graft.engine.replay_rules` lists what each version changes.
 """
 
-_RULES_SINCE: Final = {0: 2, 3: FAIR_RULES, 5: 4, 6: 5, 7: 6, 8: 7, 11: 8, 12: 9, 13: 10, 14: 11, 15: RULES}
+_RULES_SINCE: Final = {0: 2, 3: FAIR_RULES, 5: 4, 6: 5, 7: 6, 8: 7, 11: 8, 12: 9, 13: 10, 14: 11, 15: 12, 16: RULES}
 """The rules that each cluster version introduced."""
 
 

@@ -301,3 +301,9 @@ REVIEW_LANE_RULES: Final = 12
 START_OUTCOME_RULES: Final = 12
 """A run with an alias or a `coalesce` key records that it has begun, and a flow's call to start a run records whether
 it created one."""
+
+# Version 13
+
+LIVE_REOPEN_RULES: Final = 13
+"""The upgrade of a live run reopens a finished scope that contains changes, instead of restarting it, and a pause does
+not extend the timeouts of a reopened scope."""

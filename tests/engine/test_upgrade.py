@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
+from graft.engine.commands import RULES
 from graft.engine.records import OUT, value_key
 from graft.plan import Block, Concurrency, DeclaredPool, ForEach, Node, Plan, Repeat, StateField, encode
 from graft.plan.actions import FlowAction, GroupAction, PythonAction, RunAction, SleepAction, WaitAction
@@ -227,6 +228,94 @@ def test_state_update_of_rerun_step_counts_once(driven: EngineHarness) -> None:
     assert driven.upgrade(flow(changed("a"), task("b"), state=fields)).result is True
     driven.settle(driven.key("a"), state=b'{"n":1}')
     assert driven.engine.state.scopes[1, 0].state == b'{"n":1}'
+
+
+# Finished scopes of live runs
+
+
+def around(scope: Node, last: Node, *others: Node) -> Plan:
+    """Return a flow in which `scope` has a nested group that ends with `last`. The step `live` keeps the run live."""
+    outer = group("g", task("x"), Node("inner", GroupAction(2), needs=("x",)))
+    if isinstance(scope.action, FlowAction):
+        outer = evolve(outer, kind="flow", outputs=("const", 1))
+    return flow(scope, task("live"), *others, blocks=(outer, group("inner", task("kept"), last)))
+
+
+def settle_inside(driven: EngineHarness) -> list[str]:
+    """Complete the attempts outside the root scope, and return their sorted names."""
+    state = driven.engine.state
+    ran = []
+    while keys := [key for key in driven.attempts if key[1]]:
+        ran.append(state.node_of(state.steps[keys[0]]).name)
+        driven.settle(keys[0])
+    return sorted(ran)
+
+
+@pytest.mark.parametrize(("rules", "expected"), [(12, ["kept", "x", "y"]), (RULES, ["y"])])
+def test_finished_group_keeps_unchanged_steps(rules: int, expected: list[str]) -> None:
+    driven = EngineHarness()
+    driven.register(rules=rules)
+    scope = Node("g", GroupAction(1))
+    after = task("z", needs=("g",))
+    driven.start(around(scope, task("y"), after))
+    settle_inside(driven)
+    driven.settle(driven.key("z"))
+    assert driven.upgrade(around(scope, changed("y"), after)).result is True
+    assert "z" not in out(driven)
+    assert settle_inside(driven) == expected
+    assert settle_all(driven) == ["live", "z"]
+    assert driven.ended == {"r": "succeeded"}
+
+
+def test_finished_map_keeps_unchanged_steps(driven: EngineHarness) -> None:
+    scope = Node("g", GroupAction(1), for_each=ForEach(("params.items",)))
+    driven.start(around(scope, task("y")))
+    driven.items(driven.decides[0], 2)
+    settle_inside(driven)
+    driven.upgrade(around(scope, changed("y")))
+    assert settle_inside(driven) == ["y", "y"]
+
+
+def test_finished_loop_keeps_unchanged_steps(driven: EngineHarness) -> None:
+    scope = Node("g", GroupAction(1), repeat=Repeat(("params.done",), 5))
+    driven.start(around(scope, task("y")))
+    settle_inside(driven)
+    driven.decide(driven.decides[0], "done")
+    driven.upgrade(around(scope, changed("y")))
+    assert settle_inside(driven) == ["y"]
+
+
+def test_concluding_sub_flow_keeps_unchanged_steps(driven: EngineHarness) -> None:
+    scope = Node("g", FlowAction(1))
+    driven.start(around(scope, task("y")))
+    driven.decide(driven.decides[0], "params", data=b"{}")
+    settle_inside(driven)
+    driven.upgrade(around(scope, changed("y")))
+    assert settle_inside(driven) == ["y"]
+
+
+def test_reopened_sub_flow_is_still_undone(driven: EngineHarness) -> None:
+    scope = Node("g", FlowAction(1), undo=task("undo"))
+    driven.start(around(scope, task("y")))
+    driven.decide(driven.decides[0], "params", data=b"{}")
+    settle_inside(driven)
+    driven.decide(driven.decides[0], "value", data=b"1")
+    driven.upgrade(around(scope, changed("y")))
+    driven.settle(driven.key("live"))
+    assert out(driven) == ["y"]
+    driven.settle(min(driven.attempts), "failed")
+    assert out(driven) == ["g.undo"]
+
+
+def test_timeout_of_reopened_group_starts_after_pause(driven: EngineHarness) -> None:
+    scope = Node("g", GroupAction(1), timeout_ms=1000)
+    driven.start(around(scope, task("y")))
+    settle_inside(driven)
+    driven.pause()
+    driven.timers(5000)
+    driven.upgrade(around(scope, changed("y")))
+    driven.unpause()
+    assert driven.engine.state.scopes[1, 1].deadline == driven.now + 1000
 
 
 # Rejected upgrades

@@ -24,6 +24,7 @@ from graft.engine.replay_rules import (
     CALL_KEY_RULES,
     GENERATION_PAUSE_RULES,
     KEY_CHOICE_RULES,
+    LIVE_REOPEN_RULES,
     RENEWED_TIMEOUT_RULES,
     REOPEN_LIMIT_RULES,
     REOPENED_RACE_RULES,
@@ -129,16 +130,21 @@ def select_steps(
 ) -> RerunSet:
     """Return the steps that run again even if they have succeeded, because they were undone, named or changed."""
     rerun = RerunSet(undone, s.steps_of_run(run.no), change)
-    for no, ordinals in list(rerun.undone.items()):
-        rerun.open_ancestors(s, s.scopes[run.no, no])
-        for ordinal in sorted(ordinals):
-            if s.steps[run.no, no, ordinal].earlier:
-                reset_step(s, s.steps[run.no, no, ordinal], rerun)
+    _select_undone(s, run, rerun)
     for from_step in filter(None, from_steps):
         rerun.forced.setdefault(from_step[0], set()).add(from_step[1])
         rerun.open_ancestors(s, s.scopes[run.no, from_step[0]])
         rerun.name_ancestors(s, s.steps[run.no, *from_step])
     return rerun
+
+
+def _select_undone(s: State, run: Run, rerun: RerunSet) -> None:
+    """Select the scopes around the undone steps for reopening, and drop the undone steps of earlier generations."""
+    for no, ordinals in list(rerun.undone.items()):
+        rerun.open_ancestors(s, s.scopes[run.no, no])
+        for ordinal in sorted(ordinals):
+            if s.steps[run.no, no, ordinal].earlier:
+                reset_step(s, s.steps[run.no, no, ordinal], rerun)
 
 
 def is_removed(s: State, run: Run, closed: ClosedSignal) -> bool:
@@ -226,7 +232,7 @@ def _reopen(s: State, scope: Scope, rerun: RerunSet) -> None:
     else:
         _resume_body(s, scope, children, partial)
     for ordinal in sorted(partial):
-        _reopen_inside(s, children[ordinal], rerun)
+        reopen_inside(s, children[ordinal], rerun)
     if scope.kind == "map":
         scopes.fill_map(s, scope)
     scopes.close_if_done(s, scope)
@@ -286,17 +292,29 @@ def _reopen_async(s: State, scope: Scope, children: dict[int, Step], rerun: Reru
             reset_step(s, children.pop(ordinal), rerun)
     _resume_body(s, scope, children, set())
     for ordinal in sorted(plan.reopened):
-        _reopen_inside(s, made[ordinal], rerun)
+        reopen_inside(s, made[ordinal], rerun)
 
 
 def reopen_call(s: State, step: Step, rerun: RerunSet) -> None:
     """Reopen a finished sub-flow of a flow that is live."""
     s.move(step, "reopen", s.run_of(step).reason)
     _reopen_step(s, s.scope_of(step), step)
-    _reopen_inside(s, step, rerun)
+    reopen_inside(s, step, rerun)
 
 
-def _reopen_inside(s: State, step: Step, rerun: RerunSet) -> None:
+def try_reopen_step(s: State, step: Step, rerun: RerunSet) -> bool:
+    """Reopen a finished step of a live body, or return False if it has to restart. `reopen_inside` must follow."""
+    scope = s.scope_of(step)
+    _select_undone(s, s.run_of(step), rerun)
+    if not _can_reopen(s, step, rerun) or _has_to_wait(s, scope, step):
+        return False
+    s.edit(scope)
+    s.move(step, "reopen", s.run_of(step).reason)
+    _reopen_step(s, scope, step)
+    return True
+
+
+def reopen_inside(s: State, step: Step, rerun: RerunSet) -> None:
     """Reopen a child scope, and cancel it if its step has already lost a race to a retained one."""
     child = s.scopes[step.run, step.child]
     _reopen(s, child, rerun)
@@ -402,8 +420,13 @@ def _reopen_step(s: State, scope: Scope, step: Step) -> None:
     scope.open += 1
     total_ms = s.node_of(step).total_timeout_ms
     if total_ms is not None and s.meta.rules >= RENEWED_TIMEOUT_RULES and s.level_of(step) == 0:
-        step.deadline = s.meta.now + total_ms
+        step.deadline = _timeout_start(s, scope) + total_ms
         s.set_timer(step.deadline, *steps.key_of(step))
+
+
+def _timeout_start(s: State, scope: Scope) -> int:
+    """Return the engine time from which a renewed timeout counts. A live run may be paused."""
+    return s.time_of(scope.run) if s.meta.rules >= LIVE_REOPEN_RULES else s.meta.now
 
 
 def _resume_map(s: State, scope: Scope, children: dict[int, Step]) -> None:
@@ -419,7 +442,7 @@ def _resume_body(s: State, scope: Scope, children: dict[int, Step], live: set[in
     scope.remaining = len(graph.body) - len(retained)
     timeout_ms = scopes.timeout_of(s, scope) if s.meta.rules >= RENEWED_TIMEOUT_RULES else graph.block.timeout_ms
     if timeout_ms is not None:
-        scope.deadline = s.meta.now + timeout_ms
+        scope.deadline = _timeout_start(s, scope) + timeout_ms
         s.set_timer(scope.deadline, scope.run, scope.no, NONE)
     for ordinal in graph.sources:
         if ordinal not in children:

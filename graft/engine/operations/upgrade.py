@@ -2,6 +2,7 @@
 
 A finished run is reopened as for a retry (`graft.engine.operations.reopen`). In a live run, scopes are visited from the
 outside in, and invalidated steps are reset with their descendants. Other attempts, timers and approvals continue.
+A finished scope that only contains changes is reopened as for a retry, so its other steps keep their results.
 
 A step cannot be reset during an attempt, or two would run at once. Such attempts are cancelled, and the run is paused
 until the command is repeated. The switch itself is therefore atomic.
@@ -24,7 +25,7 @@ from graft.engine.operations import pause as pausing
 from graft.engine.operations.exclusions import excluded_ordinals, is_excluded
 from graft.engine.operations.plan_change import ChangedNodes, incompatible_ordinals, switch_plan
 from graft.engine.records import NONE, PARAMS, UNDO, BufferedAnswer, Run, Scope, Step
-from graft.engine.replay_rules import UPGRADED_WAIT_RULES
+from graft.engine.replay_rules import LIVE_REOPEN_RULES, UPGRADED_WAIT_RULES
 from graft.engine.scheduler import admission, shared_pools
 from graft.engine.state import State
 from graft.ids import StepKey
@@ -103,8 +104,9 @@ def _upgrade_live(s: State, run: Run, command: UpgradeRun, analysis: _UpgradeAna
     _start_generation(s, run, command.note)
     for live, limit in zip(live_scopes, limits, strict=True):
         _switch_scope(s, analysis, live, below, limit)
+    stopped = {scope.no for inner in below.values() for scope in inner}
     for scope in s.scopes_of_run(run.no):
-        if scope.history is not None and scope.status != "ended":
+        if scope.history is not None and scope.status != "ended" and scope.no not in stopped:
             calls.replay(s, scope)
     answers.carry_over_approvals(s, run)
     for step, limit in waits:
@@ -118,7 +120,7 @@ def _upgrade_live(s: State, run: Run, command: UpgradeRun, analysis: _UpgradeAna
         _record_pause(s, run)
     else:  # decisions made under the old plan are void
         s.effects += (steps.decide(s, step) for step in undecided if step.status == "ready" and not step.deleted)
-        s.effects += (scopes.decide_outputs(s, live) for live in concluding if not live.deleted)
+        s.effects += (scopes.decide_outputs(s, live) for live in concluding if live.no not in stopped)
     return None
 
 
@@ -131,16 +133,34 @@ def _switch_scope(
         _stop(s, step, below[steps.key_of(step)])
     switch_plan(s, scope)
     lost = incompatible_ordinals(scope, before, s.graph_of(scope))
+    reopened: list[tuple[Step, reopen.RerunSet]] = []
     for step in live.leaving:
         inner = below[steps.key_of(step)]
         descendants = [child for scope in inner for child in analysis.steps_in(scope)]
         undone = undo.delete_undo_scopes(s, inner, descendants)
-        reopen.reset_step(s, step, reopen.RerunSet(undone, descendants), is_undone=step.ordinal in lost)
+        rerun = reopen.RerunSet(undone, descendants, analysis.change)
+        if step.ordinal in live.partial and s.meta.rules >= LIVE_REOPEN_RULES:
+            _remember_effects(s, [step, *descendants])
+            if reopen.try_reopen_step(s, step, rerun):
+                reopened.append((step, rerun))
+                continue
+        reopen.reset_step(s, step, rerun, is_undone=step.ordinal in lost)
     if scope.kind == "map":
         scopes.fill_map(s, scope)
     elif scope.kind == "body":
         _renew_deadline(s, scope, limit)
         _recount_edges(s, scope)
+    # A reopened scope may end at once. Before the recount, its step would then be counted twice.
+    for step, rerun in reopened:
+        reopen.reopen_inside(s, step, rerun)
+
+
+def _remember_effects(s: State, candidates: list[Step]) -> None:
+    """Mark the completed sub-flows that have an undo, so that it runs even if they fail after being reopened."""
+    for step in candidates:
+        if not step.deleted and step.child != NONE and reopen.has_lasting_effect(s, step):
+            s.edit(step)
+            step.may_have_effect = True
 
 
 def _stop(s: State, step: Step, below: list[Scope]) -> None:
@@ -219,6 +239,8 @@ class _LiveScope(msgspec.Struct, frozen=True):
     scope: Scope
     block: int
     leaving: list[Step]
+    partial: frozenset[int] = frozenset()
+    """The ordinals in `leaving` that only contain changes, and so can be reopened instead."""
 
 
 class _UpgradeAnalysis:
@@ -319,31 +341,35 @@ class _UpgradeAnalysis:
         """Yield the scopes that continue, outermost first."""
         pending = [(self._s.scopes[self._run.no, 0], 0)]
         for scope, block in pending:
-            leaving = self._steps_to_reset(scope, block) if scope.node == NONE and scope.history is None else []
-            yield _LiveScope(scope, block, leaving)
+            is_dag = scope.node == NONE and scope.history is None
+            live = self._analyse_body(scope, block) if is_dag else _LiveScope(scope, block, [])
+            yield live
             for step in self._steps.get(scope.no, ()):
-                if step not in leaving and (child := self._inner(step)) is not None and _continues(child):
+                if step not in live.leaving and (child := self._inner(step)) is not None and _continues(child):
                     pending.append((child, self._opened(scope, block, step, child)))
 
-    def _steps_to_reset(self, scope: Scope, block: int) -> list[Step]:
+    def _analyse_body(self, scope: Scope, block: int) -> _LiveScope:
         old, new = self._s.graph_of(scope), self.graph.blocks[block]
         children = [step for step in self._steps.get(scope.no, ()) if not step.earlier and step.ordinal != UNDO]
         lost = incompatible_ordinals(scope, old, new)
         rerun = self.change.changed_in_block(block) | {i for i in lost if new.nodes[i].name in new.ordinals}
-        rerun |= {step.ordinal for step in children if self._changed_after_finishing(block, step)}
-        rerun |= {step.ordinal for step in children if step.status not in FINAL and not step.member} & _newly_blocked(
-            old, new, children
-        )
+        blocked = _newly_blocked(old, new, children)
+        changed_inside = {step.ordinal for step in children if self._changed_after_finishing(block, step)}
+        partial = changed_inside - rerun - lost - blocked
+        rerun |= changed_inside
+        rerun |= {step.ordinal for step in children if step.status not in FINAL and not step.member} & blocked
         excluded = excluded_ordinals(self._s, new, children, rerun)
         rerun |= {step.ordinal for step in children if is_excluded(self._s, new, step)}
         rerun -= excluded
-        rerun |= new.descendants(rerun) - excluded
+        downstream = new.descendants(rerun) - excluded
+        rerun |= downstream
         # The new plan decides again which steps are downstream of a failure.
         rerun |= {step.ordinal for step in children if step.reason == BLOCKED_BY_FAILURE}
         lost -= excluded
-        return [
+        leaving = [
             step for step in children if step.ordinal in lost or (step.ordinal in rerun and step.status != "pending")
         ]
+        return _LiveScope(scope, block, leaving, frozenset(partial - downstream))
 
     def _changed_after_finishing(self, block: int, step: Step) -> bool:
         """Return whether a step's scope contains changes but has finished or is finishing."""

@@ -1,7 +1,7 @@
 """Node-by-node preview of moving a run to a changed flow.
 
 This mirrors the rules in `graft.engine.operations.upgrade`: a changed node that has started reruns, along with its
-dependents. In a finished run, so does every node that did not succeed.
+dependents. In a finished run, or a finished scope that contains changes, so does every node that did not succeed.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from attrs import evolve, frozen
 from graft.api.runs import StepView, is_in_step
 from graft.errors import RunConflict
 from graft.plan.calls import is_function
+from graft.plan.computed_limits import MAX_PARALLEL, expression_of
 from graft.plan.migration import NodeChange, align_plan, compare_plans, nodes_of, short_hash
 from graft.plan.undo_blocks import undone_path
 from graft.statuses import BLOCKED_BY_FAILURE, FINAL, NOT_SELECTED
@@ -105,6 +106,8 @@ class _UpgradePlanner:
         self._undone = {plan_path(path) for path in undone_steps(view.steps)} if self._is_finished else set()
         self._statuses: dict[str, set[str]] = {}  # by node, including its map items
         self._add_statuses(view.steps, is_kept=False)
+        finished = {path for path, statuses in self._statuses.items() if statuses <= FINAL and statuses != {"skipped"}}
+        self._reopened = {path for path, change in changes.items() if change.is_inside and path in finished}
         rerun = {path for path, change in changes.items() if change.fate != "same" or change.is_inside}
         rerun |= {step.path for step in view.steps if self._did_fail(step.path)}
         self._excluded = excluded_nodes(view, plan, rerun)
@@ -160,8 +163,10 @@ class _UpgradePlanner:
         if opened is None or change is None or not (change.is_inside or replays or self._did_fail(path)):
             return whole
         inner = self.plan_block(self._plan.blocks[opened], f"{path}/")
-        if any(effect.kind == "rerun" for effect in inner):
+        if path in self._reopened or any(effect.kind == "rerun" for effect in inner):
             rerun[node.name] = node.name
+        if path in self._reopened and (limit := _describe_keep_limit(node)):
+            inner = [evolve(effect, reason=limit) if effect.kind == "keep" else effect for effect in inner]
         return inner if any(effect.kind not in ("keep", "later") for effect in inner) else whole
 
     def _rerun_reason(self, path: str, change: NodeChange | None) -> str | None:
@@ -179,7 +184,17 @@ class _UpgradePlanner:
         """Return whether a retry would rerun the node or one of its children."""
         if any(undone.startswith(f"{path}/") for undone in self._undone):
             return True
-        return self._is_finished and not self._statuses.get(path, {"succeeded"}) <= {"succeeded"}
+        is_retried = self._is_finished or any(is_in_step(path, scope) for scope in self._reopened)
+        return is_retried and not self._statuses.get(path, {"succeeded"}) <= {"succeeded"}
+
+
+def _describe_keep_limit(node: Node) -> str:
+    """Return which part of a reopened loop or map keeps its unchanged steps, or "" if all of it does."""
+    if node.repeat is not None:
+        return f"only in the first iteration of {node.name}"
+    if node.for_each is not None and (node.for_each.max_parallel or expression_of(node, MAX_PARALLEL)):
+        return f"only in the first `max_parallel` items of {node.name}"
+    return ""
 
 
 def _has_function(plan: Plan, block: int) -> bool:

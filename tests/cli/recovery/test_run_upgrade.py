@@ -161,6 +161,19 @@ GROUP = """
 """
 
 
+def test_preview_reports_what_a_new_step_in_a_limited_map_reruns(graft: Graft, write: Write) -> None:
+    mapped = GROUP.replace("[nodes.ship]", "[nodes.ship]\n    for_each = [1, 2]\n    max_parallel = 1")
+    write("flow.toml", mapped)
+    assert graft("run", "flow.toml", "--id", "r").code == 0
+    write("flow.toml", mapped.replace("nodes.pack", "nodes.wrap"))
+    assert graft("upgrade", "r", "--to", "flow.toml").err.splitlines()[1:3] == [
+        "  keeps: ship/label (only in the first `max_parallel` items of ship)",
+        "  runs again: last (after ship)",
+    ]
+    assert recorded_lines().count("label") == 3
+    assert recorded_lines().count("last") == 2
+
+
 def test_retained_steps_in_group_are_reported(graft: Graft, write: Write) -> None:
     write("flow.toml", GROUP)
     assert graft("run", "flow.toml", "--id", "r").code == 0
