@@ -18,6 +18,7 @@ class Staleness:
         self._files = files
         self._results = dict(run.results)
         self._reused = set(run.reused)
+        self._is_unfinished = run.status == "interrupted"
         removed = {file for result in run.results.values() for file, text in result.left.items() if text is None}
         # A retry discards the record of the `finally` step, so Graft may warn until that step has run again.
         if run.status in ("succeeded", "failed"):
@@ -77,6 +78,8 @@ class Staleness:
     def must_rerun(self, task: Task) -> bool:
         """Return whether a warning is not enough if `task` is stale."""
         if any(other.step.effect in ("once", "undo") for other in self._excluded) and task in self._reused:
+            return False
+        if task in self._excluded and self._is_unfinished:
             return False
         return self._is_rerun_chosen(task, ignored=self.due) and not self._is_protected(task, ignored=set())
 

@@ -15,7 +15,7 @@ change, such as a missing output, reruns its step by default only if that repeat
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING, Final, Literal
@@ -33,6 +33,7 @@ from graft.plan.targets import with_same_targets
 from graft.statuses import FINAL, NOT_SELECTED, REUSED
 from graft.use_cases.analysis.changed_files import Reruns, changed_files
 from graft.use_cases.analysis.changes import FileChange
+from graft.use_cases.analysis.exclusions import excluded_nodes
 from graft.use_cases.analysis.outline import (
     downstream_nodes,
     has_async_flow,
@@ -65,12 +66,14 @@ class StaleSteps:
     Attributes:
         optional: Those of `kept` that `--stale rerun` would rerun.
         by_node: True if the whole node of each step runs again, and not only its item of a map.
+        excluded: The nodes that `--from` or `--only` has left out. They run only if they are named as steps.
     """
 
     rerun: Sequence[FileChange] = ()
     kept: Sequence[FileChange] = ()
     optional: Sequence[FileChange] = ()
     by_node: bool = False
+    excluded: Container[str] = ()
 
     @property
     def reasons(self) -> dict[str, str]:
@@ -80,8 +83,9 @@ class StaleSteps:
 
     @property
     def items(self) -> list[FileChange]:
-        """The changes for which an upgrade reruns single items or iterations."""
-        return [] if self.by_node else [change for change in self.rerun if change.is_recorded and "[" in change.step]
+        """The changes for which an upgrade names a step: an item, an iteration or an excluded node."""
+        changes = () if self.by_node else self.rerun
+        return [item for item in changes if item.step in self.excluded or (item.is_recorded and "[" in item.step)]
 
 
 async def stale_in_retry(source: RunReader, run: RunView, path: str | None, policy: Policy) -> StaleSteps:
@@ -237,7 +241,7 @@ class _Decision:
         effects = [step for step in self._steps.values() if step.path not in reruns and self._has_effect(step)]
         self._effects = _Paths(step.path for step in effects)
         self._around_effects = {path for step in effects for path in _enclosing(step.path)}
-        # Rerunning a reused step also starts the excluded nodes whose results it needs.
+        self._excluded = excluded_nodes(run, plan, set())
         self._excludes_effect = any(step.reason == NOT_SELECTED for step in effects)
 
     async def decide(self, source: RunReader, base: Path) -> StaleSteps:
@@ -257,7 +261,7 @@ class _Decision:
             allowed = [change for change in changes if self._may_rerun(change) and (change.is_recorded or not is_copy)]
             chosen = list(filter(self._should_rerun, allowed))
             if not chosen:
-                return StaleSteps(rerun, changes, allowed, self._by_node)
+                return StaleSteps(rerun, changes, allowed, self._by_node, self._excluded)
             for change in chosen:
                 self._reruns.add(self._dependents(self._start(change)))
             rerun += chosen
@@ -297,8 +301,8 @@ class _Decision:
             return False
         if not self._by_node:
             return True
-        # An upgrade, which also serves the retry of an unfinished run, can name only the nodes of the plan.
-        if not self._is_upgrade and has_async_flow(self._run.plan):
+        # An upgrade, which also serves the retry of an unfinished run, can name only the selected nodes of the plan.
+        if start in self._excluded or (not self._is_upgrade and has_async_flow(self._run.plan)):
             return False
         layers = (self._steps.get(path) for path in _enclosing(change.step))
         is_partial = any(step and step.status not in FINAL and (step.map_total or step.rounds) for step in layers)
@@ -318,6 +322,14 @@ class _Decision:
 
     def _dependents(self, start: str) -> Iterator[str]:
         """Yield the steps that run again if this one does, including itself."""
+        yield from self._downstream(start)
+        if self._excluded:
+            # A reused step that runs again starts the excluded nodes whose results it needs.
+            root = root_name(start)
+            for name in self._excluded - excluded_nodes(self._run, self._plan, {root}, [root]):
+                yield from self._downstream(name)
+
+    def _downstream(self, start: str) -> Iterator[str]:
         yield start
         plan = self._plan
         block: Block | None = plan.root

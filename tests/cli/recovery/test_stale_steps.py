@@ -172,6 +172,28 @@ def test_only_checks_all_ancestors_even_after_their_run_is_gone(graft, write, fi
     assert "warning" not in graft("run", "flow.toml", "--only", "release").err
 
 
+EXCLUDED = """
+    nodes.extract.run = "cat rows"
+    nodes.clean = { run = "cat - rules", stdin = "${ extract.out }", effect = "pure" }
+    nodes.total = { run = "cat", stdin = "${ clean.out }" }
+    nodes.report = { run = 'test -e "$(echo ko | rev)"; cat', stdin = "${ total.out }" }
+"""
+
+
+@pytest.mark.parametrize("command", [["retry", "r"], ["upgrade", "r", "--to", "flow.toml"]])
+def test_an_excluded_step_that_a_stale_one_starts_is_not_reported_as_kept(graft, write, command):
+    write("flow.toml", EXCLUDED)
+    write("rows", "a")
+    write("rules", "a")
+    assert graft("run", "flow.toml").code == 1
+    assert graft("run", "flow.toml", "--only", "report", "--id", "r").code == 1
+    for name in ("rows", "rules", "ok"):
+        write(name, "b")
+    result = graft(*command)
+    assert json.loads(result.out) == {"report": "bb"}
+    assert "is kept" not in result.err
+
+
 @pytest.mark.parametrize(
     ("during", "after"),
     [('sh -c "$(cat edit)"', "true"), ("true", "ln -sf ../june data/rates"), ("true", "mv data old; mv next data")],
