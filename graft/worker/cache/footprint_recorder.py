@@ -47,12 +47,14 @@ from graft.worker.cache.values import digest_of
 from graft.worker.files.access import AbandonFlag, in_thread
 from graft.worker.files.file_clock import file_clock_ns
 from graft.worker.files.file_systems import MAX_INLINE_FILES
+from graft.worker.files.write_ledger import REMOVALS_DIRECTORY, WriteLedger, short_digest
 from graft.worker.inputs import field_values
 from graft.worker.python.process_state import copy_environment
 
 if TYPE_CHECKING:
     from graft.plan import Tree
     from graft.usercode import PythonFunction
+    from graft.worker.files.output_locks import OutputLocks
     from graft.worker.heartbeat import HeartbeatMonitor
     from graft.worker.resources import WorkerResources
 
@@ -117,8 +119,11 @@ def _memory(scratch: bytes, generation: int, base: str) -> _RunMemory:
 
 
 @lru_cache(maxsize=256)
-def _known_files(ledger: str, generation: int) -> KnownFiles:
-    return KnownFiles(os.path.join(ledger, "files"))
+def _known_files(ledger: str, since_ns: int, generation: int, locks: OutputLocks) -> KnownFiles:
+    def locate_copy() -> str:
+        return str(locks.directory().with_name(REMOVALS_DIRECTORY) / short_digest(f"{ledger} {since_ns}"))
+
+    return KnownFiles(os.path.join(ledger, "files"), locate_copy, is_retried=generation > 0)
 
 
 @lru_cache(maxsize=1)
@@ -135,8 +140,11 @@ class FootprintRecorder:
         self._assignment = assignment
         self._memory = _memory(assignment.workspace.scratch, assignment.token >> 32, str(assignment.base))
         self._base = self._memory.base
-        self._known = _known_files(assignment.workspace.ledger, assignment.token >> 32)
+        workspace = assignment.workspace
+        locks = attempt.resources.output_locks
+        self._known = _known_files(workspace.ledger, workspace.since_ns, assignment.token >> 32, locks)
         self._mark: int | None = None  # set if the step is checked for removing the run's files
+        self._has_removed = False
         self._present: set[str] = set()  # the existing files that the footprint covers
         self._limit = MAX_LISTED_FILES if "[" in assignment.path else MAX_HASHED_FILES
         self._abandoned = AbandonFlag()
@@ -301,8 +309,16 @@ class FootprintRecorder:
             uses = self._uses(outcome)
         else:
             await self._guarded(collect)
+        if self._has_removed:
+            await self._guarded(in_thread, self._prune_ledger, self._abandoned)
         data = b"" if uses is None else encode_footprint(dict.fromkeys(uses))
         return data if len(data) <= MAX_FOOTPRINT_BYTES else b""
+
+    def _prune_ledger(self) -> None:
+        """Expire the copies of earlier runs' removals."""
+        ledger = WriteLedger(self._attempt.resources.output_locks.directory(), self._assignment)
+        if ledger.needs_pruning():
+            ledger.prune()
 
     def _note_output_pattern(self, outcome: Outcome) -> None:
         """Note the `output_path` of several files, unless the items of a map or a loop share it."""
@@ -348,6 +364,7 @@ class FootprintRecorder:
             if use.kind != "read" or use.encoded_name not in scripts:
                 uses.append(replace(use, is_named=use.encoded_name in named))
         removed = [] if self._mark is None else self._known.removed_by(self._assignment.path, self._mark)
+        self._has_removed = bool(removed)
         # A failed step is not assumed to have removed a source that it does not name.
         removals = (replace(use, is_guess=outcome.status == "failed") for use in self._as_removed(removed))
         uses = [*self._without_secrets(uses), *removals]

@@ -4,7 +4,9 @@ A script or a function can remove files that it does not name. So each step chec
 which of the run's recorded files still exist. One that went in between counts as removed by that step.
 
 The list is a journal next to the run's scratch directory, because a resumed or retried run continues in another
-process. It is not synced: a removal that goes unnoticed costs a warning at worst. Everything here blocks.
+process. A run that succeeds loses that directory, but can still be retried, so removals are also copied to a file that
+expires with the write ledger. Neither is synced: a removal that goes unnoticed costs a warning at worst. Everything
+here blocks.
 """
 
 from __future__ import annotations
@@ -12,7 +14,7 @@ from __future__ import annotations
 import os
 import threading
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final
 
@@ -25,15 +27,16 @@ _Entry = tuple[str, list[bytes]]
 
 
 class KnownFiles:
-    """The files that the steps of one run have recorded. Thread-safe."""
+    """The files that the steps of one run have recorded. Thread-safe. `locate_copy` may raise OSError."""
 
-    def __init__(self, journal: str) -> None:
+    def __init__(self, journal: str, locate_copy: Callable[[], str], *, is_retried: bool) -> None:
         self._journal = journal
+        self._locate_copy = locate_copy
         self._lock = threading.Lock()
         self._present = defaultdict[str, set[str]](set)  # the names in each directory
         self._gone: list[str] = []  # in the order in which they were found missing
         self._removed = defaultdict[str, set[str]](set)  # by the path of the step
-        self._is_loaded = not os.path.exists(journal)
+        self._is_loaded = not (is_retried or os.path.exists(journal))
         self.count = 0  # of the files that are present
 
     def files_to_check(self, step: str, limit: int) -> list[str] | None:
@@ -85,7 +88,12 @@ class KnownFiles:
         if self._is_loaded:
             return
         self._is_loaded = True
-        with suppress(OSError, msgspec.DecodeError), open(self._journal, "rb") as journal:
+        self._read(self._journal)
+        with suppress(OSError):
+            self._read(self._locate_copy())
+
+    def _read(self, path: str) -> None:
+        with suppress(OSError, msgspec.DecodeError), open(path, "rb") as journal:
             while size := int.from_bytes(journal.read(4)):
                 step, names = msgspec.msgpack.decode(journal.read(size), type=_Entry)
                 for file in map(os.fsdecode, names):
@@ -99,10 +107,16 @@ class KnownFiles:
             return
         entry = msgspec.msgpack.encode((step, list(map(os.fsencode, files))))
         with suppress(OSError):
-            if not os.path.exists(self._journal):
-                os.makedirs(os.path.dirname(self._journal), exist_ok=True)
-            with open(self._journal, "ab", buffering=0) as journal:
-                journal.write(len(entry).to_bytes(4) + entry)
+            _write_entry(self._journal, entry)
+            if step:
+                _write_entry(self._locate_copy(), entry)
+
+
+def _write_entry(path: str, entry: bytes) -> None:
+    if not os.path.exists(path):
+        os.makedirs(os.path.dirname(path), exist_ok=True)
+    with open(path, "ab", buffering=0) as journal:
+        journal.write(len(entry).to_bytes(4) + entry)
 
 
 def _missing(directory: str, names: set[str]) -> set[str]:

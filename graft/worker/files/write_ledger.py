@@ -27,6 +27,7 @@ EXPIRY_SECONDS: Final = 7 * 24 * 3600
 PRUNE_SECONDS: Final = 24 * 3600
 COMMANDS_DIRECTORY: Final = "commands"  # see `graft.worker.cache.observed_commands`
 PERIODS_DIRECTORY: Final = "periods"  # see `graft.worker.files.step_periods`
+REMOVALS_DIRECTORY: Final = "removals"  # see `graft.worker.cache.removals`
 REMOVED: Final = "removed"  # the `writer` of a file that a step has removed
 _INDEX: Final = re.compile(r"\[[^\]]*\]")
 
@@ -133,6 +134,7 @@ class WriteLedger:
             *self._locks.glob("*"),
             *periods.glob("*"),
             *commands.glob("*"),
+            *self._locks.with_name(REMOVALS_DIRECTORY).glob("*"),
         ):
             with suppress(OSError):
                 if now - path.lstat().st_mtime > EXPIRY_SECONDS:

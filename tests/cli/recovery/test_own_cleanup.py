@@ -43,6 +43,16 @@ def test_a_retry_after_the_runs_cleanup_runs_only_the_failed_step(graft, write, 
     assert (lines("table.csv"), lines("calls")) == (["1", "2", "3"], ["fetch"])
 
 
+@pytest.mark.parametrize("cleanup", CLEANUPS)
+def test_the_cleanup_of_a_successful_run_is_remembered_when_it_is_repeated(graft, write, cleanup):
+    write("tidying.py", TIDY)
+    write("flow.toml", NIGHTLY % "load" + f"finally.tidy = {{ {cleanup} }}")
+    write("chat-is-up", "")
+    assert graft("run", "flow.toml", "--id", "r").code == 0
+    for _ in range(2):
+        assert graft("retry", "r", "--from", "notify", "--stale", "fail").code == 0
+
+
 @pytest.mark.parametrize("count", [3, 150])
 @pytest.mark.parametrize("cleanup", ["rm -r parts", "find parts -type f -delete"])
 def test_the_cleanup_of_a_directory_makes_nothing_stale(graft, write, count, cleanup):
