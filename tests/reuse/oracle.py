@@ -9,7 +9,7 @@ import json
 import re
 from dataclasses import dataclass
 
-from graft.engine.possible_effects import UNRESOLVED
+from graft.engine.possible_effects import NOT_UNDONE, UNRESOLVED
 from graft.statuses import NOT_SELECTED
 from tests.reuse import model
 from tests.reuse.clean_runs import (
@@ -112,8 +112,8 @@ class Oracle:
         finished = model.apply_observation(flow, run, observation)
         # A warning comes too late once the approval has counted.
         lines = observation.stderr.partition(f"approved {command.run_id}")[0].splitlines()
-        # The notice about a `once` step that was cancelled says nothing about stale results.
-        lines = [line for line in lines if UNRESOLVED not in line]
+        # The notice about a step that may have taken effect says nothing about stale results.
+        lines = [line for line in lines if UNRESOLVED not in line and NOT_UNDONE not in line]
         warnings = [Message.parse(line) for line in lines if line.lstrip().startswith("warning:")]
 
         _check_exit_code(flow, command, observation, staleness, finished)
