@@ -68,6 +68,7 @@ from graft.engine.replay_rules import (
     PARKING_RULES,
     RENAMED_REPEAT_RULES,
     SET_ASIDE_RULES,
+    SHIELD_RULES,
 )
 from graft.engine.scheduler import pools, shared_pools
 from graft.engine.state import State
@@ -144,6 +145,8 @@ def start_entry(s: State) -> Entry:
     """Return the first entry of a new history, with the latest version that every member can replay."""
     if s.meta.rules < HISTORY_VERSION_RULES:
         return Entry("start", 0, s.meta.clock)
+    if s.meta.rules < SHIELD_RULES:
+        return Entry("start", 1, s.meta.clock)
     return Entry("start", HISTORY_VERSION, s.meta.clock)
 
 

@@ -304,6 +304,12 @@ it created one."""
 
 # Version 13
 
+CONTESTED_KEY_RULES: Final = 13
+"""After a forced failover, a `once` step whose key a concurrent call may have had waits for an operator."""
+
 LIVE_REOPEN_RULES: Final = 13
 """The upgrade of a live run reopens a finished scope that contains changes, instead of restarting it, and a pause does
 not extend the timeouts of a reopened scope."""
+
+SHIELD_RULES: Final = 13
+"""A new history of an async flow has version 2, in which a shield also holds through `gather` or a task group."""

@@ -46,7 +46,7 @@ from graft.plan.records import Block, ErrorRecord, Node
 ASYNC_FLOWS_SINCE: Final = 12
 """The first cluster version that supports async flows."""
 
-HISTORY_VERSION: Final = 1
+HISTORY_VERSION: Final = 2
 """The latest version of the rules by which a function runs. A history keeps the version that it started with.
 
 A change to the order of callbacks, or to the values and exceptions that a flow sees, needs a new version. Otherwise a
