@@ -73,6 +73,7 @@ class BareHttp2:
         self._limits = limits
         self._superseded = superseded
         self._calls: dict[int, BareCall] = {}
+        self._unsent_headers: deque[tuple[int, Headers]] = deque()  # with their streams
         self._next_id = 1
         self._window = DEFAULT_WINDOW
         self._initial_window = DEFAULT_WINDOW
@@ -98,9 +99,17 @@ class BareHttp2:
     def open(self, headers: Headers) -> BareCall:
         call = self._calls[self._next_id] = BareCall(self._next_id, self._initial_window)
         self._next_id += 2
-        block = self._encoder.encode([*headers, *self._superseded.request_headers], huffman=False)
-        self.outgoing += _frame(HEADERS, END_HEADERS, call.id, block)
+        self._unsent_headers.append((call.id, headers))
+        self._send_headers()
         return call
+
+    def _send_headers(self) -> None:
+        # With a small window, nginx refuses a stream that precedes the acknowledgement of its settings. Headers that
+        # follow it must respect the size of the server's table, so they cannot be encoded any earlier.
+        while self.is_ready and self._unsent_headers:
+            stream, headers = self._unsent_headers.popleft()
+            block = self._encoder.encode([*headers, *self._superseded.request_headers], huffman=False)
+            self.outgoing += _frame(HEADERS, END_HEADERS, stream, block)
 
     def queue(self, call: BareCall, message: bytes, *, is_last: bool = False) -> None:
         """Add a request, which `flush` moves to `outgoing`."""
@@ -108,7 +117,7 @@ class BareHttp2:
         call.ends_after_unsent = is_last
 
     def flush(self) -> None:
-        """Move as much of the requests to `outgoing` as flow control allows."""
+        """Move as much of the requests to `outgoing` as flow control allows. Call it only once `is_ready`."""
         for call in self._calls.values():
             while (size := min(len(call.unsent), call.window, self._window, MAX_FRAME_BYTES)) > 0:
                 is_last = call.ends_after_unsent and size == len(call.unsent)
@@ -219,6 +228,7 @@ class BareHttp2:
                 self._initial_window = value
         self.outgoing += _frame(SETTINGS, ACK, 0)
         self.is_ready = True
+        self._send_headers()
 
     def _on_reset(self, call: BareCall, code: int) -> None:
         if code == REFUSED_STREAM:

@@ -3,8 +3,8 @@
 import pytest
 from h2.config import H2Configuration
 from h2.connection import H2Connection
-from h2.events import DataReceived, PingAckReceived
-from h2.settings import SettingCodes
+from h2.events import DataReceived, PingAckReceived, RequestReceived, SettingsAcknowledged
+from h2.settings import SettingCodes, Settings
 
 from graft.client.failover import is_transient
 from graft.transport.bare_http2 import BareHttp2
@@ -39,6 +39,21 @@ class Pair:
         self.client.outgoing.clear()
         self.events += events
         return events
+
+
+@pytest.mark.parametrize("table_size", [0, 4096])
+def test_a_call_that_was_opened_while_connecting_follows_the_acknowledged_settings(table_size):
+    client = BareHttp2("a:1", Limits(), SupersededClusters())
+    client.queue(client.open(request_headers("Workflows/StartMany")), b"start")
+    server = H2Connection(H2Configuration(client_side=False))
+    server.local_settings = Settings(client=False, initial_values={SettingCodes.HEADER_TABLE_SIZE: table_size})
+    server.decoder.max_allowed_table_size = table_size
+    server.initiate_connection()
+    server.receive_data(client.preface())
+    client.receive(server.data_to_send())
+    client.flush()
+    events = server.receive_data(bytes(client.outgoing))
+    assert [type(event) for event in events] == [SettingsAcknowledged, RequestReceived, DataReceived]
 
 
 def test_a_request_waits_for_the_window():
