@@ -14,7 +14,7 @@ from tests.support.waiting import until_sync
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="only Linux forks")]
 
 HARMLESS = """
-import atexit, random, socket, sqlite3, tempfile, uuid
+import atexit, multiprocessing.util, random, socket, sqlite3, tempfile, uuid
 import numpy
 
 note("imported")
@@ -44,6 +44,8 @@ seeded = [random.Random(1), numpy.random.default_rng(2**127 + 1)]
 def inspect() -> dict:
     journal.write("task ")
     atexit.register(note, "exit-of-task")
+    scratch.of_task = tempfile.TemporaryDirectory(prefix="of-task", dir=".")
+    multiprocessing.util.Finalize(None, note, ["finalized"], exitpriority=0)
     signal.raise_signal(signal.SIGUSR1)
     drawn = [generator.random() for generator in [*unseeded, *parent_generator.spawn(1)]]
     return {
@@ -59,6 +61,20 @@ def inspect() -> dict:
 @app.flow
 async def twice() -> list:
     return [await inspect(), await inspect()]
+"""
+
+TRACED = """
+from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.sdk.trace.export import BatchSpanProcessor, ConsoleSpanExporter
+
+exporter = ConsoleSpanExporter(out=open("spans", "a"), formatter=lambda span: f"{span.name} ")
+provider = TracerProvider()
+provider.add_span_processor(BatchSpanProcessor(exporter, schedule_delay_millis=10**9))
+provider.get_tracer("jobs").start_span("import").end()
+
+@app.task
+def traced() -> None:
+    provider.get_tracer("jobs").start_span("task").end()
 """
 
 FORKING = """
@@ -99,6 +115,8 @@ def test_children_share_the_import_but_not_its_state(site):
     children = [first["unique"][0], second["unique"][0]]
     assert site.pids("imported") == site.pids("exit-of-import") == [site.parent.pid]
     assert site.pids("exit-of-task") == site.pids("signalled") == children
+    assert not list(site.directory.glob("of-task*"))
+    assert site.pids("finalized") == children
     assert set(children) < set(site.pids("torn-down"))
     assert site.read("journal") == "import task task "
     assert not set(first.pop("unique")) & set(second.pop("unique"))
@@ -112,6 +130,16 @@ def test_children_share_the_import_but_not_its_state(site):
         "alarm": repr(signal.SIG_DFL),
     }
     assert not site.processes()
+
+
+def test_opentelemetry_exports_each_span_once(site):
+    pytest.importorskip("opentelemetry.sdk")
+    site.write("jobs.py", JOBS + TRACED)
+    site.work("--processes", "1")
+    site.submit("traced").result()
+    site.parent.send(signal.SIGTERM)
+    assert site.parent.end() == 0
+    assert site.read("spans") == "import task "
 
 
 def test_the_refusal_names_each_thread_and_connection_with_its_module(site):

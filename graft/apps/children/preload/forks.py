@@ -19,6 +19,7 @@ import stat
 import sys
 import threading
 import traceback
+import weakref
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NoReturn
@@ -29,6 +30,7 @@ from graft.api import exit_codes
 from graft.apps.app import App
 from graft.apps.children.preload.leftovers import Descriptor
 from graft.apps.children.preload.random_state import RandomState
+from graft.apps.children.preload.telemetry import find_batch_processors
 from graft.apps.children.serving import serve_parent
 from graft.sdk.functions import shutdown
 from graft.security.keys.variables import without_master_key
@@ -89,7 +91,7 @@ def flush_files(files: Iterable[io.IOBase]) -> None:
 
 
 def _separate(inheritance: Inheritance, tag: str) -> None:
-    atexit._clear()
+    _reset_exit_handlers()
     inheritance.random_state.reseed()
     for descriptor, position in inheritance.positions.items():
         _reopen(descriptor, position)
@@ -103,6 +105,18 @@ def _separate(inheritance: Inheritance, tag: str) -> None:
     if isinstance(getattr(signal.getsignal(signal.SIGALRM), "__self__", None), Interrupts):
         signal.signal(signal.SIGALRM, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_SETMASK, ())
+
+
+def _reset_exit_handlers() -> None:
+    """Drop the import's exit handlers, except those that are registered once and also serve this process's objects."""
+    atexit._clear()
+    for processor in find_batch_processors().values():
+        atexit.register(processor.shutdown)
+    for finalizer in list(weakref.finalize._registry):  # type: ignore[attr-defined]
+        finalizer.atexit = False
+    weakref.finalize._registered_with_atexit = False  # type: ignore[attr-defined]
+    if (module := sys.modules.get("multiprocessing.util")) is not None:
+        atexit.register(module._exit_function)  # It skips the finalizers of other processes.
 
 
 def _reopen(descriptor: Descriptor, position: int) -> None:

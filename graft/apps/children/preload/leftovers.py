@@ -23,6 +23,7 @@ from types import ModuleType
 from typing import Final, NamedTuple
 
 from graft.apps.children.preload.patches import replaced
+from graft.apps.children.preload.telemetry import find_batch_processors
 from graft.sdk.processes import engines
 
 THREAD_EXIT_SECONDS: Final = 2.0  # for a thread that is about to end
@@ -122,9 +123,9 @@ def _lasting_threads() -> list[int]:
 
 
 def _unsafe_threads() -> list[int]:
+    idle = set(find_batch_processors())
     # Graft's client leaves idle threads in Trio's cache, which Trio empties in a fork.
     frames = sys._current_frames()
-    idle = set()
     for thread in threading.enumerate():
         frame = frames.get(thread.ident or 0)
         if frame is not None and frame.f_globals.get("__name__") == "trio._core._thread_cache":

@@ -2,6 +2,9 @@
 
 A child gets what its own import would have given it: a generator that the system seeded is seeded again, and one with
 an explicit seed is left alone. Only the moment of seeding shows which is which, so the import is watched.
+
+A copy is first seeded by the system and then gets the state of its source, so the source decides. NumPy's assignments
+cannot be watched, but the state of most of its generators names a *stream*, which neither draws nor jumps change.
 """
 
 from __future__ import annotations
@@ -23,20 +26,34 @@ class RandomState:
         self._generators: dict[int, random.Random] = {}  # by `id`, since a subclass may be unhashable
         self._entropy: set[int] = set()  # which NumPy has drawn for its seeds
         self._bit_generators: list[Any] = []
+        self._seed_sequences: list[Any] = []
         self._is_watching = False
 
     @contextmanager
     def watching_seeds(self) -> Iterator[None]:
         original_seed = random.Random.seed
+        original_getstate = random.Random.getstate
+        original_setstate = random.Random.setstate
         original_randbits = secrets.randbits
+        system_states: set[tuple[int, ...]] = set()
 
-        # Modules keep references to these two, which therefore outlive the block.
+        # Modules keep references to these functions, which therefore outlive the block.
         def seed(generator: random.Random, a: Any = None, version: int = 2) -> None:
             original_seed(generator, a, version)
-            if self._is_watching and a is None:
-                self._generators[id(generator)] = generator
-            elif self._is_watching:
-                self._generators.pop(id(generator), None)
+            if self._is_watching:
+                self._record(generator, is_from_system=a is None)
+
+        def getstate(generator: random.Random) -> tuple[Any, ...]:
+            state = original_getstate(generator)
+            if self._is_watching and id(generator) in self._generators:
+                system_states.add(state[1])
+            return state
+
+        def setstate(generator: random.Random, state: tuple[Any, ...]) -> None:
+            original_setstate(generator, state)
+            if self._is_watching:
+                words = tuple(state[1])
+                self._record(generator, is_from_system=words in system_states or words == random.getstate()[1])
 
         def randbits(k: int) -> int:
             bits = original_randbits(k)
@@ -46,29 +63,54 @@ class RandomState:
 
         self._is_watching = True
         try:
-            with replaced(random.Random, "seed", seed), replaced(secrets, "randbits", randbits):
+            with (
+                replaced(random.Random, "seed", seed),
+                replaced(random.Random, "getstate", getstate),
+                replaced(random.Random, "setstate", setstate),
+                replaced(secrets, "randbits", randbits),
+            ):
                 yield
         finally:
             self._is_watching = False
+
+    def _record(self, generator: random.Random, *, is_from_system: bool) -> None:
+        if is_from_system:
+            self._generators[id(generator)] = generator
+        else:
+            self._generators.pop(id(generator), None)
 
     def find_bit_generators(self, objects: Iterable[Any]) -> None:
         """Pick NumPy's generators from all objects of the process."""
         if (module := sys.modules.get("numpy.random")) is None:
             return
+        generators = []
         for candidate in objects:
             if issubclass(type(candidate), module.BitGenerator):  # `isinstance` would evaluate a lazy object.
                 entropy = getattr(candidate._seed_seq, "entropy", None)
                 if isinstance(entropy, int) and entropy in self._entropy:
-                    self._bit_generators.append(candidate)
+                    generators.append(candidate)
+        self._seed_sequences = [generator._seed_seq for generator in generators]
+        seeds = [*self._entropy, *self._seed_sequences]
+        kinds = {type(generator) for generator in generators} & {module.PCG64, module.PCG64DXSM, module.Philox}
+        system_streams = {_identify_stream(kind(seed)) for kind in kinds for seed in seeds}
+        for generator in generators:
+            if type(generator) not in kinds or _identify_stream(generator) in system_streams:
+                self._bit_generators.append(generator)
 
     def reseed(self) -> None:
         """Give this fork its own numbers. Python has done so for the functions of `random`."""
         for generator in self._generators.values():
             random.Random.seed(generator)
         for bit_generator in self._bit_generators:
-            fresh = type(bit_generator)()
-            bit_generator.state = fresh.state
+            bit_generator.state = type(bit_generator)().state
+        for sequence in self._seed_sequences:
             # `Generator.spawn` derives its generators from the seed, not from the state.
-            bit_generator._seed_seq.__init__(fresh._seed_seq.entropy)
+            sequence.__init__()
         if (module := sys.modules.get("numpy.random")) is not None:
             module.seed()
+
+
+def _identify_stream(bit_generator: Any) -> object:
+    """Return the increment of a PCG generator, or the key of a Philox generator."""
+    state = bit_generator.state["state"]
+    return state["inc"] if "inc" in state else tuple(state["key"])

@@ -11,6 +11,7 @@ from graft.apps.app import App
 from graft.apps.children.preload.forks import Inheritance, find_files, flush_files, read_positions, run_fork
 from graft.apps.children.preload.leftovers import Leftovers
 from graft.apps.children.preload.random_state import RandomState
+from graft.apps.children.preload.telemetry import find_batch_processors
 from graft.apps.children.preload.template import Template
 from graft.apps.loading import load_object
 from graft.errors import GraftError, UsageError
@@ -40,6 +41,8 @@ class Preloader:
         # The import may have enqueued a task. The next call connects again.
         routes.shutdown()
         client_threads.shutdown()
+        for processor in find_batch_processors().values():
+            processor.force_flush()  # Otherwise its thread could connect between the check and the fork.
         gc.collect()  # This closes the connections that nothing refers to.
         if leftovers := self._leftovers.describe():
             message = f"--preload cannot fork children, because importing {target} has left these open:"
