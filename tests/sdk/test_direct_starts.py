@@ -461,6 +461,31 @@ def test_a_signal_handler_can_start_a_run_during_a_start_and_then_interrupt_it(m
     assert graft.start(flow).created
 
 
+def test_greenlets_share_a_connection_if_their_waits_are_patched_after_the_import(member, no_session, monkeypatch):
+    greenlet = pytest.importorskip("greenlet")
+    flow = member.flow()
+
+    async def switch(*args):
+        greenlet.getcurrent().parent.switch()
+
+    def start_all():
+        callers = [greenlet.greenlet(partial(graft.start, flow)) for _ in range(5)]
+
+        def resume_all():
+            for caller in callers:
+                caller.switch()
+            return all(caller.dead for caller in callers)
+
+        until_sync(resume_all)
+
+    monkeypatch.setattr("graft.sdk.direct.drivers._Blocking.wait_for", switch)
+    monkeypatch.setattr("graft.sdk.direct.drivers._Blocking.sleep", switch)
+    with ThreadPoolExecutor() as pool:  # Under gevent, a greenlet is not the main thread.
+        pool.submit(start_all).result()
+    assert len(member.requests) == 5
+    assert len(member.peers) == 1
+
+
 def test_a_loop_that_is_closed_during_a_start_leaves_no_socket(member, no_session):
     before = open_sockets()
     arrived = hold(member)

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import copy
 import math
-import threading
 import time
 from collections.abc import Callable, Mapping
+from contextvars import ContextVar
 from pathlib import Path
 from typing import Any, Final
 
@@ -63,7 +63,9 @@ OUTCOME_SECONDS: Final = 1.0
 Report = Callable[[int, StartOutcome | GraftError], object]
 
 _plans: Final = PlanEncodings()
-_thread: Final = threading.local()  # `is_sending` is True while the thread is in a blocking call
+# This is True while a thread or a greenlet is in a blocking call. All greenlets would share a `threading.local` that is
+# older than gevent's patches.
+_is_sending: Final = ContextVar("is_sending", default=False)
 
 
 @define
@@ -110,7 +112,7 @@ class Sender:
         tries: Tries | None = None,
     ) -> None:
         self._is_blocking = waiter is BLOCKING
-        self._is_nested = getattr(_thread, "is_sending", False)
+        self._is_nested = _is_sending.get()
         self._driver = driver_for(waiter, is_nested=self._is_nested)
         self._route = route
         self._location = location
@@ -153,7 +155,7 @@ class Sender:
     async def send(self) -> None:
         """Return once every start has been reported. Raises the most informative error if the time is up first."""
         if self._is_blocking:
-            _thread.is_sending = True
+            _is_sending.set(True)
         try:
             while self._unanswered:
                 await self._try_next_member()
@@ -168,7 +170,7 @@ class Sender:
             raise
         finally:
             if self._is_blocking:
-                _thread.is_sending = self._is_nested
+                _is_sending.set(self._is_nested)
 
     # Retries
 
