@@ -34,9 +34,8 @@ from graft.sdk.waiters import BLOCKING, EVENT_LOOP, Waiter, complete
 from graft.use_cases.enqueued_calls import EnqueuedCall
 from graft.use_cases.location import Location
 from graft.utilities.aliases import RenamedMembers
-from graft_dsl.grammar.names import flow_name
 from graft_dsl.python.app_flows import AppFlowDecorator
-from graft_dsl.python.app_tasks import AppTaskDecorator, TaskFlow
+from graft_dsl.python.app_tasks import AppTaskDecorator, TaskFlow, name_in_app
 
 if TYPE_CHECKING:
     from graft.api.deployments import Deploy
@@ -193,8 +192,7 @@ class App(RenamedMembers):
             if is_inspecting.get():
                 flow.app = self
                 return
-        options = flow.options()
-        name = str(options.get("name") or options.get("name_") or flow_name(flow.function.__name__))
+        name = name_in_app(flow)
         self._check_not_entered(f"the {_kind_of(flow)} `{name}`")
         if (other := self._flows.get(name)) is not None:
             code = other.function.__code__

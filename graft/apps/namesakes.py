@@ -1,9 +1,12 @@
-"""The check that a worker's task is the one that was enqueued, and not a namesake in another module.
+"""The check that a worker's task or flow is the one that was enqueued, and not a namesake in another module.
 
 A worker finds a task by its name alone, so that it can move. One process cannot declare two tasks of one name, but a
 caller and a worker may each import a different one. So a start records the module of its task. If the worker has the
 task from another module, it imports the recorded one to see whether that still declares its own. A stub does
 not count: a caller may declare only the signature, to avoid the imports of the implementation.
+
+An async flow is found and checked in the same way. Its namesake only gets a warning, because released programs may rely
+on running it. A `def` flow needs no check, since its run has the caller's plan.
 """
 
 from __future__ import annotations
@@ -30,12 +33,16 @@ from graft.plan.start_context import TASK_ORIGIN
 from graft.plan.task_runs import APP_MODULE, target_name
 from graft.worker.assignment import Assignment
 from graft.worker.failures import StepFailure
-from graft_dsl.python.app_tasks import TaskFlow
+from graft_dsl.python.app_tasks import TaskFlow, declared_function, name_in_app
 from graft_dsl.python.steps import FlowFunction, Task
 
 UNKNOWN: Final = (
-    "The task `%s` was enqueued from `%s`, but this worker has it from `%s`. It is assumed to have moved, because the "
+    "The %s `%s` was enqueued from `%s`, but this worker has it from `%s`. It is assumed to have moved, because the "
     "former cannot be imported: %s: %s"
+)
+OTHER_FLOW: Final = (
+    "The flow `%s` was enqueued from `%s`, but this worker runs another one from `%s` instead. Give them different "
+    "names, and let the worker import both modules. If the former only declares the signature, make its body `...`"
 )
 
 is_inspecting: ContextVar[bool] = ContextVar("graft_is_inspecting", default=False)
@@ -43,16 +50,19 @@ is_inspecting: ContextVar[bool] = ContextVar("graft_is_inspecting", default=Fals
 
 
 async def check_origin(assignment: Assignment, flow: FlowFunction | None) -> None:
-    """Raise a StepFailure that parks the run if `flow`, the worker's own, is a namesake of the task that it calls."""
-    if not isinstance(flow, TaskFlow):
+    """Warn if `flow`, the worker's own, is a namesake of the run's. For a task, raise a StepFailure that parks it."""
+    if flow is None:
         return
     module, _, name = dict(assignment.start_context).get(TASK_ORIGIN, "").partition(":")
-    own_module = flow.task.function.__module__
+    own_module = declared_function(flow).__module__
     # A run inherits the context of its starter, which may be about another task.
     if name != assignment.flow or module == own_module:
         return
-    is_the_task = getattr(assignment.node.action, "target", "") == f"{APP_MODULE}:{target_name(name)}"
-    if is_the_task and await trio.to_thread.run_sync(_has_namesake, module, name, flow, abandon_on_cancel=True):
+    if getattr(assignment.node.action, "target", "") != f"{APP_MODULE}:{target_name(name)}":
+        return
+    if not await trio.to_thread.run_sync(_has_namesake, module, name, flow, abandon_on_cancel=True):
+        return
+    if isinstance(flow, TaskFlow):
         raise StepFailure(
             REPLAY,
             f"the task `{name}` was enqueued from `{module}`, but the worker has another one from `{own_module}`",
@@ -60,11 +70,17 @@ async def check_origin(assignment: Assignment, flow: FlowFunction | None) -> Non
             f"modules; if you rename the one in `{module}` instead, cancel its runs first, or they count as moved; "
             f"if that one only declares the signature, make its body `...`",
         )
+    _warn_once(name, module, own_module)
 
 
 @cache
-def _has_namesake(module: str, name: str, own: TaskFlow) -> bool:
-    """Return whether a module implements another task with the name of `own`, for the same app."""
+def _warn_once(name: str, module: str, own_module: str) -> None:
+    logger.warning(OTHER_FLOW, name, module, own_module)
+
+
+@cache
+def _has_namesake(module: str, name: str, own: FlowFunction) -> bool:
+    """Return whether a module implements another task or flow with the name of `own`, for the same app."""
     parts = module.split(".")
     if "__main__" in parts or parts[0] in sys.stdlib_module_names or not all(map(str.isidentifier, parts)):
         return False  # Importing it could run a program.
@@ -76,18 +92,21 @@ def _has_namesake(module: str, name: str, own: TaskFlow) -> bool:
         values = list(vars(importlib.import_module(module)).values())
     except (Exception, SystemExit) as error:
         if not (isinstance(error, ModuleNotFoundError) and f"{module}.".startswith(f"{error.name}.")):
-            logger.warning(UNKNOWN, name, module, own.task.function.__module__, type(error).__name__, error)
+            kind = "task" if isinstance(own, TaskFlow) else "flow"
+            logger.warning(UNKNOWN, kind, name, module, declared_function(own).__module__, type(error).__name__, error)
         return False
     finally:
         is_inspecting.reset(token)
     # A decorator above a task has copied its attributes. `isinstance` would evaluate a lazy proxy.
-    flows = (getattr(value, "flow", None) for value in values if issubclass(type(value), (Task, FunctionType)))
+    flows = [getattr(value, "flow", None) for value in values if issubclass(type(value), (Task, FunctionType))]
+    flows += [value for value in values if issubclass(type(value), FlowFunction)]
     return any(
-        isinstance(flow, TaskFlow)
-        and flow.task.function.__module__ == module
-        and flow.options()["name"] == name
+        isinstance(flow, FlowFunction)
+        and isinstance(flow, TaskFlow) == isinstance(own, TaskFlow)
+        and declared_function(flow).__module__ == module
+        and name_in_app(flow) == name
         and getattr(flow.app, "name", None) == getattr(own.app, "name", None)
-        and not is_stub(flow.task.function)
+        and not is_stub(declared_function(flow))
         for flow in flows
     )
 
@@ -111,8 +130,8 @@ def _is_placeholder(statement: ast.stmt) -> bool:
     return False
 
 
-def _is_defined_in(flow: TaskFlow, path: str | None) -> bool:
-    """Return whether a task is from a file, which may have another module name in each process."""
+def _is_defined_in(flow: FlowFunction, path: str | None) -> bool:
+    """Return whether a task or a flow is from a file, which may have another module name in each process."""
     with suppress(OSError):
-        return path is not None and os.path.samefile(path, flow.function.__code__.co_filename)
+        return path is not None and os.path.samefile(path, inspect.unwrap(flow.function).__code__.co_filename)
     return False

@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
 from functools import cache, cached_property
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import msgspec
 from asgiref.sync import sync_to_async
@@ -46,6 +46,9 @@ from graft.usercode import Context
 from graft.usercode.calling_step import running_step
 from graft.usercode.forwarders import forwarder
 from graft.usercode.start_warnings import call_site, called_from, warn_of_unfit_arguments
+
+if TYPE_CHECKING:
+    from graft.worker.attempt import RunningAttempt
 
 TASK_OPTIONS: Final = ("retry", "timeout", "retention")
 MAX_ID_PREFIX: Final = 30  # Django promises ids of fewer than 64 characters.
@@ -219,7 +222,7 @@ def run_django_task(ctx: Context, task: str, call: dict[str, Any]) -> str:
     context = [framework.base.TaskContext(task_result=result)] if result.task.takes_context else []
     try:
         framework.signals.task_started.send(sender, task_result=result)
-        returned = json.dumps(framework.normalize_json(result.task.call(*context, *result.args, **result.kwargs)))
+        returned = _encode_result(framework, result.task.call(*context, *result.args, **result.kwargs))
     except BaseException as error:
         raised = describe_exception(error, len(earlier or []))
         if earlier is not None:
@@ -232,6 +235,16 @@ def run_django_task(ctx: Context, task: str, call: dict[str, Any]) -> str:
     result = _with_return_value(replace(result, finished_at=timezone.now()), returned)
     framework.signals.task_finished.send_robust(sender, task_result=result)
     return returned
+
+
+def _encode_result(framework: Framework, value: object) -> str:
+    """Return a task's result as JSON. If that is impossible, raise what Django does, and rule out a retry."""
+    try:
+        return json.dumps(framework.normalize_json(value))
+    except (TypeError, ValueError, RecursionError):
+        if (step := running_step()) is not None:
+            cast("RunningAttempt", step.attempt).is_result_unstorable = True
+        raise
 
 
 def _earlier_failures(location: Location, run_id: str) -> list[Failure] | None:

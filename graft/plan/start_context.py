@@ -20,7 +20,7 @@ SENTRY_BAGGAGE: Final = "sentry-baggage"
 TRACE_KEYS: Final = frozenset({TRACEPARENT, TRACESTATE, SENTRY_TRACE, SENTRY_BAGGAGE})
 
 TASK_ORIGIN: Final = "graft.task"
-"""The key for `MODULE:NAME` of an enqueued task (`graft.apps.namesakes`). Tasks do not see it."""
+"""The key for `MODULE:NAME` of an enqueued task or async flow (`graft.apps.namesakes`). Tasks do not see it."""
 
 _OWN_KEYS: Final = TRACE_KEYS | {TASK_ORIGIN}
 

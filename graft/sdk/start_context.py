@@ -10,7 +10,8 @@ from graft.observability.current_trace import current_trace
 from graft.observability.sentry_trace import sentry_trace
 from graft.plan.start_context import TASK_ORIGIN, TRACESTATE, stored_context
 from graft.usercode.calling_step import running_step
-from graft_dsl.python.app_tasks import TaskFlow
+from graft_dsl.python.app_tasks import TaskFlow, declared_function, name_in_app
+from graft_dsl.python.steps import FlowFunction
 
 StartHook = Callable[[], Mapping[str, str] | None]
 
@@ -30,8 +31,8 @@ def capture_context(flow: object) -> dict[str, str]:
     for hook in () if app is None else app._start_hooks:
         context.update(_call_hook(hook))
     context.pop(TASK_ORIGIN, None)
-    if isinstance(flow, TaskFlow):
-        context[TASK_ORIGIN] = f"{flow.task.function.__module__}:{flow.options()['name']}"
+    if isinstance(flow, TaskFlow) or (isinstance(flow, FlowFunction) and flow.is_async):
+        context[TASK_ORIGIN] = f"{declared_function(flow).__module__}:{name_in_app(flow)}"
     return dict(stored_context(context))
 
 

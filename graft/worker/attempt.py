@@ -113,6 +113,7 @@ class RunningAttempt:
         self.cancel_requested = False  # distinguishes cancellation from a timeout
         self.is_processed = False  # the server confirmed the request with 303, so it must not be resent
         self.is_failure_permanent = False  # the step's code has declared that a retry cannot fix its error
+        self.is_result_unstorable = False  # the step's exception comes from a forwarder's encoding of the result
         self.has_seen_stop = False  # the step's code has found `ctx.is_stopped` to be true
         self.is_fenced = False  # its thread is asked to stop, though the attempt is not cancelled
         # Returns whether its function is running in a thread of this process, which nothing can interrupt.
@@ -452,9 +453,12 @@ class RunningAttempt:
         elif _DENIED.search(text) and workspace.read_only_hint not in text:
             failure.detail = f"{failure.detail}\n{workspace.read_only_hint}".lstrip("\n")
         node = self.assignment.node
-        is_futile = isinstance(failure, UnstorableResult) or (self.is_failure_permanent and node.retry is not None)
+        is_unstorable = isinstance(failure, UnstorableResult) or (
+            self.is_result_unstorable and not retries_by_name(node, "output_schema")
+        )
+        is_futile = is_unstorable or (self.is_failure_permanent and node.retry is not None)
         is_permanent = is_futile and not retries_by_name(node, failure.type)
-        if is_permanent and isinstance(failure, UnstorableResult):
+        if is_permanent and is_unstorable:
             self._explain_missing_retry(failure)
         exception = self._stored_exception(failure)
         return Outcome(
@@ -468,7 +472,7 @@ class RunningAttempt:
             has_committed=self._has_committed,
         )
 
-    def _explain_missing_retry(self, failure: UnstorableResult) -> None:
+    def _explain_missing_retry(self, failure: StepFailure) -> None:
         """Add a hint to an error that the step's policy matches, but does not retry without naming it."""
         from graft.engine.retries import is_retryable  # Worker hosts start faster without the engine.
 

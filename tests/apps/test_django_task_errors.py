@@ -33,6 +33,14 @@ def send(context, successes=(), text="cannot send"):
             raise Bounced(f"{text} {len(seen)}") from error
 
 
+def returns_an_object():
+    return object()
+
+
+def raises_a_type_error():
+    raise TypeError("not yet")
+
+
 def hangs():
     released.wait()
 
@@ -76,6 +84,26 @@ async def test_each_failed_execution_has_an_error_with_its_cause(tmp_path, inter
         assert error.traceback.startswith("Traceback (most recent call last):")
         assert "KeyError: 'address'\n\nThe above exception was the direct cause" in error.traceback
         assert error.traceback.endswith(f"Bounced: cannot send {number}\n")
+
+
+@pytest.mark.parametrize(
+    ("function", "on", "attempts"),
+    [
+        (returns_an_object, ["*"], 1),
+        (returns_an_object, ["*", "output_schema"], 2),
+        (returns_an_object, ["python.TypeError"], 2),
+        (raises_a_type_error, ["*"], 2),
+    ],
+)
+async def test_a_result_that_cannot_be_stored_is_retried_only_by_name(tmp_path, interface, function, on, attempts):
+    async with open_cluster(tmp_path, interface) as cluster:
+        await cluster.work("r1", interface.app_with(function, retry=Retry(2, initial="1ms", on=on)))
+        run = await cluster.send()
+        result = await final_result(interface, cluster, run)
+        view = await finished(cluster.client, run)
+    assert (result.status, result.attempts) == ("FAILED", attempts)
+    assert [error.exception_class for error in result.errors] == [TypeError] * attempts
+    assert ('`on = ["*", "python.TypeError"]`' in view.error.detail) == (attempts == 1)
 
 
 @pytest.fixture

@@ -127,7 +127,7 @@ def test_an_invalid_context_is_refused(value, message):
 
 
 def test_an_oversized_trace_header_does_not_prevent_a_start():
-    assert with_entries({"tracestate": "x" * 5000}, capture_context, child) == {}
+    assert "tracestate" not in with_entries({"tracestate": "x" * 5000}, capture_context, child)
 
 
 @pytest.mark.parametrize("hook", [None, lambda context: {}, child.function])

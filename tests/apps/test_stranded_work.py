@@ -33,6 +33,19 @@ def {name}(ctx) -> str:
     assert not ctx.start_context
     return __name__
 """
+FLOW = """
+import graft
+from {app} import app
+
+@graft.task
+def locate(ctx) -> str:
+    assert not ctx.start_context
+    return __name__
+
+@app.flow
+async def cleanup() -> str:
+    {body}
+"""
 WAITING_TASKS = """
 import graft
 from graft.apps import problems
@@ -146,6 +159,29 @@ def test_a_task_of_another_module_runs_only_if_it_has_moved(shared_data, tmp_pat
         assert old in item.ask
         assert new in item.ask
         run.cancel()
+
+
+@pytest.mark.parametrize("fate", ["stays", "is a stub", "imports the flow"])
+def test_a_flow_that_runs_instead_of_its_namesake_warns(shared_data, tmp_path, monkeypatch, caplog, fate):
+    suffix = secrets.token_hex(4)
+    jobs, old, new = (name + suffix for name in ("jobs", "reports", "invoices"))
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
+    (tmp_path / f"{jobs}.py").write_text(
+        f"import graft\napp = graft.App('shop', data='{shared_data}', release='{jobs}')"
+    )
+    body = "return await locate()"
+    (tmp_path / f"{old}.py").write_text(FLOW.format(app=jobs, body="..." if fate == "is a stub" else body))
+    (tmp_path / f"{new}.py").write_text(FLOW.format(app=jobs, body=body))
+    runs = [__import__(old).cleanup.enqueue() for _ in range(2)]
+    del sys.modules[old], sys.modules[jobs]
+
+    if fate == "imports the flow":
+        (tmp_path / f"{old}.py").write_text(f"from {new} import cleanup")
+    with __import__(new).app:
+        assert [run.result() for run in runs] == [new, new]
+    warning = f"The flow `cleanup` was enqueued from `{old}`, but this worker runs another one from `{new}`"
+    assert caplog.text.count(warning) == (fate == "stays")
 
 
 @pytest.mark.parametrize(

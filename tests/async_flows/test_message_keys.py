@@ -96,11 +96,33 @@ def test_the_type_in_a_plan_shows_misspellings_too():
     refund = ("record", (("cents", "int"), ("dry_run", ("optional", "bool"))))
     batch = ("table", ("list", ("optional", refund)))
     assert next(find_misspellings_by_type(batch, {"a": [None, {"cents": 1, "dryRun": True}]})).path == "a[1].dryRun"
-    assert not list(find_misspellings_by_type(refund, {"cents": 1, "dry_rn": True}))
+    assert not list(find_misspellings_by_type(refund, {"cents": 1, "livemode": True}))
     both = describe_misspellings(find_misspellings_by_type(refund, {"_cents": 1, "dryrun": True}))
     assert both == "unknown field `_cents`; did you mean `cents`? unknown field `dryrun`; did you mean `dry_run`?"
     either = ("union", refund, ("record", (("dryrun", "bool"),)))
     assert not list(find_misspellings_by_type(either, {"cents": 1, "dryrun": True}))
+
+
+def test_the_search_for_typos_in_a_large_message_is_limited():
+    refunds = ("list", ("record", (("dry_run", ("optional", "bool")),)))
+    message = [*[{"id": 1}] * 1000, {"dry_rn": True}, {"dryRun": True}]
+    assert list(find_misspellings_by_type(refunds, message)) == [("[1001].dryRun", "dry_run")]
+
+
+@flow
+def refunds_in_a_dag():
+    return signal("batch", returns=Batch).after(signal("go")).kind
+
+
+@pytest.mark.parametrize("key", ["dryRun", "dry_rn"])
+@pytest.mark.parametrize("order", [("go", "batch"), ("batch", "go")])
+async def test_a_misspelled_nested_field_in_the_signal_of_a_dag_gets_a_warning(local, key, order):
+    await local.start(refunds_in_a_dag)
+    for name in order:
+        await local.runs.signal("r", name, {"kind": "batch", "refunds": [{key: True}]})
+    await local.result()
+    warning = f"unknown field `refunds[0].{key}`; did you mean `dry_run`?"
+    assert any(warning in event.reason for event in local.runs.events("r"))
 
 
 @flow

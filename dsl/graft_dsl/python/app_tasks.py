@@ -102,6 +102,17 @@ def as_flow(target: T | AppTask[..., Any]) -> T | TaskFlow:
     return target.flow if isinstance(target, AppTask) else target
 
 
+def name_in_app(flow: FlowFunction) -> str:
+    """Return the name under which an app registers a flow or a task."""
+    options = flow.options()
+    return str(options.get("name") or options.get("name_") or flow_name(flow.function.__name__))
+
+
+def declared_function(flow: FlowFunction) -> Callable[..., Any]:
+    """Return the function that the decorator of a flow or a task was applied to."""
+    return flow.task.function if isinstance(flow, TaskFlow) else flow.function
+
+
 class _Decorator(Protocol):
     @overload
     def __call__(self, function: HasLaterContext, /) -> TypedAppTask[..., Any]: ...
