@@ -341,6 +341,7 @@ class RetryEffect:
         remedy: What to do about that.
         children: The ids of the failed descendants that are retried too, once their parents await them.
         unawaited: Those of the `children` that have not been awaited so far, and may never be.
+        dropped_messages: A description of each signal or request that the flow has received, and does not get again.
     """
 
     rerun: tuple[str, ...]
@@ -350,6 +351,7 @@ class RetryEffect:
     remedy: str = ""
     children: tuple[str, ...] = ()
     unawaited: tuple[str, ...] = ()
+    dropped_messages: tuple[str, ...] = ()
 
 
 @frozen

@@ -28,7 +28,7 @@ record must be in memory to be deleted. So the next activation deletes them, for
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from itertools import islice
 from typing import Final
 
@@ -36,6 +36,7 @@ from msgspec.structs import replace
 
 from graft.engine import errors, steps
 from graft.engine.commands import AttemptSettled, Decision
+from graft.engine.graph import PlanGraph
 from graft.engine.journal import Entry, Journal, NamedCall, encode_row, template_graph
 from graft.engine.operations import answers, expiry, interaction, key_choice, peer_waits
 from graft.engine.records import (
@@ -67,8 +68,10 @@ from graft.engine.replay_rules import (
     PARKED_CALLEE_RULES,
     PARKING_RULES,
     RENAMED_REPEAT_RULES,
+    REWIND_RULES,
     SET_ASIDE_RULES,
     SHIELD_RULES,
+    WINNING_RETURN_RULES,
 )
 from graft.engine.scheduler import pools, shared_pools
 from graft.engine.state import State
@@ -160,6 +163,8 @@ def begin(s: State, scope: Scope) -> None:
     else:
         journal = s.journal_of(scope).copy(entries=())
     history = history_of(scope)._replace(seen=0, is_rewound=False, has_overrides=False)
+    if s.meta.rules >= REWIND_RULES:
+        history = history._replace(has_removed=bool(journal.calls))
     start_epoch(s, scope, history, journal, [start_entry(s)])
 
 
@@ -201,8 +206,11 @@ def settle(s: State, item: tuple[Step, AttemptSettled]) -> None:
         _record_set_aside(s, scope, activation)
     _record_interaction(s, s.run_of(scope), activation)
     if command.status != SUSPENDED and activation.cancels and s.meta.rules >= LAST_CANCEL_RULES:
-        answered = {receipt.ordinal for receipt in history.receipts}
-        _cancel_calls(s, scope, [cancel for cancel in activation.cancels if cancel[0] in answered])
+        # These calls have ended, so a cancellation matters only if it returns a message or causes an undo.
+        affected = {receipt.ordinal for receipt in history.receipts}
+        if command.status == "succeeded" and s.meta.rules >= WINNING_RETURN_RULES:
+            affected |= s.journal_of(scope).undoable
+        _cancel_calls(s, scope, [cancel for cancel in activation.cancels if cancel[0] in affected])
         answers.offer_soon(s, s.run_of(scope))
     if command.status == SUSPENDED:
         _suspend(s, scope, step, activation)
@@ -442,9 +450,13 @@ def _start_call(s: State, scope: Scope, new: NewCall, removed: _RemovedCalls) ->
         superseded = []
 
     step = steps.create(s, scope, ordinal)
+    # The function must learn of an earlier generation's `once` effect, even if it has already cancelled the call.
+    needs_verdict = s.meta.rules >= REWIND_RULES and step.may_have_effect and s.node_of(step).effect == "once"
+    if needs_verdict:
+        _start_step(s, scope, step, superseded)
     if new.cancelled_at:
         _cancel_calls(s, scope, [(ordinal, new.cancelled_at)])
-    if step.status not in FINAL:
+    if step.status not in FINAL and not needs_verdict:
         _start_step(s, scope, step, superseded)
 
 
@@ -477,6 +489,9 @@ def _record_repeated_call(s: State, scope: Scope, ordinal: int, call: Call, argu
     previous = s.journal_of(scope).calls[ordinal]
     step = s.steps.get((scope.run, scope.no, ordinal))
     has_scope = step is not None and step.child != NONE
+    is_changed = (call.template, call.digest) != (previous.call.template, previous.call.digest)
+    if step is not None and has_scope and is_changed and not previous.is_kept and s.meta.rules >= REWIND_RULES:
+        has_scope = not _try_to_adapt_scope(s, step, s.journal_of(scope).templates[call.template])
     if previous.is_kept or has_scope:
         # The records of a kept step or of a sub-flow depend on the plan that they were made with.
         call = replace(call, template=previous.call.template)
@@ -490,6 +505,41 @@ def _record_repeated_call(s: State, scope: Scope, ordinal: int, call: Call, argu
         _forget_conversion(s, (scope.run, scope.no, ordinal))
     _store_call(s, scope, ordinal, NamedCall(previous.name, call, key_suffix=previous.key_suffix))
     append(s, scope, Entry("call", ordinal))
+
+
+def _try_to_adapt_scope(s: State, step: Step, template: PlanGraph) -> bool:
+    """Prepare the retained scope of a sub-flow for another template. Return False if its effects need the old one."""
+    child = s.scopes[step.run, step.child]
+    node = template.blocks[0].nodes[0]
+    if child.history is not None and not node.layers and node.action.opens() == child.block:
+        block = template.blocks[child.block]
+        if block.is_async and len(block.nodes) == len(s.graph_of(child).static.nodes):
+            return True
+
+    # The scope does not fit. If it holds nothing but the names of calls, the new code matters more than those.
+    retained = steps_within(s, s.scope_of(step), {step.ordinal})
+    if any(inner.child == NONE or inner.may_have_effect for inner in retained[1:]):
+        return False
+    for inner in retained:
+        s.children.pop((inner.run, inner.child), None)
+        s.drop_scope(s.scopes[inner.run, inner.child])
+    for inner in retained[1:]:
+        s.delete(inner)
+    s.edit(step)
+    step.child = NONE
+    return True
+
+
+def steps_within(s: State, scope: Scope, ordinals: Container[int]) -> list[Step]:
+    """Return some steps of a scope, followed by all the steps inside them."""
+    by_scope: dict[int, list[Step]] = {}
+    for step in s.steps_of_run(scope.run):
+        by_scope.setdefault(step.scope, []).append(step)
+    found = [step for step in by_scope[scope.no] if step.ordinal in ordinals]
+    # The list grows during the loop.
+    for step in found:
+        found.extend(by_scope.get(step.child, ()))
+    return found
 
 
 def _start_step(s: State, scope: Scope, step: Step, superseded: list[int]) -> None:
@@ -560,6 +610,14 @@ def _is_too_late(s: State, step: Step) -> bool:
 def receipt_of(s: State, wait: Step, position: int) -> Receipt:
     """Return the receipt for the signal that has ended a wait at a position."""
     return Receipt(position, wait.ordinal, signal_of(s, wait), wait.answer, wait.out, wait.reason)
+
+
+def answered_waits(s: State, scope: Scope) -> list[Step]:
+    """Return the waits in the journal that have a message, in order. A cancelled wait has given its message back."""
+    journal = s.journal_of(scope)
+    cancelled = journal.cancelled()
+    finished = (s.step_in(scope, ordinal) for ordinal in journal.finish_positions() if ordinal not in cancelled)
+    return [step for step in finished if step is not None and step.answer and signal_of(s, step)]
 
 
 def signal_of(s: State, step: Step) -> str:

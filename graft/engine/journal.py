@@ -318,6 +318,15 @@ class Journal:
         """Return the ordinals of the calls in `entries`."""
         return [entry.ordinal for entry in self.entries if entry.kind == "call"]
 
+    def cancelled(self) -> set[int]:
+        """Return the ordinals of the calls that the function has cancelled."""
+        return {entry.ordinal for entry in self.entries if entry.kind == "cancel"}
+
+    def finish_positions(self) -> dict[int, int]:
+        """Return the position at which each call has ended, by ordinal and in the order of the journal."""
+        events = (entry for entry in self.entries if entry.kind in EVENTS)
+        return {event.ordinal: position for position, event in enumerate(events, 1) if event.kind == "finish"}
+
     def removed(self) -> list[int]:
         """Return the ordinals of the calls that a retry removed, and that the function has not made again."""
         return sorted(self.calls.keys() - set(self.order()))

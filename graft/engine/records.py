@@ -728,6 +728,7 @@ class Step(Record):
     start_outcome: str = ""  # for a call that starts a run, whether it has created one: see `graft.plan.peers.CREATED`
     failed_wall: int = 0  # while `is_unchecked`: the wall time of the failure, from which `check_delay` counts
     requeued_wall: int = 0  # in an app: when it was last queued after an attempt (Unix ms)
+    is_undone: bool = False  # It was undone in an earlier generation, whose undo steps a retry has deleted.
 
     def key(self) -> bytes:
         return step_key(self.run, self.scope, self.ordinal)

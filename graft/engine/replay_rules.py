@@ -313,3 +313,10 @@ not extend the timeouts of a reopened scope."""
 
 SHIELD_RULES: Final = 13
 """A new history of an async flow has version 2, in which a shield also holds through `gather` or a task group."""
+
+REWIND_RULES: Final = 13
+"""A retry returns or names the messages of the waits that it removes, remembers which steps were undone and which call
+of a sub-flow had which name, and never gives a flow the result of a cancelled call that was undone."""
+
+WINNING_RETURN_RULES: Final = 13
+"""A call that the function cancels just before it returns is undone."""

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Sequence
 from graft.engine import steps, uncertainty
 from graft.engine.graph import is_task
 from graft.engine.records import NONE, OUT, UNDO, UNDO_INPUTS, Scope, Step, value_key
-from graft.engine.replay_rules import REUSED_RESULT_RULES
+from graft.engine.replay_rules import REUSED_RESULT_RULES, REWIND_RULES
 from graft.engine.state import State
 from graft.plan.calls import is_function
 from graft.plan.computed_limits import attached_limits
@@ -76,7 +76,7 @@ def _ordinals_to_undo(s: State, scope: Scope, *, is_own: bool) -> tuple[int, ...
 
 def _needs_undo(s: State, scope: Scope, step: Step, *, is_own: bool) -> bool:
     """Return whether a step needs compensation when its own scope (`is_own`) or an enclosing one ends."""
-    if s.node_number(step) not in s.graph_of(scope).undoable or is_reused(s, step):
+    if s.node_number(step) not in s.graph_of(scope).undoable or is_reused(s, step) or step.is_undone:
         return False
     is_due = is_own if step.neutral else not is_own or scope.outcome != "succeeded"  # neutral: it lost a race
     if not is_due:
@@ -150,11 +150,13 @@ def save_inputs(s: State, run: int, snapshot: bytes) -> None:
 
 
 def undone_in(s: State, candidates: Iterable[Step]) -> dict[int, set[int]]:
-    """Return the ordinals, by scope, that the given steps have undone."""
+    """Return the ordinals, by scope, that the given steps have undone, and those of them that were undone earlier."""
     undone: dict[int, set[int]] = {}
     for step in candidates:
         scope = s.scope_of(step)
-        if scope.of != NONE and step.status == "succeeded" and step.child == NONE:
+        if step.is_undone:
+            undone.setdefault(step.scope, set()).add(step.ordinal)
+        elif scope.of != NONE and step.status == "succeeded" and step.child == NONE:
             undone.setdefault(scope.of, set()).add(s.graph_of(scope).origin(scope.kind, step.ordinal))
     return undone
 
@@ -167,6 +169,9 @@ def delete_undo_scopes(s: State, scopes: Sequence[Scope], candidates: Sequence[S
             if step.out:
                 s.write("values", value_key(*steps.key_of(step), OUT), None)
             s.delete(step)
+        elif s.meta.rules >= REWIND_RULES and step.ordinal in undone.get(step.scope, ()):
+            s.edit(step)
+            step.is_undone = True
     for scope in scopes:
         if scope.of != NONE:
             s.children.pop((scope.run, scope.no), None)

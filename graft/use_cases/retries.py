@@ -30,6 +30,7 @@ from graft.use_cases.analysis.retry_preview import (
     RetryPreview,
     check_retry,
     describe_retry,
+    dropped_messages_warning,
     parked_steps,
     preview_retry,
     read_for_retry,
@@ -303,6 +304,7 @@ class PreparedRetry:
     target: Target | None
     description: list[str]
     stale: StaleSteps
+    warning: str = ""
 
 
 async def prepare_retry(
@@ -334,7 +336,7 @@ async def prepare_retry(
         lines.append(f"  moves to the current release, {versions.new_release}")
     if not (versions.can_upgrade and versions.own):  # otherwise the edits have probably been deployed
         lines += await describe_python_changes(reader, view)
-    return PreparedRetry(run_id, path, None, lines, stale)
+    return PreparedRetry(run_id, path, None, lines, stale, dropped_messages_warning(effect))
 
 
 def _describe_preview(run: RunView, preview: RetryPreview) -> Iterator[str]:

@@ -10,6 +10,7 @@ import tempfile
 import time
 import traceback
 from collections import Counter
+from collections.abc import Callable
 from pathlib import Path
 
 from tests.promises.ledger import Violation
@@ -18,8 +19,8 @@ from tests.promises.seeds import check_seed
 FRESH_SEEDS = 1_000_000
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m tests.promises", description=__doc__)
+def main(command: str, check: Callable[[int, Path], object]) -> int:
+    parser = argparse.ArgumentParser(prog=command, description="Run a sweep of generated histories.")
     choice = parser.add_mutually_exclusive_group()
     choice.add_argument("--seeds", default="0:100", metavar="A:B", help="the range of seeds (default: 0:100)")
     choice.add_argument("--seed", type=int, help="replay one seed, and print its history if it fails")
@@ -33,17 +34,17 @@ def main() -> int:
         seeds = range(first, first + FRESH_SEEDS)
     else:
         seeds = range(*map(int, options.seeds.split(":")))
-    return sweep(seeds, options.budget)
+    return sweep(command, check, seeds, options.budget)
 
 
-def sweep(seeds: range, budget_seconds: float) -> int:
+def sweep(command: str, check: Callable[[int, Path], object], seeds: range, budget_seconds: float) -> int:
     """Run `seeds` until the budget is spent, and return the exit code."""
     started = time.monotonic()
     verdicts: Counter[str] = Counter()
     for seed in seeds:
         with tempfile.TemporaryDirectory(prefix="graft-promises-") as directory:
             try:
-                check_seed(seed, Path(directory))
+                check(seed, Path(directory))
             except Exception as error:
                 is_violation = isinstance(error, Violation)
                 verdicts[error.kind if is_violation else "crashed"] += 1
@@ -59,9 +60,9 @@ def sweep(seeds: range, budget_seconds: float) -> int:
     if verdicts["passed"] == verdicts.total():
         return 0
     if len(seeds) > 1:
-        print("to see a history: python -m tests.promises --seed SEED")
+        print(f"to see a history: {command} --seed SEED")
     return 1
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(main("python -m tests.promises", check_seed))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
+from queue import SimpleQueue
 from random import Random
 from typing import Any, TypeVar
 
@@ -16,6 +17,7 @@ from trio._core._thread_cache import ThreadCache
 from trio.testing import MockClock
 
 from graft.platform.system import SystemClock, SystemEntropy
+from graft.worker.python.flow_thread import Deliver, FlowThread
 from graft.worker.python.invocation import WrappedFunction
 from graft.worker.python.loop_calls import Call
 
@@ -26,6 +28,7 @@ STEP_THREAD = "graft step"  # the name of the thread of a `def` task
 
 _local = threading.local()
 _clock = MockClock()
+_call_soon = FlowThread.call_soon
 
 
 class LoopEnded(BaseException):
@@ -95,6 +98,13 @@ def _start_thread_soon(
         job()
 
 
+def _call_in_turn(thread: FlowThread, function: Callable[[], T], deliver: Deliver) -> None:
+    """Run the code of an async flow on its thread while the loop waits."""
+    results = SimpleQueue[outcome.Outcome[T]]()
+    _call_soon(thread, function, results.put)
+    deliver(results.get())
+
+
 def _block(call: Call, unless: Future[Any] | None) -> None:
     """Wait in a task's thread for a call on the loop."""
     while not (call.is_finished or (unless is not None and unless.done())):
@@ -108,6 +118,7 @@ def run_in_virtual_time(seed: int, main: Callable[[], Awaitable[Any]]) -> None:
     entropy = Random(seed)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(ThreadCache, "start_thread_soon", _start_thread_soon)
+        patch.setattr(FlowThread, "call_soon", _call_in_turn)
         patch.setattr(WrappedFunction.__init__, "__defaults__", (_block,))
         patch.setattr(_run, "_ALLOW_DETERMINISTIC_SCHEDULING", True)
         patch.setattr(_run, "_r", Random(seed))

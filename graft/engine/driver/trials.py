@@ -20,8 +20,9 @@ from graft.engine.driver.state.view import StateView
 from graft.engine.graph import BlockGraph, plan_graph
 from graft.engine.journal import Entry, Journal
 from graft.engine.operations.plan_change import ChangedNodes, incompatible_ordinals
-from graft.engine.operations.rewind import rewind, rewind_parked
+from graft.engine.operations.rewind import Cause, is_result_held, rewind
 from graft.engine.records import NONE, UNDO, History, Scope, Step
+from graft.engine.replay_rules import REWIND_RULES
 from graft.plan import ErrorRecord, Param, Plan
 from graft.plan.apps import split_app_base
 from graft.plan.calls import HISTORY_VERSION, JOURNAL, JournalPage
@@ -146,7 +147,8 @@ def _unfinished_replay(values: Values, scope: Scope, graph: BlockGraph, journal:
         return Replay(scope, graph, journal.copy(), history)
     steps = (values.step(scope.run, scope.no, ordinal) for ordinal in journal.order())
     calls = {step.ordinal: step for step in steps if step is not None}
-    rewound = rewind_parked(journal, calls, scope.parking, (), lambda step: step.child != NONE, values.clock)
+    cause = Cause(scope.parking.position, parking=scope.parking)
+    rewound = rewind(journal, calls, cause, lambda step: step.child != NONE, values.clock, values.rules)
     history = history._replace(seen=min(history.seen, rewound.seen), is_rewound=True)
     return Replay(scope, graph, journal.copy(rewound.entries), history)
 
@@ -208,21 +210,25 @@ class ContinuingScopes:
 
         for step in host.view.steps_of(command.run):
             self._steps.setdefault(step.scope, {})[step.ordinal] = step
-            if self._is_finished and step.status == "succeeded" and step.child == NONE:
-                self._note_undo(self._scope(step.scope), step.ordinal)
+        for steps in self._steps.values() if self._is_finished else ():
+            for step in steps.values():
+                self._note_undo(step)
         if command.from_step is not None:
             self._named = self._note_restart(*command.from_step)
 
     def _scope(self, no: int) -> Scope:
         return self._values.scope(self._run.no, no)
 
-    def _note_undo(self, scope: Scope, ordinal: int) -> None:
-        """Note a step that has succeeded. If it is an undo, the step that it reversed starts afresh."""
-        if scope.of != NONE:
-            origin = self._values.graph(scope).origin(scope.kind, ordinal)
-            self._note_restart(scope.of, origin)
+    def _note_undo(self, step: Step) -> None:
+        """Note that a step starts afresh if it was undone, or that the step does which it has undone."""
+        scope = self._scope(step.scope)
+        if step.is_undone:
+            self._note_restart(step.scope, step.ordinal, is_undone=True)
+        elif scope.of != NONE and step.status == "succeeded" and step.child == NONE:
+            origin = self._values.graph(scope).origin(scope.kind, step.ordinal)
+            self._note_restart(scope.of, origin, is_undone=True)
 
-    def _note_restart(self, no: int, ordinal: int) -> dict[int, int]:
+    def _note_restart(self, no: int, ordinal: int, *, is_undone: bool = False) -> dict[int, int]:
         """Note that a step starts afresh. Return its ordinal and those of its ancestors, by scope."""
         self._undone.setdefault(no, set()).add(ordinal)
         lineage: dict[int, int] = {}
@@ -230,6 +236,10 @@ class ContinuingScopes:
             lineage[no] = ordinal
             self._touched.setdefault(no, set()).add(ordinal)
             scope = self._scope(no)
+            step = self._steps.get(no, {}).get(ordinal)
+            is_unused = step is not None and scope.is_call(ordinal) and not is_result_held(step)
+            if is_undone and is_unused and self._values.rules >= REWIND_RULES:
+                break
             no = scope.parent_scope
             ordinal = scope.parent_ordinal
         return lineage
@@ -324,20 +334,9 @@ class ContinuingScopes:
     ) -> tuple[Replay | None, list[int]]:
         """Return the replay of a flow in a finished run, rewound as for a retry, and the calls that are reopened."""
         calls = self._calls(scope)
-        rerun: set[int] = set()
-        for ordinal in self._touched.get(scope.no, ()):
-            step = calls.get(ordinal)
-            if step is not None and step.status == "succeeded" and not step.neutral:
-                rerun.add(ordinal)
-
-        failed_at = history.failed_at
-        named = self._named.get(scope.no)
-        if named is not None:
-            rerun.add(named)
-            if named not in calls:
-                # The user named the function or a step before it, so the journal is cut at its first event.
-                failed_at = 1
-
-        rewound = rewind(journal, calls, failed_at, rerun, self._can_continue, self._values.clock)
+        named = {self._named[scope.no]} if scope.no in self._named else set()
+        undone = self._touched.get(scope.no, set())
+        cause = Cause(history.failed_at, named, undone, is_from_start=not named <= calls.keys())
+        rewound = rewind(journal, calls, cause, self._can_continue, self._values.clock, self._values.rules)
         history = history._replace(seen=min(history.seen, rewound.seen), is_rewound=True)
         return Replay(scope, graph, journal.copy(rewound.entries), history), sorted(rewound.reopened)

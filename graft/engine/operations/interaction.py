@@ -29,8 +29,10 @@ from graft.engine.records import (
     REQUEST,
     STATE_TOPIC,
     STREAM_TOPIC,
+    BufferedAnswer,
     Run,
     Step,
+    answer_key,
     digest,
     series_key,
     slot_key,
@@ -101,6 +103,17 @@ def discard_message(s: State, run: Run, number: int, signal: str, reason: str) -
     s.write("values", slot_key(run.no, number, REPLY), _pack((DISCARDED, msgspec.json.encode(text))))
     s.record_event(run.no, 0, NONE, "answered", WARNING_PREFIX + text, run.generation)
     s.effects.append(Announced(run.no, (number,)))
+
+
+def drop_messages(s: State, run: Run, messages: Sequence[BufferedAnswer]) -> None:
+    """Forget messages that a retried flow does not get again, so that their ids can be sent anew."""
+    for message in messages:
+        s.release_id(answer_key(run.no, message.number))
+        for slot in (REQUEST, RECEIVER, REPLY):
+            s.write("values", slot_key(run.no, message.number, slot), None)
+    names = "; ".join(f"{describe_signal(message.to)}, {message.why}" for message in messages)
+    text = f"the flow waits anew for {len(messages)} of its messages, whose ids can be sent again: {names}"
+    s.record_event(run.no, 0, NONE, "answered", WARNING_PREFIX + text[:MAX_DISCARD_REASON], run.generation)
 
 
 def function_finished(s: State, run: Run) -> None:

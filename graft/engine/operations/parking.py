@@ -17,16 +17,17 @@ changed something. Without that, other code only replays the journal as it is.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 
 from graft.engine import calls, shared_state, steps, undo
 from graft.engine.commands import RejectMessage, RetryRun
 from graft.engine.journal import Journal
 from graft.engine.operations import answers, interaction, peer_waits, releases, reopen
-from graft.engine.operations.rewind import Rewind, ending_position, is_cleanup, later_results, rewind_parked
+from graft.engine.operations.redelivery import Wait, list_waits, redeliver
+from graft.engine.operations.rewind import Cause, ending_position, is_cleanup, rewind
 from graft.engine.records import NONE, STATE_TOPIC, UNDO, ClosedSignal, Scope, Step
 from graft.engine.state import State
-from graft.plan.calls import EVENTS, Parking, is_function
+from graft.plan.calls import Parking, is_function
 from graft.statuses import REOPENED, SLEEPING
 
 
@@ -57,7 +58,7 @@ def retry(s: State, scope: Scope, command: RetryRun) -> str | None:
         named = None
     elif command.ordinal != NONE and (named is None or not _is_call(s, scope, named)):
         return "name a step that the flow has called"
-    _rewind(s, scope, _parking_of(scope), command.note or REOPENED, named=named)
+    _rewind(s, scope, _parking_of(scope), command.note or REOPENED, list_waits(s, s.run_of(scope)), named)
     return None
 
 
@@ -66,7 +67,7 @@ def continue_with_new_code(s: State) -> None:
     while s.repaired_scopes:
         scope = s.repaired_scopes.pop(0)
         if scope.parking is not None and not _is_busy(s, scope) and not steps_since_exception(s, scope):
-            _rewind(s, scope, scope.parking, s.run_of(scope).reason)
+            _rewind(s, scope, scope.parking, s.run_of(scope).reason, list_waits(s, s.run_of(scope)))
 
 
 def reject_message(s: State, command: RejectMessage) -> str | None:
@@ -93,11 +94,12 @@ def reject_message(s: State, command: RejectMessage) -> str | None:
         peer_waits.wake(s, run, (STATE_TOPIC,))
 
     journal = s.journal_of(scope)
+    others = [other for other in list_waits(s, run) if other.step is not wait]
     abandoned = sorted(_caused_by_message(journal, parking).difference(scope.abandoned))
     s.edit(scope)
     scope.abandoned = (*scope.abandoned, *abandoned)
-    before_message = Parking(_finish_positions(journal)[wait.ordinal], reruns_call=True)
-    _rewind(s, scope, before_message, f"a message was {command.note}", rejected=wait.ordinal)
+    before_message = Parking(journal.finish_positions()[wait.ordinal], reruns_call=True)
+    _rewind(s, scope, before_message, f"a message was {command.note}", others)
     releases.move_to_current(s, run)
     return None
 
@@ -130,10 +132,10 @@ def steps_since_exception(s: State, scope: Scope) -> list[Step]:
     journal = s.journal_of(scope)
     position = _parking_of(scope).position
     seen = calls.history_of(scope).seen
-    finished_at = _finish_positions(journal)
+    finished_at = journal.finish_positions()
     later = {ordinal for ordinal, at in finished_at.items() if at >= position}
-    found = [wait for wait in _answered_waits(s, scope) if position < finished_at[wait.ordinal] <= seen]
-    for step in _effects(s, _steps_within(s, scope, later)):
+    found = [wait for wait in calls.answered_waits(s, scope) if position < finished_at[wait.ordinal] <= seen]
+    for step in _effects(s, calls.steps_within(s, scope, later)):
         if journal.calls[_outermost(s, step).ordinal].call.drew_at >= position or _is_cleanup(s, step, position):
             found.append(step)
     return found
@@ -158,9 +160,9 @@ def _is_cleanup(s: State, step: Step, position: int) -> bool:
 def effects_since_message(s: State, scope: Scope) -> list[Step]:
     """Return the steps that were called after the message, and whose effect a rejection would leave in place."""
     journal = s.journal_of(scope)
-    position = _finish_positions(journal)[_parking_of(scope).message]
+    position = journal.finish_positions()[_parking_of(scope).message]
     later = {ordinal for ordinal, named in journal.calls.items() if named.call.cause >= position}
-    effects = _effects(s, _steps_within(s, scope, later.difference(scope.abandoned)))
+    effects = _effects(s, calls.steps_within(s, scope, later.difference(scope.abandoned)))
     return list(dict.fromkeys((*effects, *steps_since_exception(s, scope))))
 
 
@@ -180,7 +182,7 @@ def _effects(s: State, candidates: list[Step]) -> Iterator[Step]:
 
 def _caused_by_message(journal: Journal, parking: Parking) -> set[int]:
     """Return the wait of the message, the calls that it has led to, and the cleanup."""
-    finished_at = _finish_positions(journal)
+    finished_at = journal.finish_positions()
     received_at = finished_at[parking.message]
     positions = {received_at}
     cancelled_at = {entry.ordinal: entry.number for entry in journal.entries if entry.kind == "cancel"}
@@ -200,20 +202,6 @@ def _caused_by_message(journal: Journal, parking: Parking) -> set[int]:
 # Lookups
 
 
-def _finish_positions(journal: Journal) -> dict[int, int]:
-    """Return the position at which each call has ended, by ordinal and in the order of the journal."""
-    events = (entry for entry in journal.entries if entry.kind in EVENTS)
-    return {event.ordinal: position for position, event in enumerate(events, 1) if event.kind == "finish"}
-
-
-def _answered_waits(s: State, scope: Scope) -> list[Step]:
-    """Return the waits in the journal that have a message, in order. A cancelled wait has given its message back."""
-    journal = s.journal_of(scope)
-    cancelled = {entry.ordinal for entry in journal.entries if entry.kind == "cancel"}
-    finished = (s.step_in(scope, ordinal) for ordinal in _finish_positions(journal) if ordinal not in cancelled)
-    return [step for step in finished if step is not None and step.answer and calls.signal_of(s, step)]
-
-
 def _lineage(s: State, step: Step | None) -> Iterator[Step]:
     while step is not None:
         yield step
@@ -224,63 +212,32 @@ def _outermost(s: State, step: Step) -> Step:
     return list(_lineage(s, step))[-1]
 
 
-def _steps_within(s: State, scope: Scope, ordinals: Collection[int]) -> list[Step]:
-    """Return the steps of some calls of the root scope, and all the steps inside them."""
-    by_scope: dict[int, list[Step]] = {}
-    for step in s.steps_of_run(scope.run):
-        by_scope.setdefault(step.scope, []).append(step)
-    found = [step for step in by_scope[scope.no] if step.ordinal in ordinals]
-    # The list grows during the loop.
-    for step in found:
-        found.extend(by_scope.get(step.child, ()))
-    return found
-
-
 # The rewind
 
 
-def _rewind(s: State, scope: Scope, cut: Parking, note: str, *, named: Step | None = None, rejected: int = 0) -> None:
+def _rewind(s: State, scope: Scope, cut: Parking, note: str, waits: list[Wait], named: Step | None = None) -> None:
     """Rewind the journal to `cut`, or to the step `named` if that is earlier, and queue the function.
 
-    The message of the wait `rejected` is dropped.
+    Those of `waits` that are removed give their messages back.
     """
     _start_generation(s, scope, note)
     journal = s.journal_of(scope)
-    waits = [wait for wait in _answered_waits(s, scope) if wait.ordinal != rejected]
     current = (s.step_in(scope, ordinal) for ordinal in sorted(journal.calls.keys() - set(scope.abandoned)))
     made = {step.ordinal: step for step in current if step is not None}
-    invalid = set() if named is None else {_outermost(s, named).ordinal}
+    cause = Cause(cut.position, set() if named is None else {_outermost(s, named).ordinal}, parking=cut)
     everything = reopen.RerunSet({}, s.steps_of_run(scope.run))
     reserved_keys = Counter[str]()
 
     def can_reopen(step: Step) -> bool:
-        return step is not named and reopen.can_reopen_call(s, step, everything, reserved_keys)
+        return step is not named and not step.is_undone and reopen.can_reopen_call(s, step, everything, reserved_keys)
 
-    plan = rewind_parked(journal, made, cut, invalid, can_reopen, s.meta.clock)
-    remaining = {entry.ordinal for entry in plan.entries if entry.kind == "call"}
-    cancelled = {entry.ordinal for entry in plan.entries if entry.kind == "cancel"}
-
-    # A message returns to the mailbox instead of being kept, so that the flow receives all of them in order.
-    returned = [wait for wait in waits if wait.ordinal not in remaining]
-    answers.put_back(s, s.run_of(scope), [calls.receipt_of(s, wait, 0).answer for wait in returned])
-    kept = later_results(journal, made, cut.position, invalid).difference(wait.ordinal for wait in returned)
-    removed = made.keys() - remaining - kept
-    rerun = _rerun_set(s, scope, removed | plan.reopened, named)
-
+    plan = rewind(journal, made, cause, can_reopen, s.meta.clock, s.meta.rules)
+    rerun = _rerun_set(s, scope, plan.removed | plan.reopened, named)
     for ordinal in scope.abandoned:
         calls.set_kept(s, scope, ordinal, is_kept=False)
-    for ordinal, step in made.items():
-        # This also lets the next drain evict the step.
-        s.edit(step)
-        if ordinal in kept:
-            calls.set_kept(s, scope, ordinal, is_kept=True)
-        elif ordinal in removed:
-            reopen.reset_step(s, step, rerun)
-        else:
-            step.neutral &= ordinal in cancelled
-
-    _replace_journal(s, scope, plan)
+    reopen.apply_rewind(s, scope, made, cause, plan, rerun)
     _continue_calls(s, scope, [made[ordinal] for ordinal in sorted(plan.reopened)], rerun)
+    redeliver(s, s.run_of(scope), waits, len(waits))
     _queue_function(s, scope, note)
 
 
@@ -302,24 +259,11 @@ def _start_generation(s: State, scope: Scope, note: str) -> None:
 
 def _rerun_set(s: State, scope: Scope, ordinals: set[int], named: Step | None) -> reopen.RerunSet:
     """Delete the undos that have run inside some calls, and return the steps that have to run again there."""
-    inside = _steps_within(s, scope, ordinals)
+    inside = calls.steps_within(s, scope, ordinals)
     inner_scopes = [s.scopes[scope.run, step.child] for step in inside if step.child != NONE]
     undone = undo.delete_undo_scopes(s, inner_scopes, inside)
     from_step = None if named is None else (named.scope, named.ordinal)
     return reopen.select_steps(s, s.run_of(scope), undone, [from_step])
-
-
-def _replace_journal(s: State, scope: Scope, plan: Rewind) -> None:
-    history = calls.history_of(scope)
-    seen = min(history.seen, plan.seen)
-    history = history._replace(seen=seen, is_rewound=True, has_removed=True)
-    calls.start_epoch(s, scope, history, s.journal_of(scope).copy(()), plan.entries)
-
-    # The function may yet cancel a wait whose message it has not seen.
-    finished_at = _finish_positions(s.journal_of(scope))
-    unseen = [wait for wait in _answered_waits(s, scope) if finished_at[wait.ordinal] > seen]
-    receipts = tuple(calls.receipt_of(s, wait, finished_at[wait.ordinal]) for wait in unseen)
-    scope.history = calls.history_of(scope)._replace(receipts=receipts)
 
 
 def _continue_calls(s: State, scope: Scope, reopened: Iterable[Step], rerun: reopen.RerunSet) -> None:

@@ -12,12 +12,12 @@ from collections.abc import Iterable
 from graft.engine import calls, deferred_failures, items, loops, scopes, shared_state, steps, undo
 from graft.engine.additions import DUPLICATE
 from graft.engine.commands import RetryRun
-from graft.engine.operations import answers, handover, interaction, key_choice, peer_waits
+from graft.engine.operations import answers, handover, interaction, key_choice, peer_waits, redelivery
 from graft.engine.operations.exclusions import excluded_ordinals, is_excluded
 from graft.engine.operations.pause_start import MAX_PAUSES
 from graft.engine.operations.plan_change import NO_CHANGE, ChangedNodes, incompatible_ordinals, switch_plan
 from graft.engine.operations.review import pause_suspect_saga
-from graft.engine.operations.rewind import ending_position, is_cleanup, later_results, rewind
+from graft.engine.operations.rewind import Cause, Rewind, is_cleanup, is_result_held, rewind
 from graft.engine.records import NONE, OUT, UNDO, ClosedSignal, Run, Scope, Step, run_key, value_key
 from graft.engine.registries import aliases
 from graft.engine.replay_rules import (
@@ -29,13 +29,14 @@ from graft.engine.replay_rules import (
     REOPEN_LIMIT_RULES,
     REOPENED_RACE_RULES,
     REPEATED_FINALLY_RULES,
+    REWIND_RULES,
     UNSTARTED_RULES,
 )
 from graft.engine.scheduler import admission, affinity, fairness, shared_pools
 from graft.engine.scheduler.concurrency import reserve_keys
 from graft.engine.scheduler.concurrency_keys import run_owner
 from graft.engine.state import State
-from graft.statuses import FINAL, REOPENED
+from graft.statuses import BAD, FINAL, REOPENED
 
 
 def retry(s: State, command: RetryRun) -> str | None:
@@ -87,12 +88,14 @@ def next_generation(
     from_step: tuple[int, int] | None = None,
     change: ChangedNodes = NO_CHANGE,
     stale: Iterable[tuple[int, int]] = (),
-) -> list[Step]:
+) -> tuple[list[Step], list[redelivery.Wait]]:
     """Reopen a finished run. `from_step` and `stale` are the `(scope, ordinal)` of steps that rerun in any case.
 
-    Returns the discarded steps that were the cleanup of an async flow.
+    Returns the discarded steps that were the cleanup of an async flow, and the waits whose messages are dropped.
     """
     assert not run.paused, f"the finished {run} is paused"
+    waits = redelivery.list_waits(s, run) if s.meta.rules >= REWIND_RULES else []
+    returnable = redelivery.count_returnable(s, run, waits, from_step) if waits else 0
     s.edit(run)
     run.generation += 1
     if s.meta.rules >= GENERATION_PAUSE_RULES:
@@ -113,12 +116,13 @@ def next_generation(
     undone = undo.delete_undo_scopes(s, s.scopes_of_run(run.no), s.steps_of_run(run.no))
     rerun = select_steps(s, run, undone, (from_step, *stale), change)
     _reopen(s, s.scopes[run.no, 0], rerun)
+    dropped = redelivery.redeliver(s, run, waits, returnable)
     peer_waits.reopen_signals(s, run, lambda closed: is_removed(s, run, closed))
     shared_state.rebuild(s, run)
     pause_suspect_saga(s, run)
     if s.meta.rules >= KEY_CHOICE_RULES:
         key_choice.require(s, run)
-    return rerun.cleanups
+    return rerun.cleanups, dropped
 
 
 def select_steps(
@@ -141,8 +145,8 @@ def select_steps(
 def _select_undone(s: State, run: Run, rerun: RerunSet) -> None:
     """Select the scopes around the undone steps for reopening, and drop the undone steps of earlier generations."""
     for no, ordinals in list(rerun.undone.items()):
-        rerun.open_ancestors(s, s.scopes[run.no, no])
         for ordinal in sorted(ordinals):
+            rerun.open_dependents(s, s.steps[run.no, no, ordinal])
             if s.steps[run.no, no, ordinal].earlier:
                 reset_step(s, s.steps[run.no, no, ordinal], rerun)
 
@@ -178,6 +182,14 @@ class RerunSet:
     def steps_in(self, scope: Scope) -> list[Step]:
         """Return a scope's previous steps that have not been deleted, by ordinal."""
         return [step for step in self._steps.get(scope.no, ()) if not step.deleted]
+
+    def open_dependents(self, s: State, step: Step) -> None:
+        """Open the scopes around an undone step, up to an async flow that has continued without its result."""
+        while (parent := s.parent_of(s.scope_of(step))) is not None:
+            if s.meta.rules >= REWIND_RULES and s.scope_of(step).is_call(step.ordinal) and not is_result_held(step):
+                return
+            self.opened.setdefault(parent.scope, set()).add(parent.ordinal)
+            step = parent
 
     def open_ancestors(self, s: State, scope: Scope) -> None:
         while (parent := s.parent_of(scope)) is not None:
@@ -240,59 +252,70 @@ def _reopen(s: State, scope: Scope, rerun: RerunSet) -> None:
 
 def _reopen_async(s: State, scope: Scope, children: dict[int, Step], rerun: RerunSet) -> None:
     """Rewind an async flow (`graft.engine.operations.rewind`), and start its function again."""
-    journal, function = s.journal_of(scope), s.graph_of(scope).body[-1]
-    forced, undone = rerun.forced.get(scope.no, set()), rerun.undone.get(scope.no, set())
-    touched = forced | rerun.opened.get(scope.no, set())
+    journal = s.journal_of(scope)
+    function = s.graph_of(scope).body[-1]
+    forced = rerun.forced.get(scope.no, set())
     made = {ordinal: children.pop(ordinal) for ordinal in sorted(children) if scope.is_call(ordinal)}
     named = {ordinal for no, ordinal in rerun.named if no == scope.no}
-    invalid = named | {i for i in touched & made.keys() if made[i].status == "succeeded" and not made[i].neutral}
-    history = calls.history_of(scope)
-    is_from_start = any(not scope.is_call(ordinal) for ordinal in named)
-    failed_at = 1 if is_from_start else history.failed_at
+    cause = Cause(calls.history_of(scope).failed_at, named, forced | rerun.opened.get(scope.no, set()))
+    if not all(map(scope.is_call, named)):
+        cause = cause._replace(is_from_start=True)
     reserved_keys = Counter[str]()
-    plan = rewind(
-        journal,
-        made,
-        failed_at,
-        invalid,
-        lambda step: step.ordinal not in forced and can_reopen_call(s, step, rerun, reserved_keys),
-        s.meta.clock,
-    )
-    remaining = {entry.ordinal for entry in plan.entries if entry.kind == "call"}
-    cancelled = {entry.ordinal for entry in plan.entries if entry.kind == "cancel"}
-    ending = ending_position(journal, history.failed_at)
-    kept = set[int]() if is_from_start else later_results(journal, made, ending, invalid) - touched
+
+    def can_reopen(step: Step) -> bool:
+        return step.ordinal not in forced and can_reopen_call(s, step, rerun, reserved_keys)
+
+    plan = rewind(journal, made, cause, can_reopen, s.meta.clock, s.meta.rules)
+    ending = plan.ending
     if ending or (function in children and children[function].status != "succeeded"):
-        removed = (i for i in journal.order() if i in made and i not in remaining and i not in undone)
-        rerun.cleanups += (made[i] for i in removed if is_cleanup(journal.calls[i].call, ending))
-    for ordinal, step in made.items():
-        s.edit(step)
-        if ordinal < history.first:
-            continue
-        if ordinal in kept:
-            calls.set_kept(s, scope, ordinal, is_kept=True)
-        elif ordinal not in remaining or (ordinal in undone and step.neutral):
-            reset_step(s, step, rerun)
-        elif ordinal in plan.reopened:
-            s.move(step, "reopen", s.run_of(step).reason)
-            _reopen_step(s, scope, step)
-        elif ordinal in touched:  # the function has handled its failure, and it stays undone
-            step.may_have_effect = False
-            if (child := s.scopes.get((step.run, step.child))) is not None:
-                s.edit(child)
-                child.undone = True
-        else:
-            step.neutral &= ordinal in cancelled
-    entries = plan.entries or [calls.start_entry(s)]
-    seen = min(history.seen, plan.seen)
-    rewound = calls.history_of(scope)._replace(seen=seen, is_rewound=True, has_removed=True)
-    calls.start_epoch(s, scope, rewound, journal.copy(()), entries)
+        standing = plan.removed - rerun.undone.get(scope.no, set())
+        removed = (ordinal for ordinal in journal.order() if ordinal in standing)
+        rerun.cleanups += (made[ordinal] for ordinal in removed if is_cleanup(journal.calls[ordinal].call, ending))
+    apply_rewind(s, scope, made, cause, plan, rerun)
+    for ordinal in sorted(plan.reopened):
+        s.move(made[ordinal], "reopen", s.run_of(scope).reason)
+        _reopen_step(s, scope, made[ordinal])
     for ordinal, step in sorted(children.items()):
         if ordinal == function or step.status != "succeeded" or ordinal in forced:
             reset_step(s, children.pop(ordinal), rerun)
     _resume_body(s, scope, children, set())
     for ordinal in sorted(plan.reopened):
         reopen_inside(s, made[ordinal], rerun)
+
+
+def apply_rewind(s: State, scope: Scope, made: dict[int, Step], cause: Cause, plan: Rewind, rerun: RerunSet) -> None:
+    """Replace a flow's journal, and give each call in `made` its fate. The caller continues the reopened ones."""
+    history = calls.history_of(scope)
+    cancelled = {entry.ordinal for entry in plan.entries if entry.kind == "cancel"}
+    for ordinal, step in made.items():
+        # This also lets the next drain evict the step.
+        s.edit(step)
+        if ordinal < history.first or ordinal in plan.reopened:
+            continue
+        # The loser of a race leaves no step once it is undone, unless the function has seen it fail.
+        is_loser = step.neutral and (step.status not in BAD or s.meta.rules < REWIND_RULES)
+        if ordinal in plan.kept:
+            calls.set_kept(s, scope, ordinal, is_kept=True)
+        elif ordinal in plan.removed or (is_loser and ordinal in rerun.undone.get(scope.no, ())):
+            reset_step(s, step, rerun)
+        elif ordinal in cause.undone:
+            # The function has handled its failure, and it stays undone.
+            step.may_have_effect = False
+            if (child := s.scopes.get((step.run, step.child))) is not None:
+                s.edit(child)
+                child.undone = True
+        else:
+            step.neutral &= ordinal in cancelled
+
+    seen = min(history.seen, plan.seen)
+    history = history._replace(seen=seen, is_rewound=True, has_removed=True)
+    calls.start_epoch(s, scope, history, s.journal_of(scope).copy(()), plan.entries or [calls.start_entry(s)])
+    if cause.parking is not None or s.meta.rules >= REWIND_RULES:
+        # The function may yet cancel a wait whose message it has not seen.
+        finished_at = s.journal_of(scope).finish_positions()
+        unseen = [wait for wait in calls.answered_waits(s, scope) if finished_at[wait.ordinal] > seen]
+        receipts = tuple(calls.receipt_of(s, wait, finished_at[wait.ordinal]) for wait in unseen)
+        scope.history = calls.history_of(scope)._replace(receipts=receipts)
 
 
 def reopen_call(s: State, step: Step, rerun: RerunSet) -> None:
@@ -373,7 +396,8 @@ def reset_step(s: State, step: Step, rerun: RerunSet, *, is_undone: bool = False
 
     A step with a lasting effect is retained as `Step.earlier`, along with its scope. Its replacement is then checked
     before it runs, or undone even if it never runs. So is a call that has acted on another run, which its replacement
-    then does not repeat, and a failed `once` step that has yet to be checked.
+    then does not repeat, and a failed `once` step that has yet to be checked. An async sub-flow is retained for the
+    names of its calls, from which their idempotency keys are made.
     """
     is_undone = is_undone or step.ordinal in rerun.undone.get(step.scope, ())
     s.edit(step)
@@ -385,7 +409,10 @@ def reset_step(s: State, step: Step, rerun: RerunSet, *, is_undone: bool = False
     retained = (
         [] if child is None else [reset_step(s, inner, rerun, is_undone=is_undone) for inner in rerun.steps_in(child)]
     )
-    if not any(retained):
+    if child is not None and not is_undone and _has_names(s, child):
+        s.edit(child)
+        child.retained_bound = calls.history_of(child).end
+    elif not any(retained):
         step.child = NONE
         if child is not None:
             s.children.pop((child.run, child.no), None)
@@ -405,6 +432,12 @@ def reset_step(s: State, step: Step, rerun: RerunSet, *, is_undone: bool = False
         s.write("values", value_key(step.run, step.scope, step.ordinal, OUT), None)
     s.delete(step)
     return False
+
+
+def _has_names(s: State, scope: Scope) -> bool:
+    """Return whether a scope is an async flow that would repeat the calls in its journal if it started again."""
+    history = scope.history
+    return s.meta.rules >= REWIND_RULES and history is not None and history.end > history.first and not history.restarts
 
 
 def _reopen_step(s: State, scope: Scope, step: Step) -> None:

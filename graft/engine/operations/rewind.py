@@ -1,156 +1,191 @@
-"""Manual retry of an async flow, which rewinds its journal.
+"""The rewind of an async flow's journal, for the retry of a finished run and for a run that an exception has parked.
 
 The journal is *cut* before the first event that has to turn out differently: the one that led to the failure, the
-cancellation of the flow, or the end of a call that was undone or that the user named. What the function did after that
-event may depend on it, so those calls are removed.
+cancellation of the flow, or the one that ended or cancelled a *void* call. A call is void if the user has named it, or
+if the function holds its result and that has been undone. The first row that fits decides the fate of each call:
 
-A call that was still in progress at the cut depends on nothing after it. If it went on to succeed, it keeps its result,
-and if it is a sub-flow, it is reopened. Any other is removed too, and the function makes it again, with the arguments
-and options of its current code.
+======================  ==============================================  ==============================================
+at the cut, it was      and it                                          fate
+======================  ==============================================  ==============================================
+finished or cancelled                                                   It stays, even if it failed: the function has
+                                                                        acted on that.
+in progress             succeeded later, and that still holds           It stays, and finishes again.
+in progress             is a sub-flow, or a sleep of a parked flow      It is *reopened*.
+in progress                                                             It is *removed*.
+not yet made            is cleanup, or follows a void call              It is removed.
+not yet made            is a wait with a message                        It is removed, so that messages stay in order.
+not yet made            succeeded after the failure                     It is *kept*.
+not yet made                                                            It is removed.
+======================  ==============================================  ==============================================
 
-A removed call that succeeded after the failure may have nothing to do with it, like the other mails of a loop that
-collects its errors. So its step is *kept*, and the function gets the result if it makes the call again with equal
-arguments. Two kinds of call are not kept, because their arguments do not show what they depend on:
+The function makes a removed call again, with the arguments and options of its current code. An equal call takes the
+name and the idempotency key of the removed one, also in a sub-flow that starts again.
 
-* *Cleanup*, which was made while the failure was unwinding. It may also have reversed a kept step, so the service
-  refuses such a retry unless the user insists (`graft.service.queries.inspection.retries`).
-* A call that follows one which was undone or named. Software must be installed again on a machine that is recreated.
+A kept call may have nothing to do with the failure, like the other mails of a loop that collects its errors. It leaves
+the journal, but the function gets its result if it makes the call again with equal arguments. Arguments do not show
+every dependency: software must be installed again on a machine that is recreated. Nor do they show what *cleanup* has
+reversed, which is a call that was made while the failure was unwinding. The service therefore refuses a retry past
+cleanup unless the user insists (`graft.service.queries.inspection.retries`).
 
-A failure that the function handled before the cut stays in the journal, unlike in a DAG, because the function has
-acted on it.
+The message of a removed wait has one of two fates (`graft.engine.operations.redelivery`):
+
+======================================================================  ==============================================
+if                                                                      the message
+======================================================================  ==============================================
+the run is parked                                                       returns to the mailbox.
+the user has named this wait, or one that ended before it               is dropped and named, and its id is free again.
+a flow has ended the run itself, by returning or raising                is dropped too: it would do the same again.
+a step's failure, a timeout or a cancellation has ended the run         returns to the mailbox.
+======================================================================  ==============================================
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Set
 from typing import NamedTuple
 
 from graft.engine.journal import Entry, Journal
 from graft.engine.records import Step
-from graft.plan.actions import PeerAction, PythonAction
+from graft.engine.replay_rules import REWIND_RULES
+from graft.plan.actions import PeerAction, PythonAction, WaitAction
 from graft.plan.calls import EVENTS, RAISED_BY_FLOW, Call, EntryKind, Parking
+from graft.statuses import BAD
+
+
+class Cause(NamedTuple):
+    """The reasons for a rewind."""
+
+    # The position of the event that led to the failure, or 0.
+    failed_at: int
+    # The ordinals of the steps that the user has named, or that contain one.
+    named: Set[int] = frozenset()
+    # The ordinals of the calls that were undone, in whole or in part.
+    undone: Set[int] = frozenset()
+    # Set if an exception has parked the flow.
+    parking: Parking | None = None
+    # True if the user has named the function, or a step before it.
+    is_from_start: bool = False
 
 
 class Rewind(NamedTuple):
-    """The plan of a retry, which `graft.engine.operations.reopen` applies."""
+    """The plan of a rewind, which `graft.engine.operations.reopen.apply_rewind` carries out."""
 
     # The new entries of the journal.
     entries: list[Entry]
     # The last position before the cut.
     seen: int
-    # The ordinals of the sub-flows that continue.
+    # The position from which the flow was failing or being cancelled, or 0.
+    ending: int
+    # The ordinals of the calls with each fate. The others stay.
     reopened: set[int]
+    kept: set[int]
+    removed: set[int]
 
 
 def rewind(
     journal: Journal,
     steps: Mapping[int, Step],
-    failed_at: int,
-    rerun: Collection[int],
+    cause: Cause,
     can_reopen: Callable[[Step], bool],
     clock: int,
+    rules: int,
 ) -> Rewind:
-    """Plan the retry of a flow whose calls have the given `steps`. Those in `rerun` lose their outcome."""
-    cut, seen = _find_cut(journal, failed_at, rerun)
-    prefix = journal.entries[:cut]
+    """Plan the rewind of a flow whose calls have the given `steps`."""
+    void = cause.named | {ordinal for ordinal in steps.keys() & cause.undone if is_result_held(steps[ordinal])}
+    failed_at = _start_of_failure(journal, steps, cause) if rules >= REWIND_RULES else cause.failed_at
+    ending = ending_position(journal, failed_at)
+    cut, seen = _find_cut(journal, 1 if cause.is_from_start else failed_at, void, rules)
     later = journal.entries[cut:]
+    later_results = _later_results(journal, steps, ending, void)
+    prefix = journal.entries[:cut] + _late_reactions(journal, later, seen, keeps_patches=bool(seen and later_results))
 
-    # Events can arrive while an activation runs, so its response to an event before the cut may be recorded after it.
-    for entry in later:
-        if entry.kind == "call" and journal.calls[entry.ordinal].call.cause <= seen:
-            prefix.append(entry)
-    for entry in later:
-        if entry.kind == "cancel" and entry.number <= seen:
-            prefix.append(entry)
-
-    # A patch after the cut is decided again, unless steps are kept that may belong to the branch which it has chosen.
-    patches = [entry for entry in later if entry.kind == "patch"]
-    is_from_start = not seen
-    if patches and (is_from_start or not later_results(journal, steps, ending_position(journal, failed_at), rerun)):
-        patches = [entry for entry in patches if entry.number <= seen]
-    prefix.extend(patches)
+    # If the code of a parked flow has raised the exception, the event stands, and only the reaction to it is removed.
+    if cause.parking is not None:
+        is_own_exception = seen + 1 == cause.failed_at and not cause.parking.reruns_call
+        if not seen or (is_own_exception and later[0].ordinal not in void):
+            prefix.append(later[0])
 
     finished = _ordinals(prefix, "finish")
     cancelled = _ordinals(prefix, "cancel")
-    cancelled_later = _ordinals(later, "cancel") - cancelled
+    # A wait gives up its answer when it is cancelled.
+    spoiled = void | {ordinal for ordinal in _ordinals(later, "cancel") if ordinal in steps and steps[ordinal].answer}
+    if rules >= REWIND_RULES:
+        spoiled |= cause.undone
 
-    # Each call that was in progress at the cut ends as it did before, is reopened, or is removed.
     ended: list[int] = []
     reopened: set[int] = set()
-    removed: set[int] = set()
-    for entry in prefix:
-        ordinal = entry.ordinal
-        if entry.kind != "call" or ordinal in finished:
-            continue
+    for ordinal in (entry.ordinal for entry in prefix if entry.kind == "call" and entry.ordinal not in finished):
         step = steps.get(ordinal)
         call = journal.calls[ordinal].call
-        has_result = step is not None and step.status == "succeeded"
-        if step is not None and step.answer and ordinal in cancelled_later:
-            # The wait gave up its answer when it was cancelled.
-            has_result = False
-
+        # A timer has no template, and starts again. But an entity's schedule must not shift with each outage.
+        is_schedule = cause.parking is not None and not (call.template or call.is_timeout or ordinal in void)
         if ordinal in cancelled:
             # The function waits for the end of a cancelled call, unless that is a timer of the event loop.
             if not call.is_deadline:
                 ended.append(ordinal)
-        elif has_result and call.template and ordinal not in rerun:
-            # A timer has no template. It starts again, like the deadlines of a DAG.
+        elif step is not None and step.status == "succeeded" and call.template and ordinal not in spoiled:
             ended.append(ordinal)
-        elif step is not None and can_reopen(step):
+        elif step is not None and (is_schedule or can_reopen(step)):
             reopened.add(ordinal)
-        else:
-            removed.add(ordinal)
 
-    entries = [entry for entry in prefix if entry.kind != "call" or entry.ordinal not in removed]
+    remaining = _ordinals(prefix, "call") & {*finished, *cancelled, *ended, *reopened}
+    entries = [entry for entry in prefix if entry.kind != "call" or entry.ordinal in remaining]
     entries.extend(_finish_events(ended, later, clock))
-    return Rewind(entries, seen, reopened)
+    kept = set[int]() if cause.is_from_start else later_results - cause.undone
+    if rules >= REWIND_RULES:
+        kept = {ordinal for ordinal in kept if not _has_message(journal, steps.get(ordinal))}
+    elif cause.parking is not None:
+        kept -= {ordinal for ordinal in journal.order() if _has_message(journal, steps.get(ordinal))}
+    return Rewind(entries, seen, ending, reopened, kept, steps.keys() - remaining - kept)
 
 
-def rewind_parked(
-    journal: Journal,
-    steps: Mapping[int, Step],
-    parking: Parking,
-    rerun: Collection[int],
-    can_reopen: Callable[[Step], bool],
-    clock: int,
-) -> Rewind:
-    """Plan the rewind of a flow that an exception has parked. See `rewind`.
-
-    If the flow's own code has raised the exception, the event at the cut stands, and only the reaction to it is
-    removed. The sleeps in progress count as reopened, since an entity's schedule must not shift with each outage.
-    """
-    cut, seen = _find_cut(journal, parking.position, rerun)
-    event = journal.entries[cut]
-    if event.kind == "start":
-        return Rewind([event], seen, set())
-    event_stands = not parking.reruns_call and event.ordinal not in rerun
-
-    def continues(step: Step) -> bool:
-        call = journal.calls[step.ordinal].call
-        is_sleep = not (call.template or call.is_timeout or step.ordinal in rerun)
-        return is_sleep or (event_stands and step.ordinal == event.ordinal) or can_reopen(step)
-
-    plan = rewind(journal, steps, parking.position, rerun, continues, clock)
-    if not event_stands:
-        return plan
-    reactions = [entry for entry in plan.entries if entry.kind != "finish" or entry.ordinal != event.ordinal]
-    indexes = [index for index, entry in enumerate(reactions) if entry.kind in EVENTS]
-    reactions.insert(indexes[seen] if seen < len(indexes) else len(reactions), event)
-    return Rewind(reactions, seen, plan.reopened - {event.ordinal})
+def is_result_held(call: Step) -> bool:
+    """Return whether a flow has got the result of a call. It has not if the call failed, or lost a race."""
+    return call.status == "succeeded" and not call.neutral
 
 
-def _find_cut(journal: Journal, failed_at: int, rerun: Collection[int]) -> tuple[int, int]:
+def _has_message(journal: Journal, step: Step | None) -> bool:
+    if step is None or not step.answer:
+        return False
+    action = journal.node(step.ordinal).action
+    return isinstance(action, WaitAction) and bool(action.signal)
+
+
+def _start_of_failure(journal: Journal, steps: Mapping[int, Step], cause: Cause) -> int:
+    """Return the position of the failure, or that of the cancellation during which its call has failed."""
+    finished_at = journal.finish_positions()
+    for entry in journal.entries if cause.parking is None or cause.parking.reruns_call else ():
+        is_cause = entry.kind == "cancel" and finished_at.get(entry.ordinal) == cause.failed_at
+        if is_cause and entry.ordinal in steps and steps[entry.ordinal].status in BAD:
+            return entry.number
+    return cause.failed_at
+
+
+def _find_cut(journal: Journal, failed_at: int, void: Collection[int], rules: int) -> tuple[int, int]:
     """Return the index of the first event that has to turn out differently, and the position before it."""
+    positions = {failed_at}
+    if rules >= REWIND_RULES:
+        # A `once` step or a sub-flow can succeed although it was cancelled. It needs the time to do so again.
+        positions.update(entry.number for entry in journal.entries if entry.kind == "cancel" and entry.ordinal in void)
     seen = 0
     for index, entry in enumerate(journal.entries):
         if entry.kind not in EVENTS:
             continue
-        is_failure = seen + 1 == failed_at
-        is_rerun = entry.kind == "finish" and entry.ordinal in rerun
-        if is_failure or is_rerun or entry.kind == "stop":
+        if seen + 1 in positions or entry.kind == "stop" or (entry.kind == "finish" and entry.ordinal in void):
             return index, seen
         seen += 1
     return len(journal.entries), seen
+
+
+def _late_reactions(journal: Journal, later: list[Entry], seen: int, *, keeps_patches: bool) -> list[Entry]:
+    """Return the entries after the cut that respond to an event before it. Events arrive while an activation runs.
+
+    A later patch is decided again, unless steps are kept that may belong to the branch which it has chosen.
+    """
+    calls = [entry for entry in later if entry.kind == "call" and journal.calls[entry.ordinal].call.cause <= seen]
+    cancels = [entry for entry in later if entry.kind == "cancel" and entry.number <= seen]
+    patches = [entry for entry in later if entry.kind == "patch" and (keeps_patches or entry.number <= seen)]
+    return calls + cancels + patches
 
 
 def _finish_events(ordinals: Iterable[int], later: list[Entry], clock: int) -> list[Entry]:
@@ -182,18 +217,19 @@ def is_cleanup(call: Call, ending: int) -> bool:
     return call.unwinds >= ending
 
 
-def later_results(journal: Journal, steps: Mapping[int, Step], ending: int, rerun: Collection[int]) -> set[int]:
-    """Return the calls whose steps are kept although a rewind removes them. The arguments are those of `rewind`."""
+def _later_results(journal: Journal, steps: Mapping[int, Step], ending: int, void: Collection[int]) -> set[int]:
+    """Return the calls whose steps are kept although a rewind removes them."""
     kept: set[int] = set()
-    if not rerun:
+    if not void:
         # An earlier retry has kept these. Their place among the current calls is unknown, so they may follow any call
         # that runs again.
         kept = {ordinal for ordinal, named in journal.calls.items() if named.is_kept}
     if not ending:
         return kept
 
-    positions = range(ending, _first_rerun_position(journal, rerun))
-    cancelled = _ordinals(journal.entries, "cancel")
+    ends = (position for ordinal, position in journal.finish_positions().items() if ordinal in void)
+    positions = range(ending, min(ends, default=journal.events + 1))
+    cancelled = journal.cancelled()
     for ordinal in journal.order():
         call = journal.calls[ordinal].call
         step = steps.get(ordinal)
@@ -201,15 +237,7 @@ def later_results(journal: Journal, steps: Mapping[int, Step], ending: int, reru
         is_later = call.cause in positions and not is_cleanup(call, ending)
         if has_result and is_later and _depends_on_arguments(journal, ordinal):
             kept.add(ordinal)
-    return kept.difference(rerun)
-
-
-def _first_rerun_position(journal: Journal, rerun: Collection[int]) -> int:
-    """Return the first position at which a call in `rerun` finished, or else the one after the last event."""
-    for position, event in _events(journal):
-        if event.kind == "finish" and event.ordinal in rerun:
-            return position
-    return journal.events + 1
+    return kept.difference(void)
 
 
 def _depends_on_arguments(journal: Journal, ordinal: int) -> bool:
@@ -229,12 +257,3 @@ def _depends_on_arguments(journal: Journal, ordinal: int) -> bool:
 def _ordinals(entries: Iterable[Entry], kind: EntryKind) -> set[int]:
     """Return the ordinals of the calls that have an entry of one kind."""
     return {entry.ordinal for entry in entries if entry.kind == kind}
-
-
-def _events(journal: Journal) -> Iterator[tuple[int, Entry]]:
-    """Yield the events of a journal with their positions."""
-    position = 0
-    for entry in journal.entries:
-        if entry.kind in EVENTS:
-            position += 1
-            yield position, entry

@@ -108,6 +108,13 @@ async def read_retry_effect(reader: RunReader, view: RunView, path: str | None) 
     return effect
 
 
+def dropped_messages_warning(effect: RetryEffect | None) -> str:
+    """Name the messages that a retried flow does not get again, or return ""."""
+    if effect is None or not effect.dropped_messages:
+        return ""
+    return f"the retry drops {join_names(effect.dropped_messages)}; the flow waits anew, and accepts the same ids again"
+
+
 def reopened_scopes(
     view: RunView,
     path: str | None,
@@ -542,6 +549,8 @@ def _warnings(view: RunView, scopes: Sequence[ReopenedScope], effect: RetryEffec
         yield f"This retry is refused: {effect.refusal}. To continue, {effect.remedy}."
     elif undone:
         yield f"{join_names(list(handlers))} may have reversed {join_names(undone)}, which will not run again."
+    if dropped := dropped_messages_warning(effect):
+        yield f"{dropped[0].upper()}{dropped[1:]}."
     if effect is not None and effect.kept_later:
         yield (
             f"These steps followed the failure, and keep their results if they are called again with equal arguments: "

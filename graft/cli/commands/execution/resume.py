@@ -237,7 +237,7 @@ def retry(
                 warn(warning)
             for line in preview.description:
                 note(line)
-            _warn_of_kept(preview, preview.stale.kept, location.flags)
+            _print_warnings(preview, preview.stale.kept, location.flags)
             return exit_codes.SUCCEEDED
         from graft.cli.session import attach_to_run, resume_if_interrupted, run_with_service
 
@@ -254,7 +254,7 @@ def retry(
                 ignored = await submit_retry(
                     engine, prepared.run_id, prepared.path, reason, prepared.target, force=force, stale=prepared.stale
                 )
-                _warn_of_kept(prepared, [*prepared.stale.kept, *ignored], location.flags)
+                _print_warnings(prepared, [*prepared.stale.kept, *ignored], location.flags)
                 opened.append(prepared.run_id)
             else:
                 await resume_if_interrupted(engine, opened[0])
@@ -333,11 +333,13 @@ async def _wants_rerun(changes: Sequence[FileChange]) -> bool:
     return await confirm(f"Run {steps} again, with everything that followed?")
 
 
-def _warn_of_kept(retry: PreparedRetry, changes: Sequence[FileChange], flags: str) -> None:
+def _print_warnings(retry: PreparedRetry, changes: Sequence[FileChange], flags: str) -> None:
     from graft.use_cases.analysis.stale_steps import retry_warnings
 
     for text in retry_warnings(changes, retry.run_id, flags):
         warn(text)
+    if retry.warning:
+        warn(retry.warning)
 
 
 @click.command("resolve")

@@ -1,13 +1,14 @@
 """The choice of the children that are retried with their parent (`graft.engine.operations.joint_retries`).
 
 A child is left alone if its parent has handled its failure and continued. The parent may have started a replacement,
-which no retry takes back, and the work would then be done twice.
+which no retry takes back, and the work would then be done twice. But a child that was cancelled with its call has not
+failed by itself, so it continues if the retry removes that call.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 import msgspec
@@ -43,8 +44,13 @@ def is_failed_child(view: StateView, parent: Run, run: Run) -> bool:
     return has_failed and run.starter == parent.id and run.no > parent.no and may_continue(view, run)
 
 
-def failed_children(view: StateView, values: Values, parent: Run, from_step: StepKey | None) -> Iterator[FailedChild]:
-    """Yield the children to retry with a finished run. `from_step` is the step that the user has named, if any."""
+def failed_children(
+    view: StateView, values: Values, parent: Run, from_step: StepKey | None, is_removed: Callable[[Step], bool]
+) -> Iterator[FailedChild]:
+    """Yield the children to retry with a finished run.
+
+    `from_step` is the step that the user has named, if any. `is_removed` tells whether the retry discards a step.
+    """
     calls = defaultdict[int, list[Step]](list)
     for scope in view.scopes_of(parent.no):
         if scope.history is None:
@@ -57,7 +63,9 @@ def failed_children(view: StateView, values: Values, parent: Run, from_step: Ste
         child = view.run(no)
         if child is not None and is_failed_child(view, parent, child):
             waits = [step for step in steps if _is_failed_wait(step)]
-            if not all(map(outcomes.is_handled, waits)):
+            if not all(map(outcomes.is_handled, waits)) or (
+                child.status == "cancelled" and any(map(is_removed, waits))
+            ):
                 yield FailedChild(child, was_awaited=True)
             elif not waits and _was_never_handled(view, parent, child):
                 yield FailedChild(child, was_awaited=False)

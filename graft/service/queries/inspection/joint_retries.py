@@ -6,13 +6,14 @@ See `graft.engine.operations.joint_retries`.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import cache
 from typing import Final, NamedTuple
 
 from attrs import evolve
 
 from graft.api.inspection import RetryEffect
 from graft.engine.driver.state.failed_children import failed_children
-from graft.engine.records import Run
+from graft.engine.records import Run, Step
 from graft.engine.replay_rules import JOINT_RETRY_RULES
 from graft.errors import Denied, RunConflict
 from graft.namespaces import unqualified
@@ -54,7 +55,9 @@ async def retried_children(
     parents = [(state.run, True)]
     while parents:
         parent, is_parent_awaited = parents.pop()
-        for child, was_awaited in failed_children(state.view, state.values, parent, from_step):
+        own_path = path if from_step is not None and parent is state.run else ""
+        is_removed = _removal_test(RunState(state.view, state.values, parent), own_path)
+        for child, was_awaited in failed_children(state.view, state.values, parent, from_step, is_removed):
             is_awaited = is_parent_awaited and was_awaited
             try:
                 authorize(child)
@@ -68,6 +71,12 @@ async def retried_children(
                 parents.append((child, is_awaited))
             await checkpoint()
     return children
+
+
+def _removal_test(state: RunState, path: str) -> Callable[[Step], bool]:
+    """Return a function that tells whether a retry discards a step. It tries the retry when it is first called."""
+    discarded = cache(lambda: frozenset(retry_effect(state, path).rerun))
+    return lambda step: state.values.paths.path(step.run, step.scope, step.ordinal) in discarded()
 
 
 def find_refusal(state: RunState, path: str) -> RunConflict | None:

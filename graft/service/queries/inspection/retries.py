@@ -28,6 +28,7 @@ from graft.engine.state import State
 from graft.engine.steps import key_of
 from graft.errors import RunConflict, unknown_step
 from graft.formatting import join_names
+from graft.plan.calls import describe_signal
 from graft.plan.validators import is_validator
 from graft.service.queries.inspection.states import RunState
 from graft.statuses import BAD, FINAL, REOPENED
@@ -76,7 +77,7 @@ def retry_effect(state: RunState, path: str) -> RetryEffect:
     ancestry = {scope.no: _ancestry(copy, scope) for scope in copy.scopes_of_run(run.no)}
     failed = {scope.no for scope in copy.scopes_of_run(run.no) if scope.history and scope.history.failed_at}
     acted = [step for step in copy.steps_of_run(run.no) if _has_acted_on_peer(step)]
-    cleanups = next_generation(copy, copy.runs[run.no], REOPENED, start and start[1:])
+    cleanups, dropped = next_generation(copy, copy.runs[run.no], REOPENED, start and start[1:])
     cleanups = [step for step in cleanups if key_of(step) in started]
     cleaned = {step.scope for step in cleanups}
     around = {no for scope in cleaned for no in ancestry[scope] if copy.scopes[run.no, no].kind != "map"}
@@ -107,7 +108,12 @@ def retry_effect(state: RunState, path: str) -> RetryEffect:
         refusal, remedy = _refusal(paths, [], [], [], drawn)
     else:
         refusal, remedy = _refusal(paths, cleanups, exposed, unknown, drawn)
-    return RetryEffect(tuple(rerun), tuple(reopened), tuple(kept_later), refusal, remedy)
+    messages = tuple(
+        f"{describe_signal(message.to)} ({message.why}, received by {paths.path(*key_of(step))})"
+        for step, message in dropped
+        if message is not None
+    )
+    return RetryEffect(tuple(rerun), tuple(reopened), tuple(kept_later), refusal, remedy, dropped_messages=messages)
 
 
 def _refusal(
