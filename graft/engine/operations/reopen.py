@@ -36,7 +36,7 @@ from graft.engine.scheduler import admission, affinity, fairness, shared_pools
 from graft.engine.scheduler.concurrency import reserve_keys
 from graft.engine.scheduler.concurrency_keys import run_owner
 from graft.engine.state import State
-from graft.statuses import BAD, FINAL, REOPENED
+from graft.statuses import BAD, DEADLINE, FINAL, REOPENED
 
 
 def retry(s: State, command: RetryRun) -> str | None:
@@ -296,6 +296,10 @@ def apply_rewind(s: State, scope: Scope, made: dict[int, Step], cause: Cause, pl
         is_loser = step.neutral and (step.status not in BAD or s.meta.rules < REWIND_RULES)
         if ordinal in plan.kept:
             calls.set_kept(s, scope, ordinal, is_kept=True)
+        elif ordinal in plan.renewed:
+            reset_step(s, step, rerun)
+            sleep_ms = s.journal_of(scope).calls[ordinal].call.sleep_ms
+            steps.start_timer(s, steps.create(s, scope, ordinal), sleep_ms, DEADLINE)
         elif ordinal in plan.removed or (is_loser and ordinal in rerun.undone.get(scope.no, ())):
             reset_step(s, step, rerun)
         elif ordinal in cause.undone:

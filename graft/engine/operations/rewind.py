@@ -11,6 +11,7 @@ finished or cancelled                                                   It stays
                                                                         acted on that.
 in progress             succeeded later, and that still holds           It stays, and finishes again.
 in progress             is a sub-flow, or a sleep of a parked flow      It is *reopened*.
+in progress             is a deadline around an equal one that stays    It is *renewed*: its time starts again.
 in progress                                                             It is *removed*.
 not yet made            is cleanup, or follows a void call              It is removed.
 not yet made            is a wait with a message                        It is removed, so that messages stay in order.
@@ -78,6 +79,7 @@ class Rewind(NamedTuple):
     ending: int
     # The ordinals of the calls with each fate. The others stay.
     reopened: set[int]
+    renewed: set[int]
     kept: set[int]
     removed: set[int]
 
@@ -129,6 +131,8 @@ def rewind(
             reopened.add(ordinal)
 
     remaining = _ordinals(prefix, "call") & {*finished, *cancelled, *ended, *reopened}
+    renewed = _shadowed_deadlines(journal, prefix, remaining) & steps.keys() if rules >= REWIND_RULES else set()
+    remaining |= renewed
     entries = [entry for entry in prefix if entry.kind != "call" or entry.ordinal in remaining]
     entries.extend(_finish_events(ended, later, clock))
     kept = set[int]() if cause.is_from_start else later_results - cause.undone
@@ -136,7 +140,7 @@ def rewind(
         kept = {ordinal for ordinal in kept if not _has_message(journal, steps.get(ordinal))}
     elif cause.parking is not None:
         kept -= {ordinal for ordinal in journal.order() if _has_message(journal, steps.get(ordinal))}
-    return Rewind(entries, seen, ending, reopened, kept, steps.keys() - remaining - kept)
+    return Rewind(entries, seen, ending, reopened, renewed, kept, steps.keys() - remaining - kept)
 
 
 def is_result_held(call: Step) -> bool:
@@ -186,6 +190,19 @@ def _late_reactions(journal: Journal, later: list[Entry], seen: int, *, keeps_pa
     cancels = [entry for entry in later if entry.kind == "cancel" and entry.number <= seen]
     patches = [entry for entry in later if entry.kind == "patch" and (keeps_patches or entry.number <= seen)]
     return calls + cancels + patches
+
+
+def _shadowed_deadlines(journal: Journal, prefix: list[Entry], remaining: Set[int]) -> set[int]:
+    """Return the deadlines that cannot be removed, because a replay tells them from a later one only by their order."""
+    shadowed = set[int]()
+    later = set[tuple[int, int]]()
+    for entry in reversed(prefix):
+        if entry.kind == "call" and (call := journal.calls[entry.ordinal].call).is_timeout:
+            if entry.ordinal in remaining:
+                later.add((call.branch, call.digest))
+            elif (call.branch, call.digest) in later:
+                shadowed.add(entry.ordinal)
+    return shadowed
 
 
 def _finish_events(ordinals: Iterable[int], later: list[Entry], clock: int) -> list[Entry]:
