@@ -26,7 +26,10 @@ class Generator:
 
     def program(self) -> list:
         rng = self._rng
-        program = self._block(2, {*self.features, "outage"})
+        is_wrapped = rng.random() < 0.3
+        program = self._block(rng.randint(1, 2), {*self.features})
+        if is_wrapped:
+            program = [["flow", next(self._numbers), program]]
         for _ in range(rng.randint(1, 2)):
             program.insert(rng.choice((rng.randint(0, len(program)), len(program))), ["outage", next(self._numbers)])
         if rng.random() < 0.5:

@@ -135,6 +135,20 @@ async def test_a_child_that_a_deadline_cancelled_is_reopened_with_its_call(local
     assert await local.result() is True
 
 
+@flow
+async def nested_deadlines():
+    with graft.move_on_after("1h"):
+        with graft.move_on_after("1h"):
+            await echo("reserve")
+        return await flaky("ship")
+
+
+async def test_a_deadline_is_not_taken_for_an_equal_one_inside_it(local):
+    await local.fail(nested_deadlines)
+    await retry(local)
+    assert await local.result() == "ship"
+
+
 async def find_charge(ctx):
     return probe.values.get(ctx.idempotency_key, False)
 
