@@ -99,6 +99,8 @@ class Start:
         is_id_generated: `run_id` is random, and only serves to resend this start. A nearly full store may then remove
             a task's successful run early, as it may without a `run_id`.
         queue: For an app's task, the queue in which it runs instead of its own.
+        resend_seconds: For how long the caller may repeat this start, in addition to the client's own retries.
+            Retention keeps a run with a generated id for that long, up to an hour.
     """
 
     plan: Plan
@@ -128,6 +130,7 @@ class Start:
     default_digests: Mapping[str, str] = field(factory=dict, kw_only=True)
     is_id_generated: bool = field(default=False, kw_only=True)
     queue: str | None = field(default=None, kw_only=True)
+    resend_seconds: float = field(default=0.0, kw_only=True)
 
 
 @frozen

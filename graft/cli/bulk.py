@@ -30,6 +30,7 @@ from graft.use_cases.bulk_operations import (
     BulkOperation,
     RunResult,
     RunSelection,
+    count_early_starts,
     select_runs,
 )
 from graft.use_cases.interrupts import Interrupts
@@ -64,13 +65,15 @@ def act_on_matching(
     async def select(reader: RunReader) -> tuple[RunSelection, list[str]]:
         blocked = blocked_runs_filter(waiting_reasons(await reader.inbox())) if selector.waiting else None
         selection = await select_runs(reader, action, evolve(query, where=combine_filters(blocked, query.where)))
+        if early := await count_early_starts(reader, selection):
+            return selection, [f"warning: {counted(early, 'delayed run')} would start early: a retry drops the delay"]
         if selection.runs:
             return selection, []
         filters = selector.filters
         return selection, await describe_unknown_filters(reader, query.name, filters.queue, filters.error_type)
 
-    selection, unknown_filters = read_or_stale(location, select, stale=False, quiet=True)
-    for text in unknown_filters:
+    selection, notes = read_or_stale(location, select, stale=False, quiet=True)
+    for text in notes:
         note(text)
     if not selection.runs:
         note(if_empty or f"no runs to {action.verb}")
@@ -140,9 +143,13 @@ def _confirm(selection: RunSelection) -> bool:
     return sys.stdin.readline().strip().lower() in ("y", "yes")
 
 
+def _note_wait(count: int) -> None:
+    note(f"{counted(count, 'run')} must wait for a concurrency key; keep this command running until each has its turn")
+
+
 def _apply(selection: RunSelection, location: Location, *, as_json: bool, is_direct: bool) -> int:
     action = selection.action
-    operation = BulkOperation(selection)
+    operation = BulkOperation(selection, _note_wait)
     counts = Counter[str]()
     starters: dict[str, None] = {}
     remedy = f"to {action.verb} the remaining runs, repeat the command with {_time_limit(selection)}"

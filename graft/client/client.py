@@ -90,7 +90,7 @@ from graft.client.files import back_up, read_file
 from graft.client.link import Link
 from graft.client.logs import LogMerger, gather_log_slices, log_pump
 from graft.client.operations import remove_member, submit
-from graft.client.start_requests import generate_run_id
+from graft.client.start_requests import generate_run_id, resend_window
 from graft.client.starts import Started, StartRequests, retention_message
 from graft.client.streams import Watch, find_page, find_runs, open_background_nursery, read_events
 from graft.client.trio_thread import TrioThread
@@ -195,7 +195,7 @@ class Client:
         self._stack = AsyncExitStack()
         self._open: ClientCalls | None = None
         self._thread: TrioThread | None = None  # under asyncio
-        self._starts = StartRequests()
+        self._starts = StartRequests(resend_window(self._retry_seconds, self._call_seconds, len(self._addresses)))
         self._environment = b""  # of a local command; see `SocketClient`
 
     async def __aenter__(self) -> Self:

@@ -90,8 +90,13 @@ def required_version(start: Start) -> int:
     return since
 
 
-def request_fields(start: Start, plan_hash: str, context: Mapping[str, str]) -> dict[str, Any]:
-    """Return the fields of a `StartRequest` with the given context, except for its plan."""
+def resend_window(retry_seconds: float, call_seconds: float, address_count: int) -> float:
+    """Return for how long a client may resend a start. It tries every address, and its last attempt may end late."""
+    return retry_seconds + call_seconds * (address_count + 1)
+
+
+def request_fields(start: Start, plan_hash: str, context: Mapping[str, str], resend_seconds: float) -> dict[str, Any]:
+    """Return the fields of a `StartRequest` with the given context and `resend_window`, except for its plan."""
     retention = start.retention
     return {
         "plan_hash": plan_hash,
@@ -110,6 +115,7 @@ def request_fields(start: Start, plan_hash: str, context: Mapping[str, str]) -> 
         "coalesce": start.coalesce,
         "nonce": start.nonce,
         "is_id_generated": start.is_id_generated or not start.run_id,
+        "resend_seconds": start.resend_seconds + resend_seconds,
         "default_digests": start.default_digests or None,
         "max_parallel": start.max_parallel,
         "keep_going": start.keep_going,

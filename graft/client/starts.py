@@ -199,7 +199,8 @@ def retention_message(retention: RunRetention | None) -> pb.Retention | None:
 class StartRequests:
     """The start logic of one client, which encodes and sends each plan only once where possible."""
 
-    def __init__(self) -> None:
+    def __init__(self, resend_seconds: float = 0.0) -> None:
+        self._resend_seconds = resend_seconds
         self._plans = PlanEncodings()
         self._sent: set[str] = set()  # hashes of the plans that a member has accepted
         self._stream: StartStream | None = None
@@ -213,7 +214,7 @@ class StartRequests:
     def request(self, start: Start) -> pb.StartRequest:
         encoded, hash = self.encode_plan(start.plan)
         context = start.context if TRACEPARENT in start.context else {**start.context, **current_trace()}
-        return pb.StartRequest(plan=encoded, **request_fields(start, hash, context))
+        return pb.StartRequest(plan=encoded, **request_fields(start, hash, context, self._resend_seconds))
 
     async def start(self, calls: ClientCalls, start: Start) -> StartOutcome:
         """Start a run. A plan's first start is a unary call, and later ones share a stream."""

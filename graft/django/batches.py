@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from copy import deepcopy
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
@@ -35,6 +34,6 @@ class ManyStarts:
             with at_position(position):
                 convert_call(program, self.flow, location, call)
                 options, address = fix_address(call.options, call._drawn_id)
-                copies.append(replace(call, args=deepcopy(call.args), kwargs=deepcopy(call.kwargs), options=options))
+                copies.append(replace(call, options=options))
             addresses.append(address)
         return ManyStarts(self.flow, copies), addresses

@@ -177,10 +177,11 @@ class StartRun(Command):
     reused_updates: Annotated[tuple[tuple[int, bytes], ...], Since(15)] = ()
     nonce: Annotated[int, Since(15)] = 0  # see `Run.nonce`
     coalesce: Annotated[str, Since(15)] = ""  # see `graft.engine.scheduler.coalescing`
-    follows: Annotated[int, Since(15)] = 0  # the run with that key whose params the proposer has compared
+    follows: Annotated[int, Since(15)] = 0  # the run with that key that the proposer knows to have begun
     is_id_generated: Annotated[bool, Since(15)] = False  # see `Run.has_generated_id`
     is_audit_traffic: Annotated[bool, Since(15)] = False  # `audit` goes to the chain of traffic, not that of changes
     queue: Annotated[str, Since(15)] = ""  # see `Run.queue`
+    resend_ms: Annotated[int, Since(16)] = 0  # see `Run.kept_until`
 
 
 class StartRuns(Command, dict=True):

@@ -311,6 +311,8 @@ class Engine:
         run.no_cache, run.home, run.started_by = command.no_cache, command.leader, command.started_by
         run.nonce = command.nonce
         run.has_generated_id = command.is_id_generated
+        if command.resend_ms:
+            run.kept_until = s.meta.clock + command.resend_ms
         run.alias = command.alias
         aliases.take(s, run)
         start_tokens.record(s, command, run.no)

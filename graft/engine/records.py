@@ -411,6 +411,8 @@ class Run(Record):
     file_changes: int = 0  # the number of entries
     carried_bytes: int = 0
     file_warnings: tuple[str, ...] = ()
+    # Until this time (Unix ms) its start may be resent, which would create it again if retention had removed it.
+    kept_until: int = 0
 
     def has_left_unread(self, id: str) -> bool:
         """Return whether the run has finished without reading or passing on the message with this id."""

@@ -615,7 +615,7 @@ async def _prepare(
         handle.created = outcome.run_id == run_id if is_new else outcome.created
         if outcome.found_other_params:
             warn_of_other_params(call_site(), plan.name, outcome.run_id)
-        if name.alias and program.is_app and message is None and not (outcome.created or is_awaited):
+        if (name.alias or name.id) and program.is_app and message is None and not (outcome.created or is_awaited):
             _warn_if_absorbed(plan.name, name.alias, outcome, location)
 
     if (test := active_tests.get(location.data)) is not None:
@@ -623,7 +623,7 @@ async def _prepare(
     return handle, submit
 
 
-def _warn_if_absorbed(flow: str, alias: str, outcome: StartOutcome, location: Location) -> None:
+def _warn_if_absorbed(flow: str, alias: str | None, outcome: StartOutcome, location: Location) -> None:
     """Warn if a start has joined a run that may be past the work which the caller asks for."""
     caller = calling_run()
     is_own = caller is not None and caller.id == stored_name(location.namespace, outcome.run_id)

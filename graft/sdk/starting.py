@@ -72,6 +72,8 @@ async def send_starts(
     With `outwaits_limits`, a rate limit only delays them.
     """
     check_may_call(location)
+    if location.is_remote and location.connect_timeout_seconds:
+        starts = [evolve(start, resend_seconds=location.connect_timeout_seconds) for start in starts]
     unreported = dict(enumerate(starts))
 
     def report_once(index: int, outcome: StartOutcome | GraftError) -> None:

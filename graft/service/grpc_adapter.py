@@ -199,6 +199,7 @@ class _StartHandlers:
             coalesce=request.coalesce,
             nonce=request.nonce,
             is_id_generated=request.is_id_generated,
+            resend_seconds=request.resend_seconds,
             default_digests=dict(request.default_digests),
             max_parallel=request.max_parallel,
             keep_going=request.keep_going,

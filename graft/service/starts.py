@@ -77,6 +77,9 @@ _FINDS_RUN: Final = frozenset(
     }
 )
 
+MAX_RESEND_SECONDS: Final = 3600.0
+"""The longest time for which a client can exempt its run from retention."""
+
 _Results = tuple[tuple[int, bytes], ...]
 
 
@@ -267,6 +270,7 @@ class StartOperations:
             coalesce=start.coalesce,
             nonce=start.nonce if version >= COALESCE_SINCE else 0,
             is_id_generated=start.is_id_generated and plan.root.is_task and version >= GENERATED_IDS_SINCE,
+            resend_ms=_resend_ms(start) if version >= StartRun.field_versions["resend_ms"] else 0,
             max_parallel=start.max_parallel,
             keep_going=start.keep_going,
             inherited=start.inherited if version >= FOOTPRINTS_SINCE else b"",
@@ -360,8 +364,8 @@ class StartOperations:
             run = self._host.view.run(applied.result)
             if run is None:
                 continue  # It has been removed since.
-            self._check_may_coalesce(run, start, named)
             if applied.refused != coalescing.BEGUN:
+                self._check_may_coalesce(run, start, named)
                 return await self._join(start, command, run.no) if start.token else run.id
             follows = run.no
 
@@ -477,6 +481,13 @@ class StartOperations:
         if message.is_request or self._has_ended(run):
             return False
         return is_closed(self._host.values.run(run.no), message.name)
+
+
+def _resend_ms(start: Start) -> int:
+    """Return for how long the run has to exist, so that a resent start finds it. A token outlives its run anyway."""
+    if start.token or not start.is_id_generated:
+        return 0
+    return round(1000 * min(MAX_RESEND_SECONDS, max(0.0, start.resend_seconds)))
 
 
 def _answer_id(message: Message) -> str:

@@ -229,6 +229,7 @@ def retry_action(
         live=live,
         identity=lambda run: run.generation,
         continues_runs=True,
+        ends_delays=True,
     )
 
 

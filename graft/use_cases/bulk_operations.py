@@ -7,13 +7,18 @@ and those that have moved on, such as a queued job that is running by now.
 Requests go in rounds, and after each round the member is left to its other work for as long as the round took. A fixed
 rate was rejected because it would suit only one machine. A job on the server was rejected because it would need
 replicated state of its own, whereas the runs themselves show what is left to do after an interruption.
+
+The engine refuses to retry a run whose concurrency key is held. Such runs form a line for each key here, and only the
+first of a line is tried again, once the holder has finished.
 """
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
+import re
+from collections import Counter, defaultdict, deque
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
+from contextlib import aclosing, suppress
+from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple
 
 import trio
@@ -22,8 +27,8 @@ from attrs import Factory, define, evolve, frozen
 from graft.api.protocol import RunReader, Service
 from graft.api.run_query import RunQuery
 from graft.api.runs import RunSummary
-from graft.errors import Denied, GraftError, UnknownRun, UsageError
-from graft.statuses import FINAL
+from graft.errors import Denied, ErrorCode, GraftError, UnknownRun, UsageError
+from graft.statuses import DELAYED, FINAL
 from graft.use_cases.analysis.run_filter import combine_filters
 
 PAGE_SIZE: Final = 200
@@ -31,6 +36,11 @@ ROUND_SIZE: Final = 32
 """The number of requests in flight, which share log writes."""
 MAX_REST_SECONDS: Final = 1.0  # A round may have been slow only because of an election.
 POLL_SECONDS: Final = 0.05
+KEY_POLLS: Final = 20
+"""The number of polls of a key's holder before the next try. A step, or another holder, may free the key sooner."""
+
+# Members of all releases name the holder only in the text of the refusal.
+_HELD_KEY: Final = re.compile(r"run (?P<holder>\S+)(?: and \d+ more)? has the key `(?P<key>.*)`")
 
 DONE: Final = "done"
 SKIPPED: Final = "skipped"
@@ -66,6 +76,7 @@ class BulkAction:
             end as a failure, and might replace it. False reverses both orders, so that runs keep their turns.
         continues_runs: True if the runs have steps to execute afterwards.
         needs_process: True if it is useless unless another process is running the runs.
+        ends_delays: True if a run that was cancelled during its delay starts at once.
         consequence: What it means for the runs, if the verb leaves that open.
         preview_note: A remark on the runs in a preview that it may refuse.
         refusal_note: What becomes of the runs that it has refused.
@@ -82,6 +93,7 @@ class BulkAction:
     winds_down: bool = False
     continues_runs: bool = False
     needs_process: bool = False
+    ends_delays: bool = False
     consequence: str = ""
     preview_note: str = ""
     refusal_note: str = ""
@@ -109,6 +121,7 @@ class RunSelection:
 
     Attributes:
         counts: Their number by flow, display status and error type.
+        cancelled: The ids of those that were cancelled.
         ended_before: The time just after the last of them ended (Unix ms), or 0.
         below: The cursor from which a partial selection continues, or None if it is complete.
     """
@@ -118,6 +131,7 @@ class RunSelection:
     runs: dict[str, SelectedRun] = Factory(dict)
     pages: list[SelectedPage] = Factory(list)
     counts: Counter[tuple[str, str, str]] = Factory(Counter)
+    cancelled: list[str] = Factory(list)
     ended_before: int = 0
     below: int | None = None
 
@@ -134,6 +148,8 @@ async def select_runs(
         for run in runs:
             selection.runs[run.run_id] = SelectedRun(run.started_at, run.starter, action.identity(run))
             selection.counts[run.name, run.label, run.error_type] += 1
+            if run.status == "cancelled":
+                selection.cancelled.append(run.run_id)
             if run.ended_at is not None:
                 selection.ended_before = max(selection.ended_before, run.ended_at + 1)
         selection.pages.append(SelectedPage(selection.below, page.below, [run.run_id for run in runs]))
@@ -141,6 +157,40 @@ async def select_runs(
         if page.below is None:
             break
     return selection
+
+
+async def count_early_starts(reader: RunReader, selection: RunSelection) -> int:
+    """Return the number of runs that the action would start before the end of their delay."""
+    count = 0
+    for run_id in selection.cancelled if selection.action.ends_delays else ():
+        # Only the history of a finished run still has its due time.
+        with suppress(UnknownRun):
+            async with aclosing(reader.event_pages(run_id)) as pages:
+                events = [event for event in await anext(pages, ()) if event.what in ("queued", "running")]
+            if events and events[-1].reason.startswith(DELAYED):
+                due = datetime.strptime(events[-1].reason, f"{DELAYED}%Y-%m-%d %H:%M:%S UTC").replace(tzinfo=UTC)
+                count += due > datetime.now(UTC)
+    return count
+
+
+def _can_progress(run: RunSummary) -> bool:
+    return run.status not in FINAL and run.waiting is None and not run.paused
+
+
+def _held_key(result: RunResult) -> re.Match[str] | None:
+    """Return the `key` and its `holder`, if that is why a run was refused."""
+    if result.error is None or result.error.code != ErrorCode.KEY_HELD:
+        return None
+    return _HELD_KEY.search(result.error.message)
+
+
+@define
+class _KeyLine:
+    """The runs that wait for one concurrency key, and the number of polls of its `holder` since the last try."""
+
+    holder: str = ""
+    runs: deque[RunSummary] = Factory(deque)
+    polls: int = 0
 
 
 def _waves(selection: RunSelection) -> dict[str, int]:
@@ -157,9 +207,14 @@ def _waves(selection: RunSelection) -> dict[str, int]:
 
 
 class BulkOperation:
-    """The application of an action to its selection. After a lost connection, `apply` continues with the rest."""
+    """The application of an action to its selection. After a lost connection, `apply` continues with the rest.
 
-    def __init__(self, selection: RunSelection) -> None:
+    With `on_wait`, runs wait for their concurrency keys instead of being refused. It gets the number of such runs.
+    """
+
+    def __init__(self, selection: RunSelection, on_wait: Callable[[int], None] | None = None) -> None:
+        self._on_wait = on_wait
+        self._lines = defaultdict[str, _KeyLine](_KeyLine)
         self._selection = selection
         self._action = selection.action
         self._remaining = dict(selection.runs)
@@ -181,6 +236,7 @@ class BulkOperation:
 
         `was_stopped` means that no process was running the runs at the time of the preview.
         """
+        self._lines.clear()
         query = self._selection.query
         if was_stopped and query.live:
             # Merely opening their directory changes the statuses that filters see.
@@ -191,8 +247,10 @@ class BulkOperation:
             for run in (await self._match_again(service, query, page))[::order]:
                 by_wave[self._waves[run.run_id]].append(run)
             await self._apply_in_rounds(service, by_wave.pop(0, []), report)
+        await self._apply_in_turn(service, report)
         for wave in sorted(by_wave):
             await self._apply_in_rounds(service, by_wave[wave], report)
+            await self._apply_in_turn(service, report)
         for run_id in self._remaining:
             report(RunResult(run_id, SKIPPED))
         self._remaining.clear()
@@ -203,7 +261,7 @@ class BulkOperation:
         for run_id in self._local_runs if self._action.continues_runs else ():
             with suppress(UnknownRun):
                 run = await service.summary(run_id)
-                while run.status not in FINAL and run.waiting is None and not run.paused:
+                while _can_progress(run):
                     await trio.sleep(POLL_SECONDS)
                     run = await service.summary(run_id)
                 runs.append(run)
@@ -227,6 +285,37 @@ class BulkOperation:
         selected = self._selection.runs[run.run_id]
         return (selected.started_at, selected.identity) == (run.started_at, self._action.identity(run))
 
+    async def _apply_in_turn(self, service: Service, report: Callable[[RunResult], None]) -> None:
+        """Act on the runs that wait for keys, as those become free."""
+        if self._lines and self._on_wait is not None:
+            self._on_wait(sum(len(line.runs) for line in self._lines.values()))
+        while self._lines:
+            await trio.sleep(POLL_SECONDS)
+            for key, line in list(self._lines.items()):
+                line.polls += 1
+                with suppress(UnknownRun):
+                    if line.polls < KEY_POLLS and _can_progress(await service.summary(line.holder)):
+                        continue
+                line.polls = 0
+                while line.runs:
+                    run = line.runs.popleft()
+                    await self._apply_round(service, [run], report)
+                    if line.runs and line.runs[-1] is run:
+                        line.runs.rotate()  # It has joined the line again, and keeps its turn.
+                        break
+                else:
+                    del self._lines[key]
+
+    async def _may_wait(self, service: Service, result: RunResult) -> bool:
+        """Return whether a run was refused because of a key whose holder needs no user."""
+        if self._on_wait is None or (held := _held_key(result)) is None:
+            return False
+        try:
+            holder = await service.summary(held["holder"])
+        except UnknownRun:
+            return False
+        return holder.status in FINAL or _can_progress(holder)
+
     async def _apply_in_rounds(
         self, service: Service, runs: Sequence[RunSummary], report: Callable[[RunResult], None]
     ) -> None:
@@ -242,6 +331,7 @@ class BulkOperation:
         errors: list[GraftError] = []
         results: dict[str, RunResult] = {}
         denials: dict[str, Denied] = {}
+        waiting: set[str] = set()
 
         def settle(result: RunResult) -> None:
             del self._remaining[result.run_id]
@@ -250,6 +340,8 @@ class BulkOperation:
         async def apply_to(run: RunSummary) -> None:
             try:
                 results[run.run_id] = await self._apply_to(service, run)
+                if await self._may_wait(service, results[run.run_id]):
+                    waiting.add(run.run_id)
             except Denied as error:
                 denials[run.run_id] = error
             except GraftError as error:
@@ -264,6 +356,11 @@ class BulkOperation:
             for run in runs:
                 if (result := results.get(run.run_id)) is not None:
                     self._has_acted = True
+                    if run.run_id in waiting and (held := _held_key(result)) is not None:
+                        line = self._lines[held["key"]]
+                        line.holder = held["holder"]
+                        line.runs.append(run)
+                        continue
                     if result.outcome == DONE and not run.app:
                         self._local_runs.append(run.run_id)
                     if result.outcome == DONE:

@@ -11,7 +11,7 @@ from typing import Final
 
 _logger: Final = logging.getLogger("graft.app")
 _LIBRARY_PREFIXES: Final = ("graft.", "graft_dsl.", "django.tasks.", "django_tasks.")
-_USE_COALESCE: Final = "To have it run again afterwards, use `.using(coalesce=KEY).enqueue(…)` instead of `alias`"
+_USE_COALESCE: Final = "To have it run again afterwards, use `.using(coalesce=KEY).enqueue(…)` instead of"
 _OTHER_PARAMS: Final = (
     "The run keeps that value, and this call starts nothing. Pass the argument in every call, or make it a part of "
     "the `id` or `alias`"
@@ -41,17 +41,19 @@ def called_from(site: str) -> Iterator[None]:
         _known_site.reset(token)
 
 
-def warn_of_absorbed_start(site: str, flow: str, alias: str, run_id: str, *, is_own: bool) -> None:
-    """Warn that an alias has joined a start to a task that has begun, or to the caller's own run."""
+def warn_of_absorbed_start(site: str, flow: str, alias: str | None, run_id: str, *, is_own: bool) -> None:
+    """Warn that an alias has joined a start to a task that has begun, or an alias or an id to the caller's own run."""
     state = "is the caller's own" if is_own else "has already begun"
-    text = f"this start of `{flow}` does nothing: its alias `{alias}` belongs to run {run_id}, which {state}"
-    _warn_once("absorbed", site, flow, f"{text}. {_USE_COALESCE}")
+    option = "alias" if alias else "id"
+    name = f"alias `{alias}`" if alias else "id"
+    text = f"this start of `{flow}` does nothing: its {name} belongs to run {run_id}, which {state}"
+    _warn_once("absorbed", site, flow, f"{text}. {_USE_COALESCE} `{option}`")
 
 
 def describe_absorbed_row(flow: str) -> str:
     """Return the same warning for a start from an outbox, whose call site is unknown."""
     text = f"a start of `{flow}` from the outbox does nothing: its alias belongs to a run that has already begun"
-    return f"{text}. {_USE_COALESCE}"
+    return f"{text}. {_USE_COALESCE} `alias`"
 
 
 def warn_of_other_params(site: str, flow: str, run_id: str) -> None:

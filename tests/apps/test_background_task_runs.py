@@ -282,7 +282,7 @@ async def test_successful_runs_are_kept_for_7_days_and_others_for_30(tmp_path, m
     async with open_cluster(tmp_path) as cluster:
         await cluster.work("r1", app)
         for name in app.flows:
-            await cluster.client.wait(await cluster.client.start_flow(name, {"to": 1}))
+            await cluster.client.wait(await cluster.client.start_flow(name, {"to": 1}, run_id=name))
         heads = cluster.host.view.heads
 
         async def names_after(days):

@@ -50,6 +50,11 @@ def pay() -> str:
     raise graft.OutcomeUnknown("no response")
 
 
+@app.task(concurrency={"limit": 1})
+def compact() -> None:
+    pass
+
+
 @app.flow
 async def nightly() -> list[str]:
     chosen = await export.using(queue="slow").aenqueue()
@@ -198,3 +203,17 @@ def test_a_recording_test_lists_the_queue():
         export.using(queue="slow").enqueue()
         export.enqueue()
         assert [call.queue for call in app.enqueued()] == ["slow", None]
+
+
+async def test_a_task_that_waits_for_a_key_names_the_paused_queue_of_the_holder(tmp_path):
+    async with open_site(tmp_path) as (client, serve, _):
+        await serve("slow")
+        await client.pause_queue("slow")
+        await enqueue(client, "compact", queue="slow")
+        run = await enqueue(client, "compact", queue="mail")
+
+        async def key_reason():
+            step = await step_of(client, run, "compact")
+            return step is not None and "is held by" in step.reason and step.reason
+
+        assert "graft queue resume slow" in await until(key_reason)

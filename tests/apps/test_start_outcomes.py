@@ -71,8 +71,32 @@ async def edit(option: str, doc: int = 7) -> list[bool | None]:
 
 
 @app.flow
-async def again() -> None:
-    await again.using(alias="again").aenqueue()
+async def again(option: str) -> None:
+    await again.using(**{option: "again"}).aenqueue(option)
+
+
+@app.task
+def again_in_batch(option: str) -> None:
+    again_in_batch.enqueue_many([again_in_batch.using(**{option: "batch"}).prepare(option)])
+
+
+@app.task
+def total(ids: list[int]) -> int:
+    return sum(ids)
+
+
+def calls_with_one_list():
+    ids = []
+    for id in (1, 2):
+        ids.append(id)
+        yield total.prepare(ids)
+        yield total.prepare(ids=ids)
+        ids.clear()
+
+
+@app.flow
+async def totals() -> list[int]:
+    return [await run.result() for run in await total.aenqueue_many(calls_with_one_list())]
 
 
 @pytest.fixture
@@ -156,10 +180,21 @@ def test_a_flow_is_warned_of_an_alias_that_joins_a_begun_task(warnings):
     assert warning.startswith(__file__)
 
 
-def test_an_alias_that_joins_the_callers_own_run_warns(warnings):
-    poll.using(alias="news").enqueue("alias").result()
-    again.using(alias="again").enqueue().result()
-    assert ["is the caller's own" in warning for warning in warnings()] == [True, True]
+@pytest.mark.parametrize("option", ["id", "alias"])
+def test_a_start_that_joins_the_callers_own_run_warns(warnings, option):
+    for target, name in ((poll, "news"), (again, "again"), (again_in_batch, "batch")):
+        target.using(**{option: name}).enqueue(option).result()
+    assert ["is the caller's own" in text and f"instead of `{option}`" in text for text in warnings()] == [True] * 3
+
+
+def test_prepare_captures_its_arguments(warnings):
+    assert [run.result() for run in total.enqueue_many(calls_with_one_list())] == [1, 1, 2, 2]
+    assert totals.enqueue().result() == [1, 1, 2, 2]
+    lock = threading.Lock()
+    locks = [lock]
+    call = total.prepare(locks)
+    locks.clear()
+    assert call.args == ([lock],)
 
 
 def test_coalesce_queues_one_successor_behind_a_begun_run(warnings):
@@ -193,18 +228,17 @@ def test_a_task_can_enqueue_itself_with_coalesce(warnings):
 
 def test_a_flow_can_coalesce(warnings):
     begin(coalesce="doc")
-    run = edit.enqueue("coalesce")
+    run = edit.enqueue("coalesce", 9)
     run.signal("go")
     assert run.result() == [True, False]
     with pytest.raises(graft.RunFailed, match="`coalesce` key"):
         edit.enqueue("coalesce", 8).result()
 
 
-def test_other_arguments_conflict_with_a_running_and_with_a_waiting_run(warnings):
+def test_other_arguments_conflict_only_with_a_waiting_run(warnings):
     begin(coalesce="doc")
-    for _ in range(2):
-        with pytest.raises(RunConflict, match="different params"):
-            sync.using(coalesce="doc").enqueue(8)
+    assert sync.using(coalesce="doc").enqueue(8).created
+    with pytest.raises(RunConflict, match="different params"):
         sync.using(coalesce="doc").enqueue(7)
     assert send.using(coalesce="doc").enqueue(8).created
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from copy import deepcopy
 from typing import Any, Final, Literal, NoReturn, TypedDict
 
 from graft.errors import UsageError
@@ -13,6 +15,7 @@ from graft_dsl.python.prepared_calls import PreparedCall
 from graft_dsl.python.recording import in_async_flow, recording
 from graft_dsl.python.references import Misuse, Reference
 from graft_dsl.python.runtime import get_runtime
+from graft_dsl.python.snapshots import snapshot
 from graft_dsl.suggest import closest
 
 Table = Mapping[str, Any]
@@ -129,6 +132,8 @@ class Configured:
 
     def prepare(self, /, *args: Any, **kwargs: Any) -> PreparedCall[Any]:
         """Return a call with these arguments and options for `enqueue_many`. This starts nothing."""
+        args = tuple(map(_copy_argument, args))
+        kwargs = {name: _copy_argument(value) for name, value in kwargs.items()}
         return PreparedCall(self.target, args, kwargs, self._start_options())
 
     def enqueue_many(self, calls: Iterable[PreparedCall[Any]], /) -> Any:
@@ -209,3 +214,12 @@ def _refuse(problem: str, hint: str) -> NoReturn:
     if in_async_flow():
         get_runtime().refuse_options(problem, hint)
     raise TypeError(f"{problem}; {hint}")
+
+
+def _copy_argument(value: Any) -> Any:
+    """Return a copy of an argument, so that its caller can change the original before the batch is sent."""
+    # In a flow, a deep copy of a step or a handle would include the flow's event loop.
+    if not in_async_flow():
+        with suppress(Exception):  # An object that has a lock, for example, may still have a stored form.
+            return deepcopy(value)
+    return snapshot(value)

@@ -17,7 +17,7 @@ R_co = TypeVar("R_co", covariant=True)
 
 @dataclass(frozen=True, eq=False)
 class PreparedCall(Generic[R_co]):
-    """A call for `enqueue_many`, as returned by `prepare`. It refers to its arguments, and does not copy them.
+    """A call for `enqueue_many`, as returned by `prepare`. It holds copies of its arguments.
 
     Attributes:
         target: The task or flow.

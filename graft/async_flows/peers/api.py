@@ -54,13 +54,15 @@ def enqueue_step(flow: object, params: Params, coalesce: str | None, queue: obje
     target, arguments = _describe_start("start", flow, params, address, options, queue)
     target = target._replace(coalesce=coalesce or "")
     site = call_site() if address else ""
-    is_app_alias = "alias" in address and getattr(target.flow, "app", None) is not None
+    is_app = getattr(target.flow, "app", None) is not None
+    alias = address.get("alias")
 
     def wrap(started: StartedPeer) -> RunHandle:
         if site and started.outcome == FOUND_OTHER_PARAMS and not loop.is_replaying:
             warn_of_other_params(site, target.name, started.id)
-        if is_app_alias and started.outcome in (FOUND_BEGUN, FOUND_OWN) and not loop.is_replaying:
-            warn_of_absorbed_start(site, target.name, address["alias"], started.id, is_own=started.outcome == FOUND_OWN)
+        is_absorbed = started.outcome == FOUND_OWN or (alias and started.outcome == FOUND_BEGUN)
+        if site and is_app and is_absorbed and not loop.is_replaying:
+            warn_of_absorbed_start(site, target.name, alias, started.id, is_own=started.outcome == FOUND_OWN)
         return _handle_of(started, target)
 
     return PeerStep(loop, "graft.astart", f"start_{target.name}", target, arguments, wrap=wrap)

@@ -252,10 +252,10 @@ class _Call:
             shared := coalescing.check_start(self._calls.engine.state, plan.stored_name, coalesce)
         ):
             rejection, follows = shared
-            other = self._values.run(follows)
-            if not self._compare(other, plan, params, given).in_all:
-                raise self._conflict_with(other)
-            existing = other if rejection == coalescing.JOINS else None
+            if rejection == coalescing.JOINS:
+                existing = self._values.run(follows)
+                if not self._compare(existing, plan, params, given).in_all:
+                    raise self._conflict_with(existing)
         if existing is not None:
             peer = self._peer = PeerRun(existing.id, existing.no)
             match = self._compare(existing, plan, params, given)

@@ -7,8 +7,9 @@ The runs exclude each other with an ordinary concurrency key, whose limit is 1. 
 before its flow's key (`graft.engine.scheduler.admission`), and holds it until it ends. That covers backoffs, parked
 steps, manual retries and shelved runs. A run does not end while it has an abandoned thread (`graft.engine.threads`).
 
-The engine cannot compare params, which may be encrypted. It names the run that a start has to be compared with, and
-creates a successor only when the start comes back with that run as `StartRun.follows`.
+The engine cannot compare params, which may be encrypted. It names the run that a start would join, and the proposer
+compares them. A successor may have other params. It is created only when the start comes back with its predecessor as
+`StartRun.follows`, which stored logs and the members of earlier releases rely on.
 """
 
 from __future__ import annotations

@@ -102,7 +102,7 @@ def _accept(batch: Batch, outcomes: Outcomes, position: int, outcome: StartOutco
     outcomes.accepted[position] = handle
     if outcome.found_other_params:
         warn_of_other_params(call_site(), batch.program.plan.name, outcome.run_id)
-    if start.name.alias and not outcome.created:
+    if (start.name.alias or start.name.id) and not outcome.created:
         _warn_if_absorbed(batch.program.plan.name, start.name.alias, outcome, batch.location)
 
 

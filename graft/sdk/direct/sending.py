@@ -26,7 +26,7 @@ from graft.client.failover import (
     is_transient,
     rate_limit_delay,
 )
-from graft.client.start_requests import PlanEncodings, outcome_of, request_fields, required_version
+from graft.client.start_requests import PlanEncodings, outcome_of, request_fields, required_version, resend_window
 from graft.errors import GraftError, Rejected, Unreachable, too_old
 from graft.plan.apps import split_app_base
 from graft.plan.spilled import decode_stored
@@ -141,7 +141,8 @@ class Sender:
     def _add(self, index: int, start: Start) -> None:
         assert start.run_id, "the caller chooses the id"
         plan, plan_hash = _plans.get(start.plan)
-        fields = encode_message(messages.START_REQUEST, request_fields(start, plan_hash, start.context))
+        window = resend_window(RETRY_SECONDS, CALL_SECONDS, len(self._route.addresses))
+        fields = encode_message(messages.START_REQUEST, request_fields(start, plan_hash, start.context, window))
         request = Request(start.run_id.encode(), fields, plan, plan_hash)
         if self._awaited is not None:
             wait = {"outcome_seconds": OUTCOME_SECONDS, "until_log": self._awaited.shows_log}

@@ -161,17 +161,18 @@ class Pruner(MemberObserver):
         await self._expire(expired, rules)
 
     async def _expire(self, expired: Sequence[RunHead], rules: dict[str, RunRetention]) -> None:
-        """Remove a batch when its turn comes, except the runs that were reopened or got another policy meanwhile."""
+        """Remove a batch when its turn comes, except runs that were reopened, got another policy or may be resent."""
         if not expired:
             return
         started_at = trio.current_time()
         await self._pacer.wait_rested()
         current_rules = self._policies()
+        now = self._host.orchestrator.time.clock()
         runs = []
         for head in expired:
             run = self._host.view.run(head.no)
             has_same_policy = current_rules.get(head.name) == rules.get(head.name)
-            if run is not None and run.generation == head.generation and has_same_policy:
+            if run is not None and run.generation == head.generation and has_same_policy and run.kept_until <= now:
                 runs.append(run)
         await self._pacer.finish_batch(await self.remove(runs))
         self._removal_seconds += trio.current_time() - started_at

@@ -13,7 +13,7 @@ from graft.engine import Engine
 from graft.engine.census import Topic
 from graft.engine.driver.state.paths import Paths
 from graft.engine.graph import PlanGraph
-from graft.engine.records import NONE, Pool, Run, Step
+from graft.engine.records import NONE, Lane, Pool, QueuePause, Run, Step
 from graft.engine.scheduler.concurrency_keys import Owner, run_owner
 from graft.engine.scheduler.deadlocks import MAX_VISITED, MAX_VISITED_IN_LIST, Deadlock, find_deadlock
 from graft.engine.scheduler.key_limits import limit_of
@@ -95,17 +95,12 @@ class WaitInspector:
 
     def _shelved_reason(self, run: Run, step: Step) -> str:
         s = self.engine.state
-        assert run.shelved is not None
-        lanes = [lane for name in run.shelved.lanes if (lane := s.lanes.get(name)) and lane.kind == "slot"]
+        lanes = self._slot_lanes(run)
         if not lanes:
             return ""
         lane = lanes[0]
-        if s.queue_pauses and not is_function(node := self._paths.node_at(step.run, step.scope, step.ordinal)):
-            # Only the run of a task has chosen a queue, and it has a single lane.
-            queue = lane.queue if run.queue else node.queue
-            pause = s.queue_pauses.get(queue_key(lane.app, queue or DEFAULT_QUEUE))
-            if pause is not None:
-                return describe_pause(pause)
+        if (pause := self._shelved_pause(run, (step.run, step.scope, step.ordinal))) is not None:
+            return describe_pause(pause)
         for other in lanes:
             if reason := no_worker_reason(s, other):
                 subject = "" if len({lane.queue for lane in lanes}) == 1 else "its run is in a backlog, and "
@@ -116,6 +111,36 @@ class WaitInspector:
             if pool is not None and (reason := self._pool_reason(pool, count, step.run, run.name)):
                 return reason
         return f"waits for a slot, in a backlog of {counted(lane.size, 'run')}"
+
+    def _slot_lanes(self, run: Run) -> list[Lane]:
+        assert run.shelved is not None
+        lanes = self.engine.state.lanes
+        return [lane for name in run.shelved.lanes if (lane := lanes.get(name)) and lane.kind == "slot"]
+
+    def _shelved_pause(self, run: Run, key: StepKey) -> QueuePause | None:
+        """Return the pause of the queue in which a step of a shelved run waits, if there is one."""
+        pauses = self.engine.state.queue_pauses
+        if not pauses or not (lanes := self._slot_lanes(run)) or is_function(node := self._paths.node_at(*key)):
+            return None
+        # Only the run of a task has chosen a queue, and it has a single lane.
+        queue = lanes[0].queue if run.queue else node.queue
+        return pauses.get(queue_key(lanes[0].app, queue or DEFAULT_QUEUE))
+
+    def _holder_pause(self, holder: Owner) -> QueuePause | None:
+        """Return the pause of the queue in which the holder of a key waits, if it is a step or the run of a task."""
+        s = self.engine.state
+        if not s.queue_pauses or (run := s.unfinished_run(holder[0])) is None:
+            return None
+        if holder[2] == NONE:
+            if not (s.plans.get(run.plan) or s.shelf.plan(run.plan)).plan.root.is_task:
+                return None
+            holder = (run.no, 0, 0)
+        if run.shelved is not None:
+            return self._shelved_pause(run, holder)
+        step = s.steps.get(holder)
+        if step is None or step.status != "queued" or (step.concurrency_key and not step.holds_key):
+            return None
+        return s.placement.pause_of(s.line_of(step).requirements)
 
     def _pool_reason(self, pool: Pool, count: int, run: int, own_flow: str) -> str:
         s = self.engine.state
@@ -171,13 +196,18 @@ class WaitInspector:
 
     def _key_reason(self, key: str, owner: Owner, *, with_position: bool) -> str:
         keys = self.engine.state.keys
-        holders = self._names(self.key_holders(key), owner[0])
+        owners = self.key_holders(key)
+        holders = self._names(owners, owner[0])
         text = f"waits for its turn: the key `{key}` is held by {holders}" if holders else "waits for its turn"
         if self._find_deadlock(owner, is_thorough=with_position) is not None:
             waiter = "run" if owner[2] == NONE else "call"
             return f"{text}; deadlock: the holder waits for this {waiter}; {_BREAK_DEADLOCK}"
         if owner[2] != NONE and (paused := self._paused_holder(key)) is not None:
             text += f"; run {paused.id} is paused: resume or cancel it"
+        for holder in owners[:MAX_NAMED]:
+            if (pause := self._holder_pause(holder)) is not None:
+                text += f"; {self._name(holder, owner[0])} cannot start, because {describe_pause(pause)}"
+                break
         if not with_position or keys.count_waiting(key) > keys.queue.count(key):
             return text
         waiting = [waiter for _, waiter in keys.queue.waiting(key, MAX_POSITION)]

@@ -7,7 +7,10 @@ from pathlib import Path
 import pytest
 import trio
 
+from graft.api.starts import Start
+from graft.member.embedded.engine import open_embedded
 from graft.use_cases.bulk_operations import BulkOperation
+from graft_dsl import compile_text
 
 FLOW = """
 graft = 1
@@ -90,3 +93,36 @@ def test_options_that_would_be_ignored_are_refused(graft, command, message):
     result = graft(*command.split())
     assert result.code == 2
     assert message in result.err
+
+
+def test_runs_that_share_a_key_are_retried_in_turn(graft, write):
+    write("job.toml", FLOW + "concurrency = { limit = 1 }")
+    for n in "012":
+        assert graft("run", "job.toml", "--n", n).code == 1
+        write(f"fixed{n}", "")
+    result = graft("retry", "--flow", "job", "--yes")
+    assert (result.code, "retried 3 of 3 runs" in result.err) == (0, True)
+    assert sorted(Path("ledger").read_text().split()) == list("001122")
+
+
+def test_a_retry_does_not_wait_for_a_holder_that_needs_a_user(graft, write):
+    write("job.toml", FLOW + 'concurrency = { limit = 1 }\nnodes.b = { wait = "approval", ask = "Go?", needs = ["a"] }')
+    for n in "012":
+        assert graft("run", "job.toml", "--n", n).code == 1
+        write(f"fixed{n}", "")
+    assert "retried 1 of 3 runs; 2 refused" in graft("retry", "--flow", "job", "--yes").err
+
+
+def test_the_preview_counts_the_delayed_runs_that_would_start_early(graft, tmp_path):
+    plan = compile_text("name = 'job'\nnodes.a.sleep = '1d'", filename="job.toml", base=tmp_path).plan
+
+    async def cancel_runs():
+        async with open_embedded(tmp_path / "data") as engine:
+            for number, delay in enumerate(("30d", "30d", "1ms", None)):
+                await engine.start_run(Start(plan, {}, tmp_path, f"r{number}", delay=delay))
+                await engine.cancel(f"r{number}")
+                await engine.wait_end(f"r{number}")
+
+    trio.run(cancel_runs)
+    preview = graft("retry", "--flow", "job", "--unsuccessful", "--data", str(tmp_path / "data"))
+    assert "2 delayed runs would start early" in preview.err

@@ -18,6 +18,7 @@ from graft.plan.deployment import RunRetention
 from graft.service.maintenance.retention import Pruner
 from graft.worker.logs.store import LogStore
 from graft_dsl import compile_text
+from tests.apps.attached import open_standalone
 from tests.member.cluster.members import open_cluster
 from tests.support.steady_clock import steady_clock  # noqa: F401
 from tests.support.waiting import pause, until
@@ -234,3 +235,20 @@ async def test_removing_the_runs_of_an_old_plan_does_not_scan_the_newer_runs_eac
         assert "new0" not in scanned
         await engine.remove(["old2"])
         await until(lambda: len(view.scan("plans")) == 1)
+
+
+async def test_a_run_with_a_generated_id_is_kept_while_its_start_may_be_resent(tmp_path, monkeypatch):
+    async with open_standalone(tmp_path) as member:
+        engine = member.engine
+        for run_id in ("generated", "chosen", "newest"):
+            options = {"retention": RunRetention(keep=1), "is_id_generated": run_id == "generated"}
+            await member.client.start_run(Start(plan(tmp_path), {}, tmp_path, run_id, **options))
+            await engine.wait_end(run_id)
+        now = (await member.client.summary("generated")).started_at
+        monkeypatch.setattr(engine.host.orchestrator.time, "clock", lambda: now)
+        pruner = Pruner(engine.host)
+        await pruner.prune()
+        assert engine.run_ids() == ["newest", "generated"]
+        now += DAY_MS
+        await pruner.prune()
+        assert engine.run_ids() == ["newest"]

@@ -157,7 +157,7 @@ class LibraryCalls:
         plan = start.plan
         run_id = start.run_id or self.new_run_id(plan)
         params = msgspec.json.encode(start.params)
-        run = self._find_to_join(start, params) if start.coalesce else self.find(run_id, start.alias)
+        run = self._find_to_join(start) if start.coalesce else self.find(run_id, start.alias)
         created = False
         if run is None or (start.alias and run.is_finished and not self._has_received(run, start.message)):
             created = True
@@ -184,19 +184,17 @@ class LibraryCalls:
         self._accept(_Delivery(run._replace(plan=plan), command, signal))
         return StartOutcome(run.id, created)
 
-    def _find_to_join(self, start: TaskStart, params: bytes) -> KnownRun | None:
-        """Return the run with a start's `coalesce` key that has not begun, if there is one. Raises RunConflict."""
+    def _find_to_join(self, start: TaskStart) -> KnownRun | None:
+        """Return the run with a start's `coalesce` key that has not begun, if there is one."""
         flow = start.plan.stored_name
         member = self._newest_member()
         shared = (
             None if member is None else coalescing.check_start(member.orchestrator.engine.state, flow, start.coalesce)
         )
-        if member is not None and shared is not None:
+        if member is not None and shared is not None and shared[0] == coalescing.JOINS:
             run = self._find_stored(member.orchestrator.values.run(shared[1]).id, "")
             assert run is not None
-            _check_is_same(run, start, params)
-            if shared[0] == coalescing.JOINS:
-                return run
+            return run
         for delivery, *_ in self._queues.values():
             command = delivery.start
             is_same_key = command is not None and command.coalesce == start.coalesce
