@@ -12,13 +12,16 @@ their own. The exception carries the scope's `CancelStatus` as its message.
 A step may take seconds to stop, so a timeout block and a scope around it can both expire while one CancelledError is on
 its way. The scope then *overrules* the timeout: the block must not turn that exception into a `TimeoutError`, and if it
 does all the same, the steps that handle that are not cleanup.
+
+A task from `asyncio.create_task` is outside its creator's scopes. Their cancellation reaches it because `gather`, a
+`TaskGroup` or a plain `await` *relays* it, with `Task.cancel`. A shield *holds* such a request until its block is left.
 """
 
 from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from attrs import Factory, define
@@ -56,6 +59,9 @@ class CancelStatus:
     # scope, because it predates the scope.
     entered_during: asyncio.CancelledError | None = None
 
+    # The callbacks that repeat the cancellations which its shield holds.
+    held: list[Callable[[], None]] = Factory(list)
+
     def __repr__(self) -> str:
         """Return the message of the scope's CancelledError."""
         if self.has_expired:
@@ -65,6 +71,11 @@ class CancelStatus:
     @property
     def is_shielded(self) -> bool:
         return self.shield or self.is_cleanup
+
+    @property
+    def can_hold(self) -> bool:
+        """True while its block runs with a shield that the user has asked for."""
+        return self.shield and bool(self.task_numbers)
 
     def with_ancestors(self) -> Iterator[CancelStatus]:
         """Yield this scope and all those around it, whether or not they are shielded."""
@@ -108,6 +119,33 @@ class TaskCancellation:
 
     # The surroundings of the task's timeout block that has expired last. It stays None in a history of version 0.
     timed_out_in: Surroundings | None = None
+
+    # The scope whose cancellation the latest call of `Task.cancel` has relayed, if it has.
+    relayed: CancelStatus | None = None
+
+    # The shielded scopes in which the task was created, directly or through other tasks.
+    creator_shields: tuple[CancelStatus, ...] = ()
+
+    def shields(self) -> tuple[CancelStatus, ...]:
+        """Return the scopes around the task that can hold a cancellation."""
+        if self.scope is None:
+            return ()
+        return tuple(scope for scope in self.scope.with_ancestors() if scope.can_hold)
+
+    def inherit_shields(self, creator: TaskCancellation) -> None:
+        """Record the shields around the code that creates the task."""
+        if creator.scope is not None or creator.creator_shields:
+            inherited = (scope for scope in creator.creator_shields if scope.can_hold)
+            self.creator_shields = (*inherited, *creator.shields())
+
+    def handled_scope(self) -> CancelStatus | None:
+        """Return the scope whose cancellation the calling task is handling."""
+        handled = self.handled()
+        if handled is None:
+            return None
+        if handled.args and isinstance(handled.args[0], CancelStatus):
+            return handled.args[0]
+        return self.relayed
 
     def visible_scopes(self) -> Iterator[CancelStatus]:
         """Yield the scopes around the task, up to and including the first one that is shielded."""

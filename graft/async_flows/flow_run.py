@@ -6,6 +6,7 @@ import time
 import traceback
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Coroutine
+from functools import partial
 from itertools import islice
 from typing import Any, Final, Literal, NamedTuple
 
@@ -191,7 +192,13 @@ class FlowRun:
         # A task in a cancel scope is left to the task that owns the scope.
         roots = [task for task in tasks if task.cancellation.scope is None and not task.cancelling()]
         for task in roots:
-            task.cancel()
+            self._cancel_leftover(task)
+
+    def _cancel_leftover(self, task: Task) -> None:
+        """Cancel a task, but not before the shielded block that has created it is left."""
+        if not self._loop.hold(task.cancellation.creator_shields, partial(self._cancel_leftover, task)):
+            with self._loop.relaying(self._root._status):
+                task.cancel()
 
     def _close_generator(self) -> bool:
         """Start closing an async generator that the function has abandoned, once no task is left."""

@@ -82,6 +82,11 @@ def is_in_as_completed(caller: FrameType | None) -> bool:
     return False
 
 
+def is_in_task_group(caller: FrameType) -> bool:
+    """Return whether a frame belongs to `asyncio.TaskGroup`, which relays a cancellation without its message."""
+    return bool(caller.f_globals.get("__name__") == "asyncio.taskgroups")
+
+
 def is_in_asyncio(caller: FrameType) -> bool:
     """Return whether a frame belongs to asyncio, which tests the truth of a coroutine in the `repr` of a task."""
     return bool(caller.f_globals.get("__name__", "").startswith("asyncio."))

@@ -20,12 +20,13 @@ from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Iter
 from concurrent.futures import Executor
 from contextlib import contextmanager, suppress
 from contextvars import Context
+from functools import partial
 from itertools import count
 from types import AsyncGeneratorType, CoroutineType
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Self, TypeVar, cast
 
 from graft.async_flows import interpreter
-from graft.async_flows.cancellation import Interruption, TaskCancellation
+from graft.async_flows.cancellation import CancelStatus, Interruption, TaskCancellation
 from graft.async_flows.source_lines import calling_line, calling_project_line
 from graft.async_flows.unwinding import unwinding_position
 
@@ -92,6 +93,8 @@ class Task(asyncio.Task[Any]):
         self.parent = loop.current_task()
 
         self.cancellation = TaskCancellation()
+        if self.parent is not None:
+            self.cancellation.inherit_shields(self.parent.cancellation)
 
         # Something has awaited it, cancelled it, added a callback or read its result. A task that is still unobserved
         # when the function returns was forgotten, which fails the flow.
@@ -139,15 +142,38 @@ class Task(asyncio.Task[Any]):
             return None
         return super().exception()
 
+    def shields(self) -> tuple[CancelStatus, ...]:
+        """Return its shields, or else those of the task that it awaits, which would get its cancellation."""
+        shields = self.cancellation.shields()
+        if not shields and isinstance(waiter := self.waiter, Task):
+            return waiter.shields()
+        return shields
+
     def cancel(self, msg: object = None) -> bool:
+        loop = self._flow_loop
         self.is_observed = True
-        self._flow_loop.cancellations += 1
+        loop.cancellations += 1
+        scope = msg if isinstance(msg, CancelStatus) else loop.relayed
+        if interpreter.is_in_task_group(sys._getframe(1)) and (owner := loop.current_task()) is not None:
+            scope = owner.cancellation.handled_scope()
+        if scope is not None and loop.hold(self.shields(), partial(self._cancel_when_blocked, scope)):
+            return True
+        self.cancellation.relayed = scope
         is_anyio = interpreter.is_from_anyio(msg)
         # anyio needs no `Interruption`, since it repeats its cancellation by itself.
         if self.cancellation.interruption is None and isinstance(self.waiter, StepWaiter) and not is_anyio:
             self.cancellation.interruption = Interruption(msg, self.cancelling() + 1)
-        with self._flow_loop.waking(self, is_anyio=is_anyio):
+        with loop.waking(self, is_anyio=is_anyio), loop.relaying(scope):
             return super().cancel(msg)
+
+    def _cancel_when_blocked(self, scope: CancelStatus) -> None:
+        """Repeat a cancellation that a shield has held, unless the task has already received one from a scope."""
+        if self.done() or (self.cancelling() and self.cancellation.relayed is not None):
+            return
+        if self.waiter is not None:
+            self.cancel(scope)
+        else:
+            self._flow_loop.call_soon(self._cancel_when_blocked, scope)
 
     def uncancel(self) -> int:
         remaining = super().uncancel()
@@ -203,6 +229,9 @@ class FlowLoop(_AbstractLoop):
         # The number of requests so far to cancel a task or a scope.
         self.cancellations = 0
 
+        # The scope for which a task is being cancelled right now. `gather` passes that on to further tasks.
+        self.relayed: CancelStatus | None = None
+
         # The unfinished tasks, by number.
         self.tasks: dict[int, Task] = {}
         self.task_numbers = count()
@@ -251,6 +280,10 @@ class FlowLoop(_AbstractLoop):
 
     def warn_of_effect(self, action: str) -> None:
         """Warn that the running line of user code does something that each replay repeats."""
+        raise NotImplementedError
+
+    def shields_hold(self) -> bool:
+        """Return whether shields hold relayed cancellations in this history. Call it only if that matters."""
         raise NotImplementedError
 
     # Running
@@ -401,9 +434,29 @@ class FlowLoop(_AbstractLoop):
         if waiter is None:
             self.call_soon(self.deliver_cancellation, task)
             return
+        if isinstance(waiter, Task) and self.hold(waiter.shields(), partial(self.deliver_cancellation, task)):
+            return
         task.cancellation.delivered.add(scope.number)
         with self.waking(task):
             waiter.cancel(scope)
+
+    def hold(self, shields: tuple[CancelStatus, ...], repeat: Callable[[], None]) -> bool:
+        """Return whether one of `shields` holds a cancellation. If so, `repeat` is called when that ends."""
+        shield = next((scope for scope in shields if scope.can_hold), None)
+        if shield is None or self.is_draining or not self.shields_hold():
+            return False
+        shield.held.append(repeat)
+        return True
+
+    @contextmanager
+    def relaying(self, scope: CancelStatus | None) -> Iterator[None]:
+        """Attribute the block's calls of `Task.cancel` to a scope."""
+        outer = self.relayed
+        self.relayed = scope
+        try:
+            yield
+        finally:
+            self.relayed = outer
 
     # The rest of asyncio's interface
 

@@ -69,7 +69,14 @@ class CancelScope:
     @shield.setter
     def shield(self, shield: bool) -> None:
         self._status.shield = shield
+        self._repeat_held_cancellations()
         self._deliver_to_tasks()
+
+    def _repeat_held_cancellations(self) -> None:
+        if self._loop is not None:
+            for repeat in self._status.held:
+                self._loop.call_soon(repeat)
+            self._status.held.clear()
 
     def cancel(self) -> None:
         """Cancel the block. This is idempotent, and may precede the block."""
@@ -150,6 +157,7 @@ class CancelScope:
             loop.refuse("cancel scopes were not left in the reverse order of entering them", hint)
         status.task_numbers.clear()
         status.entered_during = None
+        self._repeat_held_cancellations()
         self.reschedule(None)
         cancellation.scope = status.parent
         cancellation.delivered.discard(status.number)

@@ -166,6 +166,9 @@ class StepLoop(FlowLoop):
         self._timers.clear()
         self._new_timers.clear()
 
+    def shields_hold(self) -> bool:
+        return self.history_version >= 2 and self.patches.shields_hold(self.position)
+
     # Errors
 
     def fail(self, error: BaseException) -> None:

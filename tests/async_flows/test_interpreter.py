@@ -122,6 +122,25 @@ def test_a_caller_in_asyncio_is_recognized(loop):
     assert list(map(interpreter.is_in_asyncio, callers)) == [False, True]
 
 
+def test_a_task_group_cancels_its_tasks_from_its_own_module():
+    callers = []
+
+    class Task(asyncio.Task):
+        def cancel(self, msg=None):
+            callers.append(interpreter.is_in_task_group(sys._getframe(1)))
+            return super().cancel(msg)
+
+    async def main():
+        asyncio.get_running_loop().set_task_factory(lambda loop, coroutine, **_: Task(coroutine, loop=loop))
+        async with asyncio.TaskGroup() as group:
+            group.create_task(asyncio.Event().wait()).cancel()
+            raise KeyError
+
+    with pytest.raises(ExceptionGroup):
+        asyncio.run(main())
+    assert callers == [False, True]
+
+
 def test_a_finalizer_knows_that_it_runs_in_a_collection():
     def cycle():
         pass

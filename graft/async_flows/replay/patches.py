@@ -10,7 +10,11 @@ during which the function has asked.
 
 from __future__ import annotations
 
-from graft.plan.calls import JournalPage, Patch
+from typing import Final
+
+from graft.plan.calls import LAST_POSITION, MAX_PATCHES, JournalPage, Patch
+
+SHIELDS: Final = "graft:shields"
 
 
 class Patches:
@@ -26,6 +30,8 @@ class Patches:
         self.is_supported = page.supports_patches
         self._recorded = page.patches
         self._handled = max(page.seen, page.handled)
+        # The steps that a retry keeps are no reason to interrupt a shield.
+        self._acted_at = page.seen if page.handled == LAST_POSITION else self._handled
 
     def count_with(self, name: str) -> int:
         """Return the number of names that the history would have with this one, or 0 if it has that already."""
@@ -39,6 +45,17 @@ class Patches:
             is_patched = self._recorded.get(name, position > self._handled)
             self._given[name] = Patch(name, is_patched, position)
         return self._given[name].is_patched
+
+    def shields_hold(self, position: int) -> bool:
+        """Return False if an older worker has already let a relayed cancellation through a shield.
+
+        An app's worker of version 0.6 or earlier runs every later history by the rules of version 1. So the first
+        cancellation that a shield holds is recorded like a patch, and a replay without that record does not hold it.
+        """
+        if self.count_with(SHIELDS) > MAX_PATCHES:
+            return False
+        is_patched = self._recorded.get(SHIELDS, position > self._acted_at)
+        return self._given.setdefault(SHIELDS, Patch(SHIELDS, is_patched, position)).is_patched
 
     def agree_with(self, page: JournalPage) -> bool:
         """Return False if another execution has recorded something that contradicts an answer of this one."""
@@ -56,4 +73,4 @@ class Patches:
 
     def unpatched(self) -> tuple[str, ...]:
         """Return the names for which the function has received False."""
-        return tuple(patch.name for patch in self._given.values() if not patch.is_patched)
+        return tuple(patch.name for patch in self._given.values() if not patch.is_patched and patch.name != SHIELDS)
