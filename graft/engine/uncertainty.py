@@ -32,7 +32,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from graft.engine import jobs, possible_effects, steps, suspects, threads
+from graft.engine import contested_keys, jobs, possible_effects, steps, suspects, threads
 from graft.engine.commands import AttemptId, AttemptSettled, RecordLateResult, ResolveStep
 from graft.engine.effects import CancelAttempt
 from graft.engine.records import NONE, OUT, Member, Scope, Step, attempt_marker, digest
@@ -64,7 +64,7 @@ NOT_UNCERTAIN: Final = "the step is neither in doubt nor parked"
 
 
 def start_check(s: State, step: Step) -> None:
-    """Run an uncertain step's check, or trigger the `waiting` hook if it has none."""
+    """Run an uncertain step's check, or trigger the `waiting` hook if it has none that can be trusted."""
     if step.status != "uncertain":
         return  # cancelled by something earlier on the agenda
     if step.orphan and not unconfirmed_member(s, step.orphan):
@@ -75,7 +75,10 @@ def start_check(s: State, step: Step) -> None:
         s.edit(step)
         step.check_after = step.failed_wall + check_delay_ms(s.node_of(step))
     block = s.graph_of(s.scope_of(step)).checks.get(s.node_number(step))
-    if block is not None:
+    if block is not None and contested_keys.is_contested(s, step):
+        s.move(step, "doubt", contested_keys.CONTESTED)
+        s.call_hook("waiting", s.run_of(step), step)
+    elif block is not None:
         s.agenda.append((steps.FILL, steps.open_scope(s, step, block)))
     else:
         s.call_hook("waiting", s.run_of(step), step)

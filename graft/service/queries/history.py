@@ -333,7 +333,7 @@ class RunReader:
         steps = (step for run in runs if run.status not in FINAL for step in self._steps_of(run))
         waits = chain(
             waiting_steps(view, self._values, self._paths, steps, self.address_of),
-            paused_runs(runs),
+            paused_runs(self._values, runs),
             () if run_id else paused_firings(view),
             () if run_id else app_problem_items(view),
         )

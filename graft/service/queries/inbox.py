@@ -12,6 +12,7 @@ from attrs import evolve
 
 from graft.agent_notes import AGENT_LABEL
 from graft.api.runs import BLOCKING_KINDS, END_CURSOR, InboxItem
+from graft.engine.contested_keys import concurrent_tasks
 from graft.engine.driver.state.paths import Paths
 from graft.engine.driver.state.reasons import display_reason
 from graft.engine.driver.state.values import Values
@@ -68,7 +69,7 @@ def most_urgent(items: Iterable[InboxItem], limit: int | None) -> list[InboxItem
     return [item for _, item in sorted(ranked, key=lambda pair: pair[0])[:limit]]
 
 
-def paused_runs(runs: Iterable[Run]) -> Iterator[InboxItem]:
+def paused_runs(values: Values, runs: Iterable[Run]) -> Iterator[InboxItem]:
     """Yield an item for each of `runs` whose pause only a user can end."""
     for run in runs:
         if run.status in FINAL or run.paused not in (MANUAL, INTERNAL, STORE_FULL):
@@ -84,11 +85,24 @@ def paused_runs(runs: Iterable[Run]) -> Iterator[InboxItem]:
             yield InboxItem(run.id, run.name, "", STORE_FULL, reason, since)
         elif run.pause_note == NEEDS_KEYS:
             yield InboxItem(run.id, run.name, "", "paused", KEYS_REVIEW, since)
+        elif run.pause_note == MAY_BE_UNDONE:
+            yield InboxItem(run.id, run.name, "", "paused", _describe_review(values, run), since)
         else:
             manual = f"paused {run.pause_note or 'by a user'}; use `graft unpause` or `graft cancel`"
-            yield InboxItem(
-                run.id, run.name, "", "paused", REVIEW if run.pause_note == MAY_BE_UNDONE else manual, since
-            )
+            yield InboxItem(run.id, run.name, "", "paused", manual, since)
+
+
+def _describe_review(values: Values, run: Run) -> str:
+    """Return what an operator has to check before a run continues after a restore or a forced failover."""
+    journals = filter(None, map(values.journal, values.async_scopes(run.no)))
+    groups = [tasks for tasks in map(concurrent_tasks, journals) if tasks is not None]
+    if not groups:
+        return REVIEW
+    warning = f"{REVIEW}; its concurrent branches may exchange the idempotency keys of their next steps"
+    names = sorted({f"`{name}`" for tasks in groups for name in tasks})
+    if not names:
+        return warning
+    return f"{warning}, such as those of {', '.join(names)}"
 
 
 def noticed_runs(view: StateView, namespace: str | None) -> Iterator[Run]:
