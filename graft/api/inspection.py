@@ -342,6 +342,7 @@ class RetryEffect:
         children: The ids of the failed descendants that are retried too, once their parents await them.
         unawaited: Those of the `children` that have not been awaited so far, and may never be.
         dropped_messages: A description of each signal or request that the flow has received, and does not get again.
+        warning: What would be the `refusal`, if the run was cancelled and so needs no force.
     """
 
     rerun: tuple[str, ...]
@@ -352,6 +353,7 @@ class RetryEffect:
     children: tuple[str, ...] = ()
     unawaited: tuple[str, ...] = ()
     dropped_messages: tuple[str, ...] = ()
+    warning: str = ""
 
 
 @frozen

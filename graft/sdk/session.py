@@ -653,7 +653,7 @@ class CallerSession:
         """Retry a run. Tasks that were sent by value are part of the plan, so their new code takes an upgrade."""
         view = await self._service.get(run_id, brief=True)
         path = step and find_step(view, step)
-        await self._warn_of_dropped_messages(view, path)
+        await self._warn_of_rewind(view, path)
         if view.app:  # The engine moves it to the current release.
             return await self.submit(Retry(run_id, path, force=force))
         if program is not None and program.is_app:  # The run is from before its flow joined the app.
@@ -692,16 +692,11 @@ class CallerSession:
             await self.submit(Retry(run_id, path, force=force))
         await _notify_of_stale_steps(kept, run_id)
 
-    async def _warn_of_dropped_messages(self, view: RunView, path: str | None) -> None:
-        from graft.api.inspection import RetryQuery
-        from graft.use_cases.analysis.retry_preview import dropped_messages_warning
+    async def _warn_of_rewind(self, view: RunView, path: str | None) -> None:
+        from graft.use_cases.analysis.retry_preview import read_rewind_warnings
 
-        if view.status in FINAL and any(map(is_async, view.plan.blocks)):
-            # The retry reports its own errors, and the run's events name the messages too.
-            with suppress(GraftError):
-                effect = await self._service.inspect(RetryQuery(view.run_id, path or ""))
-                if warning := dropped_messages_warning(effect):
-                    await _notify(f"warning: {warning}")
+        for text in await read_rewind_warnings(self._service, view, path):
+            await _notify(f"warning: {text}")
 
     async def _warn_of_stale_steps(self, run_id: str) -> None:
         from graft.use_cases.analysis.stale_steps import stale_in_resume

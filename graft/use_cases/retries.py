@@ -30,11 +30,11 @@ from graft.use_cases.analysis.retry_preview import (
     RetryPreview,
     check_retry,
     describe_retry,
-    dropped_messages_warning,
     parked_steps,
     preview_retry,
     read_for_retry,
     read_retry_effect,
+    rewind_warnings,
 )
 from graft.use_cases.analysis.upgrade_preview import plan_migration
 from graft.use_cases.data_directory import find_step
@@ -304,7 +304,7 @@ class PreparedRetry:
     target: Target | None
     description: list[str]
     stale: StaleSteps
-    warning: str = ""
+    warnings: Sequence[str] = ()
 
 
 async def prepare_retry(
@@ -336,7 +336,7 @@ async def prepare_retry(
         lines.append(f"  moves to the current release, {versions.new_release}")
     if not (versions.can_upgrade and versions.own):  # otherwise the edits have probably been deployed
         lines += await describe_python_changes(reader, view)
-    return PreparedRetry(run_id, path, None, lines, stale, dropped_messages_warning(effect))
+    return PreparedRetry(run_id, path, None, lines, stale, list(rewind_warnings(effect)))
 
 
 def _describe_preview(run: RunView, preview: RetryPreview) -> Iterator[str]:

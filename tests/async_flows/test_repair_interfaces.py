@@ -273,3 +273,38 @@ def test_commands_explain_that_a_request_has_parked_its_run(graft, monkeypatch):
     assert "parked" in graft("resume", "r").err
     assert "if you stop waiting, repeat it with --id zero" in graft(*request, "1s").err
     assert "the command that rejects it" in graft("reject", "r").err
+
+
+WAITING_FLOW = """
+@flow
+async def review():
+    await note("acquire")
+    try:
+        await graft.signal("merged")
+    finally:
+        await note("release")
+
+@flow
+async def order():
+    await note("reserve").undo(note, "release")
+    raise ValueError(await graft.signal("paid"))
+"""
+
+
+def test_the_retry_of_a_cancelled_run_warns_of_its_cleanup(graft):
+    Path("waiting.py").write_text(FLOWS + WAITING_FLOW)
+    assert graft("run", "waiting.py:review", "--id", "r").code == 3
+    graft("cancel", "r")
+    for option in ("--plan", "-q"):
+        errors = graft("retry", "r", option).err
+        assert "warning: its cleanup (note-2) may have reversed a step that is kept (note)" in errors
+        assert "refused" not in errors
+
+
+def test_a_retry_and_an_upgrade_name_the_messages_that_they_drop(graft):
+    Path("waiting.py").write_text(FLOWS + WAITING_FLOW)
+    assert graft("run", "waiting.py:order", "--id", "r").code == 3
+    assert graft("signal", "r", "paid").code == 1
+    Path("waiting.py").write_text(FLOWS + WAITING_FLOW.replace("raise ValueError", "return str"))
+    for command in (["retry", "r", "--plan"], ["upgrade", "r", "--to", "waiting.py:order", "-q"]):
+        assert "the retry drops the signal `paid`" in graft(*command).err

@@ -928,7 +928,7 @@ class Anomaly(_message.Message):
     def __init__(self, kind: _Optional[str] = ..., node: _Optional[str] = ..., path: _Optional[str] = ..., value: _Optional[int] = ..., usual: _Optional[int] = ..., message: _Optional[str] = ..., is_running: bool = ...) -> None: ...
 
 class RetryEffect(_message.Message):
-    __slots__ = ("rerun", "reopened", "kept_later", "refusal", "remedy", "children", "unawaited", "dropped_messages")
+    __slots__ = ("rerun", "reopened", "kept_later", "refusal", "remedy", "children", "unawaited", "dropped_messages", "warning")
     RERUN_FIELD_NUMBER: _ClassVar[int]
     REOPENED_FIELD_NUMBER: _ClassVar[int]
     KEPT_LATER_FIELD_NUMBER: _ClassVar[int]
@@ -937,6 +937,7 @@ class RetryEffect(_message.Message):
     CHILDREN_FIELD_NUMBER: _ClassVar[int]
     UNAWAITED_FIELD_NUMBER: _ClassVar[int]
     DROPPED_MESSAGES_FIELD_NUMBER: _ClassVar[int]
+    WARNING_FIELD_NUMBER: _ClassVar[int]
     rerun: _containers.RepeatedScalarFieldContainer[str]
     reopened: _containers.RepeatedScalarFieldContainer[str]
     kept_later: _containers.RepeatedScalarFieldContainer[str]
@@ -945,7 +946,8 @@ class RetryEffect(_message.Message):
     children: _containers.RepeatedScalarFieldContainer[str]
     unawaited: _containers.RepeatedScalarFieldContainer[str]
     dropped_messages: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, rerun: _Optional[_Iterable[str]] = ..., reopened: _Optional[_Iterable[str]] = ..., kept_later: _Optional[_Iterable[str]] = ..., refusal: _Optional[str] = ..., remedy: _Optional[str] = ..., children: _Optional[_Iterable[str]] = ..., unawaited: _Optional[_Iterable[str]] = ..., dropped_messages: _Optional[_Iterable[str]] = ...) -> None: ...
+    warning: str
+    def __init__(self, rerun: _Optional[_Iterable[str]] = ..., reopened: _Optional[_Iterable[str]] = ..., kept_later: _Optional[_Iterable[str]] = ..., refusal: _Optional[str] = ..., remedy: _Optional[str] = ..., children: _Optional[_Iterable[str]] = ..., unawaited: _Optional[_Iterable[str]] = ..., dropped_messages: _Optional[_Iterable[str]] = ..., warning: _Optional[str] = ...) -> None: ...
 
 class RequestView(_message.Message):
     __slots__ = ("id", "name", "status", "data", "is_omitted", "note", "received_at")

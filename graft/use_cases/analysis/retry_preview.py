@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from shlex import quote
 from typing import TYPE_CHECKING, Final
 
@@ -19,7 +20,7 @@ from attrs import Factory, evolve, frozen
 from graft.api.json_records import walk_steps
 from graft.api.protocol import RunReader
 from graft.api.runs import RunView, StepView, is_in_step
-from graft.errors import RunConflict, unknown_step
+from graft.errors import GraftError, RunConflict, unknown_step
 from graft.formatting import MAX_LISTED, join_names
 from graft.plan import ACTIONS
 from graft.plan.actions import SCOPE_KINDS, TASK_KINDS
@@ -108,11 +109,22 @@ async def read_retry_effect(reader: RunReader, view: RunView, path: str | None) 
     return effect
 
 
-def dropped_messages_warning(effect: RetryEffect | None) -> str:
-    """Name the messages that a retried flow does not get again, or return ""."""
-    if effect is None or not effect.dropped_messages:
-        return ""
-    return f"the retry drops {join_names(effect.dropped_messages)}; the flow waits anew, and accepts the same ids again"
+def rewind_warnings(effect: RetryEffect | None) -> Iterator[str]:
+    """Yield what the retry of an async flow must report even if it is quiet."""
+    if effect is not None and effect.warning:
+        yield f"{effect.warning}; if so, retry from that step instead (--from NODE)"
+    if effect is not None and effect.dropped_messages:
+        yield f"the retry drops {join_names(effect.dropped_messages)}; the flow waits anew, and accepts their ids again"
+
+
+async def read_rewind_warnings(reader: RunReader, view: RunView, path: str | None) -> list[str]:
+    """Return the `rewind_warnings` for a retry or an upgrade, which reports its own errors."""
+    from graft.api.inspection import RetryQuery
+
+    if view.status in FINAL and has_async_flow(view.plan):
+        with suppress(GraftError):
+            return list(rewind_warnings(await reader.inspect(RetryQuery(view.run_id, path or ""))))
+    return []
 
 
 def reopened_scopes(
@@ -549,8 +561,8 @@ def _warnings(view: RunView, scopes: Sequence[ReopenedScope], effect: RetryEffec
         yield f"This retry is refused: {effect.refusal}. To continue, {effect.remedy}."
     elif undone:
         yield f"{join_names(list(handlers))} may have reversed {join_names(undone)}, which will not run again."
-    if dropped := dropped_messages_warning(effect):
-        yield f"{dropped[0].upper()}{dropped[1:]}."
+    for warning in rewind_warnings(effect):
+        yield f"{warning[0].upper()}{warning[1:]}."
     if effect is not None and effect.kept_later:
         yield (
             f"These steps followed the failure, and keep their results if they are called again with equal arguments: "

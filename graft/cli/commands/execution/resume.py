@@ -338,8 +338,8 @@ def _print_warnings(retry: PreparedRetry, changes: Sequence[FileChange], flags: 
 
     for text in retry_warnings(changes, retry.run_id, flags):
         warn(text)
-    if retry.warning:
-        warn(retry.warning)
+    for text in retry.warnings:
+        warn(text)
 
 
 @click.command("resolve")

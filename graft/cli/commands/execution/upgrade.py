@@ -196,6 +196,7 @@ class _UpgradeRequest:
 
     async def submit(self, engine: Service, view: RunView) -> int:
         """Describe the upgrade, and then check or apply it. Return the run's last event before that."""
+        from graft.use_cases.analysis.retry_preview import read_rewind_warnings
         from graft.use_cases.analysis.stale_steps import StaleSteps, retry_warnings
         from graft.use_cases.flows.validated_params import plan_for_cluster
 
@@ -223,15 +224,17 @@ class _UpgradeRequest:
             base = await flow.prepare_base(engine, view.plan.executor)
             plan = await plan_for_cluster(engine, flow.compiled.plan, warn)
 
+        warnings = await read_rewind_warnings(engine, view, path)
         since = await last_event(engine, run_id)
         if self.plan_only:
             move = await check_upgrade(engine, run_id, plan, base, self.keep, path=path, force=self.force)
             note(move or "the new code matches the run's history")
-            return since
-        ignored = await upgrade_run(
-            engine, run_id, plan, base, self.keep, stale, self.reason, path=path, force=self.force
-        )
-        for text in retry_warnings(ignored, run_id, self.flags):
+        else:
+            ignored = await upgrade_run(
+                engine, run_id, plan, base, self.keep, stale, self.reason, path=path, force=self.force
+            )
+            warnings += retry_warnings(ignored, run_id, self.flags)
+        for text in warnings:
             warn(text)
         return since
 

@@ -5,7 +5,8 @@ depends on the order of its journal, which views do not have.
 
 The *cleanup* of an async flow is what it called while its failure was unwinding. That may have reversed a step which
 the retry keeps, as `release` reverses `acquire`, and the failed step would then run again without its lock. Nothing
-tells which step, if any. So the retry is refused, unless the user names a step to rerun from or forces it.
+tells which step, if any. So the retry is refused, unless the user names a step to rerun from or forces it. The retry
+of a cancelled run only warns, because released programs rely on it.
 
 A call that has acted on another run is never repeated, so naming a step does not help if the cleanup may have reversed
 that. Such a retry must be forced.
@@ -18,17 +19,20 @@ from __future__ import annotations
 
 from typing import Final
 
+from attrs import evolve
+
 from graft.api.inspection import RetryEffect
 from graft.engine import Engine
+from graft.engine.driver.state.interaction import stored_request
 from graft.engine.driver.state.loader import Loader
 from graft.engine.driver.state.paths import Paths
 from graft.engine.operations.reopen import next_generation
-from graft.engine.records import NONE, UNDO, Scope, Step
+from graft.engine.records import NONE, UNDO, BufferedAnswer, Scope, Step
 from graft.engine.state import State
 from graft.engine.steps import key_of
 from graft.errors import RunConflict, unknown_step
 from graft.formatting import join_names
-from graft.plan.calls import describe_signal
+from graft.plan.calls import REQUEST_PREFIX, describe_signal
 from graft.plan.validators import is_validator
 from graft.service.queries.inspection.states import RunState
 from graft.statuses import BAD, FINAL, REOPENED
@@ -108,12 +112,19 @@ def retry_effect(state: RunState, path: str) -> RetryEffect:
         refusal, remedy = _refusal(paths, [], [], [], drawn)
     else:
         refusal, remedy = _refusal(paths, cleanups, exposed, unknown, drawn)
-    messages = tuple(
-        f"{describe_signal(message.to)} ({message.why}, received by {paths.path(*key_of(step))})"
-        for step, message in dropped
-        if message is not None
-    )
-    return RetryEffect(tuple(rerun), tuple(reopened), tuple(kept_later), refusal, remedy, dropped_messages=messages)
+    messages = tuple(_describe_message(state, step, message) for step, message in dropped if message is not None)
+    effect = RetryEffect(tuple(rerun), tuple(reopened), tuple(kept_later), dropped_messages=messages)
+    if run.status == "cancelled" and remedy != PAST_MESSAGES:
+        return evolve(effect, warning=refusal)
+    return evolve(effect, refusal=refusal, remedy=remedy)
+
+
+def _describe_message(state: RunState, wait: Step, message: BufferedAnswer) -> str:
+    """Name a message. Of a signal's id, only a digest is stored."""
+    details = [message.why, f"received by {state.values.paths.path(*key_of(wait))}"]
+    if (request := stored_request(state.view, wait.run, message.number)) is not None:
+        details.insert(0, f"id {request[1].removeprefix(REQUEST_PREFIX)}")
+    return f"{describe_signal(message.to)} ({', '.join(details)})"
 
 
 def _refusal(
