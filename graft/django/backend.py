@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
 from functools import cache, cached_property
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final
 
 import msgspec
 from asgiref.sync import sync_to_async
@@ -46,9 +46,6 @@ from graft.usercode import Context
 from graft.usercode.calling_step import running_step
 from graft.usercode.forwarders import forwarder
 from graft.usercode.start_warnings import call_site, called_from, warn_of_unfit_arguments
-
-if TYPE_CHECKING:
-    from graft.worker.attempt import RunningAttempt
 
 TASK_OPTIONS: Final = ("retry", "timeout", "retention")
 MAX_ID_PREFIX: Final = 30  # Django promises ids of fewer than 64 characters.
@@ -243,7 +240,7 @@ def _encode_result(framework: Framework, value: object) -> str:
         return json.dumps(framework.normalize_json(value))
     except (TypeError, ValueError, RecursionError):
         if (step := running_step()) is not None:
-            cast("RunningAttempt", step.attempt).is_result_unstorable = True
+            step.attempt.is_result_unstorable = True
         raise
 
 

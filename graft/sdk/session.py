@@ -693,7 +693,7 @@ class CallerSession:
         await _notify_of_stale_steps(kept, run_id)
 
     async def _warn_of_rewind(self, view: RunView, path: str | None) -> None:
-        from graft.use_cases.analysis.retry_preview import read_rewind_warnings
+        from graft.use_cases.analysis.rewind_warnings import read_rewind_warnings
 
         for text in await read_rewind_warnings(self._service, view, path):
             await _notify(f"warning: {text}")

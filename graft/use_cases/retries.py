@@ -34,8 +34,8 @@ from graft.use_cases.analysis.retry_preview import (
     preview_retry,
     read_for_retry,
     read_retry_effect,
-    rewind_warnings,
 )
+from graft.use_cases.analysis.rewind_warnings import rewind_warnings
 from graft.use_cases.analysis.upgrade_preview import plan_migration
 from graft.use_cases.data_directory import find_step
 from graft.use_cases.run_versions import read_versions, uses_version

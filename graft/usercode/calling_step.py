@@ -24,6 +24,12 @@ class StepRun(NamedTuple):
     app: str  # the name of its app, or ""
 
 
+class CallingAttempt(Protocol):
+    """The part of a worker's attempt that a forwarder of tasks sets."""
+
+    is_result_unstorable: bool
+
+
 class CallingStep(Protocol):
     """The fields of the worker's `PythonStep` that the library uses. They are documented there."""
 
@@ -37,7 +43,7 @@ class CallingStep(Protocol):
     is_muted: bool
 
     @property
-    def attempt(self) -> object: ...
+    def attempt(self) -> CallingAttempt: ...
 
 
 current: Final[ContextVar[CallingStep | None]] = ContextVar("graft_step", default=None)

@@ -10,7 +10,6 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from shlex import quote
 from typing import TYPE_CHECKING, Final
 
@@ -20,7 +19,7 @@ from attrs import Factory, evolve, frozen
 from graft.api.json_records import walk_steps
 from graft.api.protocol import RunReader
 from graft.api.runs import RunView, StepView, is_in_step
-from graft.errors import GraftError, RunConflict, unknown_step
+from graft.errors import RunConflict, unknown_step
 from graft.formatting import MAX_LISTED, join_names
 from graft.plan import ACTIONS
 from graft.plan.actions import SCOPE_KINDS, TASK_KINDS
@@ -41,6 +40,7 @@ from graft.use_cases.analysis.outline import (
     run_nodes,
     topological_order,
 )
+from graft.use_cases.analysis.rewind_warnings import rewind_warnings
 from graft.use_cases.analysis.unschedulable import is_unplaceable
 
 if TYPE_CHECKING:
@@ -107,24 +107,6 @@ async def read_retry_effect(reader: RunReader, view: RunView, path: str | None) 
         return None
     effect: RetryEffect = await reader.inspect(RetryQuery(view.run_id, path or ""))
     return effect
-
-
-def rewind_warnings(effect: RetryEffect | None) -> Iterator[str]:
-    """Yield what the retry of an async flow must report even if it is quiet."""
-    if effect is not None and effect.warning:
-        yield f"{effect.warning}; if so, retry from that step instead (--from NODE)"
-    if effect is not None and effect.dropped_messages:
-        yield f"the retry drops {join_names(effect.dropped_messages)}; the flow waits anew, and accepts their ids again"
-
-
-async def read_rewind_warnings(reader: RunReader, view: RunView, path: str | None) -> list[str]:
-    """Return the `rewind_warnings` for a retry or an upgrade, which reports its own errors."""
-    from graft.api.inspection import RetryQuery
-
-    if view.status in FINAL and has_async_flow(view.plan):
-        with suppress(GraftError):
-            return list(rewind_warnings(await reader.inspect(RetryQuery(view.run_id, path or ""))))
-    return []
 
 
 def reopened_scopes(

@@ -196,7 +196,7 @@ class _UpgradeRequest:
 
     async def submit(self, engine: Service, view: RunView) -> int:
         """Describe the upgrade, and then check or apply it. Return the run's last event before that."""
-        from graft.use_cases.analysis.retry_preview import read_rewind_warnings
+        from graft.use_cases.analysis.rewind_warnings import read_rewind_warnings
         from graft.use_cases.analysis.stale_steps import StaleSteps, retry_warnings
         from graft.use_cases.flows.validated_params import plan_for_cluster
 
