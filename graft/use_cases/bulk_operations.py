@@ -27,7 +27,7 @@ from attrs import Factory, define, evolve, frozen
 from graft.api.protocol import RunReader, Service
 from graft.api.run_query import RunQuery
 from graft.api.runs import RunSummary
-from graft.errors import Denied, ErrorCode, GraftError, UnknownRun, UsageError
+from graft.errors import Denied, ErrorCode, GraftError, RunConflict, UnknownRun, UsageError
 from graft.statuses import DELAYED, FINAL
 from graft.use_cases.analysis.run_filter import combine_filters
 
@@ -179,7 +179,7 @@ def _can_progress(run: RunSummary) -> bool:
 
 def _held_key(result: RunResult) -> re.Match[str] | None:
     """Return the `key` and its `holder`, if that is why a run was refused."""
-    if result.error is None or result.error.code != ErrorCode.KEY_HELD:
+    if not isinstance(result.error, RunConflict) or result.error.code != ErrorCode.KEY_HELD:
         return None
     return _HELD_KEY.search(result.error.message)
 

@@ -31,5 +31,6 @@ async def read_rewind_warnings(reader: RunReader, view: RunView, path: str | Non
 
     if view.status in FINAL and has_async_flow(view.plan):
         with suppress(GraftError):
-            return list(rewind_warnings(await reader.inspect(RetryQuery(view.run_id, path or ""))))
+            effect: RetryEffect = await reader.inspect(RetryQuery(view.run_id, path or ""))
+            return list(rewind_warnings(effect))
     return []
