@@ -474,3 +474,16 @@ def test_handlers_are_interleaved_although_the_last_signal_may_come_first():
             server.cancel_scope.cancel()
     """
     assert review(simulator_of(body, faults=["task_crash"])).startswith("tip interleaving")
+
+
+def test_a_sweep_lets_a_finally_overtake_a_branch():
+    body = f"""
+    try:
+        await asyncio.gather(claim("a"), claim("b"))
+    finally:
+        {SHIELDED}
+            await run_sql("delete from seats")
+    """
+    simulator = simulator_of(body)
+    trials = [",".join(trial.names) for trial in simulator.targeted_trials]
+    assert "tip one_path" in review(simulator, *(names for names in trials if "slow@cleanup" in names))

@@ -18,7 +18,7 @@ from graft.expressions.trees import free_vars, walk
 from graft.plan import Plan
 from graft.plan.calls import is_async
 from graft.plan.records import without_secrets
-from graft.plan.sim_settings import STATE_VARIABLES, CallResults, FlowInvariant, RunSpec, Simulation
+from graft.plan.sim_settings import STATE_VARIABLES, CallResults, FlowInvariant, RunSpec, Simulation, world_name
 from graft.sim.flow.approval_gates import gated_steps
 from graft.sim.flow.cluster import BootstrappedCluster, ClusterSetup, HeapTier, bootstrap_cluster
 from graft.sim.flow.cooperation.supplied import run_key, setup_commands
@@ -132,8 +132,16 @@ def prepare_scenario(
 
 
 def state_invariants(simulation: Simulation) -> list[FlowInvariant]:
-    """Return the invariants that read what real tasks have written."""
-    return [rule for rule in simulation.invariants if not free_vars(rule.tree).isdisjoint(STATE_VARIABLES)]
+    """Return the invariants that read what real tasks have written, or a model that only their requests reach."""
+    routed = {world_name(route.model) for route in simulation.environment.routes if route.model}
+    routed -= {world_name(mock.model) for mock in simulation.mocks.values() if mock.model}
+    models: list[object] = [("attr", ("var", "world"), name) for name in routed]
+    models += (("index", ("var", "world"), ("const", name)) for name in routed)
+    return [
+        rule
+        for rule in simulation.invariants
+        if not free_vars(rule.tree).isdisjoint(STATE_VARIABLES) or any(part in models for part in walk(rule.tree))
+    ]
 
 
 def _typed_usage(plan: Plan, simulation: Simulation) -> dict[str, ValueUsage]:

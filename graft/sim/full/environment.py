@@ -50,6 +50,7 @@ from graft.sim.full.fakes import FakeObserver
 from graft.sim.full.http.clients import client_replacements
 from graft.sim.full.http.router import HttpRouter
 from graft.sim.full.imports import import_callable
+from graft.sim.full.memory import TaskMemory
 from graft.sim.full.protection import SERVICES_HINT, Refusals, denied_by_kernel
 from graft.sim.full.real_files import find_open_database, is_ignored
 from graft.sim.full.sandbox import OperationBlocked, Sandbox, project_modules, unconfined
@@ -92,6 +93,8 @@ class Script:
         sequences: The generated ids that are used up when each call starts.
         keeps_order: The order is that of sample 0, and the run gets the messages of one with a slow step.
         arrivals: The results and messages whose order and times it repeats.
+        loses_memory: What a task leaves in the variables of modules is lost when it ends.
+        deletes_once: A repeated DELETE gets a 404.
     """
 
     sample: int = 0
@@ -100,6 +103,8 @@ class Script:
     sequences: Mapping[CallKey, Sequences] = Factory(dict)
     keeps_order: bool = False
     arrivals: Arrivals = Factory(Arrivals)
+    loses_memory: bool = False
+    deletes_once: bool = False
 
 
 @frozen(eq=False)
@@ -108,6 +113,7 @@ class FinishedRun:
 
     `ending` is the part of the course that the order of steps should not change, and `events` counts the timers that
     have fired and the messages that have arrived. `expiring` names the keys that `state` omits for their expiry time.
+    `errors` has the exceptions of last attempts, and `order` the names of the real steps as they first started.
     """
 
     course: tuple[object, ...]
@@ -124,6 +130,8 @@ class FinishedRun:
     published: Any
     expiring: frozenset[str]
     arrivals: Arrivals
+    errors: Mapping[CallKey, str]
+    order: tuple[str, ...]
 
 
 class RunEnvironment:
@@ -135,6 +143,7 @@ class RunEnvironment:
         sequences: The generated ids that were used up when each call started.
         paused: The threads of the calls that are paused.
         services: The run's use of PostgreSQL and Redis, if the flow declares any.
+        memory: The module variables of the tasks, if the trial aims to crash one after its last line.
         finished: The final state of the run. Call `finish` first.
     """
 
@@ -153,6 +162,8 @@ class RunEnvironment:
         self.clock, self._variables = TaskClock(lambda: clock.wall() / 1000), ModuleState()
         self._rng = partial(stream, world.trial.seed, self._script.sample)
         self.router = HttpRouter(world, sandbox, Sources(self.clock, self._rng("apps")), self._variables)
+        self.router.deletes_once = self._script.deletes_once
+        self.memory = self._task_memory()
         self._patches = client_replacements(imports=bool(self._settings.routes))
         self._cleanup = ExitStack()
         self.calls: list[TaskCall] = []
@@ -175,6 +186,13 @@ class RunEnvironment:
             world.pacer.follow(script.arrivals)
         if script is not None and world.run_fault:
             world.takes_turns, world.runs = True, world.runs[:: -1 if script.sample % 2 else 1]
+
+    def _task_memory(self) -> TaskMemory | None:
+        trial = self.world.trial
+        crashes_at_end = any(fault.operation == END and trial.takes(fault.name) for fault in trial.faults)
+        if trial.only is None or not crashes_at_end or not self._simulation.runs_all:
+            return None
+        return TaskMemory(self._simulation, partial(self._capture, is_early=True), is_lost=self._script.loses_memory)
 
     def _change_recorder(self) -> ChangeRecorder | None:
         """Return a recorder if the run may compensate a step, or has invented params.
@@ -297,6 +315,7 @@ class RunEnvironment:
         sources, send = Sources(self.clock, rng, call), partial(self.router.send, call)
         try:
             with (
+                nullcontext() if self.memory is None else self.memory.watch(),
                 nullcontext() if self._changes is None else self._changes.recording(call),
                 self._watch_undo(call) if self._changes and assignment.undoes_key else nullcontext(),
                 nullcontext() if self._fakes is None else self._fakes.watch(call),
@@ -561,6 +580,8 @@ class RunEnvironment:
             self.world.report_of(self.world.latest).state,
             frozenset(expiring),
             self.world.pacer.arrivals,
+            {key: call.error for key, call in self.latest.items() if call.error},
+            tuple(dict.fromkeys(call.name for call in self.calls)),
         )
         self.world.covered.returned.update(call.name for call in self.calls if call.has_returned)
         self.world.covered.raised.update(call.name for call in self.latest.values() if call.error)

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
+from itertools import combinations
 from typing import Final
 
 from attrs import evolve
@@ -23,6 +24,9 @@ from graft.sim.full.idempotency import SAMPLES, comparable_states
 from graft.sim.full.snapshots import snapshot_value
 from graft.utilities.safe_text import one_line
 
+MAX_PAIRS: Final = 3  # The tip lists no more pairs of steps than this.
+
+_NEEDS: Final = "if a step uses what another writes, add the writer to its `needs`"
 _BETWEEN_STEPS: Final = (
     "read and write in one atomic step, hold an `asyncio.Lock` from the read to the write, or await the steps in order"
 )
@@ -40,8 +44,8 @@ def interleaving_tips(run: RunEnvironment, rerun: Callable[[FlowTrial, Script], 
         return
     reference = partial(fault_free_run, world, rerun)
     problem = _new_failure(run, reference(0))
-    if not problem and _difference(run.finished, [reference(0)]) is not None:
-        difference = _difference(run.finished, [reference(sample) for sample in range(SAMPLES)])
+    if not problem and outcome_difference(run.finished, [reference(0)]) is not None:
+        difference = outcome_difference(run.finished, [reference(sample) for sample in range(SAMPLES)])
         problem = "" if difference is None else difference.describe()
     if not problem or run.sandbox.view is None:
         return
@@ -52,8 +56,28 @@ def interleaving_tips(run: RunEnvironment, rerun: Callable[[FlowTrial, Script], 
         cause = f"`{name}` took turns with others at each effect"
     message = f"the outcome depends on how {subject} interleave: when {cause}, the run {problem}"
     message = one_line(run.sandbox.view.hide_location(message))
-    fix = _INSIDE_STEPS if fault.operation == SLOW_EFFECTS or world.steps.functions is None else _BETWEEN_STEPS
+    if world.steps.functions is not None:
+        fix = _INSIDE_STEPS if fault.operation == SLOW_EFFECTS else _BETWEEN_STEPS
+    elif pairs := _swapped_steps(run.finished, reference(0)):
+        # The slow step need not be the one that lacks a dependency, so the tip does not point at it.
+        yield Tip("interleaving", "", message, f"`needs` does not order {', or '.join(pairs)}: {_NEEDS}", "")
+        return
+    elif len(run.finished.order) > 1:
+        fix = f"{_NEEDS}; if both update the same data, {_INSIDE_STEPS}"
+    else:
+        fix = _INSIDE_STEPS
     yield Tip("interleaving", name, message, fix, world.checker.locations.get(fault.step, ""))
+
+
+def _swapped_steps(actual: FinishedRun, reference: FinishedRun) -> list[str]:
+    """Describe the last pairs of steps that ran in the opposite order. A failure may keep a step from starting."""
+    positions = {name: position for position, name in enumerate(actual.order)}
+    pairs = [
+        f"`{first}` and `{second}`"
+        for first, second in combinations(reference.order, 2)
+        if second in positions and positions[second] < positions.get(first, len(positions))
+    ]
+    return pairs[-MAX_PAIRS:]
 
 
 def fault_free_run(world: FlowWorld, rerun: Callable[[FlowTrial, Script], FinishedRun], sample: int) -> FinishedRun:
@@ -78,7 +102,8 @@ def _new_failure(run: RunEnvironment, reference: FinishedRun) -> str:
     return f"failed with {run.world.latest.error}"
 
 
-def _difference(actual: FinishedRun, references: Sequence[FinishedRun]) -> Difference | None:
+def outcome_difference(actual: FinishedRun, references: Sequence[FinishedRun]) -> Difference | None:
+    """Return a difference in the state or the outputs, if all the runs had the same input and ending."""
     for reference in references:
         if not actual.ending or reference.ending != actual.ending or reference.events != actual.events:
             return None

@@ -60,6 +60,7 @@ class StartUp:
         base = Path(simulation.base)
         load_django_project()
         self._settings = settings
+        self._may_start_programs = simulation.runs_all
         self._base = base.resolve()
         self._app = load_app(simulation)
         self._migrate = import_callable(settings.migrate, base) if settings.migrate else None
@@ -118,6 +119,7 @@ class StartUp:
         clock = nullcontext() if is_start_up_clock_real() else self._virtual_time(target)
         with redirect_stdout(StringIO()), importing(target) as self.view:
             sandbox = current_sandbox()
+            sandbox.may_start_programs = self._may_start_programs
             try:
                 with clock:
                     yield

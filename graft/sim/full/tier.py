@@ -27,6 +27,7 @@ from graft.sim.flow.interfaces import FlowMember, NotSimulated
 from graft.sim.flow.process import ELECTION_SECONDS
 from graft.sim.flow.runs import FIRST
 from graft.sim.flow.world import FlowTrial, FlowWorld, Scenario
+from graft.sim.full.assumptions import assumption_tips
 from graft.sim.full.asyncio_loop import outside_trio
 from graft.sim.full.client import replacements, watch_run
 from graft.sim.full.environment import FinishedRun, RunEnvironment, Script
@@ -133,6 +134,7 @@ class TrioTier:
             for tip in (
                 *interleaving_tips(self._environment, rerun),
                 *repeated_call_tips(self._environment, rerun),
+                *assumption_tips(self._environment, rerun),
                 *restart_loop_tips(world),
             ):
                 world.review.add(tip)

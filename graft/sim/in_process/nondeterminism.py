@@ -254,6 +254,10 @@ class ModuleState:
         for item in items if depth else ():
             self._add_part(variable, item, modules, depth - 1)
 
+    def exclude(self, other: ModuleState) -> None:
+        """Leave out the collections and objects that another snapshot also covers."""
+        self._parts = {key: part for key, part in self._parts.items() if key not in other._parts}
+
     def changed(self) -> list[str]:
         """Return the names of the variables that have changed."""
         names = {variable for variable, part, items in self._parts.values() if not _is_same(_items(part), items)}

@@ -58,11 +58,15 @@ def review_trials(run: FlowResult, failures: Sequence[FlowResult], kinds: Contai
 def _timing_trials(run: FlowResult, failures: Sequence[FlowResult]) -> list[FlowTrial]:
     """Return a trial for each site at which a run's timing can vary, or a failure's cleanup can overtake a step."""
     trials: dict[str, FlowTrial] = {}
-    for result in (run, *failures):
-        for fault, site in result.course.timings:
-            if result is run or fault.operation == SLOW_BRANCH:
-                trials.setdefault(site, _with_fault(result.trial, fault))
-    return list(trials.values())[:MAX_TIMINGS]
+    for fault, site in run.course.timings:
+        trials.setdefault(site, _with_fault(run.trial, fault))
+    late_branches: dict[str, FlowTrial] = {}
+    for failure in failures:
+        for fault, site in failure.course.timings:
+            if fault.operation == SLOW_BRANCH:
+                late_branches.setdefault(site, _with_fault(failure.trial, fault))
+    # A `finally` also runs after a success, but a failure is what lets it overtake a branch, so those trials win.
+    return list((trials | late_branches).values())[:MAX_TIMINGS]
 
 
 def _with_fault(trial: FlowTrial, fault: Fault) -> FlowTrial:

@@ -65,6 +65,11 @@ class Request:
             is_form = "urlencoded" in self.headers.get("content-type", "") and "=" in text
             return dict(parse_qsl(text, keep_blank_values=True)) if is_form else text
 
+    def is_equivalent(self, other: Request) -> bool:
+        """Return whether both requests ask for the same operation, whatever their headers."""
+        is_same_target = self.location == other.location and self.query == other.query
+        return self.method == other.method and is_same_target and self.data == other.data
+
 
 @frozen
 class Response:

@@ -22,6 +22,7 @@ from graft.plan.sim_settings import MODELS, HttpRoute
 from graft.sim.flow.coverage import Gap
 from graft.sim.flow.invariants import CREATING
 from graft.sim.flow.models import Declined, StepEffect
+from graft.sim.flow.review.records import Tip
 from graft.sim.flow.task_faults import (
     AFTER_EFFECT,
     LATE_RESPONSE,
@@ -44,6 +45,9 @@ from graft.sim.in_process.nondeterminism import ModuleState, TaskSources
 
 HINT: Final = "in [sim.http], route the URL to a `model`, `recording` or `app` that can answer it"
 READS: Final = ("GET", "HEAD", "OPTIONS")
+_DISTINCT_KEYS: Final = (
+    'give each request its own key that is the same in every attempt, such as f"{ctx.idempotency_key}-{item_id}"'
+)
 
 
 # Responses from an HTTP Archive (HAR) file.
@@ -151,6 +155,10 @@ class HttpRouter:
 
     A recording has no state, so the requests that would have changed it substitute for that. The state of an app is in
     its files (`app_files`), and in the public variables of the project's modules that its requests change.
+
+    Attributes:
+        deletes_once: Whether a step that repeats a DELETE gets a 404. An app always gives its own response.
+        repeated_delete: The first call to which that applies, or would apply.
     """
 
     def __init__(self, world: FlowWorld, sandbox: Sandbox, sources: TaskSources, variables: ModuleState) -> None:
@@ -165,6 +173,10 @@ class HttpRouter:
         self._outages = Counter[tuple[TaskCall, str]]()  # the remaining failures, by URL
         self._app_variables, self._changed_apps, self.app_files = set[str](), set[str](), set[str]()
         self.is_in_app = False
+        self.deletes_once = False
+        self.repeated_delete: TaskCall | None = None
+        self._deletes: list[tuple[str, Request]] = []  # Each has the path of its step.
+        self._keyed_requests: dict[tuple[TaskCall, str, str], Request] = {}  # The strings are the route and the key.
 
     def send(self, call: TaskCall, request: Request) -> Response:
         """Answer a request, fail it with an OSError, or abort the simulation."""
@@ -217,6 +229,45 @@ class HttpRouter:
     def _respond(self, call: TaskCall, request: Request) -> Response:
         if (route := self._route(request)) is None:
             raise Unanswered("no route matches")
+        if not route.app and self._is_repeated_delete(call, request):
+            self.repeated_delete = self.repeated_delete or call
+            if self.deletes_once:
+                return Response.of_json(404, {"error": "http.404"})
+        response = self._call_service(route, call, request)
+        if request.method not in READS and response.status < 300:
+            self._track_deletes(call, request)
+            self._check_key(route, call, request)
+        return response
+
+    def _is_repeated_delete(self, call: TaskCall, request: Request) -> bool:
+        """Return whether the step has already deleted this. A known idempotency key gets the first response again."""
+        earlier = [sent for path, sent in self._deletes if path == call.path and sent.is_equivalent(request)]
+        key = request.idempotency_key
+        return bool(earlier) and not (key and key == earlier[0].idempotency_key)
+
+    def _track_deletes(self, call: TaskCall, request: Request) -> None:
+        """Record a DELETE. Any other write may recreate its resource, or the members of its collection."""
+        if request.method == "DELETE":
+            self._deletes.append((call.path, request))
+        else:
+            prefix = f"{request.location.rstrip('/')}/"
+            self._deletes = [(path, sent) for path, sent in self._deletes if not f"{sent.location}/".startswith(prefix)]
+
+    def _check_key(self, route: HttpRoute, call: TaskCall, request: Request) -> None:
+        """Give a tip if a call has used this idempotency key for another request."""
+        # After a fault, this may be a retry that differs only in a timestamp or a multipart boundary.
+        if not request.idempotency_key or call.disturbance:
+            return
+        first = self._keyed_requests.setdefault((call, route.prefix, request.idempotency_key), request)
+        if not first.is_equivalent(request):
+            message = (
+                f"`{call.name}` sends two different requests to {route.prefix} with the same idempotency key, "
+                "so the service may ignore or reject the second"
+            )
+            location = self._world.checker.locations.get(call.path, "")
+            self._world.review.add(Tip("reused_key", call.name, message, _DISTINCT_KEYS, location))
+
+    def _call_service(self, route: HttpRoute, call: TaskCall, request: Request) -> Response:
         key = request.idempotency_key or f"request-{self._sources.seed():016x}"
         if route.model:
             return self._call_model(route.model, call, request, key)
