@@ -12,11 +12,12 @@ from typing import Any, Final
 from attrs import Factory, asdict, define, frozen
 
 from graft.expressions import Tree, brief, free_vars
-from graft.formatting import counted
-from graft.plan import Node
+from graft.formatting import counted, join_names
+from graft.plan import Node, Plan
+from graft.plan.calls import is_async
 from graft.plan.error_types import without_class_patterns
-from graft.plan.sim_settings import mock_table
-from graft.plan.targets import is_placeholder
+from graft.plan.sim_settings import Simulation, mock_table
+from graft.plan.targets import is_placeholder, omitted_nodes
 from graft.plan.undo_blocks import SUFFIX
 
 WHEN: Final = "when"
@@ -61,6 +62,7 @@ class FlowCoverage:
     raised: set[str] = Factory(set)  # the real tasks whose last call raised an exception
     returned: set[str] = Factory(set)  # the real tasks of which a call has returned
     invented: dict[str, str] = Factory(dict)  # a description of each invented value, by step and in order
+    left_files: set[str] = Factory(set)  # those that real steps had written when a later step started
 
     def merge(self, other: FlowCoverage) -> None:
         self.ran |= other.ran
@@ -80,6 +82,7 @@ class FlowCoverage:
         self.raised |= other.raised
         self.returned |= other.returned
         self.invented |= other.invented
+        self.left_files |= other.left_files
 
     def outcomes_of(self, step: str, keyword: str) -> tuple[bool, ...]:
         return tuple(value for value in (True, False) if (step, keyword, value) in self.outcomes)
@@ -101,7 +104,7 @@ class CoverageReport:
 
     `mocked` lists the steps that `--real` would run. `task_faults` holds, for each kind of fault inside tasks, how many
     of its points were `tried`, out `of` how many. `tasks` holds how many of the flow's functions and commands were
-    `real`, out `of` how many.
+    `real`, out `of` how many. `notes` describes the limits of the simulation that, unlike gaps, never fail it.
     """
 
     ran: tuple[str, ...] = ()
@@ -113,6 +116,7 @@ class CoverageReport:
     mocked: tuple[str, ...] = ()
     task_faults: Mapping[str, Mapping[str, int]] = Factory(dict)
     tasks: Mapping[str, int] = Factory(lambda: {"real": 0, "of": 0})
+    notes: tuple[str, ...] = ()
 
     @property
     def real_share(self) -> str:
@@ -155,6 +159,26 @@ def report_coverage(nodes: Mapping[str, Node], covered: FlowCoverage, other_gaps
         map_sizes=sizes,
         gaps=(*_step_gaps(nodes, covered), *_condition_gaps(nodes, covered), *_catch_gaps(nodes, covered), *other_gaps),
     )
+
+
+def omission_notes(plan: Plan, declared: Iterable[str]) -> Iterator[str]:
+    """Describe those of the `declared` top-level nodes that the simulated plan lacks."""
+    if omitted := sorted(omitted_nodes(plan, declared)):
+        cause = "--up-to" if plan.up_to else "targets"
+        names = ", ".join(f"`{name}`" for name in omitted)
+        yield f"`{cause}` left out {names}; to simulate a node, name it, as in --up-to {omitted[0]}"
+
+
+def shared_disk_notes(plan: Plan, simulation: Simulation, covered: FlowCoverage) -> Iterator[str]:
+    """Describe the files that steps may pass by name, which only a real cluster has to move between its members."""
+    if not covered.left_files or simulation.members == 1:
+        return
+    if plan.carry_files and plan.hosts != "shared" and not (simulation.app or is_async(plan.root)):
+        outcome = "most files follow the run, but not credentials, environments or conflicting changes"
+    else:
+        outcome = "files stay on their member in this flow, so pass those that a step needs as results"
+    files = join_names([f"`{name}`" for name in sorted(covered.left_files)])
+    yield f"the simulated members share one disk, so later steps always found {files}; on a cluster, {outcome}"
 
 
 def _step_gaps(nodes: Mapping[str, Node], covered: FlowCoverage) -> Iterator[Gap]:

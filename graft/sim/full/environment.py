@@ -306,6 +306,8 @@ class RunEnvironment:
         if is_first:
             self._set_up()
             self._prepared = {name: stamp_of((view.cwd / name).stat()) for name in written_files(view)}
+        else:
+            self._note_left_files(call, view)
         if self.services is not None:
             with unconfined():
                 self.services.advance_sequences(self._script.sequences.get(call.key, {}))
@@ -543,6 +545,18 @@ class RunEnvironment:
                 self.world.covered.gaps.add(Gap("real", "", text, "use fewer items, with [sim] params or setup"))
             if self._invented_params:
                 self._note_unmatched_params()
+
+    def _note_left_files(self, call: TaskCall, view: ScratchView) -> None:
+        """Record the files that earlier steps have written, at a step's first call in the run without faults."""
+        if self.world.trial.only != frozenset() or sum(other.name == call.name for other in self.calls) > 1:
+            return
+        with unconfined():
+            self.world.covered.left_files.update(
+                name
+                for name in written_files(view)
+                if name not in self.router.app_files and not self._is_ignored(name)
+                if self._prepared.get(name) != stamp_of((view.cwd / name).stat())
+            )
 
     def _note_unmatched_params(self) -> None:
         """Report the steps that may have found no row for the invented params. A change in any run closes the gap."""
