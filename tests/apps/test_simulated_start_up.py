@@ -210,3 +210,24 @@ def test_around_step_shifts_neither_crash_points_nor_seeds(tmp_path, kind):
     assert crashes(AUDITED, "--seed=0", "--only=credit:crash@1") == ["creates own"]
     assert crashes(AUDITED, "--seed=0", "--only=credit:crash@around3") == ["creates after"]
     assert crashes(AUDITED, "--seed=0") == ["creates own"]
+
+
+def test_migrate_may_run_a_program(tmp_path):
+    source = """
+import os, subprocess
+import graft
+
+def migrate():
+    subprocess.run(["touch", "table.csv"], check=True)
+
+@graft.task
+def measure() -> int:
+    return os.path.getsize("table.csv")
+
+@graft.flow(sim={"migrate": "bank:migrate"})
+async def report() -> int:
+    return await measure()
+"""
+    code, output = simulate(tmp_path, source, "--seeds=1")
+    assert code == 0, output
+    assert not (tmp_path / "table.csv").exists()
