@@ -110,7 +110,7 @@ def test_the_verdict_of_a_sweep_that_reaches_no_task_is_a_failure(needs_server):
     flow = write(needs_server("(await profile()) if graft.now().year < 2000 else None"))
     code, out, err = graft_process("sim", flow, "--real", "--seeds=1", cwd=Path.cwd())
     assert code == 1, err
-    assert out.splitlines()[-1].startswith("failed, because --real could not run the tasks")
+    assert out.startswith("failed, because --real could not run the tasks")
     assert graft_process("sim", flow, "--real", "--seed=0", cwd=Path.cwd())[0] == 0
 
 

@@ -12,7 +12,13 @@ from xml.etree.ElementTree import Element
 
 from graft.cli.render.counterexamples import ReportedRun
 from graft.cli.render.markup import add, add_prose, new_page, page_text
-from graft.cli.render.simulation_summary import Assessment, explored_faults, format_sizes, statistics_lines
+from graft.cli.render.simulation_summary import (
+    Assessment,
+    explored_faults,
+    format_sizes,
+    observation_lines,
+    statistics_lines,
+)
 from graft.cli.render.terminal import Paint
 from graft.cli.render.trace_diagram import SCRIPT, add_diagram
 from graft.formatting import counted
@@ -270,11 +276,13 @@ def _add_coverage(card: Element, coverage: CoverageReport) -> None:
         field = _add_field(fields, "Map sizes")
         for step, sizes in coverage.map_sizes.items():
             add_prose(field, "p", f"`{step}` {format_sizes(sizes)}")
+    for note in coverage.notes:
+        add_prose(card, "p", note)
 
 
 def _add_statistics(card: Element, summary: SweepSummary) -> None:
     lines = add(card, "div", {"class": "lines muted"})
-    for line in statistics_lines(summary, Paint(on=False)):
+    for line in (*statistics_lines(summary, Paint(on=False)), *observation_lines(summary)):
         add(lines, "p", text=line)
     if summary.sweep.explored:
         add(lines, "p", text=f"tried: {explored_faults(summary.sweep)}")

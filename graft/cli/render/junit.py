@@ -36,7 +36,7 @@ def write_junit(
         lines = advice.message, advice.location, advice.fix, advice.command
         caveats[flow, f"{advice.rule}: {advice.step or flow}"] = "\n".join(filter(None, lines))
     seconds = 0.0 if assessment.summary is None else assessment.summary.seconds
-    output = "\n".join(summary_lines(assessment, Paint(on=False)))
+    output = "\n".join(summary_lines(assessment, Paint(on=False), is_detailed=True))
     write_suite(file, f"graft sim {flow}", failures | caveats, seconds, output, () if assessment.is_strict else caveats)
 
 
@@ -66,8 +66,8 @@ def write_suite(
 
 
 def read_verdict(file: Path) -> str:
-    """Return the last line of the summary in a report that `write_junit` has written."""
-    return parse(file).findtext("system-out", "").rpartition("\n")[2]
+    """Return the verdict of a passing sweep from a report that `write_junit` has written."""
+    return parse(file).findtext("system-out", "").partition("\n")[0]
 
 
 def merge_suites(file: str, name: str, parts: Iterable[Path]) -> None:

@@ -1,8 +1,9 @@
-"""The summary of a simulation: advice, statistics, coverage and a verdict. All report formats share its wording."""
+"""The summary of a simulation: a verdict, coverage, advice and statistics. All report formats share its wording."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
 
 from attrs import frozen
 
@@ -17,6 +18,8 @@ from graft.sim.flow.sweep import Coverage, FlowSweep
 from graft.sim.flow.task_faults import TASK_FAULT_NOUNS
 from graft.sim.full.protection import Protection
 from graft.use_cases.simulation.driver import SweepSummary
+
+_PROTECTION: Final = "protection: real tasks used a copy of the working directory"
 
 
 @frozen
@@ -90,34 +93,64 @@ class Assessment:
         return f"no violations, but {' and '.join(caveats)}"
 
 
-def summary_lines(assessment: Assessment, paint: Paint, columns: int | None = None) -> Iterator[str]:
-    """Yield the summary as text, wrapping hints at `columns`."""
+def summary_lines(
+    assessment: Assessment, paint: Paint, columns: int | None = None, *, is_detailed: bool = False
+) -> Iterator[str]:
+    """Yield the summary as text, wrapping hints at `columns`. A sweep has statistics only if `is_detailed`."""
     summary = assessment.summary
-    for advice in assessment.advice:
-        yield from _advice_lines(advice, paint, columns)
-    if summary is not None:
-        yield from statistics_lines(summary, paint)
-    yield from _coverage_lines(assessment.coverage, "this run" if summary is None else "coverage")
-    if assessment.protection is not None:
-        denied = ", ".join(assessment.protection.denied)
-        native = f"the kernel blocked outside access ({denied})" if denied else "native code was not confined"
-        yield f"protection: real tasks used a copy of the working directory; {native}"
+    if summary is None:
+        yield _coverage_line(assessment.coverage, "this run")
+    else:
+        yield from _verdict_lines(assessment, summary.sweep, paint)
+        yield _coverage_line(assessment.coverage, f"{counted(summary.sweep.runs, 'run')} in {summary.seconds:.1f} s")
+        if is_detailed:
+            yield from statistics_lines(summary, paint)
+        yield from observation_lines(summary)
+    if is_detailed or summary is None:
+        yield from _detail_lines(assessment)
+    yield from _limit_lines(assessment, paint)
+    yield from _gap_lines(assessment, paint, columns)
+    yield from _advice_lines(assessment.advice, paint, columns)
+    if summary is None and not assessment.finding_count and assessment.color == "red":
+        yield paint(assessment.verdict, assessment.color)
+
+
+def _verdict_lines(assessment: Assessment, sweep: FlowSweep, paint: Paint) -> Iterator[str]:
+    if sweep.explored and assessment.color == "green":
+        is_complete = all(entry.tried == entry.there_are for entry in sweep.explored.values())
+        outcome = f"{explored_faults(sweep)}: {'all' if is_complete else 'these'} survived"
+        yield paint(f"{outcome}{assessment.real_share}", "green")
+        return
+    yield paint(assessment.verdict, assessment.color)
+    if sweep.explored:
+        yield f"tried: {explored_faults(sweep)}"
+
+
+def _limit_lines(assessment: Assessment, paint: Paint) -> Iterator[str]:
+    """Yield the limits of the simulation that do not fail `--strict`."""
+    if count := len(assessment.coverage.mocked):
+        subject = "1 task was" if count == 1 else f"{count} tasks were"
+        yield f"note: {subject} mocked; use --real to run the real code and crash it at each effect"
+    for note in assessment.coverage.notes:
+        yield f"note: {note}"
+    if assessment.protection is not None and not assessment.protection.denied:
+        yield f"{_PROTECTION}; native code was not confined"
     if assessment.exposure:
         yield f"{paint('exposed:', 'yellow', 'bold')} {assessment.exposure}"
-    for gap in assessment.gaps:
-        is_failure = assessment.is_strict or gap.text in assessment.missing
-        yield f"{paint('not tested:', 'red' if is_failure else 'yellow')} {gap.text}"
-        if summary is not None:  # a single run is expected to have gaps
-            yield from labelled_lines("help", gap.hint, "green", paint, columns)
-    if summary is not None and summary.sweep.explored:
-        if assessment.color == "green":
-            is_complete = all(entry.tried == entry.there_are for entry in summary.sweep.explored.values())
-            outcome = f"{explored_faults(summary.sweep)}: {'all' if is_complete else 'these'} survived"
-            yield paint(f"{outcome}{assessment.real_share}", "green")
-            return
-        yield f"tried: {explored_faults(summary.sweep)}"
-    if not assessment.finding_count and (summary is not None or assessment.color == "red"):
-        yield paint(assessment.verdict, assessment.color)
+
+
+def _gap_lines(assessment: Assessment, paint: Paint, columns: int | None) -> Iterator[str]:
+    """Yield the gaps, with each hint once, after all the gaps that it closes."""
+    # The gaps without a hint go last, where they cannot seem to share the hint of the next one.
+    by_hint: dict[str, list[Gap]] = {}
+    for gap in sorted(assessment.gaps, key=lambda gap: not gap.hint):
+        by_hint.setdefault(gap.hint, []).append(gap)
+    for hint, gaps in by_hint.items():
+        for gap in gaps:
+            is_failure = assessment.is_strict or gap.text in assessment.missing
+            yield f"{paint('not tested:', 'red' if is_failure else 'yellow')} {gap.text}"
+        if assessment.summary is not None:  # A single run is expected to have gaps.
+            yield from labelled_lines("help", hint, "green", paint, columns)
 
 
 def protection_notes(protection: Protection | None) -> Iterator[str]:
@@ -140,28 +173,39 @@ def labelled_lines(label: str, text: str, color: str, paint: Paint, columns: int
             head = " " * 7
 
 
-def _advice_lines(advice: Advice, paint: Paint, columns: int | None) -> Iterator[str]:
-    label = paint("warning:", "yellow", "bold") if advice.is_warning else paint("tip:", "cyan")
-    yield f"{label} {advice.message}"
-    yield from labelled_lines("at", f"{advice.location}  {advice.source_line.strip()}".strip(), "cyan", paint, None)
-    yield from labelled_lines("help", advice.fix, "green", paint, columns)
-    yield from labelled_lines("rerun", advice.command, "cyan", paint, None)
-    yield ""
+def _advice_lines(ranked: Sequence[Advice], paint: Paint, columns: int | None) -> Iterator[str]:
+    """Yield a paragraph for each fix, with all the warnings and tips that call for it."""
+    by_fix: dict[str, list[Advice]] = {}
+    for advice in ranked:
+        by_fix.setdefault(advice.fix, []).append(advice)
+    for fix, group in by_fix.items():
+        yield ""
+        for advice in group:
+            label = paint("warning:", "yellow", "bold") if advice.is_warning else paint("tip:", "cyan")
+            yield f"{label} {advice.message}"
+            source = f"{advice.location}  {advice.source_line.strip()}".strip()
+            yield from labelled_lines("at", source, "cyan", paint, None)
+            if advice is group[-1]:
+                yield from labelled_lines("help", fix, "green", paint, columns)
+            yield from labelled_lines("rerun", advice.command, "cyan", paint, None)
 
 
-def _coverage_lines(coverage: CoverageReport, label: str) -> Iterator[str]:
+def _coverage_line(coverage: CoverageReport, label: str) -> str:
     parts = [f"{len(coverage.ran)} of {counted(len(coverage.ran) + len(coverage.never_ran), 'step')} ran"]
     if coverage.conditions:
         both_ways = sum(len(condition.outcomes) > 1 for condition in coverage.conditions)
         parts.append(f"{both_ways} of {counted(len(coverage.conditions), 'condition')} went both ways")
-    yield f"{label}: {'; '.join(parts)}; real code: {', '.join(coverage.real) or 'none'}"
-    if coverage.task_faults:
-        counts = coverage.task_faults.items()
-        tried = (f"{count['tried']} of {counted(count['of'], TASK_FAULT_NOUNS[kind])}" for kind, count in counts)
-        yield f"inside tasks: {', '.join(tried)}"
-    if count := len(coverage.mocked):
-        subject = "1 task was" if count == 1 else f"{count} tasks were"
-        yield f"note: {subject} mocked; use --real to run the real code and crash it at each effect"
+    for kind, count in coverage.task_faults.items():
+        parts.append(f"{count['tried']} of {counted(count['of'], TASK_FAULT_NOUNS[kind])} tried")
+    return f"{label}: {'; '.join(parts)}"
+
+
+def _detail_lines(assessment: Assessment) -> Iterator[str]:
+    coverage = assessment.coverage
+    if coverage.real:
+        yield f"real code: {', '.join(coverage.real)}"
+    if assessment.protection is not None and assessment.protection.denied:
+        yield f"{_PROTECTION}; the kernel blocked outside access ({', '.join(assessment.protection.denied)})"
     if coverage.map_sizes:
         yield "map sizes: " + "; ".join(f"{name} {format_sizes(sizes)}" for name, sizes in coverage.map_sizes.items())
 
@@ -179,6 +223,14 @@ def statistics_lines(summary: SweepSummary, paint: Paint) -> Iterator[str]:
     if sweep.additional:
         ends = _final_statuses(sweep.additional, paint)
         yield f"{counted(sweep.additional.total(), 'more run')} with a targeted fault; {ends}"
+    yield f"injected faults: {_fault_counts(sweep)}"
+    if (reruns := summary.reruns) is not None and reruns.seeds:
+        yield f"{reruns.seeds} of the seeds rerun in the full tier; injected faults: {_fault_counts(reruns)}"
+
+
+def observation_lines(summary: SweepSummary) -> Iterator[str]:
+    """Yield the facts about a sweep that may call for a change, although they violate nothing."""
+    sweep = summary.sweep
     if summary.untried:
         total = sweep.additional.total() + summary.untried
         yield (
@@ -187,13 +239,10 @@ def statistics_lines(summary: SweepSummary, paint: Paint) -> Iterator[str]:
         )
     if sweep.statuses["running"] and not (sweep.statuses["succeeded"] or sweep.additional["succeeded"]):
         yield "note: no run finished, except by failing or being cancelled; check that the flow is meant to be endless"
-    yield f"injected faults: {_fault_counts(sweep)}"
     if sweep.helped:
         yield f"needed manual intervention: {join_names(sorted(sweep.helped))}"
     if sweep.repeated:
         yield f"took effect more than once in some runs: {join_names(sorted(sweep.repeated))}"
-    if (reruns := summary.reruns) is not None and reruns.seeds:
-        yield f"{reruns.seeds} of the seeds rerun in the full tier; injected faults: {_fault_counts(reruns)}"
 
 
 def _final_statuses(counts: Mapping[str, int], paint: Paint) -> str:

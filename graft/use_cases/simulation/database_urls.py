@@ -12,7 +12,7 @@ simulation, and the processes of `--jobs` inherit it.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Set
+from collections.abc import Iterator, Sequence, Set
 from contextlib import ExitStack, closing, contextmanager, suppress
 from typing import Final
 
@@ -24,6 +24,7 @@ from graft.sim.flow.world import FlowResult
 from graft.sim.services.proxy import start_proxy, stop_proxy
 from graft.sim.services.servers import names_driver, plain_urls
 from graft.sim.tiers import CORE, choose_tier, make_tier
+from graft.use_cases.analysis.selection import select_targets
 from graft.use_cases.simulation.app_settings import compile_with_settings
 from graft.use_cases.simulation.other_flows import with_other_flows
 from graft.use_cases.simulation.recorded_mocks import RecordedMocks, apply_mocks
@@ -63,7 +64,12 @@ class _Rehearsal:
 
 @contextmanager
 def working_urls(
-    flow: str, *, real: bool, allow_outside: bool = True, recorded: RecordedMocks | None = None
+    flow: str,
+    *,
+    real: bool,
+    allow_outside: bool = True,
+    recorded: RecordedMocks | None = None,
+    up_to: Sequence[str] = (),
 ) -> Iterator[None]:
     """Remove the drivers' names from the URLs until the block ends, if the flow does better without them.
 
@@ -71,10 +77,10 @@ def working_urls(
     """
     with ExitStack() as stack:
         if names_driver():
-            with_driver = _rehearse_in_child(flow, real, allow_outside, recorded)
+            with_driver = _rehearse_in_child(flow, real, allow_outside, recorded, up_to)
             if not with_driver.has_passed or with_driver.raised:
                 stack.enter_context(plain_urls())
-                if not _rehearse_in_child(flow, real, allow_outside, recorded).is_better_than(with_driver):
+                if not _rehearse_in_child(flow, real, allow_outside, recorded, up_to).is_better_than(with_driver):
                     stack.close()
         yield
 
@@ -87,7 +93,9 @@ def _rehearse_in_child(*arguments: object) -> _Rehearsal:
         return _Rehearsal(has_passed=False)
 
 
-def _rehearse(flow: str, real: bool, allow_outside: bool, recorded: RecordedMocks | None) -> _Rehearsal:
+def _rehearse(
+    flow: str, real: bool, allow_outside: bool, recorded: RecordedMocks | None, up_to: Sequence[str]
+) -> _Rehearsal:
     """Run the flow silently. The simulation itself meets any error again, and reports it."""
     null = os.open(os.devnull, os.O_WRONLY)
     os.dup2(null, 1)
@@ -96,12 +104,14 @@ def _rehearse(flow: str, real: bool, allow_outside: bool, recorded: RecordedMock
     assert proxy is not None, "a variable names a driver"
     rehearsal = _Rehearsal(has_passed=False)
     with suppress(Exception):
-        rehearsal = _run_flow(flow, real, allow_outside, recorded)
+        rehearsal = _run_flow(flow, real, allow_outside, recorded, up_to)
     stop_proxy()
     return evolve(rehearsal, connections=proxy.connection_count)
 
 
-def _run_flow(flow: str, real: bool, allow_outside: bool, recorded: RecordedMocks | None) -> _Rehearsal:
+def _run_flow(
+    flow: str, real: bool, allow_outside: bool, recorded: RecordedMocks | None, up_to: Sequence[str]
+) -> _Rehearsal:
     load_django_project()
     compiled = compile_with_settings(flow, allow_outside=allow_outside)
     simulation = with_other_flows(evolve(compiled.simulation, runs_all=real))
@@ -112,7 +122,8 @@ def _run_flow(flow: str, real: bool, allow_outside: bool, recorded: RecordedMock
     if recorded is not None:
         simulation = apply_mocks(compiled.plan, simulation, recorded)
     tier = make_tier(choose_tier(None, simulation) or CORE)
-    with closing(FlowSimulator.of(compiled.plan, simulation, tier)) as simulator:
+    plan = select_targets(compiled.plan, up_to, simulation.params).plan if up_to else compiled.plan
+    with closing(FlowSimulator.of(plan, simulation, tier)) as simulator:
         simulator.check_results()
         coverage = _first_run_with_real_task(simulator).coverage
     return _Rehearsal(has_passed=True, returned=coverage.returned, raised=coverage.raised)

@@ -24,13 +24,14 @@ from graft.errors import UsageError
 from graft.sim.apps import load_django_project
 from graft.sim.flow.advice import Advice
 from graft.sim.flow.counterexamples import replay_command
-from graft.sim.flow.coverage import CoverageReport
+from graft.sim.flow.coverage import CoverageReport, omission_notes, shared_disk_notes
 from graft.sim.flow.exploration import explore, named_trial
 from graft.sim.flow.invariants import Finding
 from graft.sim.flow.sweep import BLOCK, FlowSimulator, FlowSweep, run_seeds, run_sweep
 from graft.sim.flow.world import FlowResult, FlowTrial
 from graft.sim.full.protection import Protection, denied_by_kernel, require_confinement, run_unconfined, scratch_root
 from graft.sim.tiers import CORE, FULL, choose_tier, make_tier
+from graft.use_cases.analysis.selection import select_targets
 from graft.use_cases.files import read_text, replace_file
 from graft.use_cases.flows.flow_environments import is_command_line, restart_command
 from graft.use_cases.flows.loading import ALLOW_OUTSIDE
@@ -84,6 +85,7 @@ class SimulationOptions:
     recorded: RecordedMocks | None = None
     recorded_flags: str = ""  # the flags that select `recorded`, with a leading space
     real: bool = False
+    up_to: tuple[str, ...] = ()
 
     def rerun_command(self, flow: str, result: FlowResult) -> str:
         """Return the command that reproduces a run with the same faults."""
@@ -97,6 +99,7 @@ class SimulationOptions:
             unattended=self.unattended,
             real=self.real,
         )
+        same += "".join(f" --up-to {node}" for node in self.up_to)
         same += self.recorded_flags
         return f"{same} {ALLOW_OUTSIDE}" if self.allow_outside else same
 
@@ -139,6 +142,15 @@ class TierRuns:
             simulation = apply_mocks(compiled.plan, simulation, options.recorded)
         simulator = FlowSimulator.of(compiled.plan, simulation, make_tier(options.tier or CORE))
         return cls(options, simulator, compiled)
+
+    def coverage_report(self, *sweeps: FlowSweep) -> CoverageReport:
+        """Report what the sweeps tested, with notes on what the simulation as a whole leaves out."""
+        plan = self.compiled.plan
+        notes = (
+            *omission_notes(plan, self.compiled.declared.root.nodes),
+            *shared_disk_notes(plan, self.simulator.scenario.simulation, self.simulator.baseline.coverage),
+        )
+        return evolve(self.simulator.coverage_report(*sweeps), notes=notes)
 
     def explain(self, finding: Finding, result: FlowResult) -> Finding:
         return explain_finding(self.compiled.declared, self.simulator.scenario, finding, result)
@@ -250,7 +262,9 @@ def simulate(flow: str, options: SimulationOptions, reporter: Reporter) -> int:
             require_confinement()
         if in_app is not None:  # An app has always been given the driver's name.
             return _simulate(flow, options, reporter)
-        with working_urls(flow, real=options.real, allow_outside=options.allow_outside, recorded=options.recorded):
+        with working_urls(
+            flow, real=options.real, allow_outside=options.allow_outside, recorded=options.recorded, up_to=options.up_to
+        ):
             return _simulate(flow, options, reporter)
 
 
@@ -301,6 +315,9 @@ def _simulate(flow: str, options: SimulationOptions, reporter: Reporter) -> int:
 
 
 def _simulate_compiled(flow: str, compiled: Compiled, options: SimulationOptions, reporter: Reporter) -> int:
+    if options.up_to:
+        selection = select_targets(compiled.plan, options.up_to, compiled.simulation.params)
+        compiled = evolve(compiled, plan=selection.plan)
     options = evolve(options, tier=FULL if options.real else choose_tier(options.tier, compiled.simulation))
     try:
         first = TierRuns.of(compiled, options)
@@ -373,7 +390,7 @@ def _sweep(flow: str, tiers: Sequence[TierRuns], options: SimulationOptions, rep
                 result, finding = tier.simulator.reproduce(failure.first, failure.finding, is_short=number < MAX_SHRUNK)
                 reporter.counterexample(tier, tier.explain(finding, result), result, failure.runs, tier.sweep.runs)
                 reported.add(finding.key)
-    coverage = first.simulator.coverage_report(*(tier.sweep for tier in tiers))
+    coverage = first.coverage_report(*(tier.sweep for tier in tiers))
     coverage = explain_coverage(first.compiled.declared, coverage)
     advice = advise(first.compiled.declared, first.simulator, first.sweep, partial(first.options.rerun_command, flow))
     reruns = tiers[1].sweep if len(tiers) > 1 else None

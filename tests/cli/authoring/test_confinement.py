@@ -246,7 +246,7 @@ def test_every_report_says_what_an_opt_out_exposes(switch, exposed):
     assert code == 0, errors
     for report in (text, record["protection"]["exposure"], *files):
         assert f"write to real databases and services {exposed}" in report
-    assert "real data was exposed" in text.splitlines()[-1]
+    assert "real data was exposed" in text.splitlines()[0]
 
 
 # Processes
@@ -352,5 +352,5 @@ def test_a_sweep_stops_with_its_workers(machine, number, status):
         finally:
             process.kill()
     assert process.returncode == status, errors
-    assert ("injected faults:" in output) == (number == signal.SIGINT)
+    assert (" ran for real" in output) == (number == signal.SIGINT)
     until_sync(lambda: not session())

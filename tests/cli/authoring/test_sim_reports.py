@@ -9,9 +9,11 @@ from xml.etree import ElementTree
 
 import pytest
 
+from graft.platform.landlock import abi_version
 from graft.sim.flow.counterexamples import MAX_LINES, relevant_lines
 from graft.sim.flow.world import TraceLine
 from graft.testing import simulate
+from tests.support.terminals import graft_process
 
 GALLERY = Path(__file__).resolve().parents[3] / "examples" / "sim-gallery"
 SWEEP = ("--seeds", "4", "--tier", "core")
@@ -80,7 +82,7 @@ def test_values_and_operator_actions(graft):
 
 @pytest.mark.parametrize("mode", [SWEEP, ("--explore", "--faults", "lost_reply"), ("--seed", "0", "--only", "none")])
 def test_pass_lists_its_gaps(graft, mode):
-    for text in reports(graft, UNREACHED, *mode, code=0):
+    for text in reports(graft, UNREACHED, *mode, "--trace", code=0):
         assert "alert never ran" in text
         assert re.search(r'copy 3|"copy": ?\[3\]', text)
         assert not re.search("held in every run|survived", text)
@@ -89,7 +91,7 @@ def test_pass_lists_its_gaps(graft, mode):
 
 def test_strict_fails_gaps(graft):
     terminal, *_ = reports(graft, UNREACHED, *SWEEP, "--strict", code=1)
-    assert terminal.endswith(
+    assert terminal.startswith(
         "no violations, but 1 coverage gap (not allowed with --strict); 0 of 3 tasks ran for real\n"
     )
     assert (suite().get("failures"), suite().get("skipped")) == ("1", "0")
@@ -152,3 +154,56 @@ def test_the_summary_notes_that_no_run_finished(graft):
     result = graft("sim", "endless_timer.py", "--seeds", "1", "--tier", "core", "--members", "1")
     assert result.code == 0
     assert "note: no run finished" in result.out
+
+
+TARGETED = """
+targets = ["build"]
+[nodes.build]
+run = "echo built"
+[nodes.deploy]
+needs = ["build"]
+http  = { method = "POST", url = "https://releases.example/deployments" }
+retry = { attempts = 3 }
+"""
+
+
+def test_nodes_outside_targets_are_named_without_failing_strict(graft):
+    for text in reports(graft, TARGETED, *SWEEP, "--strict", code=0):
+        assert "targets left out deploy" in text
+        assert "--up-to deploy" in text
+
+
+def test_up_to_simulates_a_node_outside_targets(graft):
+    Path("flow.toml").write_text(TARGETED)
+    result = graft("sim", "flow.toml", "--up-to", "deploy", "--explore", "--faults", "lost_reply", "--json")
+    finding, summary = map(json.loads, result.out.splitlines())
+    assert (finding["rule"], finding["subject"], summary["coverage"]["notes"]) == ("repeated", "deploy", [])
+    assert graft(*shlex.split(finding["again"])[1:]).code == 1
+    typo = graft("sim", "flow.toml", "--up-to", "deplyo")
+    assert (typo.code, "deploy" in typo.err) == (2, True)
+
+
+def test_up_to_accepts_settings_for_the_nodes_that_it_leaves_out(graft):
+    settings = "[sim]\nmock.deploy.latency = '1s'\ninvariant = [{ always = \"effects('deploy') <= 1\" }]"
+    Path("flow.toml").write_text(TARGETED.replace('targets = ["build"]', "") + settings)
+    result = graft("sim", "flow.toml", "--up-to", "build", *SWEEP)
+    assert (result.code, "`--up-to` left out `deploy`" in result.out) == (0, True), result.out + result.err
+
+
+def test_a_passing_sweep_leads_with_its_verdict_and_gives_each_hint_once(graft):
+    Path("flow.toml").write_text(UNREACHED + "[nodes.page]\nwhen = \"scan.out == 'down'\"\nrun = 'page'\n")
+    output = graft("sim", "flow.toml", *SWEEP).out
+    assert output.startswith("no violations, but 2 coverage gaps")
+    assert (output.count("not tested:"), output.count("change the mocks")) == (2, 1)
+    assert not re.search("injected faults|final status", output)
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(abi_version() < 2, reason="the kernel has no Landlock")
+@pytest.mark.parametrize(("setting", "outcome"), [("", "most files follow"), ("carry_files = false", "files stay")])
+def test_the_files_that_steps_leave_for_later_ones_are_listed(tmp_path, setting, outcome):
+    nodes = "nodes.build.run = 'echo a > a.txt'\nnodes.gather = { needs = ['build'], run = 'cat *.txt > all' }"
+    (tmp_path / "parts.toml").write_text(f"{setting}\n{nodes}")
+    code, output, errors = graft_process("sim", "parts.toml", "--real", "--seed=0", "--only=none", cwd=tmp_path)
+    assert code == 0, output + errors
+    assert f"share one disk, so later steps always found `a.txt`; on a cluster, {outcome}" in output

@@ -87,6 +87,14 @@ def _price(ctx: click.Context, param: click.Parameter, price: float | None) -> f
     show_envvar=True,
     help="Run all Python tasks and commands in a sandbox, crash them at each effect and fail their requests.",
 )
+@click.option(
+    "--up-to",
+    metavar="NODE",
+    multiple=True,
+    envvar="GRAFT_SIM_UP_TO",
+    show_envvar=True,
+    help="Simulate NODE and its dependencies instead of the flow's `targets`. May be repeated.",
+)
 @click.option("--explore", is_flag=True, help="Try every single fault, and every pair in small flows.")
 @click.option(
     "--only", metavar="FAULTS", callback=_names, help="With --seed or --explore: inject only these, or `none`."
@@ -114,7 +122,7 @@ def _price(ctx: click.Context, param: click.Parameter, price: float | None) -> f
     show_envvar=True,
     help="Also fail on warnings and coverage gaps.",
 )
-@click.option("--trace", is_flag=True, help="Print complete traces.")
+@click.option("--trace", is_flag=True, help="Print complete traces, and a sweep's counts of faults and outcomes.")
 @click.option("--save-seeds", metavar="FILE", help="Run the seeds in FILE first, and append new failing seeds.")
 @click.option("--junit", metavar="FILE", help="Also write the results to FILE as JUnit XML.")
 @click.option("--html", metavar="FILE", help="Also write a self-contained HTML report to FILE.")
@@ -186,7 +194,7 @@ def _run_workload(
         name for name, value in given.items() if value and name not in ("members", "as_json", "jobs", "strict", "real")
     ]
     if flow is not None or others:
-        what = "a FLOW" if flow is not None else f"--{others[0]}"
+        what = "a FLOW" if flow is not None else f"--{others[0].replace('_', '-')}"
         raise UsageError(
             f"--workload and {what} are mutually exclusive",
             hint="it takes --members, --slots, --hourly-cost and --json",
@@ -252,7 +260,7 @@ class SimulationReport:
     def finished(self, tier: TierRuns, summary: SweepSummary | None) -> None:
         self._clear_progress()
         options, scene, runs = self._options, tier.simulator.scenario, [run for _, run in self._runs]
-        coverage = tier.simulator.coverage_report(tier.sweep) if summary is None else summary.coverage
+        coverage = tier.coverage_report(tier.sweep) if summary is None else summary.coverage
         finding_count = sum(run.finding is not None for run in runs)
         untested = tier.simulator.untested_code(tier.sweep)
         if summary is not None and summary.missing:
@@ -261,7 +269,7 @@ class SimulationReport:
             coverage, finding_count, summary, options.strict, tier.run_warnings, tier.protection, untested
         )
         if not options.as_json:
-            out("\n".join(summary_lines(assessment, self._printer.paint, width(sys.stdout))))
+            out("\n".join(summary_lines(assessment, self._printer.paint, width(sys.stdout), is_detailed=options.trace)))
         elif summary is not None:
             out_json(summary.record() | _protection_record(tier))
         if options.junit is not None:
@@ -282,7 +290,7 @@ def _run_coverage(tier: TierRuns, result: FlowResult) -> dict[str, Any]:
     sweep.add(result)
     advice = {"advice": [warning.record() for warning in tier.run_warnings]} if tier.run_warnings else {}
     untested = {"not_tested": texts} if (texts := tier.simulator.untested_code(sweep)) else {}
-    coverage = tier.simulator.coverage_report(sweep).record()
+    coverage = tier.coverage_report(sweep).record()
     return {"coverage": coverage, **advice, **untested, **_protection_record(tier)}
 
 

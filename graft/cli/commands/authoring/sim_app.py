@@ -44,6 +44,8 @@ def simulate_app(app: str, flows: Mapping[str, str], options: SimulationOptions)
     if (options.seed, options.only, options.recorded) != (None, None, None):
         hint = f"name one, as in `graft sim {app}.{pending[0]}`"
         raise UsageError("--seed, --only, --from and --mocks apply to a single flow or task", hint=hint)
+    if options.up_to:
+        raise UsageError("--up-to applies to a single flow", hint=f"name one, as in `graft sim {app}.{pending[0]}`")
 
     statuses = dict.fromkeys(flows, "skipped")
     remarks = dict(flows)
