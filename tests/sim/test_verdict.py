@@ -499,6 +499,6 @@ def test_final_invariants_are_a_gap_if_no_run_finishes(probability, is_gap):
             await greet()
     """)
     options = ("--seeds=2", "--tier=core", "--faults=no_answer")
-    _, out, err = graft_process("sim", flow, *options, cwd=Path.cwd())
+    _, out, err = graft_process("sim", flow, "--trace", *options, cwd=Path.cwd())
     assert ("invariants were never checked" in out) == is_gap, out + err
     assert ("2 succeeded" in out) != is_gap
