@@ -20,7 +20,7 @@ import signal
 import stat
 import struct
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cache
 from typing import Final, NamedTuple
@@ -91,6 +91,20 @@ SYSTEM_CALLS: Final = {
     "clone": SystemCall("clone", (56, 220), flags=0),
     "clone3": SystemCall("clone", (435, 435), flags=0),
 }
+WRITE_CALLS: Final = {
+    "write": SystemCall("data", (1, 64), (0, None)),
+    "writev": SystemCall("data", (20, 66), (0, None)),
+    "pwrite64": SystemCall("data", (18, 68), (0, None)),
+    "pwritev": SystemCall("data", (296, 70), (0, None)),
+    "pwritev2": SystemCall("data", (328, 287), (0, None)),
+    "sendfile": SystemCall("data", (40, 71), (0, None)),
+    "ftruncate": SystemCall("data", (77, 46), (0, None)),
+    "fallocate": SystemCall("data", (285, 47), (0, None)),
+    "splice": SystemCall("data", (275, 76), (2, None)),
+    "copy_file_range": SystemCall("data", (326, 285), (2, None)),
+}
+"""The calls that change an open file. They are frequent, and so are traced only on request."""
+_PATH_CALLS: Final = tuple(SYSTEM_CALLS.values())
 FOREIGN: Final = SystemCall("foreign", (-1, None))
 """Any call of a program for another architecture, whose numbers differ."""
 
@@ -123,6 +137,10 @@ _RESULT_REGISTER: Final = 80
 _NUMBER_REGISTER: Final = 120
 _INTERRUPTIBLE_WAITS: Final = frozenset({65, 128, 208, 220, 232, 281, 441})
 _RESTART_UNLESS_HANDLED: Final = -514
+# These calls never wait by themselves, so no program expects EINTR while the listener of a sandbox delays them.
+_IMMEDIATE_CALLS: Final = frozenset(seccomp.SYSTEM_CALLS[name][0] for name in (*seccomp.SIGNAL_CALLS, "bind"))
+_RESTART_IF_REQUESTED: Final = -512
+_RESTART_ALWAYS: Final = -513
 
 _PAGE_BYTES: Final = 4096  # Every page size is a multiple, and no path is longer.
 _SHORT_PATH_BYTES: Final = 256
@@ -149,13 +167,13 @@ def _libc() -> ctypes.CDLL:
 
 
 @cache
-def _calls_by_number() -> dict[int, SystemCall]:
+def _calls_by_number(selected: tuple[SystemCall, ...]) -> dict[int, SystemCall]:
     column = list(seccomp.MACHINES).index(os.uname().machine)
-    return {number: call for call in SYSTEM_CALLS.values() if (number := call.numbers[column]) is not None}
+    return {number: call for call in selected if (number := call.numbers[column]) is not None}
 
 
 @cache
-def compiled_filter() -> bytes:
+def compiled_filter(selected: tuple[SystemCall, ...] | None = None) -> bytes:
     """Return the filter. Call this once before forking, so that each fork need not build it."""
     trace = Instruction(RETURN, _TRACE)
     allow = Instruction(RETURN, ALLOW)
@@ -167,7 +185,7 @@ def compiled_filter() -> bytes:
         Instruction(JUMP_IF_AT_LEAST, seccomp.X32_CALLS, if_false=1),
         trace,
     ]
-    for number, call in _calls_by_number().items():
+    for number, call in _calls_by_number(selected or _PATH_CALLS).items():
         rule = [trace]
         load_flags = Instruction(LOAD, seccomp.ARGUMENTS + 8 * (call.flags or 0))
         if call.action == "stat" and call.flags is not None:  # This is how the C library implements `fstat`.
@@ -194,9 +212,10 @@ def attach(pid: int) -> bool:
     return bool(_libc().ptrace(_SEIZE, pid, 0, _OPTIONS) == 0)
 
 
-def install_filter() -> None:
-    """Filter this process, to which a tracer has attached. If that fails, the tracer sees no call."""
-    seccomp.set_filter(compiled_filter(), _KEEP_SPECULATION)
+def install_filter(selected: tuple[SystemCall, ...] | None = None) -> bool:
+    """Filter this process, to which a tracer has attached, and return whether that has worked."""
+    code = compiled_filter(selected) if selected else compiled_filter()  # The latter is cached before a fork.
+    return seccomp.set_filter(code, _KEEP_SPECULATION) == 0
 
 
 class Tracees:
@@ -208,15 +227,22 @@ class Tracees:
     def __init__(self) -> None:
         self.thread = 0
         self.arguments: list[int] = []
+        self.is_killed = False
+        self._threads = set[int]()
         self._libc = _libc()
         self._buffer = ctypes.create_string_buffer(_PAGE_BYTES)
         self._local = (ctypes.c_size_t * 2)(ctypes.addressof(self._buffer), _PAGE_BYTES)
         self._remote = (ctypes.c_size_t * 2)()
 
-    def calls(self) -> Iterator[SystemCall]:
-        """Yield each call, and let it continue afterwards, until all the processes have exited."""
+    def calls(
+        self, selected: tuple[SystemCall, ...] = _PATH_CALLS, on_exit: Callable[[int, int], None] = lambda *_: None
+    ) -> Iterator[SystemCall]:
+        """Yield each call, and let it continue afterwards, until all the processes have exited.
+
+        `on_exit` receives the id and the wait status of each thread that ends.
+        """
         ptrace = self._libc.ptrace
-        calls = _calls_by_number()
+        calls = _calls_by_number(selected)
         machine = os.uname().machine
         native = seccomp.MACHINES[machine]
         info = ctypes.create_string_buffer(_CALL_INFO.size)
@@ -227,6 +253,12 @@ class Tracees:
             except ChildProcessError:
                 return
             if not os.WIFSTOPPED(status):
+                self._threads.discard(thread)
+                on_exit(thread, status)
+                continue
+            self._threads.add(thread)
+            if self.is_killed:
+                self.kill()
                 continue
             event = status >> 16
             stop_signal = os.WSTOPSIG(status)
@@ -239,10 +271,18 @@ class Tracees:
                     yield calls[number]
             elif not event and machine == "x86_64":
                 self._hide_ignored_signal(thread)
+                self._restart_immediate_call(thread)
             if event == _EVENT_STOP and stop_signal in _STOP_SIGNALS:
                 ptrace(_LISTEN, thread, 0, 0)  # It stays stopped until SIGCONT.
             else:
                 ptrace(_CONTINUE, thread, 0, 0 if event else stop_signal)
+
+    def kill(self) -> None:
+        """Kill all the processes, and any that they are just starting. A suspended call does not take effect."""
+        self.is_killed = True
+        while self._threads:
+            with suppress(OSError):
+                os.kill(self._threads.pop(), signal.SIGKILL)
 
     def _hide_ignored_signal(self, thread: int) -> None:
         """Restart a wait unless the signal has a handler. Only a traced thread is woken by one that it ignores."""
@@ -250,6 +290,12 @@ class Tracees:
         is_interrupted = ptrace(_PEEK_USER, thread, _RESULT_REGISTER, 0) == -errno.EINTR
         if is_interrupted and ptrace(_PEEK_USER, thread, _NUMBER_REGISTER, 0) in _INTERRUPTIBLE_WAITS:
             ptrace(_POKE_USER, thread, _RESULT_REGISTER, _RESTART_UNLESS_HANDLED)
+
+    def _restart_immediate_call(self, thread: int) -> None:
+        ptrace = self._libc.ptrace
+        is_interrupted = ptrace(_PEEK_USER, thread, _RESULT_REGISTER, 0) == _RESTART_IF_REQUESTED
+        if is_interrupted and ptrace(_PEEK_USER, thread, _NUMBER_REGISTER, 0) in _IMMEDIATE_CALLS:
+            ptrace(_POKE_USER, thread, _RESULT_REGISTER, _RESTART_ALWAYS)
 
     def flags(self, call: SystemCall) -> int:
         if call.flags is None:
@@ -280,8 +326,11 @@ class Tracees:
         if descriptor == _AT_FDCWD:
             directory = os.readlink(b"/proc/%d/cwd" % self.thread)
         else:
-            directory = os.readlink(b"/proc/%d/fd/%d" % (self.thread, descriptor))
+            directory = self.open_file(descriptor)
         return directory + b"/" + name if name else directory
+
+    def open_file(self, descriptor: int) -> bytes:
+        return os.readlink(b"/proc/%d/fd/%d" % (self.thread, descriptor))
 
     def program(self) -> bytes:
         return os.readlink(b"/proc/%d/exe" % self.thread)

@@ -313,8 +313,7 @@ def test_a_command_runs_in_the_copy(redirect, problem):
     )
     assert simulator.baseline.outputs == {"stock": 5}
     assert problems(simulator).partition("the run ")[2].partition("\n")[0] == problem
-    hints = {gap.text: gap.hint for gap in gaps(simulator)}
-    assert "without --strict" in hints["`a` runs a program, which was interrupted only before and after"]
+    assert not gaps(simulator)
 
 
 def test_a_command_fails_rather_than_raises():

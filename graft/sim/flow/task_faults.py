@@ -28,6 +28,7 @@ TORN: Final = "torn"  # during a write
 AFTER: Final = "after"  # at the line that follows an effect, which matters if native code runs there
 END: Final = f"{CRASH}@end"  # after the last line, before the result is recorded
 AROUND: Final = "around"  # the prefix of the separately numbered effects of `around_step`, as in `crash@around1`
+FILE: Final = "file"  # the prefix of a command's changes to files, as in `crash@file1`
 CRASHES: Final = (CRASH, TORN, AFTER)
 CANCEL_AT_END: Final = f"{CANCEL}@end"  # after a step's effect, before its result is recorded
 
@@ -65,7 +66,10 @@ AFTER_EFFECT: Final = (LOST_RESPONSE, LATE_RESPONSE)
 TASK_FAULT_NOUNS: Final = {TASK_CRASH: "crash point", REQUEST_FAILURE: "request failure"}
 PERMANENT: Final = 1000  # a failure count that outlasts any limited retry policy
 LONGEST_OUTAGE: Final = 12  # the failures after which a fault leaves a step that would otherwise retry forever
-_NAME: Final = re.compile(rf"(.+):({END}|({'|'.join((*CRASHES, *REQUEST_FAILURES))})@({AROUND})?[1-9][0-9]{{0,8}})")
+_NUMBER: Final = "[1-9][0-9]{0,8}"
+_NAME: Final = re.compile(
+    rf"(.+):({END}|{CRASH}@{FILE}{_NUMBER}|({'|'.join((*CRASHES, *REQUEST_FAILURES))})@({AROUND})?{_NUMBER})"
+)
 
 
 class TaskPoint(NamedTuple):

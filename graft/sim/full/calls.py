@@ -7,6 +7,7 @@ A crash is an exception that unwinds the task, so that the memory which a new pr
 from __future__ import annotations
 
 import os
+import re
 import sys
 import threading
 from collections import Counter
@@ -18,7 +19,7 @@ from weakref import WeakSet
 from attrs import Factory, define
 
 from graft.sim.faults import Fault
-from graft.sim.flow.task_faults import AFTER, AROUND, CRASH, END, TaskPoint, task_fault
+from graft.sim.flow.task_faults import AFTER, AROUND, CRASH, END, FILE, TaskPoint, task_fault
 from graft.sim.full.guards import user_frames
 from graft.worker.assignment import Assignment
 
@@ -67,6 +68,11 @@ class TaskCall:
         uses_database: Whether it has sent anything to SQLite, DuckDB or a service.
         locks: The descriptors that it has locked.
         open_files: The files that it has open for writing.
+        has_started_program: Whether it has started a program that cannot be crashed midway.
+        changes: The crash points of a traced command, such as `("creating", "rows.csv")`.
+        written: The files and directories that a command has left changed.
+        logs: The files that a traced command has used as logs.
+        kill_processes: Kills a running command, from any thread.
         is_in_wrapper: Whether an `around_step` manager is running, as opposed to the function inside it.
     """
 
@@ -96,6 +102,10 @@ class TaskCall:
     locks: set[int] = Factory(set)
     open_files: set[str] = Factory(set)
     has_started_program: bool = False
+    changes: list[tuple[str, str]] = Factory(list)
+    written: set[str] = Factory(set)
+    logs: set[str] = Factory(set)
+    kill_processes: Callable[[], None] = lambda: None
     draw_pause: Callable[[], float] = lambda: 0.0
     requests: int = 0
     refusals: int = 0
@@ -182,6 +192,7 @@ class TaskCall:
     def describe_loss(self, event: str) -> str:
         """Describe an event that has made the result of this call useless."""
         last = "".join(f"{effect.line}, after it {effect.text} but" for effect in self.effects[-1:])
+        last = last or "".join(f" after {verb} {name} but" for verb, name in self.changes[-1:])
         return f"{event}{last or self.definition} before its result is recorded"
 
     def points(self, *, has_unseen_effects: bool) -> Iterator[TaskPoint]:
@@ -194,6 +205,9 @@ class TaskCall:
                 fault = task_fault(self.path, f"{mode}@{effect.position}")
                 if may_crash or fault.kind != task_fault(self.path, END).kind:
                     yield TaskPoint(fault, site)
+        for position, (verb, name) in enumerate(self.changes if may_crash else (), 1):
+            site = f"{self.name} {verb} {re.sub('[0-9]+', '', name)}"
+            yield TaskPoint(task_fault(self.path, f"{CRASH}@{FILE}{position}"), site)
         if may_crash and self.has_returned:
             yield TaskPoint(task_fault(self.path, END), self.name)
 

@@ -70,7 +70,7 @@ class FakeObserver:
             yield
         finally:
             self._running.remove(call)
-        self._has_effects |= bool(call.effects or call.has_started_program)
+        self._has_effects |= bool(call.effects or call.changes or call.has_started_program)
         if self._running:
             return
         # The snapshot may read what an observed effect has changed.

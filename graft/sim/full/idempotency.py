@@ -36,7 +36,7 @@ from graft.sim.flow.arrivals import Arrivals
 from graft.sim.flow.coverage import Gap
 from graft.sim.flow.invariants import Finding
 from graft.sim.flow.review.records import Tip
-from graft.sim.flow.task_faults import CONCURRENT_RUNS, SLOW_END
+from graft.sim.flow.task_faults import CONCURRENT_RUNS, END, SLOW_END
 from graft.sim.flow.world import FlowTrial
 from graft.sim.full.calls import TaskCall
 from graft.sim.full.comparison import Comparison, Difference, compare, excerpt
@@ -51,6 +51,15 @@ LATE_SECONDS: Final = 2 * 86_400  # after which a lease that a crash left behind
 
 _RULES: Final = {False: "not_idempotent", True: "failed_request"}
 _ATOMIC: Final = "write to another name, and move the finished file into place with `os.replace`"
+_RENAME: Final = "write to a temporary name, and rename the finished file, as in `… > out.tmp && mv out.tmp out`"
+_KEEP_INPUT: Final = "move or delete an input only once its result is in place, and let a retry accept that it is gone"
+_ACCEPT_FILES: Final = (
+    "make the command accept what a killed attempt leaves: use `mkdir -p`, and `flock` instead of a lock file, since "
+    "no `trap` runs"
+)
+_NEW_FILE: Final = (
+    "write the result to a new file instead of editing the input, so that a retry starts from the same data"
+)
 _RECORD_LAST: Final = "record that work is done only after doing it, or in the same transaction"
 _ACCEPT: Final = "make the task accept or clean up what a crashed attempt leaves, such as rows, directories and locks"
 _PROPAGATE: Final = "check the response and let the error propagate, so that the step fails or is retried"
@@ -264,6 +273,7 @@ class RecoveryCheck:
     def _compare(self, references: Sequence[FinishedRun]) -> Comparison:
         actual = self._run.finished
         own, *states = comparable_states(actual, references)
+        own, *states = _without_command_leftovers(self._run.calls, own, states)
         self._expiring = set(references[0].expiring).intersection(*(run.expiring for run in references))
         transient = _transient(references)
         self._leftovers = sorted(transient.intersection(actual.state[NEW_FILES].items if actual.state else ()))
@@ -307,9 +317,20 @@ class RecoveryCheck:
         verb = "raised" if last.assignment.node.kind == "python" else "failed:"
         text = self._text(f"`{first.name}` cannot recover: {subject} {verb} {last.error[:300]}")
         fix = _ATOMIC if first.is_killed and first.open_files else _ACCEPT
+        if first.changes:
+            fix = self._command_fix(first)
         return Finding(
             _RULES[self._has_failed_request(first)], first.name, f"{text}\nfault: {self._text(self._cause(first))}", fix
         )
+
+    def _command_fix(self, call: TaskCall) -> str:
+        """Return the usual fix for a command after whose crash a step fails."""
+        done = call.changes if call.has_returned or not call.effects else call.changes[:-1]
+        created = {name for verb, name in done if verb == "creating"} | {"a file"}
+        removed = {name.partition(" to ")[0] for verb, name in done if verb in ("renaming", "deleting")}
+        if removed - created:
+            return _KEEP_INPUT
+        return f"{_RENAME}. Also {_ACCEPT_FILES}" if call.open_files else _ACCEPT_FILES
 
     def _finding(self, difference: Difference) -> Finding:
         problem, names = self._text(difference.describe()), sorted(self._suspects)
@@ -360,7 +381,14 @@ class RecoveryCheck:
         if difference.name in self._expiring:
             return _EXPIRE
         if call.is_killed and file in call.open_files and (difference.growth <= 0 or difference.is_damaged):
-            return _ATOMIC
+            return _RENAME if call.changes else _ATOMIC
+        if call.changes and difference.growth <= 0:
+            if self._command_fix(call) == _KEEP_INPUT and difference.growth:
+                return _KEEP_INPUT
+            if ("truncating", file) in call.changes or (file in call.written and not difference.growth):
+                return _NEW_FILE
+            if difference.growth:
+                return f"{_RECORD_LAST}; for a lock, use `flock`, which a crash releases"
         if difference.growth <= 0 and self._has_failed_request(call) and call.has_returned:
             return _PROPAGATE
         if difference.growth < 0:
@@ -386,6 +414,35 @@ def comparable_states(actual: FinishedRun, references: Sequence[FinishedRun]) ->
     transient = _transient(references)
     files = {contents.file for run in runs for contents in run.state.values()} - {""}
     return [dict(_comparable(run, transient, files)) for run in runs]
+
+
+def _without_command_leftovers(calls: Sequence[TaskCall], own: Snapshot, references: list[Snapshot]) -> list[Snapshot]:
+    """Return the states without the logs of repeated commands, and the extra files of those that were killed midway.
+
+    If a later step reads such a file, the difference shows in what that step produces.
+    """
+    if any(NEW_FILES not in state for state in (own, *references)):
+        return [own, *references]
+    usual = [state[NEW_FILES].items for state in references]
+    unusual = set(own[NEW_FILES].items).difference(*usual)
+    logs = {name for call in calls if call.disturbance or call.previous for name in call.logs}
+    omitted = logs - unusual
+    killed = [call for call in calls if call.changes and call.is_killed and call.fault and call.fault.operation != END]
+    abandoned = {name for call in killed for name in call.written}
+    abandoned.difference_update(*(call.written for call in calls if call.has_returned))
+    # A result with a random name is unusual too, so only the surplus is omitted. The latest files are the unfinished.
+    order = {name: position for call in killed for position, (_, name) in enumerate(call.changes)}
+    extra = sorted(
+        unusual if killed else unusual & logs, key=lambda name: (name not in abandoned, -order.get(name, 0), name)
+    )
+    always = set(usual[0]).intersection(*usual)
+    surplus = len(own[NEW_FILES].items.keys() - always) - (len(usual[0]) - len(always))
+    omitted.update(extra[: max(0, surplus)])
+    return [
+        {name: contents for name, contents in state.items() if contents.file not in omitted}
+        | {NEW_FILES: evolve(state[NEW_FILES], items=Counter(state[NEW_FILES].items.keys() - omitted))}
+        for state in (own, *references)
+    ]
 
 
 def _transient(references: Sequence[FinishedRun]) -> set[str]:

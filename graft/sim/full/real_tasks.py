@@ -1,22 +1,18 @@
 """Execution of real task functions and commands in virtual time.
 
 An async function runs on the simulator's Trio or on a virtual asyncio loop, and a synchronous one in a `TaskThread`.
-A command runs to its end while the simulation waits.
+`commands` runs a command.
 """
 
 from __future__ import annotations
 
 import inspect
 import os
-import signal
-import subprocess
 import sys
-import tempfile
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from functools import partial
-from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 import outcome
 import trio
@@ -30,6 +26,7 @@ from graft.sim.flow.interfaces import NotSimulated
 from graft.sim.flow.runs import display_run
 from graft.sim.full.asyncio_loop import virtual_loop
 from graft.sim.full.calls import Killed, TaskCall
+from graft.sim.full.commands import run_program
 from graft.sim.full.effects import release
 from graft.sim.full.environment import RunEnvironment
 from graft.sim.full.guards import in_step
@@ -38,7 +35,6 @@ from graft.sim.full.sandbox import Sandbox, unconfined
 from graft.sim.full.scratch import ScratchView
 from graft.sim.full.sources import Endless
 from graft.sim.full.task_threads import TaskThread
-from graft.sim.services.runs import call_blocking
 from graft.storage.blobs import BlobDirectory
 from graft.usercode.event_loops import uses_asyncio
 from graft.usercode.functions import PythonFunction
@@ -46,15 +42,12 @@ from graft.usercode.skip import Skip
 from graft.utilities.exception_groups import unwrap_group
 from graft.worker.attempt import RunningAttempt
 from graft.worker.failures import StepFailure, StepSkipped
-from graft.worker.kinds.commands import PreparedCommand, run_command
+from graft.worker.kinds.commands import run_command
 from graft.worker.kinds.functions import bind_arguments, make_context, resolve_target, unpack_result
-from graft.worker.processes.supervisor_client import OutputCallback
 from graft.worker.python.asyncio_loop import AsyncioCall
 from graft.worker.python.invocation import WrappedFunction, Wrappers
 from graft.worker.python.loop_calls import AsyncioLoop
 from graft.worker.workspace import Workspace
-
-MAX_COMMAND_SECONDS: Final = 10  # in real time, since every run repeats it
 
 
 class TaskCrashed(Exception):
@@ -134,7 +127,7 @@ async def _run_step(
             await environment.services.adopt(call)
         if not isinstance(action, PythonAction):
             attempt.assignment = replace(attempt.assignment, base=view.locate(attempt.assignment.base))
-            command = partial(run_command, attempt, action, partial(_run_program, call))
+            command = partial(run_command, attempt, action, partial(run_program, environment, call))
             return await _observe(environment, call, command, step_code)
         with unconfined(), step_code:
             # The params of an inline step are for its flow.
@@ -263,43 +256,3 @@ async def _observe(
         environment.note_error(call, error, ": ".join([title, *details]))
     with step_code:
         return result.unwrap()
-
-
-async def _run_program(
-    call: TaskCall, attempt: RunningAttempt, command: PreparedCommand, on_output: OutputCallback
-) -> int:
-    action = attempt.assignment.node.action
-    if isinstance(action, RunAction) and action.services:
-        raise NotSimulated(call.assignment.path, "simulations do not start its `services`", "test it with `graft run`")
-    call.on_effect()
-    call.has_started_program = True
-    with unconfined():
-        status, output = call_blocking(_wait_for_program, call, command)
-    for stream, data in output.items():
-        on_output(stream, data)
-    return status
-
-
-def _wait_for_program(call: TaskCall, command: PreparedCommand) -> tuple[int, dict[str, bytes]]:
-    variables = {os.fsdecode(name): os.fsdecode(value) for name, value in command.environment.items()}
-    variables |= {"TMPDIR": tempfile.gettempdir(), "PWD": command.cwd, **command.added}
-    with ExitStack() as stack:
-        stdin, out, err = (stack.enter_context(tempfile.TemporaryFile()) for _ in range(3))
-        stdin.write(command.stdin.read_bytes() if isinstance(command.stdin, Path) else command.stdin or b"")
-        stdin.seek(0)
-        try:
-            options: Any = {"stdin": stdin, "stdout": out, "stderr": err, "start_new_session": True}
-            process = stack.enter_context(subprocess.Popen(command.argv, cwd=command.cwd, env=variables, **options))
-        except OSError as error:
-            raise StepFailure("exit.127", f"`{command.argv[0]}` cannot be started: {error.strerror}") from None
-        try:
-            status = process.wait(MAX_COMMAND_SECONDS)
-        except subprocess.TimeoutExpired:
-            reason = f"it takes more than {MAX_COMMAND_SECONDS} s"
-            raise NotSimulated(call.assignment.path, reason, "give it less input with [sim] params or setup") from None
-        finally:
-            with suppress(OSError):
-                os.killpg(process.pid, signal.SIGKILL)
-        out.seek(0)
-        err.seek(0)
-        return status, {"out": out.read(), "err": err.read()}

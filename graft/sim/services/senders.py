@@ -73,6 +73,7 @@ class BlockingSender:
         if mode not in (CRASH, AFTER):
             return Verdict.PROCEED
         self.call.is_killed = True
+        self.call.kill_processes()
         self._scheduler.defer(partial(self.call.strike, effect.describe_crash(mode)))
         _raise_killed(self.call, frames, events=("exception", "line"))
         return Verdict.CRASH_BEFORE if mode == CRASH else Verdict.CRASH_AFTER

@@ -2,6 +2,7 @@
 
 import gc
 import re
+import shutil
 import socket
 import subprocess
 import sys
@@ -141,6 +142,17 @@ def replay(simulator, fault):
 def overlap(simulator, seed):
     trial = named_trial(simulator, ["overlapping_runs"])
     return simulator.replay(FlowTrial(seed, trial.faults, trial.only))
+
+
+@pytest.mark.skipif(not shutil.which("psql"), reason="psql is not installed")
+def test_a_command_is_killed_at_a_commit(shop):
+    write_flow("pass")
+    command = f'psql "$DATABASE_URL" -c "{UNSAFE}" || touch survived'
+    flow = FLOW.format(node="", sim="").partition("[sim.mock")[0]
+    Path("flow.toml").write_text(flow.replace("python = 'shop:load'", f"run = '''{command}'''"))
+    simulator = simulator_of("flow.toml")
+    assert replay(simulator, "load:crash@1") == ""
+    assert "2 rows instead of 1" in replay(simulator, "load:after@1")
 
 
 @pytest.mark.release

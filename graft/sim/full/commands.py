@@ -1,0 +1,193 @@
+"""Execution of real commands, which run to their end or their crash while the simulation waits.
+
+`command_tracer` lists a command's changes to files, and kills it before one. The proxy of a service announces its
+commits, as it does those of a function. The two kinds are numbered separately: `crash@file2` and `crash@2`.
+"""
+
+from __future__ import annotations
+
+import marshal
+import os
+import signal
+import subprocess
+import sys
+import tempfile
+import threading
+from contextlib import ExitStack, suppress
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+from graft.plan.actions import RunAction
+from graft.plan.sim_settings import TASK_FAULTS
+from graft.platform import file_tracing
+from graft.sim.flow.interfaces import NotSimulated
+from graft.sim.flow.task_faults import CRASH, FILE
+from graft.sim.full.calls import TaskCall
+from graft.sim.full.command_tracer import WRITING, Report, Request
+from graft.sim.full.environment import RunEnvironment
+from graft.sim.full.sandbox import unconfined
+from graft.sim.full.scratch import ScratchView, Stamp, stamp_of
+from graft.sim.full.snapshots import DAY_SECONDS, written_files
+from graft.sim.services.runs import call_blocking
+from graft.worker.attempt import RunningAttempt
+from graft.worker.failures import StepFailure
+from graft.worker.kinds.commands import PreparedCommand
+from graft.worker.processes.supervisor_client import OutputCallback
+
+MAX_COMMAND_SECONDS: Final = 10  # in real time, since every run repeats it
+_TRACER: Final = (
+    f"import sys; sys.path.append({str(Path(__file__).parents[3])!r}); "
+    "from graft.sim.full.command_tracer import main; main(*map(int, sys.argv[1:]))"
+)
+
+
+async def run_program(
+    environment: RunEnvironment,
+    call: TaskCall,
+    attempt: RunningAttempt,
+    command: PreparedCommand,
+    on_output: OutputCallback,
+) -> int:
+    """Run a command, and return its exit status. Raises `Killed`, `StepFailure` or `NotSimulated`."""
+    action = attempt.assignment.node.action
+    if isinstance(action, RunAction) and action.services:
+        raise NotSimulated(call.assignment.path, "simulations do not start its `services`", "test it with `graft run`")
+    call.on_effect()
+    view = environment.sandbox.view
+    assert view is not None
+    with unconfined(), ExitStack() as stack:
+        stdin, out, err = (stack.enter_context(tempfile.TemporaryFile()) for _ in range(3))
+        stdin.write(command.stdin.read_bytes() if isinstance(command.stdin, Path) else command.stdin or b"")
+        stdin.seek(0)
+        variables = {os.fsdecode(name): os.fsdecode(value) for name, value in command.environment.items()}
+        variables |= {"TMPDIR": tempfile.gettempdir(), "PWD": command.cwd, **command.added}
+        request = Request(command.argv, variables, str(view.cwd), _crash_position(call), MAX_COMMAND_SECONDS)
+        options = {"cwd": command.cwd, "stdin": stdin, "stdout": out, "stderr": err, "start_new_session": True}
+        _age_files(call, view)
+        before = _stamps(view)
+        status = call_blocking(_run_traced if _needs_tracing(environment, call) else _run, call, request, options)
+        call.written = {name for name, stamp in _stamps(view).items() if stamp != before.get(name)}
+        environment.observer.written.update(call.written, set(written_files(view)) - before.keys())
+        for earlier in environment.calls:
+            if earlier.is_killed and earlier.changes:
+                earlier.open_files -= call.written
+        for name, stream in (("out", out), ("err", err)):
+            stream.seek(0)
+            on_output(name, stream.read())
+    call.check_alive()
+    if status is None:
+        if any(earlier.key == call.key and earlier.is_killed for earlier in environment.calls):
+            raise StepFailure("exit.124", f"it is still waiting after {MAX_COMMAND_SECONDS} s")
+        reason = f"it takes more than {MAX_COMMAND_SECONDS} s"
+        raise NotSimulated(call.assignment.path, reason, "give it less input with [sim] params or setup")
+    if request.crash_at:
+        _record_crash(call, request.crash_at)
+    return status
+
+
+def _needs_tracing(environment: RunEnvironment, call: TaskCall) -> bool:
+    """Return whether a call is disturbed, or its run may be searched for crash points. Tracing takes time."""
+    trial = environment.world.trial
+    is_surveyed = trial.only is not None and not any(fault.kind in TASK_FAULTS for fault in trial.faults)
+    return is_surveyed or call.fault is not None or call.previous is not None
+
+
+def _crash_position(call: TaskCall) -> int:
+    return 0 if call.fault is None else int(call.fault.operation.partition(f"{CRASH}@{FILE}")[2] or 0)
+
+
+def _record_crash(call: TaskCall, position: int) -> None:
+    """Raise `Killed`. A command that has made fewer changes this time, as a pipe can cause, crashes at its end."""
+    done = call.changes[: position - 1][-1:]
+    prevented = call.changes[position - 1 :]
+    call.open_files = {name for verb, name in prevented if verb == WRITING}
+    moments = [f"after {verb} {name}" for verb, name in done] + [f"before {verb} {name}" for verb, name in prevented]
+    if done == prevented and call.open_files:
+        moments = [f"while {WRITING} {min(call.open_files)}"]
+    call.record("changes files", [])
+    call.crash(f"killed {', '.join(moments) or 'at its end'}")
+
+
+def _stamps(view: ScratchView) -> dict[str, Stamp]:
+    stamps = {}
+    for name in view.changes()[0]:
+        with suppress(OSError):
+            stamps[name] = stamp_of((view.cwd / name).stat())
+    return stamps
+
+
+def _age_files(call: TaskCall, view: ScratchView) -> None:
+    """Backdate what a crash has left before a late retry, since a command judges a lock's age by the real clock."""
+    if call.previous is None or (seconds := call.started_at - call.previous.started_at) < DAY_SECONDS:
+        return
+    for path in (*(view.cwd / name for name in call.previous.written), *view.temporary.iterdir()):
+        with suppress(OSError):
+            modified = path.lstat().st_mtime - seconds
+            os.utime(path, (modified, modified), follow_symlinks=False)
+
+
+def _run(call: TaskCall, request: Request, options: dict[str, Any]) -> int | None:
+    """Run a command without a tracer. Return its exit status, or None if it has timed out."""
+    try:
+        process = subprocess.Popen(request.argv, env=request.variables, **options)
+    except OSError as error:
+        raise StepFailure("exit.127", f"`{request.argv[0]}` cannot be started: {error.strerror}") from None
+    with process:
+        call.kill_processes = partial(_kill_group, process.pid)
+        try:
+            return process.wait(request.timeout_seconds)
+        except subprocess.TimeoutExpired:
+            return None
+        finally:
+            call.kill_processes()
+            call.kill_processes = lambda: None
+
+
+def _kill_group(leader: int) -> None:
+    with suppress(OSError):
+        os.killpg(leader, signal.SIGKILL)
+
+
+def _run_traced(call: TaskCall, request: Request, options: dict[str, Any]) -> int | None:
+    """Like `_run`, but record the command's changes if it can be traced."""
+    report = None if file_tracing.find_obstacle() else _trace(call, request, options)
+    if report is None or not report.has_started:
+        call.has_started_program = True
+        return _run(call, request, options)
+    call.has_started_program = not report.is_complete
+    call.changes = report.changes
+    call.logs = report.logs
+    return report.status
+
+
+def _trace(call: TaskCall, request: Request, options: dict[str, Any]) -> Report | None:
+    """Return the tracer's report, or None if it cannot be started."""
+    reader, writer = os.pipe()
+    with open(reader, "rb") as reports, tempfile.TemporaryFile() as requests:
+        try:
+            requests.write(marshal.dumps(tuple(request)))
+            requests.seek(0)
+            descriptors = (requests.fileno(), writer)
+            argv = [sys.executable, "-ISB", "-c", _TRACER, *map(str, descriptors)]
+            tracer = subprocess.Popen(argv, pass_fds=descriptors, **options)
+        except OSError:
+            return None
+        finally:
+            os.close(writer)
+
+        def kill() -> None:
+            tracer.terminate()
+            tracer.wait()
+
+        call.kill_processes = kill
+        try:
+            if not (data := reports.read()):
+                raise NotSimulated(call.assignment.path, "its tracer has died", "test it with `graft run`")
+        except BaseException:
+            kill()
+            raise
+        finally:
+            call.kill_processes = lambda: None
+    threading.Thread(target=tracer.wait, daemon=True).start()  # It stays as long as any daemon of the command.
+    return Report(*marshal.loads(data))

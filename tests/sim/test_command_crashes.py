@@ -1,0 +1,87 @@
+"""Real commands are killed at each change that they make to files."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from graft.platform import file_tracing
+from tests.sim.real_flows import simulator_of, small_working_directory, sweep_tasks  # noqa: F401
+
+pytestmark = pytest.mark.skipif(bool(file_tracing.find_obstacle()), reason="commands cannot be traced here")
+
+FAULTY = {
+    "empty": ("test -f rows || seq 3 > rows", "killed after creating rows", "temporary name"),
+    "partial": ("test -s rows || seq 30000 > rows", "killed while writing to rows", "temporary name"),
+    "archive": ("test -f a.tgz || tar czf a.tgz input", "a.tgz incomplete", "temporary name"),
+    "lock": ("mkdir lock; trap 'rmdir lock' EXIT; touch out", "killed after creating lock", "flock"),
+    "skipping_lock": ("mkdir lock || exit 0; touch out; rmdir lock", "without out", "flock"),
+    "append": ("echo a >> rows", "2 lines instead of 1", "replace the file"),
+    "in_place": ("sed -i s/5/55/ input", "'555' instead of '55'", "new file"),
+    "rewrite": ("rows=$(sort input); echo $rows > input", "after truncating input", "new file"),
+    "mkdir": ("mkdir out", "after creating out", "mkdir -p"),
+    "move": ("test -f input || exit 0; mv input old; cp old out", "after renaming input to old", "an input only"),
+    "delete": ("rows=$(cat input); rm input; echo $rows > out", "after deleting input", "an input only"),
+}
+CORRECT = {
+    "mktemp": "test -f rows || { t=$(mktemp -p .); seq 3000 > $t; mv $t rows; }",
+    "directory": "t=$(mktemp -d -p .); cp input $t/a; rm -rf out; mv $t out",
+    "recreate": "rm -rf out; mkdir out; cp input out",
+    "logs": "echo start >> run.log; echo done >> messages 2>&1",
+    "sqlite3": "sqlite3 db 'begin; create table if not exists t(n); delete from t; insert into t values (1); commit'",
+    "flock": "flock -n lock cp input out",
+    "lease": "find . -name lock -mmin +60 -delete; mkdir lock; touch out; rmdir lock",
+    "pid": "if test -s pid && kill -0 $(cat pid); then exit 1; fi; echo $$ > pid; touch out; rm pid",
+    "archive": "touch -d @$RANDOM$RANDOM a; tar czf a.tgz a; gzip -kf input",
+    "pipes": "seq 30000 | tee all | gzip > all.gz; { yes || true; } | head -1",
+    "parallel": "for n in 1 2; do { t=$(mktemp -p .); seq $n > $t; mv $t out$n; } & done; wait",
+    "sed": "sed -i s/5/6/ input",
+}
+
+
+@pytest.fixture(autouse=True)
+def project(tmp_path, monkeypatch):
+    monkeypatch.setenv("GRAFT_SIM_CONFINE", "0")
+    (tmp_path / "input").write_text("5\n")
+
+
+def simulator_for(command, options=""):
+    Path("flow.toml").write_text(f"[nodes.a]\nrun = '''{command} '''\n{options}")
+    return simulator_of("flow.toml")
+
+
+def cases(names, *in_ci):
+    return [pytest.param(name, marks=() if name in in_ci else pytest.mark.release) for name in names]
+
+
+@pytest.mark.parametrize("name", cases(FAULTY, "empty", "lock"))
+def test_a_finding_names_the_change_and_the_fix(name):
+    command, text, fix = FAULTY[name]
+    (failure,) = sweep_tasks(simulator_for(command), until=text).findings.values()
+    assert text in failure.finding.text
+    assert fix in failure.finding.hint
+
+
+@pytest.mark.parametrize("name", cases(CORRECT, "mktemp", "logs"))
+def test_a_correct_command_passes(name):
+    if name == "sqlite3" and not shutil.which(name):
+        pytest.skip("sqlite3 is not installed")
+    simulator = simulator_for(CORRECT[name])
+    assert len(simulator.task_trials) > 1
+    assert [failure.finding.text for failure in sweep_tasks(simulator).findings.values()] == []
+
+
+def test_a_series_of_writes_has_few_points():
+    assert len(simulator_for("for n in $(seq 100); do echo $n >> rows; done").task_trials) == 5
+
+
+def test_a_once_step_is_not_crashed():
+    assert not simulator_for("echo a >> rows", "effect = 'once'").task_trials
+
+
+def test_a_command_that_cannot_be_traced_is_a_gap(monkeypatch):
+    monkeypatch.setattr(file_tracing, "find_obstacle", lambda: "Graft itself is being traced")
+    simulator = simulator_for(FAULTY["empty"][0])
+    sweep = sweep_tasks(simulator)
+    assert not sweep.findings
+    assert any("only before and after" in gap.text for gap in simulator.coverage_report(sweep).gaps)
