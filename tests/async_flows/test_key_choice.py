@@ -149,7 +149,7 @@ async def test_a_retry_keeps_each_key_and_another_failover_asks_again(local):
     probe.open("fixed")
     await local.runs.retry("r", "key_of")
     await local.runs.unpause("r")
-    await send(local, "fail", "b", None)
+    await send(local, "b", None)
     await wait_for_pause(local)
     await local.runs.choose_keys("r", "new")
     await local.result()

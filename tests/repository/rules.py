@@ -29,6 +29,7 @@ MAY_SLEEP = (
     "tests/chaos/",
     "tests/compatibility/async_project/",
     "tests/promises/",  # Its clock is virtual.
+    "tests/retries/",  # So is this one's.
     "tests/use_cases/cooperation/flows.py",
     "tests/support/waiting.py",
 )

@@ -602,8 +602,8 @@ class RunEnvironment:
         for name in {call.name for call in self.calls if call.has_started_program}:
             text = f"`{name}` runs a program, which was interrupted only before and after"
             hint = (
-                "a program cannot be crashed midway: to accept that, use --real without --strict, and --strict in a "
-                "separate simulation with mocks; to test each write, make it in a Python task"
+                "only a `run` or `exec` step is crashed midway, and only where ptrace is allowed: to accept that, use "
+                "--real without --strict, and --strict in a separate simulation with mocks"
             )
             self.world.covered.gaps.add(Gap("real", name, text, hint))
         if has_points and self.world.trial.only is not None and self.sandbox.view is not None:
