@@ -10,6 +10,7 @@ from tests.sim.real_flows import simulator_of, small_working_directory, sweep_ta
 
 pytestmark = pytest.mark.skipif(bool(file_tracing.find_obstacle()), reason="commands cannot be traced here")
 
+GALLERY = Path(__file__).parents[2] / "examples/sim-gallery/commands"
 FAULTY = {
     "empty": ("test -f rows || seq 3 > rows", "killed after creating rows", "temporary name"),
     "partial": ("test -s rows || seq 30000 > rows", "killed while writing to rows", "temporary name"),
@@ -85,3 +86,10 @@ def test_a_command_that_cannot_be_traced_is_a_gap(monkeypatch):
     sweep = sweep_tasks(simulator)
     assert not sweep.findings
     assert any("only before and after" in gap.text for gap in simulator.coverage_report(sweep).gaps)
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("flow", sorted(path.name for path in GALLERY.glob("*.toml")))
+def test_only_the_faulty_flows_of_the_gallery_have_findings(flow, tmp_path):
+    shutil.copytree(GALLERY, tmp_path, dirs_exist_ok=True)
+    assert bool(sweep_tasks(simulator_of(flow)).findings) == (".fixed." not in flow)
