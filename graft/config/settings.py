@@ -243,8 +243,18 @@ class TransportSettings:
         "Maximum message size, before and after decompression. A log entry is limited to half of this.",
         check=between(2 * MIB, GIB, BYTES),  # a message may batch several requests or entries
     )
-    compression: str = setting("gzip", "`gzip` or `none`.", check=one_of("gzip", "none"))
-    compress_above: Size = setting(Size(4096), "Messages of at least this size are compressed.", check=at_least(0))
+    compression: str = setting(
+        "gzip",
+        "`gzip` or `none`, for responses to clients. It applies to replication only with `compress_replication`.",
+        check=one_of("gzip", "none"),
+    )
+    compress_above: Size = setting(Size(4096), "Smaller messages are never compressed.", check=at_least(0))
+    compress_replication: bool = setting(
+        False,
+        "Also apply `compression` to the log entries, snapshots and requests that this member sends to other members; "
+        "see [batching and compression](#batching-and-compression).",
+        kw_only=True,
+    )
     max_connections: int = setting(1024, "Maximum number of concurrent connections.", check=at_least(1))
     max_calls: int = setting(256, "Maximum number of concurrent calls per connection.", check=at_least(1))
     idle_timeout: Seconds = setting(

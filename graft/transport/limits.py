@@ -44,6 +44,8 @@ class Limits:
     max_queued_bytes: int = 32 * MIB
     max_batch_bytes: int = 256 * KIB  # per write; a batch always has at least one message
     max_batch_messages: int = 512
+    compress_replication: bool = False  # configurable
+    max_compressed_batch_bytes: int = 2 * MIB  # gzip blocks the event loop, so more would delay heartbeats
 
     def compresses(self, size: int) -> bool:
         """Return whether to compress a message of `size` bytes for a peer that accepts gzip."""

@@ -138,7 +138,9 @@ class _Lane:
             size += len(data)
             batch.append(data)
         self.waiting_bytes -= size
-        return frame(graft_pb2.Batch(messages=batch).SerializeToString())
+        # Every release decompresses what it receives on these streams, so there is nothing to negotiate.
+        compress = limits.compress_replication and limits.compresses(size) and size <= limits.max_compressed_batch_bytes
+        return frame(graft_pb2.Batch(messages=batch).SerializeToString(), compress=compress)
 
     def clear(self) -> None:
         self.dropped += len(self.waiting)
