@@ -522,7 +522,9 @@ class EngineSettings:
         check=at_least(0, "s"),
     )
     retry_attempts: int = setting(
-        0, "Retries for steps that set no `retry`. Read from the founders at bootstrap.", check=between(0, 1000)
+        0,
+        "Attempts, including the first, for steps that set no `retry`. Read from the founders at bootstrap.",
+        check=between(0, 1000),
     )
     retry_backoff: Seconds = setting(
         Seconds(1),
