@@ -173,6 +173,10 @@ MAX_KNOWN_IDS: Final = 4096
 OTHER_GENERATION: Final = "the run has another generation"
 TICK_MS: Final = 10_000
 TOO_MANY_RUNS: Final = "there are as many live runs as the cluster's configuration allows"
+# Replicated state stores the rejection's text, so only the hint can name the setting.
+RUN_LIMIT_HINT: Final = (
+    "wait for a run to finish, or cancel one; the limit is the founders' `engine.max_concurrent_workflows` at bootstrap"
+)
 
 
 class Engine:

@@ -43,6 +43,7 @@ from graft.engine.driver.state.cached_results import DELETE_BATCH_SIZE, results_
 from graft.engine.driver.state.interaction import discard_reason
 from graft.engine.driver.state.undo_inputs import UndoInputs
 from graft.engine.effects import Happened
+from graft.engine.engine import RUN_LIMIT_HINT, TOO_MANY_RUNS
 from graft.engine.failover import CHOSEN, NO_CHOICE
 from graft.engine.operations.answers import CLOSED, TOO_LATE, TOO_MANY, waiting_step
 from graft.engine.operations.interaction import request_number
@@ -889,6 +890,8 @@ def _conflict(run: Run, rejection: str) -> RunConflict:
     elif rejection == CLOSED:
         code = ErrorCode.SIGNAL_CLOSED
         hint = "the signal was not delivered; a signal with a start and an alias waits, and goes to the next run"
+    elif rejection == TOO_MANY_RUNS:
+        hint = RUN_LIMIT_HINT
     elif rejection == TOO_MANY:
         code = ErrorCode.MAILBOX_FULL
         hint = f"send it again once the run has received some; `graft explain {run.id}` shows what it is waiting for"

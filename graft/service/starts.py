@@ -38,7 +38,7 @@ from graft.engine.driver.state.paths import split_item
 from graft.engine.driver.state.reasons import plain_reason
 from graft.engine.driver.state.repeated_starts import ParamsMatch, compare_params, shares_defaults
 from graft.engine.effects import Applied
-from graft.engine.engine import request_digest
+from graft.engine.engine import RUN_LIMIT_HINT, TOO_MANY_RUNS, request_digest
 from graft.engine.graph import plan_graph
 from graft.engine.operations.answers import CLOSED, is_closed
 from graft.engine.records import REOPEN_TOPIC, Run, coalesce_key
@@ -196,7 +196,9 @@ class StartOperations:
             raise RunConflict(applied.refused, hint=advice, code=ErrorCode.ALIAS_FAILED)
         elif applied.refused not in _FINDS_RUN:
             hint = None
-            if start.plan.root.concurrency is not None:
+            if applied.refused == TOO_MANY_RUNS:
+                hint = RUN_LIMIT_HINT
+            elif start.plan.root.concurrency is not None:
                 hint = "`graft resources` shows which runs hold the key"
             raise RunConflict(f"the run was not started: {plain_reason(applied.refused)}", hint=hint)
         return command, applied

@@ -18,6 +18,7 @@ from graft.engine.driver.host import Host
 from graft.engine.driver.state.evaluation import concurrency_key
 from graft.engine.driver.state.reasons import display_reason, plain_reason
 from graft.engine.driver.state.spilled_values import DecisionBlobs, LoadingPrograms, NeedsThread
+from graft.engine.engine import RUN_LIMIT_HINT, TOO_MANY_RUNS
 from graft.engine.records import DeployedVersion
 from graft.engine.registries.triggers import (
     DUPLICATE,
@@ -130,7 +131,8 @@ class ActiveTrigger:
         if rejection == DUPLICATE:
             return self.duplicate_of(event.id) or Firing(DUPLICATE)
         if rejection is not None:
-            raise RunConflict(f"the run cannot start yet: {plain_reason(rejection)}")
+            hint = RUN_LIMIT_HINT if rejection == TOO_MANY_RUNS else None
+            raise RunConflict(f"the run cannot start yet: {plain_reason(rejection)}", hint=hint)
         return Firing(command.outcome, command.run_id, command.reason)
 
     def _predict_rejection(self, command: FireTrigger) -> str | None:
