@@ -1,0 +1,27 @@
+"""Members of the previous release read compressed messages."""
+
+import pytest
+
+from graft.client import Start
+from tests.compatibility.releases import PREVIOUS, check_out, open_mixed_fleet
+from tests.member.server.harness import FLOW
+from tests.support.servers import plan_of
+
+pytestmark = pytest.mark.release
+
+
+async def test_previous_release_follows_a_leader_that_compresses(tmp_path):
+    previous = check_out(PREVIOUS, tmp_path / "previous")
+    async with open_mixed_fleet(tmp_path) as fleet:
+        # Member b accepts the connection of a, and dials c.
+        fleet.start("a", previous)
+        fleet.start("c", previous)
+        fleet.settings |= {"transport.compress_replication": "true", "transport.compress_above": 0}
+        fleet.start("b")
+        await fleet.all_live()
+        async with fleet.client("b") as client:
+            if await fleet.leader() != "b":
+                await client.transfer("b")
+            plan = plan_of(FLOW.replace("echo", "true; " * 2000 + "echo"), tmp_path)
+            await client.wait(await client.start_run(Start(plan, {"x": 1}, base=tmp_path)))
+        assert {status.leader for status in (await fleet.settled()).values()} == {"b"}
