@@ -19,6 +19,8 @@ from graft.plan.actions import TASK_KINDS
 from graft.plan.quantities import CPU, MEMORY
 from graft.plan.spilled import INLINE_BYTES
 
+HTTPS_SECTIONS = ("observability", "webhooks", "web")
+
 
 def contradictions(settings: Settings) -> list[Violation]:
     return [
@@ -26,6 +28,7 @@ def contradictions(settings: Settings) -> list[Violation]:
         *_check_certificates(settings),
         *_check_bootstrap(settings),
         *_check_webhooks(settings),
+        *_check_https(settings),
         *_check_web(settings),
         *_check_oidc(settings),
         *_check_worker_users(settings),
@@ -120,7 +123,7 @@ def _check_certificates(settings: Settings) -> Iterator[Violation]:
     if security.tls_max_version < security.tls_min_version:
         expected = f"expected at least `security.tls_min_version` ({security.tls_min_version})"
         yield Violation(("security", "tls_max_version"), f"{expected}, got {security.tls_max_version}")
-    files = {name: getattr(security, name) for name in ("ca_file", "cert_file", "key_file")}
+    files = {name: getattr(security, name) for name in ("ca_file", "cert_file", "key_file", "crl_file")}
     for name in (name for name in ("cert_file", "key_file") if not files[name] and any(files.values())):
         configured = ", ".join(f"`security.{other}`" for other, file in files.items() if file)
         yield Violation(("security", name), f"expected a file, because {configured} is set; got nothing")
@@ -150,13 +153,20 @@ def _check_webhooks(settings: Settings) -> Iterator[Violation]:
         yield Violation(("webhooks", "listen"), "expected `security.secrets_key` to be set as well")
 
 
+def _check_https(settings: Settings) -> Iterator[Violation]:
+    for name in HTTPS_SECTIONS:
+        section = getattr(settings, name)
+        if bool(section.cert_file) != bool(section.key_file):
+            given, missing = ("cert_file", "key_file") if section.cert_file else ("key_file", "cert_file")
+            yield Violation((name, missing), f"expected a file, because `{name}.{given}` is set; got nothing")
+
+
 def _check_web(settings: Settings) -> Iterator[Violation]:
     """Require TLS wherever tokens and session cookies would cross a network."""
     web = settings.web
     if bool(web.cert_file) != bool(web.key_file):
-        given, missing = ("cert_file", "key_file") if web.cert_file else ("key_file", "cert_file")
-        yield Violation(("web", missing), f"expected a file, because `web.{given}` is set; got nothing")
-    elif web.cert_file and web.plaintext:
+        return  # `_check_https` reports it.
+    if web.cert_file and web.plaintext:
         yield Violation(("web", "plaintext"), "expected either a certificate or `plaintext`, got both")
     elif web.listen and not (web.cert_file or web.plaintext or is_loopback(web.listen.rpartition(":")[0])):
         message = f"expected a loopback address, because `web.cert_file` is not set; got {web.listen}"

@@ -545,6 +545,9 @@ class SecuritySettings:
     ca_file: str = setting("", "PEM file or text of the CA that signs member and client certificates.")
     cert_file: str = setting("", "PEM file or text of this member's certificate, with the chain.")
     key_file: str = setting("", "PEM file or text of this member's private key.")
+    crl_file: str = setting(
+        "", "PEM file or text of the certificate revocation lists, one from each issuing CA.", kw_only=True
+    )
     key_password: SecretText = setting(SecretText(), "The password of the key file.")
     secrets_key: SecretText = setting(
         SecretText(),
@@ -554,7 +557,11 @@ class SecuritySettings:
     )
     tls_min_version: str = setting("1.3", "`1.2` or `1.3`.", check=one_of(*TLS_VERSIONS))
     tls_max_version: str = setting("1.3", "`1.2` or `1.3`.", check=one_of(*TLS_VERSIONS))
-    ciphers: str = setting("", "OpenSSL cipher list for TLS 1.2. Defaults to ECDHE with AES-GCM or ChaCha20.")
+    ciphers: str = setting(
+        "",
+        "OpenSSL cipher list for TLS 1.2. Defaults to ECDHE with AES-GCM or ChaCha20. To enforce it, set both "
+        "TLS versions to `1.2`.",
+    )
     plaintext: bool = setting(False, "Disable TLS. Allowed only on loopback and Unix sockets.")
     force_plaintext: bool = setting(
         False, "Allow `plaintext` on any interface. Anyone who can connect gets full access."
@@ -575,11 +582,15 @@ class ObservabilitySettings:
     http_listen: str = setting(
         "",
         "`host:port` for the `/livez`, `/readyz` and `/metrics` endpoints, such as 127.0.0.1:7480. Disabled if "
-        "empty; port 0 picks a free port. There is no TLS or authentication, so use an address that only your probes "
+        "empty; port 0 picks a free port. There is no authentication, so use an address that only your probes "
         "can reach.",
         check=is_http_listener,
         kw_only=True,
     )
+    cert_file: str = setting(
+        "", "PEM file or text of an HTTPS certificate for `http_listen`, with the chain.", kw_only=True
+    )
+    key_file: str = setting("", "PEM file or text of the HTTPS certificate's private key.", kw_only=True)
     audit_file: str = setting("", "Path of the audit log. Defaults to `audit.log` in the data directory.")
     max_flow_labels: int = setting(
         200, "The number of flows that are named in metrics. The rest are `(other)`.", check=at_least(0), kw_only=True
@@ -606,12 +617,14 @@ class WebhookSettings:
     listen: str = setting(
         "",
         "`host:port` that accepts signals as `POST` requests. Disabled if empty; port 0 picks a free port. Requires "
-        "`security.secrets_key`. There is no TLS, so use a reverse proxy for external senders.",
+        "`security.secrets_key`. For external senders, set `cert_file` or use a proxy that terminates TLS.",
         check=is_http_listener,
     )
     address: str = setting(
         "", "The public base URL, such as https://hooks.example.org. Defaults to the listen address."
     )
+    cert_file: str = setting("", "PEM file or text of an HTTPS certificate for `listen`, with the chain.", kw_only=True)
+    key_file: str = setting("", "PEM file or text of the HTTPS certificate's private key.", kw_only=True)
 
 
 @frozen

@@ -32,7 +32,7 @@ PREFIX = "GRAFT_"
 DATA = "GRAFT_DATA"  # shorthand for GRAFT_STORAGE__DIRECTORY
 CONFIG = "GRAFT_CONFIG"
 URL_TIMEOUT_SECONDS = 10.0
-TLS_SUFFIXES = ("ca_file", "cert_file", "key_file", "tls_cert", "tls_key")
+TLS_SUFFIXES = ("ca_file", "cert_file", "crl_file", "key_file", "tls_cert", "tls_key")
 UNRESOLVED_SECRET = "there is no such variable or file; give PEM text without `env:` or `file:`"
 MEDIA_TYPES = {"application/json": "json", "application/yaml": "yaml", "application/toml": "toml", "text/yaml": "yaml"}
 

@@ -21,6 +21,8 @@ LIBRARY_LEVELS: Final = {
     "grpclib": logging.ERROR,
     "h2": logging.WARNING,
     "hpack": logging.WARNING,
+    "httpx2": logging.WARNING,  # It logs whole URLs, with their credentials.
+    "httpcore2": logging.WARNING,  # It logs response headers, which may repeat a URL.
     "asyncio": logging.ERROR,
 }
 

@@ -9,10 +9,10 @@ from typing import Any, Final
 from graft.errors import Denied, GraftError, UsageError
 from graft.platform.pem import PemSource, read_pem
 from graft.security.identity import Identity, identify
-from graft.security.tls import TlsFiles
+from graft.security.tls import CRL_ERRORS, REVOKED_ERROR, TlsFiles
 
 MAX_STEPS: Final = 16  # round trips in an in-memory handshake
-VALIDITY_ERRORS: Final = (9, 10)  # OpenSSL verify codes for "not yet valid" and "expired"
+VALIDITY_ERRORS: Final = (9, 10, 11, 12)  # OpenSSL verify codes for a certificate or CRL outside its validity period
 
 
 def check_certificate(files: TlsFiles, cluster: str, member: str) -> None:
@@ -28,15 +28,29 @@ def check_certificate(files: TlsFiles, cluster: str, member: str) -> None:
         certificate = _peer_certificate(files)
     except ssl.SSLCertVerificationError as error:
         kind = GraftError if error.verify_code in VALIDITY_ERRORS else UsageError
+        if error.verify_code in (*CRL_ERRORS, REVOKED_ERROR):
+            raise kind(
+                f"{files.certificate} is not valid for {files.crl}: {error.verify_message}",
+                hint="`security.crl_file` needs a current list from the issuing CA; replace a revoked certificate",
+            ) from error
         raise kind(
             f"{files.certificate} is not valid for {files.authority}: {error.verify_message}",
             hint="it must be signed by that CA, allow server and client authentication, and not be expired",
         ) from error
     except ssl.SSLError as error:
+        if files.ciphers and error.reason in ("NO_SHARED_CIPHER", "NO_CIPHERS_AVAILABLE"):
+            raise UsageError(
+                f"`security.ciphers`: no suite of {files.ciphers!r} works with {files.certificate}",
+                hint="choose suites for the type of its key, ECDSA or RSA",
+            ) from error
         raise UsageError(
             f"{files.certificate}, {files.key} and {files.authority} do not match or are corrupt: "
             f"{error.reason or error}",
             hint="the key must match the certificate; `graft certs dev` generates examples",
+        ) from error
+    except OSError as error:
+        raise UsageError(
+            f"{error.filename or files.crl}: {error.strerror or error}", hint="check the `[security]` settings"
         ) from error
     _check_names(files.certificate, _identity(files.certificate, certificate), cluster, member)
 

@@ -6,11 +6,13 @@ problem stays hidden until one has to reconnect.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Final
 
 from graft.platform.pem import PemSource, read_pem
+from graft.security.revocation import read_crls
 
 if TYPE_CHECKING:
     from cryptography.x509 import Certificate
@@ -19,19 +21,32 @@ WARNING_FRACTION: Final = 1 / 6  # of the validity period: 15 of 90 days
 LONGEST_WARNING: Final = timedelta(days=30)
 
 
-def expires_at(file: PemSource, *, authority: PemSource | None = None) -> datetime | None:
-    """Return the earliest expiry in the chain of `file`; None while it is unreadable, as when it is being replaced."""
-    return min(map(_expiry, _chain(file, authority)), default=None)
+def expires_at(file: PemSource, *, authority: PemSource | None = None, crl: PemSource | None = None) -> datetime | None:
+    """Return the earliest expiry in the chain of `file` and in `crl`, or None while they are unreadable."""
+    return min((end for end, _, _ in _validity_periods(file, authority, crl)), default=None)
 
 
-def expiry_warning(file: PemSource, now: datetime | None = None, *, authority: PemSource | None = None) -> str:
-    """Return a warning for the operator if a certificate of the chain expires soon, or else ""."""
-    chain = _chain(file, authority)
-    for certificate in sorted(chain, key=_expiry):
-        start, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+def expiry_warning(
+    file: PemSource, now: datetime | None = None, *, authority: PemSource | None = None, crl: PemSource | None = None
+) -> str:
+    """Return a warning for the operator if a certificate of the chain or a revocation list expires soon, or else ""."""
+    for end, start, description in sorted(_validity_periods(file, authority, crl), key=lambda period: period[0]):
         if end - (now or datetime.now(UTC)) <= min((end - start) * WARNING_FRACTION, LONGEST_WARNING):
-            return f"{chain[certificate]} expires at {end:%Y-%m-%d %H:%M} UTC: renew it before then"
+            return f"{description} expires at {end:%Y-%m-%d %H:%M} UTC: renew it before then"
     return ""
+
+
+def _validity_periods(
+    file: PemSource, authority: PemSource | None, crl: PemSource | None
+) -> Iterator[tuple[datetime, datetime, str]]:
+    """Yield the end, start and description of each certificate and revocation list."""
+    for certificate, description in _chain(file, authority).items():
+        yield certificate.not_valid_after_utc, certificate.not_valid_before_utc, description
+    if crl is not None:
+        with suppress(OSError):
+            for revocations in read_crls(crl):
+                if revocations.next_update_utc is not None:
+                    yield revocations.next_update_utc, revocations.last_update_utc, f"the revocation list {crl}"
 
 
 def _chain(file: PemSource, authority: PemSource | None) -> dict[Certificate, str]:

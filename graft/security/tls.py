@@ -1,6 +1,6 @@
 """TLS contexts for servers and clients, reloaded when their files change.
 
-A reload affects only new connections, so renewing a certificate interrupts no streams. While the files are
+A reload closes only the connections of revoked peers, so a renewal interrupts no streams. While the files are
 inconsistent, as in the middle of a renewal, the previous context stays in use.
 
 Peers are authenticated by the identity in their certificate, not by host name. One CA signs both members and clients,
@@ -16,14 +16,17 @@ import re
 import ssl
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Literal
 
 from attrs import define, field, frozen
+from attrs.converters import optional
 
 from graft.errors import UsageError
 from graft.platform.pem import PemSource, PemText, pem_file, pem_source, read_pem
 from graft.platform.tls import load_identity
+from graft.security.revocation import CRL_HEADER, RevokedCertificates, extract_crls
 
 log = logging.getLogger(__name__)
 
@@ -31,6 +34,8 @@ Version = Literal["1.2", "1.3"]
 HTTP2, FILES = "h2", "graft-files"  # ALPN protocol names
 VERSIONS: dict[str, ssl.TLSVersion] = {"1.2": ssl.TLSVersion.TLSv1_2, "1.3": ssl.TLSVersion.TLSv1_3}
 CERTIFICATE, KEY = "certificate", "private key"
+REVOKED_ERROR = 23  # OpenSSL's verify code for a revoked certificate
+CRL_ERRORS = (3, 8, 11, 12, 35)  # for a list that is missing, badly signed, not yet valid, expired, or lacks `cRLSign`
 _PEM_HEADERS = {
     CERTIFICATE: rb"-----BEGIN (TRUSTED |X509 )?CERTIFICATE-----",
     KEY: rb"-----BEGIN ([A-Z0-9]+ )*PRIVATE KEY-----",
@@ -46,6 +51,7 @@ class TlsFiles:
         key: The private key, encrypted with `password` if that is set.
         authority: The trusted CA certificates. Include both the old and the new one during a rotation.
         ciphers: An OpenSSL cipher list. Applies only to TLS 1.2.
+        crl: Certificate revocation lists, one from each CA that issues the certificates of peers.
     """
 
     certificate: PemSource = field(converter=pem_source)
@@ -55,6 +61,7 @@ class TlsFiles:
     ciphers: str = ""
     maximum_version: Version = "1.3"
     password: str = field(default="", repr=False)
+    crl: PemSource | None = field(default=None, converter=optional(pem_source), kw_only=True)
 
     def context(self, purpose: ssl.Purpose, protocols: Sequence[str] = (HTTP2,)) -> ssl.SSLContext:
         """Build an SSL context. Raises OSError, including ssl.SSLError, if a file is missing or invalid."""
@@ -63,11 +70,21 @@ class TlsFiles:
         context.minimum_version = VERSIONS[self.minimum_version]
         context.maximum_version = VERSIONS[self.maximum_version]
         if self.ciphers:
-            context.set_ciphers(self.ciphers)
+            try:
+                context.set_ciphers(self.ciphers)
+            except (ssl.SSLError, ValueError):
+                raise UsageError(
+                    f"`security.ciphers`: {self.ciphers!r} selects no cipher suite of TLS 1.2",
+                    hint="`openssl ciphers -s -tls1_2` lists them; the suites of TLS 1.3 cannot be chosen",
+                ) from None
         context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_COMPRESSION
         load_identity(context, self.certificate, self.key, self.password)
         with pem_file(self.authority) as authority:
             context.load_verify_locations(authority)
+        if self.crl is not None:
+            with pem_file(extract_crls(self.crl)) as lists:
+                context.load_verify_locations(lists)
+            context.verify_flags |= ssl.VERIFY_CRL_CHECK_LEAF
         context.check_hostname = False
         context.verify_mode = ssl.CERT_REQUIRED
         context.verify_flags |= ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN  # trust an intermediate CA too
@@ -78,6 +95,14 @@ class TlsFiles:
         """Return a value that changes whenever a file is modified or replaced. Raises OSError."""
         stats = [os.stat(path) for path in _paths(self)]
         return tuple((stat.st_mtime_ns, stat.st_size, stat.st_ino) for stat in stats)
+
+
+def misplaced_crl_warning(files: TlsFiles) -> str:
+    """Return a warning if the CA file holds a revocation list, which OpenSSL loads without enforcing it."""
+    with suppress(OSError):
+        if files.crl != files.authority and CRL_HEADER in read_pem(files.authority):
+            return f"the revocation list in {files.authority} is not enforced: move it to `security.crl_file`"
+    return ""
 
 
 @define
@@ -92,6 +117,8 @@ class Contexts:
     _context: ssl.SSLContext | None = field(default=None, init=False)
     _fingerprint: tuple[tuple[int, int, int], ...] = field(default=(), init=False)
     _checked_at: float = field(default=0.0, init=False)
+    _revoked: RevokedCertificates | None = field(default=None, init=False)
+    _logged_problem: str = field(default="", init=False)
 
     def __attrs_post_init__(self) -> None:
         third: Any = self.protocols
@@ -109,17 +136,27 @@ class Contexts:
         try:
             fingerprint = self.files.fingerprint()
             if self._context is None or fingerprint != self._fingerprint:
+                if self.files.crl is not None:
+                    self._revoked = RevokedCertificates(self.files.crl)
                 self._context = self.files.context(self.purpose, self.protocols)
                 self._fingerprint = fingerprint
+            self._logged_problem = ""
         except OSError as error:
             if self._context is None:
                 hint = f"expected the certificate, key and CA, in this order: {_format_paths(self.files)}"
                 raise UsageError(f"TLS: {_describe_error(error, self.files)}", hint=hint) from error
-            log.warning(
-                "cannot reload the TLS files, keeping the previous ones: %s", _describe_error(error, self.files)
-            )
+            if (problem := _describe_error(error, self.files)) != self._logged_problem:
+                log.warning("cannot reload the TLS files, keeping the previous ones: %s", problem)
+                self._logged_problem = problem
         assert self._context is not None
         return self._context
+
+    def is_revoked(self, certificate: bytes | None) -> bool:
+        """Return whether the latest revocation lists name a certificate, which is given in DER."""
+        if self._revoked is None or certificate is None:
+            return False
+        self.current()
+        return certificate in self._revoked
 
 
 def _describe_error(error: OSError, files: TlsFiles) -> str:
@@ -155,7 +192,7 @@ def _find_unreadable(files: TlsFiles) -> Path | None:
 
 
 def _paths(files: TlsFiles) -> list[Path]:
-    return [source for source in (files.certificate, files.key, files.authority) if isinstance(source, Path)]
+    return [source for source in (files.certificate, files.key, files.authority, files.crl) if isinstance(source, Path)]
 
 
 def _is_encrypted(path: PemSource) -> bool:

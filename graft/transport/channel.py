@@ -496,7 +496,7 @@ class Channel:
                 problems.append(text)
 
         protocol = GraftProtocol(grpclib.client.Handler(), self._limits, client_side=True, on_violation=problem)
-        transport = SocketTransport(sock, tls, self._limits, self.address)
+        transport = SocketTransport(sock, tls, self._limits, self.address, self._security)
         if self._is_closed:  # closed while connecting
             sock.close()
             await trio.lowlevel.checkpoint_if_cancelled()

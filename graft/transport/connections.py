@@ -42,6 +42,7 @@ class TlsSession:
         name = server_hostname and server_hostname.removesuffix(".")  # certificates omit the trailing dot
         self.object = context.wrap_bio(self._in, self._out, server_side=server_side, server_hostname=name)
         self.at_eof = False  # the peer sent close_notify
+        self.peer_certificate: bytes | None = None  # in DER, once the handshake is complete
 
     def outgoing(self) -> bytes:
         return self._out.read()
@@ -76,6 +77,7 @@ class TlsSession:
             self.object.do_handshake()
         except ssl.SSLWantReadError:
             return False
+        self.peer_certificate = self.object.getpeercert(binary_form=True)
         return True
 
 

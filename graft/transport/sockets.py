@@ -15,12 +15,14 @@ import ssl
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
+from functools import partial
 from typing import Any, Protocol
 
 import trio
 
 from graft.platform.sockets import peer_credentials
 from graft.platform.system import user_name
+from graft.security.tls import ClientSecurity, Contexts
 from graft.transport.connections import (
     BACKLOG_RETRY_SECONDS,
     CLOSED_IN_HANDSHAKE,
@@ -38,6 +40,7 @@ HIGH_WATER, LOW_WATER = 1024 * 1024, 256 * 1024  # unsent bytes at which writers
 ALERT_SECONDS = 1.0  # timeout for sending a TLS alert
 MAX_DRAIN_READS = 8  # maximum reads when draining a rejected client
 LINGER_SECONDS = 2.0  # timeout for flushing on close
+REVOCATION_SECONDS = 1.0  # interval between checks of an open connection
 
 CUSTOM_DIAL: ContextVar[Callable[[str], Awaitable[socket.socket]] | None] = ContextVar("custom_dial", default=None)
 """The replacement for TCP within `graft.transport.custom.use_transport`."""
@@ -115,10 +118,16 @@ class ByteProtocol(Protocol):
 
 
 class SocketTransport(asyncio.Transport):
-    """A transport whose `run` task owns the socket, and closes it on EOF, error, `close` or cancellation."""
+    """A transport whose `run` task owns the socket, and closes it on EOF, error, `close` or cancellation.
 
-    def __init__(self, sock: socket.socket, tls: Tls | None, limits: Limits, address: str) -> None:
+    With the `security` of an outgoing connection, it also closes when the server's certificate is revoked.
+    """
+
+    def __init__(
+        self, sock: socket.socket, tls: Tls | None, limits: Limits, address: str, security: ClientSecurity | None = None
+    ) -> None:
         super().__init__()
+        self._security = security
         self.address = address
         self.unsent_since: float | None = None  # when the oldest unsent byte was written, in Trio's time
         self._socket, self._tls, self._limits = sock, tls, limits
@@ -138,6 +147,8 @@ class SocketTransport(asyncio.Transport):
                     # Data that arrived with the end of the handshake is buffered in the TLS object.
                     if self._tls is not None:
                         self._feed(b"")
+                        if self._security is not None and self._security.files.crl is not None:
+                            self.start_soon(partial(self._abort_when_revoked, self._tls, self._security.contexts))
                     try:
                         await self._read()
                     finally:
@@ -154,6 +165,11 @@ class SocketTransport(asyncio.Transport):
         """Start a task that is cancelled when the transport closes."""
         assert self._nursery is not None
         self._nursery.start_soon(function)
+
+    async def _abort_when_revoked(self, tls: Tls, contexts: Contexts) -> None:
+        while not contexts.is_revoked(tls.peer_certificate):  # noqa: ASYNC110 - the file must be polled
+            await trio.sleep(REVOCATION_SECONDS)
+        self._abort(ConnectionAbortedError("its certificate was revoked"))
 
     async def _read(self) -> None:
         while True:

@@ -123,6 +123,7 @@ class Location:
         from graft.security.tls import ClientSecurity, TlsFiles
 
         certificate, key, authority = files
-        security = ClientSecurity(TlsFiles(certificate, key, authority))
+        # The member chooses the version. It needs TLS 1.2 to enforce `security.ciphers`.
+        security = ClientSecurity(TlsFiles(certificate, key, authority, minimum_version="1.2"))
         security.current()  # report unusable files before connecting
         return security

@@ -100,7 +100,8 @@ def _check_user(settings: Settings, private_files: Sequence[str], user: HostUser
         return
     data = Path(settings.storage.directory)
     encryption = settings.encryption
-    files = (settings.security.key_file, settings.web.key_file, encryption.key_file, encryption.vault_token_file)
+    https_keys = (settings.web.key_file, settings.webhooks.key_file, settings.observability.key_file)
+    files = (settings.security.key_file, *https_keys, encryption.key_file, encryption.vault_token_file)
     keys = [Path(file) for file in files if file and not is_pem_text(file)]
     if settings.security.ca_file and not is_pem_text(settings.security.ca_file):
         keys += sorted(Path(settings.security.ca_file).parent.glob("*.key"))

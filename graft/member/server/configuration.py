@@ -66,6 +66,7 @@ def tls_files(settings: Settings) -> TlsFiles | None:
         security.ciphers,
         security.tls_max_version,  # type: ignore[arg-type]
         security.key_password.reveal(),
+        crl=security.crl_file or None,
     )
 
 

@@ -30,7 +30,7 @@ from graft.platform.system import SystemEntropy
 from graft.raft.messages import Message
 from graft.security.certificate_check import check_certificate
 from graft.security.expiry import expires_at, expiry_warning
-from graft.security.tls import TlsFiles
+from graft.security.tls import TlsFiles, misplaced_crl_warning
 from graft.service.audit.trail import AuditTrail
 from graft.statuses import HOSTS_FAIL
 from graft.transport.calls import Caller, Services
@@ -183,12 +183,15 @@ class MemberProcess:
         self.log(INFO, reason)
 
     def certificate_expires_at(self) -> datetime | None:
-        return None if self.tls is None else expires_at(self.tls.certificate, authority=self.tls.authority)
+        if self.tls is None:
+            return None
+        return expires_at(self.tls.certificate, authority=self.tls.authority, crl=self.tls.crl)
 
     def warnings(self) -> tuple[str, ...]:
         """Return process-level warnings for `graft status`."""
         file_warning = "" if self.files is None else self.files.warning
-        return tuple(filter(None, (self._certificate_warning(), file_warning)))
+        crl_warning = "" if self.tls is None else misplaced_crl_warning(self.tls)
+        return tuple(filter(None, (self._certificate_warning(), crl_warning, file_warning)))
 
     def _certificate_warning(self) -> str:
         if self.tls is None:
@@ -197,7 +200,7 @@ class MemberProcess:
             check_certificate(self.tls, self.settings.service_name, self.identity.member)
         except GraftError as error:  # existing connections survive, which would hide the problem
             return f"the TLS files cannot be used for new connections: {error.message}"
-        return expiry_warning(self.tls.certificate, authority=self.tls.authority)
+        return expiry_warning(self.tls.certificate, authority=self.tls.authority, crl=self.tls.crl)
 
     async def warn_daily(self) -> None:
         while True:

@@ -34,10 +34,10 @@ OpenWeb = Callable[[WebHost], AbstractAsyncContextManager[str]]
 """A function that serves `web.listen` for the duration of a block, and yields its URL."""
 
 
-def load_https(settings: Settings) -> HttpsSecurity | None:
-    """Load the web listener's certificate, if it has one. Raises UsageError."""
-    web = settings.web
-    return HttpsSecurity(web.cert_file, web.key_file) if web.cert_file else None
+def load_https(settings: Settings, section: str = "web") -> HttpsSecurity | None:
+    """Load the certificate of a section's listener, if it has one. Raises UsageError."""
+    files = getattr(settings, section)
+    return HttpsSecurity(files.cert_file, files.key_file, section) if files.cert_file else None
 
 
 def check_web(settings: Settings, web: OpenWeb | None) -> None:

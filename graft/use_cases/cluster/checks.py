@@ -89,8 +89,11 @@ def unlock_directory(root: Path, config_files: Sequence[str]) -> None:
 def check_certificates(loaded: Loaded) -> None:
     """Check the certificates, comparing only the names that the files set explicitly. Raises UsageError."""
     from graft.member.server.configuration import tls_files
+    from graft.member.server.web import load_https
     from graft.security.certificate_check import check_certificate
 
+    load_https(loaded.settings, "observability")
+    load_https(loaded.settings, "webhooks")
     security, origins = loaded.settings.security, loaded.origins
     if not (security.cert_file and security.ca_file):
         return
@@ -101,6 +104,22 @@ def check_certificates(loaded: Loaded) -> None:
         check_certificate(files, cluster, "" if origins["node_id"].kind == "default" else loaded.settings.node_id)
     except GraftError as error:
         raise UsageError(error.message, hint=error.hint) from None
+
+
+def tls_warnings(settings: Settings) -> Iterator[str]:
+    """Yield a warning for each part of the TLS configuration that has no effect."""
+    security = settings.security
+    if security.ciphers and security.tls_max_version == "1.3":
+        yield (
+            "`security.ciphers` has no effect under TLS 1.3: to enforce it, set `security.tls_min_version` and "
+            '`security.tls_max_version` to "1.2"'
+        )
+    if security.ca_file:
+        from graft.member.server.configuration import tls_files
+        from graft.security.tls import misplaced_crl_warning
+
+        if (files := tls_files(settings)) and (warning := misplaced_crl_warning(files)):
+            yield warning
 
 
 def _unusable_reason(root: Path) -> str:

@@ -14,6 +14,7 @@ from graft.use_cases.cluster.checks import (
     check_member_executors,
     check_transport,
     check_worker_user,
+    tls_warnings,
 )
 from graft.utilities.safe_text import plain_text
 
@@ -82,6 +83,8 @@ def check(files: tuple[str, ...], no_certs: bool) -> None:
     loaded = load(files, environ=without_settings(os.environ, TOP_LEVEL_KEYS), check=on_this_machine)
     if not no_certs:
         check_certificates(loaded)
+    for warning in tls_warnings(loaded.settings):
+        note(plain_text(f"warning: {warning}"))
     lacking = unfit_for_serving(loaded.settings)
     for missing in lacking:
         tail = f" ({missing.suggestion})" if missing.suggestion else ""
