@@ -10,7 +10,7 @@ import os
 import time
 from collections.abc import Callable, Hashable
 from pathlib import Path
-from typing import Final
+from typing import Final, Protocol, runtime_checkable
 
 import attrs
 
@@ -53,6 +53,19 @@ class AuditRecord:
 
 
 Audit = Callable[[AuditRecord], None]
+
+
+@runtime_checkable
+class DenialCounter(Protocol):
+    """An `Audit` sink that counts denials for the metrics."""
+
+    denial_count: int
+
+
+def count_unrecorded_denial(audit: Audit) -> None:
+    """Count a denial that the sink does not receive, such as a repeat, so that a burst from one host is visible."""
+    if isinstance(audit, DenialCounter):
+        audit.denial_count += 1
 
 
 class RepeatFilter:

@@ -47,6 +47,13 @@ def start_time(pid: int) -> int:
     return 0 if status is None or status[0] else status[1]
 
 
+def resident_bytes() -> int:
+    """Return the resident memory of this process."""
+    if LINUX:
+        return int(_read("/proc/self/statm").split()[1]) * os.sysconf("SC_PAGE_SIZE")
+    return int(psutil.Process().memory_info().rss)
+
+
 def is_exiting(pid: int) -> bool:
     """Return whether a process has exited or, as far as the system tells, is about to."""
     if not LINUX:

@@ -68,6 +68,10 @@ HOST_METRICS: Final[tuple[Reading[Host], ...]] = (
         _queued_steps,
     ),
     Reading(Gauge("graft_steps_running", "Attempts running on this member."), lambda host: host.running),
+    Reading(
+        Gauge("graft_node_attempts_running", "Attempts running on this member, by node kind.", ("kind",)),
+        lambda host: host.attempts.count_running_by_kind(),
+    ),
     Reading(Gauge("graft_store_removes_early", "Whether task runs are kept for less time, for space."), removes_early),
     Reading(Gauge("graft_slots", "Concurrency limit by node kind; * is the total.", ("kind",)), _slots),
 )

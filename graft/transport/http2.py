@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 import ssl
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import count
@@ -61,6 +62,8 @@ FRAME_HEADER = 9  # bytes: length, type, flags, stream
 PLAIN_DATA = b"\0\0"  # type and flags of a DATA frame without padding or END_STREAM
 SENDING = (StreamState.OPEN, StreamState.HALF_CLOSED_REMOTE)
 
+KEEPALIVE_PAYLOAD = bytes(8)
+MAX_TIMED_PINGS = 64  # A peer may send data, but never acknowledge a ping.
 _ping_ids = count(1)  # 0 is for keepalive
 
 ViolationCallback = Callable[[str, str], None]  # reason, text
@@ -166,6 +169,8 @@ class GraftProtocol(H2Protocol):
         self.last_call_at = trio.current_time()  # when the latest call finished; server side only
         self.on_writable: list[Callable[[], None]] = []
         self._pending_pings: dict[bytes, trio.Event] = {}  # by payload
+        self._keepalives_sent_at: deque[float] = deque(maxlen=MAX_TIMED_PINGS)  # They are acknowledged in order.
+        self.round_trip_seconds: float | None = None  # The latest keepalive ping took this long.
         self.direct: dict[int, Callable[[bytes], None]] = {}
         self._unacknowledged: dict[int, int] = {}  # bytes by `direct` stream id; 0 is the connection
         self.alert = ""
@@ -222,8 +227,8 @@ class GraftProtocol(H2Protocol):
         for event in events:
             if _is_control(event):
                 self._control_frames += 1
-            if isinstance(event, PingAckReceived) and event.ping_data in self._pending_pings:
-                self._pending_pings[event.ping_data].set()
+            if isinstance(event, PingAckReceived):
+                self._ping_acknowledged(event.ping_data)
             if isinstance(event, StreamRejected):
                 self.on_violation("protocol", f"reset a stream: {event.text}")
             # A client's GOAWAY concerns only pushed streams. It closes the connection itself once it has its replies.
@@ -343,6 +348,12 @@ class GraftProtocol(H2Protocol):
         pending = partial_frame(self.connection.h2)
         return len(pending) >= 9 and int.from_bytes(pending[:3], "big") > MAX_FRAME_BYTES
 
+    def _ping_acknowledged(self, payload: bytes | None) -> None:
+        if payload in self._pending_pings:
+            self._pending_pings[payload].set()
+        elif payload == KEEPALIVE_PAYLOAD and self._keepalives_sent_at:
+            self.round_trip_seconds = trio.current_time() - self._keepalives_sent_at.popleft()
+
     async def _keep_alive(self) -> None:
         """Ping the peer periodically, and close the connection if it stays silent."""
         while True:
@@ -351,7 +362,8 @@ class GraftProtocol(H2Protocol):
                 return
             self._data_arrived = trio.Event()
             with suppress(H2Error):  # already closed
-                self.connection.h2.ping(bytes(8))
+                self.connection.h2.ping(KEEPALIVE_PAYLOAD)
+                self._keepalives_sent_at.append(trio.current_time())
             self.connection.flush()
             with trio.move_on_after(self._keepalive_timeout_seconds):
                 await self._data_arrived.wait()

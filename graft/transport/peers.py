@@ -105,6 +105,7 @@ class PeerStatus:
     breaker: str
     queued: int
     dropped: int
+    round_trip_seconds: float | None  # It is unknown until a connection's first keepalive ping.
 
 
 @define(eq=False)
@@ -293,6 +294,7 @@ class PeerHub:
                 peer.breaker.state,
                 sum(len(lane.waiting) for lane in peer.lanes.values()),
                 sum(lane.dropped for lane in peer.lanes.values()),
+                None if (stream := peer.lanes["Exchange"].stream) is None else stream.protocol.round_trip_seconds,
             )
             for _, peer in sorted(self._peers.items())
         )

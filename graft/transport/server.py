@@ -29,7 +29,7 @@ from h2.errors import ErrorCodes
 
 from graft.errors import Denied, GraftError, UsageError
 from graft.namespaces import NAMESPACE
-from graft.observability.audit import Audit, AuditRecord, RepeatFilter, log_audit_record
+from graft.observability.audit import Audit, AuditRecord, RepeatFilter, count_unrecorded_denial, log_audit_record
 from graft.platform.sockets import MAX_SOCKET_PATH
 from graft.security.identity import identify
 from graft.security.tls import FILES, ServerSecurity
@@ -252,6 +252,8 @@ class Server:
         host = address.rpartition(":")[0]  # the source port changes on every retry
         if not self._repeats.is_repeat((reason, host, text.replace(address, host)), trio.current_time()):
             self._audit_rejection(reason, text, address)
+        else:
+            count_unrecorded_denial(self._audit)
 
     # Connections
 

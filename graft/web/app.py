@@ -19,7 +19,14 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from graft.api.protocol import run_id_of
 from graft.errors import GraftError, UsageError
-from graft.observability.audit import CALLED, Audit, AuditRecord, RepeatFilter, log_audit_record
+from graft.observability.audit import (
+    CALLED,
+    Audit,
+    AuditRecord,
+    RepeatFilter,
+    count_unrecorded_denial,
+    log_audit_record,
+)
 from graft.service.audit.requests import AUDITED, AuditedRequest
 from graft.service.audit.trail import AuditTrail
 from graft.transport.methods import describe_requirement, may_call
@@ -166,6 +173,8 @@ class _Dispatcher:
         text = f"{name} may not call {operation}, which requires {needed}"
         if not self.denials.is_repeat((call.address, text), trio.current_time()):
             self.audit(AuditRecord("role", text, call.address, caller.user, roles, route.rule, namespace=namespace))
+        else:
+            count_unrecorded_denial(self.audit)
         raise HttpError(403, "forbidden", text)
 
 

@@ -84,6 +84,12 @@ groups:
         annotations:
           summary: "The cluster {{ $labels.job }} rejects new runs for lack of space"
           runbook: docs/reference/alerts.md#graftstartsrejected
+      - alert: GraftDenialsBurst
+        expr: sum by (job, namespace) (increase(graft_denials_total[5m])) > 100
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster {{ $labels.job }} denies many requests"
+          runbook: docs/reference/alerts.md#graftdenialsburst
       - alert: GraftCertificateExpiring
         expr: graft_certificate_expires_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}

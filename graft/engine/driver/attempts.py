@@ -49,6 +49,9 @@ from graft.worker.assignment import Assignment, JobHandle, Outcome
 from graft.worker.page_requests import requested_page
 
 SETTLED: Final = Counter("graft_attempts_settled_total", "Attempts finished on this member, by status.", ("status",))
+SETTLED_BY_KIND: Final = Counter(
+    "graft_node_attempts_total", "Attempts finished on this member, by node kind.", ("kind",)
+)
 MAX_SUBMITTED_BYTES: Final = 8 << 20
 """The limit on result bytes in flight through the log, which makes several copies of each result."""
 MAX_UNBATCHED: Final = 8
@@ -121,6 +124,7 @@ class Attempts:
         )
         self._engine, self._assigner, self._time = engine, assigner, time
         self._running: dict[tuple[StepKey, int], bool] = {}  # True if it must be reported as lost
+        self._kinds: dict[tuple[StepKey, int], str] = {}  # These are the node kinds of the running attempts.
         # Result sizes of finished attempts whose outcomes have not been applied yet.
         self._settling: dict[tuple[StepKey, int], int] = {}
         self.unrecorded_bytes = 0  # their total
@@ -142,6 +146,13 @@ class Attempts:
     @property
     def running(self) -> int:
         return len(self._running)
+
+    def count_running_by_kind(self) -> dict[str, int]:
+        """Count the running attempts of each node kind that this member has run."""
+        counts = {kind: 0 for (kind,) in self._instruments.totals.get(SETTLED_BY_KIND, {})}
+        for kind in self._kinds.values():
+            counts[kind] = counts.get(kind, 0) + 1
+        return counts
 
     @property
     def has_other_work(self) -> bool:
@@ -184,6 +195,7 @@ class Attempts:
             return self._cancel_unstarted(effect)
         self._running.setdefault((effect.key, effect.token), False)
         assignment = self._assigner.assignment(effect, page)
+        self._kinds[effect.key, effect.token] = assignment.node.kind
         if assignment.is_awaited and self.may_offer() and (offer := self._offers.make(assignment)) is not None:
             assignment = replace(assignment, offer=offer)
         return RunAttempt(assignment)
@@ -287,6 +299,7 @@ class Attempts:
     def settled(self, assignment: Assignment, outcome: Outcome, version: int) -> None:
         """Queue an outcome in a form that cluster `version` supports. Call `submit` afterwards."""
         is_lost = self._running.pop((assignment.key, assignment.token), False) and outcome.status == "cancelled"
+        self._kinds.pop((assignment.key, assignment.token), None)
         is_detached, cost = False, 0.0
         if assignment.job is not None:
             if self.job_attempt(assignment.key, assignment.token) is None:
@@ -331,6 +344,7 @@ class Attempts:
             outcome = replace(outcome, value=None)  # it happened; `null` would say that the check cannot tell
         status: str = DETACHED if is_detached else "lost" if is_lost else outcome.status
         self._instruments.add(SETTLED, 1, status)
+        self._instruments.add(SETTLED_BY_KIND, 1, assignment.node.kind)
         if assignment.undoes_replaced and assignment.is_check:
             if status == "succeeded" and outcome.value != b"false":
                 # A positive verdict would finish the undo, which has further items to compensate.

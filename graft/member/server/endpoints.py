@@ -7,6 +7,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from logging import INFO
@@ -18,6 +19,7 @@ from starlette.responses import Response
 from graft.interfaces import Counter, Gauge, Store, Usage
 from graft.observability.instruments import Reading, measure
 from graft.observability.prometheus import CONTENT_TYPE, MemberCollector
+from graft.platform.processes import resident_bytes
 from graft.service.metrics import collect_metrics
 from graft.transport.http.limits import HttpLimits
 from graft.transport.http.probes import ReadOnlyEndpoints, probe_response
@@ -36,6 +38,18 @@ def _standby_lags(serving: MemberProcess) -> list[tuple[str, Lag]]:
 
 PROCESS_METRICS: Final[tuple[Reading[MemberProcess], ...]] = (
     Reading(Gauge("graft_info", "Graft version; always 1.", ("version",)), lambda serving: {__version__: 1}),
+    Reading(
+        Counter("graft_process_cpu_seconds_total", "User and system CPU time of the member's process."),
+        lambda serving: time.process_time(),
+    ),
+    Reading(
+        Gauge("graft_process_resident_memory_bytes", "Resident memory of the member's process."),
+        lambda serving: resident_bytes(),
+    ),
+    Reading(
+        Counter("graft_denials_total", "Requests and connections that this member denied."),
+        lambda serving: 0 if serving.audit is None else serving.audit.denial_count,
+    ),
     Reading(Gauge("graft_ready", "Whether /readyz succeeds."), lambda serving: not serving.unready_reasons()),
     Reading(
         Gauge("graft_connections", "Open member and client connections."),
@@ -68,6 +82,14 @@ PEER_METRICS: Final[tuple[Reading[tuple[PeerStatus, ...]], ...]] = (
     Reading(
         Gauge("graft_peer_connected", "Whether the peer is connected.", ("peer",)),
         lambda peers: {peer.member: peer.connected for peer in peers},
+    ),
+    Reading(
+        Gauge("graft_peer_round_trip_seconds", "Round-trip time of the latest keepalive ping.", ("peer",)),
+        lambda peers: {peer.member: peer.round_trip_seconds for peer in peers if peer.round_trip_seconds is not None},
+    ),
+    Reading(
+        Gauge("graft_peer_breaker_open", "Whether the peer's circuit breaker is open or half-open.", ("peer",)),
+        lambda peers: {peer.member: peer.breaker != "closed" for peer in peers},
     ),
     Reading(
         Gauge("graft_peer_queued_messages", "Messages queued for the peer.", ("peer",)),

@@ -23,7 +23,7 @@ from starlette.types import Receive, Scope, Send
 from graft.config.settings import WebhookSettings
 from graft.errors import ExpressionError, GraftError, Rejected, RunConflict, UnknownRun, UsageError
 from graft.member.cluster.member import ClusterMember, ClusterRuns
-from graft.observability.audit import Audit, AuditRecord, RepeatFilter
+from graft.observability.audit import Audit, AuditRecord, RepeatFilter, count_unrecorded_denial
 from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
 from graft.security.encryption import ENCRYPTED_KEY, SecretCipher
 from graft.service.audit.webhooks import audit_signal
@@ -93,6 +93,8 @@ class Webhooks:
             if not self._repeats.is_repeat(address, time.monotonic()):
                 text = "webhook request with an invalid token"
                 self._audit(AuditRecord("token", text, address, method="webhook"))
+            else:
+                count_unrecorded_denial(self._audit)
             return NOT_FOUND
         if method != "POST":
             return text_response("method not allowed; use POST\n", HTTPStatus.METHOD_NOT_ALLOWED, allow="POST")

@@ -55,6 +55,12 @@ COMMIT_SECONDS = Histogram(
     "Time from a proposal on this member until it is applied here.",
     (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10),
 )
+SYNC_SECONDS = Histogram(
+    "graft_store_sync_seconds",
+    "Time to sync a write batch of the `log` or the `state` to disk.",
+    (0.00025, 0.0005, *COMMIT_SECONDS.bounds),
+    ("part",),
+)
 BATCH_ENTRIES = Histogram("graft_turn_entries", "Entries per log write batch.", (0, 1, 4, 16, 64, 256, 1024, 4096))
 
 T = TypeVar("T")
@@ -516,6 +522,8 @@ class RaftDriver:
                 self._replica.state_lane.collect()
 
     def _log_synced(self, transaction: Transaction) -> None:
+        if (seconds := self._log.sync_seconds) is not None:
+            self.instruments.observe(SYNC_SECONDS, seconds, "log")
         self.instruments.observe(BATCH_ENTRIES, len(transaction.batch.entries))
         self._execute(self._replica.log_synced())
         self._apply()
@@ -523,6 +531,8 @@ class RaftDriver:
             self._wake_tasks()
 
     def _state_synced(self, transaction: Transaction) -> None:
+        if (seconds := self._state.sync_seconds) is not None:
+            self.instruments.observe(SYNC_SECONDS, seconds, "state")
         self._execute(self._replica.state_synced())
         self.on_state_written()
         self._wake_tasks()

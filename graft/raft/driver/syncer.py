@@ -34,6 +34,7 @@ class Syncer:
     def __init__(self, store: Store, clock: Clock, *, background: bool = False) -> None:
         self._store, self._clock, self._background = store, clock, background
         self._durations: deque[float] = deque(maxlen=MAX_SAMPLES)
+        self.last_seconds: float | None = None  # It is None if the latest commit had nothing to sync.
 
     @property
     def is_steady(self) -> bool:
@@ -66,8 +67,10 @@ class Syncer:
             staged()
 
         self._store.commit(batch, on_staged)
+        self.last_seconds = None
         if started:
-            self._durations.append(self._clock.monotonic() - started[0])
+            self.last_seconds = self._clock.monotonic() - started[0]
+            self._durations.append(self.last_seconds)
 
 
 class _Commit:
@@ -128,6 +131,11 @@ class Writer:
     def __init__(self, lane: WriteLane, syncer: Syncer, synced: Callable[[Transaction], None]) -> None:
         self._lane, self._syncer, self._synced = lane, syncer, synced
         self._wake = trio.Event()
+
+    @property
+    def sync_seconds(self) -> float | None:
+        """The time that the latest batch took to sync, if it did."""
+        return self._syncer.last_seconds
 
     def wake(self) -> None:
         """Wake the writer if a batch is ready."""

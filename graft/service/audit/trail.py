@@ -77,12 +77,15 @@ class AuditTrail:
         self._queues = {chain: list[bytes]() for chain in CHAINS}  # each starts with its batch in flight
         self._applied, self._dropped = Counter[str](), Counter[str]()  # records, by chain
         self._denials = DenialLimiter()
+        self.denial_count = 0  # This includes the denials that are not recorded individually.
         self._sender, self._batch = secrets.token_hex(8), 0
         self._host: Host | None = None
         self._wakeup, self._progress = trio.Event(), trio.Event()
 
     def __call__(self, record: AuditRecord, operation: str = "") -> None:
         """Queue a record. For `operation`, see `chain_of`."""
+        if record.outcome == DENIED:
+            self.denial_count += 1
         if record.request or record.outcome == SUCCEEDED:
             self._add(chain_of(record, operation), record)
         elif self._denials.admit(record):

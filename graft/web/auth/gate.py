@@ -13,7 +13,7 @@ from starlette.responses import Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from graft.errors import GraftError, Rejected
-from graft.observability.audit import Audit, AuditRecord, RepeatFilter, log_audit_record
+from graft.observability.audit import Audit, AuditRecord, RepeatFilter, count_unrecorded_denial, log_audit_record
 from graft.transport.rate_limits import RateLimiter
 from graft.web.auth.access import Access, Identity, bearer_token, matches_secret
 from graft.web.auth.expired_links import LINK_EXPIRED, NEW_LINK_HINT, expired_link_page
@@ -85,6 +85,8 @@ class Gate:
         address = request.client.host if request.client else ""
         if not self._repeats.is_repeat((address, reason), trio.current_time()):
             self.audit(AuditRecord(reason, text, address))
+        else:
+            count_unrecorded_denial(self.audit)
 
     def count_sign_in(self, request: Request) -> None:
         """Count an attempt to sign in, or raise Rejected."""

@@ -8,7 +8,7 @@ import trio
 from starlette.responses import Response
 
 from graft.errors import GraftError, Rejected
-from graft.observability.audit import RepeatFilter
+from graft.observability.audit import RepeatFilter, count_unrecorded_denial
 from graft.service.audit.trail import AuditTrail
 from graft.service.audit.webhooks import audit_trigger, webhook_record
 from graft.service.triggers.firing import Firing
@@ -49,6 +49,7 @@ async def deliver_webhook(call: Call, name: str, trigger: str, body: bytes) -> R
 
 def _log_rejection(call: Call, delivery: Delivery, error: Unauthenticated) -> None:
     """Log each webhook and cause once a minute. Anyone can get here, so the record is not replicated."""
+    count_unrecorded_denial(call.audit)
     key = ("webhook", delivery.flow, delivery.trigger, error.cause) if error.cause else "unknown webhook"
     if call.shared(RepeatFilter).is_repeat(key, trio.current_time()):
         return

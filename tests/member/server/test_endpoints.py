@@ -84,9 +84,10 @@ async def test_every_metric_is_measured(tmp_path: Path) -> None:
             texts = [(await get(server.http_addresses[0], "/metrics"))[1] for server in serving.values()]
     measured = {line.split()[2] for text in texts for line in text.splitlines() if line.startswith("# TYPE")}
     declared = {metric.name for metric in load_generator().declared_metrics()}
-    # Other tests cover these, which need errors, schedules, prices, standbys or apps.
+    # Other tests cover these, which need errors, schedules, prices, standbys, apps or a keepalive ping.
     measured |= {name for name in declared if name.startswith(("graft_app_", "graft_named_queue_"))}
     measured |= {
+        "graft_peer_round_trip_seconds",
         "graft_standby_lag_seconds",
         "graft_standby_missing_files",
         "graft_run_cost_total",

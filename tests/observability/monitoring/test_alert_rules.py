@@ -1,13 +1,12 @@
-"""The alerts, on synthetic series. conda-forge's Prometheus lacks promtool, which Debian's includes."""
+"""The alerts, checked by promtool and evaluated on synthetic series."""
 
 import json
-import shutil
 import subprocess
 from pathlib import Path
 
 import pytest
 
-pytestmark = [pytest.mark.release, pytest.mark.skipif(not shutil.which("promtool"), reason="there is no promtool")]
+from tests.support.programs import find_program
 
 RULES = Path(__file__).parents[3] / "examples/deploy/monitoring/alerts.yaml"
 MINUTES = 26 * 60  # longer than any rule's range
@@ -49,6 +48,10 @@ def store(percent, *, removes_early=0, rejected="0x60"):
     return {f'{name}{{job="graft",instance="a"}}': series for name, series in values.items()}
 
 
+def denials(values, instance="a"):
+    return {f'graft_denials_total{{job="graft",instance="{instance}"}}': values}
+
+
 TWO = member("a", leads=1) | member("b")
 THREE = TWO | member("c")
 PARKED_RUN = blocked("parked", "1x60") | {'graft_runs_parked{job="graft",flow="order"}': "1x60"}
@@ -70,6 +73,9 @@ SCENARIOS = {
     "early removal falls behind": (THREE | store(89, removes_early=1), 30, ["StoreNearlyFull"]),
     "a start is rejected": (THREE | store(50, rejected="0x27 1x30"), 30, ["StartsRejected"]),
     "starts are accepted again": (THREE | store(50, rejected="0x5 1x50"), 30, []),
+    "denials burst across members": (THREE | denials("0x27 60x30") | denials("0x27 60x30", "b"), 30, ["DenialsBurst"]),
+    "denials trickle": (THREE | denials("0+10x60"), 30, []),
+    "denials stop and the member restarts": (THREE | denials("0x5 500x21 0x30"), 30, []),
     "a run is parked": (THREE | PARKED_RUN, 30, ["RunsParked"]),
     "a step of another flow is parked too": (
         THREE | PARKED_RUN | blocked("parked", "1x60", "other"),
@@ -79,7 +85,17 @@ SCENARIOS = {
 }
 
 
-@pytest.mark.parametrize(("series", "minute", "alerts"), SCENARIOS.values(), ids=SCENARIOS)
+def test_the_rules_are_valid():
+    subprocess.run([find_program("promtool"), "check", "rules", "--lint-fatal", RULES], check=True)
+
+
+@pytest.mark.parametrize(
+    ("series", "minute", "alerts"),
+    [
+        pytest.param(*case, id=name, marks=() if "denials" in name else pytest.mark.release)
+        for name, case in SCENARIOS.items()
+    ],
+)
 def test_exactly_the_expected_alerts_fire(tmp_path, series, minute, alerts):
     check = {
         "expr": 'count by (alertname) (ALERTS{alertstate="firing"})',
@@ -90,4 +106,4 @@ def test_exactly_the_expected_alerts_fire(tmp_path, series, minute, alerts):
     test = {"interval": "1m", "input_series": inputs, "promql_expr_test": [check]}
     suite = {"rule_files": [str(RULES)], "evaluation_interval": "5m", "tests": [test]}
     (tmp_path / "suite.json").write_text(json.dumps(suite))
-    subprocess.run(["promtool", "test", "rules", tmp_path / "suite.json"], check=True)
+    subprocess.run([find_program("promtool"), "test", "rules", tmp_path / "suite.json"], check=True)
