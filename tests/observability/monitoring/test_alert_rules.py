@@ -89,6 +89,13 @@ def test_the_rules_are_valid():
     subprocess.run([find_program("promtool"), "check", "rules", "--lint-fatal", RULES], check=True)
 
 
+def test_the_queries_of_the_dashboard_are_valid(tmp_path):
+    dashboard = json.loads(RULES.with_name("dashboard.json").read_text().replace("$__rate_interval", "5m"))
+    rules = [{"record": f"panel_{panel['id']}", "expr": panel["targets"][0]["expr"]} for panel in dashboard["panels"]]
+    (tmp_path / "rules.json").write_text(json.dumps({"groups": [{"name": "dashboard", "rules": rules}]}))
+    subprocess.run([find_program("promtool"), "check", "rules", "--lint-fatal", tmp_path / "rules.json"], check=True)
+
+
 @pytest.mark.parametrize(
     ("series", "minute", "alerts"),
     [
