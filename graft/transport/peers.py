@@ -36,7 +36,7 @@ from graft.errors import Denied, GraftError
 from graft.interfaces import Entropy
 from graft.observability.audit import Audit, AuditRecord, RepeatFilter, log_audit_record
 from graft.raft.messages import InstallSnapshot, Message, SnapshotReply
-from graft.security.tls import ClientSecurity
+from graft.security.tls import REVOKED_ERROR, ClientSecurity
 from graft.transport.breaker import CircuitBreaker
 from graft.transport.calls import Caller
 from graft.transport.compatibility import INCOMPATIBLE, member_conflict
@@ -373,7 +373,7 @@ class PeerHub:
         protocol = GraftProtocol(
             Handler(), limits, client_side=True, on_violation=self._violation_callback(peer.id, address)
         )
-        transport = SocketTransport(sock, tls, limits, address)
+        transport = SocketTransport(sock, tls, limits, address, self._security)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(transport.run, protocol)
             try:
@@ -410,7 +410,8 @@ class PeerHub:
             await tls.handshake(sock)
             check_member(tls, self._security.cluster, peer.id)
         except ssl.SSLCertVerificationError as error:
-            self._audit_rejection("foreign_authority", f"{peer.id} at {address}: {error.verify_message}", address)
+            reason = "revoked" if error.verify_code == REVOKED_ERROR else "foreign_authority"
+            self._audit_rejection(reason, f"{peer.id} at {address}: {error.verify_message}", address)
             raise
         except Denied as error:
             self._audit_rejection(error.reason, f"{peer.id} at {address}: {error.message}", address)

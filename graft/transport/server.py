@@ -1,7 +1,7 @@
 """The gRPC server: listeners, TLS, connection limits and graceful shutdown.
 
 One Trio task takes each connection through the TLS handshake, the HTTP/2 preface and its calls. Every phase has a
-deadline, and a sweep each second closes idle and stalled connections and incomplete requests.
+deadline, and a sweep each second closes idle, stalled and revoked connections and incomplete requests.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from graft.namespaces import NAMESPACE
 from graft.observability.audit import Audit, AuditRecord, RepeatFilter, count_unrecorded_denial, log_audit_record
 from graft.platform.sockets import MAX_SOCKET_PATH
 from graft.security.identity import identify
-from graft.security.tls import FILES, ServerSecurity
+from graft.security.tls import FILES, REVOKED_ERROR, ServerSecurity
 from graft.transport import namespacing
 from graft.transport.calls import (
     CallDispatcher,
@@ -136,6 +136,7 @@ class Connection:
         self.protocol: GraftProtocol | None = None
         self.transport: SocketTransport | None = None
         self.caller: Caller | None = None
+        self.certificate: bytes | None = None
         self.is_file_transfer = False
 
     @property
@@ -316,6 +317,7 @@ class Server:
         else:
             address, peer = connection.address, identity
             connection.caller = Caller(peer.name, peer.roles, address, peer.cluster, peer.expires_at)
+            connection.certificate = tls.peer_certificate
             return tls
         return None
 
@@ -339,6 +341,9 @@ class Server:
             await trio.sleep(SWEEP_SECONDS)
             now = trio.current_time()
             for connection in list(self.connections):
+                if self._security is not None and self._security.contexts.is_revoked(connection.certificate):
+                    self._drop(connection, "revoked", f"the certificate of {connection.address} was revoked")
+                    continue
                 if connection.protocol is None:
                     continue  # handshakes and file transfers have separate timeouts
                 if not connection.is_ready:
@@ -583,7 +588,7 @@ def _tls_reason(error: ssl.SSLError) -> str:
     if error.reason == "PEER_DID_NOT_RETURN_A_CERTIFICATE":
         return "no_certificate"
     if isinstance(error, ssl.SSLCertVerificationError):
-        return {10: "expired", 9: "expired"}.get(error.verify_code, "foreign_authority")
+        return {10: "expired", 9: "expired", REVOKED_ERROR: "revoked"}.get(error.verify_code, "foreign_authority")
     return "tls"
 
 

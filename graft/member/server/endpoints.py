@@ -17,6 +17,7 @@ import trio
 from starlette.responses import Response
 
 from graft.interfaces import Counter, Gauge, Store, Usage
+from graft.member.server.web import load_https
 from graft.observability.instruments import Reading, measure
 from graft.observability.prometheus import CONTENT_TYPE, MemberCollector
 from graft.platform.processes import resident_bytes
@@ -56,7 +57,9 @@ PROCESS_METRICS: Final[tuple[Reading[MemberProcess], ...]] = (
         lambda serving: 0 if serving.server is None else len(serving.server.connections),
     ),
     Reading(
-        Gauge("graft_certificate_expires_timestamp_seconds", "Expiry of the certificate chain, in Unix seconds."),
+        Gauge(
+            "graft_certificate_expires_timestamp_seconds", "Expiry of the certificate chain or CRL, in Unix seconds."
+        ),
         lambda serving: {} if (at := serving.certificate_expires_at()) is None else at.timestamp(),
     ),
     Reading(
@@ -106,11 +109,13 @@ PEER_METRICS: Final[tuple[Reading[tuple[PeerStatus, ...]], ...]] = (
 async def open_endpoints(serving: MemberProcess, store: Store, hub: PeerHub) -> AsyncIterator[None]:
     """Serve the endpoints on `observability.http_listen`."""
     endpoints = MemberEndpoints(serving, store, hub)
+    https = load_https(serving.settings, "observability")
     async with open_http(serving.settings.observability.http_listen, "observability.http_listen") as listener:
-        listener.serve(ReadOnlyEndpoints(endpoints.by_path), HttpLimits())
+        listener.serve(ReadOnlyEndpoints(endpoints.by_path), HttpLimits(), None if https is None else https.current)
         serving.http_addresses = listener.addresses
         addresses, paths = ", ".join(listener.addresses), ", ".join(endpoints.by_path)
-        serving.log(INFO, f"{serving.identity.member} serves HTTP on {addresses}: {paths}")
+        protocol = "HTTP" if https is None else "HTTPS"
+        serving.log(INFO, f"{serving.identity.member} serves {protocol} on {addresses}: {paths}")
         yield
 
 

@@ -66,7 +66,7 @@ from graft.member.server.identity import ensure_identity, save_identity
 from graft.member.server.join_handler import JoinHandler
 from graft.member.server.lifecycle import MemberProcess
 from graft.member.server.prober import Peers, Prober, Profile
-from graft.member.server.web import OpenWeb, WebHost, check_web
+from graft.member.server.web import OpenWeb, WebHost, check_web, load_https
 from graft.observability.audit import REMOVED, TOKENS_CHANGED, Audit, AuditRecord
 from graft.platform.clocks import boottime
 from graft.platform.system import SystemClock, SystemEntropy
@@ -134,6 +134,7 @@ async def open_member_process(
     objects = open_objects(settings.storage.files) if settings.storage.files else None
     check_web(settings, web)
     if settings.webhooks.listen:
+        load_https(settings, "webhooks")  # Report unusable files before contacting peers.
         import_module("graft.member.server.webhooks")  # slow, so not while the member has to send heartbeats
     check_disk(directory)
     quota_bytes, map_bytes = int(settings.storage.quota), int(settings.storage.map_size)
@@ -293,7 +294,8 @@ async def _open_http(parts: _Components, member: ClusterMember, host: WebHost) -
         if settings.webhooks.listen:
             from graft.member.server.webhooks import open_webhooks
 
-            addresses = await stack.enter_async_context(open_webhooks(settings.webhooks, member, parts.audit))
+            https = load_https(settings, "webhooks")
+            addresses = await stack.enter_async_context(open_webhooks(settings.webhooks, member, parts.audit, https))
             log(INFO, f"{member.id} accepts webhooks on {', '.join(addresses)}")
         if settings.web.listen and parts.web is not None:
             url = await stack.enter_async_context(parts.web(host))

@@ -26,6 +26,7 @@ from graft.member.cluster.member import ClusterMember, ClusterRuns
 from graft.observability.audit import Audit, AuditRecord, RepeatFilter, count_unrecorded_denial
 from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
 from graft.security.encryption import ENCRYPTED_KEY, SecretCipher
+from graft.security.https import HttpsSecurity
 from graft.service.audit.webhooks import audit_signal
 from graft.transport.http.limits import HttpLimits
 from graft.transport.http.requests import text_response
@@ -46,14 +47,15 @@ NOT_FOUND: Final = text_response("not found\n", HTTPStatus.NOT_FOUND)
 
 @asynccontextmanager
 async def open_webhooks(
-    settings: WebhookSettings, member: ClusterMember, audit: Audit
+    settings: WebhookSettings, member: ClusterMember, audit: Audit, https: HttpsSecurity | None = None
 ) -> AsyncIterator[tuple[str, ...]]:
     """Serve webhooks, and yield the bound addresses."""
     async with open_http(settings.listen, "webhooks.listen") as listener:
-        address = settings.address or f"http://{listener.addresses[0]}"
+        scheme = "http" if https is None else "https"
+        address = settings.address or f"{scheme}://{listener.addresses[0]}"
         webhooks = Webhooks(member.runs, member.host.values.cipher, address, audit)
         member.runs.address_of = webhooks.url_for
-        listener.serve(webhooks, HttpLimits(body_bytes=MAX_BODY_BYTES))
+        listener.serve(webhooks, HttpLimits(body_bytes=MAX_BODY_BYTES), None if https is None else https.current)
         yield listener.addresses
 
 
