@@ -26,7 +26,7 @@ class ExecutorSettings:
     """The keys of `[executors.NAME]` that do not depend on its type."""
 
     type: str = setting(
-        "", "`dask`, `kubernetes`, `slurm` or the name of a plug-in.", shown_default="the executor's name"
+        "", "`dask`, `kubernetes`, `slurm`, `cheapest` or the name of a plug-in.", shown_default="the executor's name"
     )
     store: str = setting(
         "",

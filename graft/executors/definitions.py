@@ -25,7 +25,7 @@ from graft.config.sources import Keys, Origin, read_file
 from graft.errors import InvalidConfig
 from graft.executors.context import ExecutorContext
 from graft.executors.interface import Executor
-from graft.executors.registry import BUILT_IN, load_type, type_names
+from graft.executors.registry import BUILT_IN, CHEAPEST, load_type, type_names
 from graft.plan import Plan
 from graft.plan.placement import EXECUTOR_NAME, LOCAL_EXECUTORS, external_executors, misspelled_local
 from graft.utilities.suggestions import did_you_mean
@@ -39,7 +39,7 @@ class ExecutorDefinition:
 
     Attributes:
         common: The settings that all types share. A `store` directory is absolute.
-        settings: An instance of the type's `Settings`.
+        settings: An instance of the type's `Settings`. For `cheapest`, the definitions that it chooses from.
         file: The project file that defines it, if any.
     """
 
@@ -77,7 +77,26 @@ def find_executor(
     Raises:
         InvalidConfig: If the executor is unknown or its settings are invalid.
     """
-    member = member or {}
+    definition = _find(name, project, member or {}, environ)
+    if definition.common.type != CHEAPEST:
+        return definition
+    common = definition.common
+    choices = []
+    for other in dict.fromkeys(definition.settings.executors):
+        try:
+            choice = _find(other, project, member or {}, environ)
+            if choice.common.type == CHEAPEST:
+                raise InvalidConfig(f"`{other}` is itself of type `{CHEAPEST}`", hint="list its executors instead")
+        except InvalidConfig as error:
+            message = f"`executors.{name}.executors`: {error.message}"
+            raise InvalidConfig(message, error.problems, hint=error.hint) from None
+        python = choice.common.python or common.python
+        choices.append(evolve(choice, common=evolve(choice.common, store=common.store, python=python)))
+    max_jobs = min(common.max_jobs, sum(choice.common.max_jobs for choice in choices))
+    return evolve(definition, common=evolve(common, max_jobs=max_jobs), settings=tuple(choices))
+
+
+def _find(name: str, project: Path | None, member: Mapping[str, Any], environ: Mapping[str, str]) -> ExecutorDefinition:
     if project is not None and DASK_ADDRESS.fullmatch(name):
         return evolve(_define(("executors", "dask"), {"address": "tcp" + name.removeprefix("dask")}), name=name)
     for file, keys in project_files(project) if project is not None else ():
@@ -119,7 +138,14 @@ def project_executors(project: Path) -> list[str]:
 def member_violations(settings: Settings) -> Iterator[Violation]:
     """Validate the executors of a member, as a `check` for `graft.config.load`."""
     for name, table in settings.executors.items():
-        yield from _structure(("executors", name), table, None)[1]
+        definition, violations = _structure(("executors", name), table, None)
+        yield from violations
+        if definition is not None and definition.common.type == CHEAPEST:
+            for other in definition.settings.executors:
+                choice = settings.executors.get(other)
+                if not isinstance(choice, Mapping) or choice.get("type", other) == CHEAPEST:
+                    hint = f"define `[executors.{other}]` with a type other than `{CHEAPEST}`"
+                    yield Violation(("executors", name, "executors"), f"`{other}` cannot be chosen", hint)
 
 
 def unknown_executor(name: str, known: list[str], location: str = "the settings of `graft serve`") -> InvalidConfig:
@@ -176,11 +202,22 @@ def _structure(path: Keys, table: Any, file: Path | None) -> tuple[ExecutorDefin
     for key in (key for key in table if key not in known):
         hint = did_you_mean(key, known) or f"expected one of {', '.join(known)}"
         violations.append(Violation((key,), f"unknown setting for type `{type_name}`", hint))
+    if type_name == CHEAPEST and common is not None and settings is not None:
+        violations += _cheapest_violations(common, settings.executors)
     if common is None or violations:
         return None, [evolve(violation, path=(*path, *violation.path)) for violation in violations]
     store = common.store if not common.store or "://" in common.store else _absolute(common.store, file)
     python = _absolute(common.python, file) if "/" in common.python else common.python
     return ExecutorDefinition(name, evolve(common, type=type_name, store=store, python=python), settings, file), []
+
+
+def _cheapest_violations(common: ExecutorSettings, names: tuple[str, ...]) -> Iterator[Violation]:
+    if not names or any(name in LOCAL_EXECUTORS or not EXECUTOR_NAME.fullmatch(name) for name in names):
+        yield Violation(("executors",), "expected the names of one or more external executors")
+    if not common.store:
+        yield Violation(("store",), "this setting is required", "name storage that all of its executors can reach")
+    if common.hourly_cost:
+        yield Violation(("hourly_cost",), "a job has the price of the chosen executor", "set it on each of those")
 
 
 def _absolute(path: str, file: Path | None) -> str:

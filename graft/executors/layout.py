@@ -27,6 +27,11 @@ def claim_name(owner: str, key: str) -> str:
     return f"{job_directory(owner, key)}/claim"
 
 
+def route_name(owner: str, key: str, rejections: int) -> str:
+    """Return the name that holds a `cheapest` executor's choice after this many rejections."""
+    return f"{job_directory(owner, key)}/route-{rejections}"
+
+
 def outcomes_directory(owner: str) -> str:
     """Return the directory that has one object per finished job."""
     return f"{owner}/outcomes"

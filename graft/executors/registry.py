@@ -17,7 +17,8 @@ if TYPE_CHECKING:
     from graft.executors.interface import Executor
 
 GROUP: Final = "graft.executors"
-BUILT_IN: Final = ("dask", "kubernetes", "slurm")  # modules of this package
+CHEAPEST: Final = "cheapest"
+BUILT_IN: Final = (CHEAPEST, "dask", "kubernetes", "slurm")  # modules of this package
 
 
 class ExecutorType(Protocol):

@@ -55,7 +55,7 @@ def test_the_nearest_definition_in_the_repository_wins(project):
         (HEAD + 'store = "ftp://x"', "expected a directory, or an address"),
         (HEAD + 'queue = "env:UNSET"', "UNSET is not set"),
         ("[executors.hpc]", "`executors.hpc.type`: this setting is required"),
-        ('executors.hpc.type = "pbs"', "unknown executor type 'pbs' .*batch, dask"),
+        ('executors.hpc.type = "pbs"', "unknown executor type 'pbs' .*batch, cheapest, dask"),
         ('executors.hpc.type = "missing"', "cannot be loaded"),
         ('executors.hpc.type = "empty"', "must define an attrs class"),
         ('executors.hpc = "slurm"', "expected a table"),

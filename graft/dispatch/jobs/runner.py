@@ -37,6 +37,7 @@ from graft.engine.replay_rules import PREEMPTION_RULES
 from graft.engine.retries import SHORTAGE
 from graft.engine.scheduler.placement import has_executor
 from graft.errors import GraftError, NoQuorum, Rejected
+from graft.executors.cheapest import CheapestExecutor
 from graft.executors.interface import Job, JobRejected, JobStatus, Unavailable
 from graft.executors.jobs.command import WRONG_VERSION, explain_exit
 from graft.executors.jobs.records import reported_ms
@@ -420,7 +421,10 @@ class ExternalRunner:
                 tracker.detach(key)
                 self._report_doubt(task, verdict.reason if verdict.started else f"it never started: {verdict.reason}")
                 return None
-            if hourly_cost := target.definition.common.hourly_cost:
+            hourly_cost = target.definition.common.hourly_cost
+            if isinstance(session.executor, CheapestExecutor):
+                hourly_cost = await tracker.retry(partial(session.executor.hourly_cost, session.owner, key))
+            if hourly_cost:
                 task.attempt.cost = hourly_cost * task.duration_ms(verdict.outcome) / HOUR_MS
             collect = partial(session.transport.collect, key, assignment, verdict.outcome or None)
             outcome = await tracker.retry(collect) if prepared else None
