@@ -254,7 +254,8 @@ class CapacitySimulation:
                 self._start_attempt(key, token)
             case CancelAttempt(key, token):
                 self._settle(key, token, WorkloadAttempt(0, "cancelled"))
-            case Decide(key, generation, level):
+            case Decide(key, generation, level) if key[:2] in self._engine.state.scopes:
+                # The command that requests a decision may also finish the run, which makes the request obsolete.
                 self._pending.append(Decided(key[0], generation, (self._decision(key, level),)))
             case Happened():
                 self._run_cost += effect.cost

@@ -5,16 +5,18 @@ The format is JSON Lines. Each line is a plan or a run, and a plan precedes its 
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import unquote
 
 import msgspec
+import trio
 
 from graft.api.json_records import walk_steps
 from graft.engine.driver.state.evaluation import concurrency_key
-from graft.errors import ExpressionError, PlanError, UsageError
+from graft.errors import ExpressionError, PlanError, UnknownRun, UsageError
 from graft.member.embedded.engine import SLOTS
 from graft.plan import Plan, decode, encode
 from graft.plan.actions import TASK_KINDS
@@ -25,6 +27,7 @@ from graft.statuses import FINAL
 from graft.use_cases.analysis.outline import has_async_flow
 from graft.use_cases.analysis.recordings import read_recording
 from graft.use_cases.files import read_text
+from graft.utilities.exception_groups import first_error, raise_unwrapped
 from graft.utilities.suggestions import closest
 
 if TYPE_CHECKING:
@@ -32,6 +35,7 @@ if TYPE_CHECKING:
     from graft.api.runs import RunSummary, RunView, StepView
     from graft.sim.flow.replay import RunRecording
 
+BATCH_RUNS: Final = 32
 MICRO: Final = 1000
 WORKLOAD_HINT: Final = "create one with `graft runs --all --workload > runs.jsonl`"
 KIND_ALIASES: Final = {"shell": "run"}  # names used in Python flows
@@ -41,24 +45,63 @@ async def workload_records(
     source: RunReader, runs: AsyncIterator[RunSummary], warn: Callable[[str], None]
 ) -> AsyncGenerator[dict[str, Any], None]:
     """Yield the records for the runs that finished without being cancelled, except those with async flows."""
-    skipped: set[str] = set()
+    left_out = Counter[str]()
     known: set[str] = set()
+    while batch := await _next_batch(runs):
+        for recording in await _read_batch(source, batch):
+            if isinstance(recording, str):
+                left_out[recording] += 1
+                continue
+            view = recording.view
+            if view.plan_hash not in known:
+                known.add(view.plan_hash)
+                yield {"plan": view.plan_hash, "flow": msgspec.json.decode(encode(view.plan))}
+            yield msgspec.to_builtins(_work_run(recording))
+    for reason, count in left_out.items():
+        warn(f"left out {count} run{'s' * (count != 1)}: {reason}")
+
+
+async def _next_batch(runs: AsyncIterator[RunSummary]) -> list[RunSummary]:
+    batch = []
     async for summary in runs:
-        if summary.status not in FINAL:
-            continue
-        view = await source.get(summary.run_id)
-        if view.templates or has_async_flow(view.plan):
-            if view.name not in skipped:
-                warn(f"the runs of {view.name} are left out: a workload cannot have async flows")
-                skipped.add(view.name)
-            continue
-        recording = await read_recording(source, view, with_results=False)
-        if recording.is_cancelled:
-            continue  # its full duration is unknown
-        if view.plan_hash not in known:
-            known.add(view.plan_hash)
-            yield {"plan": view.plan_hash, "flow": msgspec.json.decode(encode(view.plan))}
-        yield msgspec.to_builtins(_work_run(recording))
+        batch.append(summary)
+        if len(batch) == BATCH_RUNS:
+            break
+    return batch
+
+
+async def _read_batch(source: RunReader, batch: list[RunSummary]) -> list[RunRecording | str]:
+    """Read runs concurrently, so that their round trips overlap. The results keep the order of `batch`."""
+    if not trio.lowlevel.in_trio_run():  # A data directory is read without an event loop.
+        return [await _read_run(source, summary) for summary in batch]
+    results: dict[str, RunRecording | str] = {}
+
+    async def read(summary: RunSummary) -> None:
+        try:
+            results[summary.run_id] = await _read_run(source, summary)
+        except UnknownRun:
+            results[summary.run_id] = "removed during the export"
+
+    try:
+        async with trio.open_nursery() as nursery:
+            for summary in batch:
+                nursery.start_soon(read, summary)
+    except ExceptionGroup as group:
+        raise_unwrapped(first_error(group))
+    return [results[summary.run_id] for summary in batch]
+
+
+async def _read_run(source: RunReader, summary: RunSummary) -> RunRecording | str:
+    """Return a run's recording, or the reason to leave it out."""
+    if summary.status not in FINAL:
+        return "not finished"
+    view = await source.get(summary.run_id)
+    if view.ended_at is None:
+        return "retried during the export"
+    if view.templates or has_async_flow(view.plan):
+        return f"a workload cannot have async flows, such as {view.name}"
+    recording = await read_recording(source, view, with_results=False)
+    return "cancelled, so the full duration is unknown" if recording.is_cancelled else recording
 
 
 def _work_run(recording: RunRecording) -> WorkloadRun:

@@ -3,11 +3,20 @@
 from __future__ import annotations
 
 import json
+from collections.abc import AsyncIterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
+import trio
+from attrs import evolve
 
 from graft.cli.render.capacity import percentile
+from graft.errors import UnknownRun
+from graft.sim.capacity import CapacitySimulation, WorkloadAttempt, WorkloadRun, WorkloadStep
+from graft.sim.flow.cluster import ClusterSetup
+from graft.use_cases.simulation.workloads import workload_records
+from graft_dsl import compile_text
 from tests.support.commands import Graft
 
 FLOW = """
@@ -91,3 +100,27 @@ def test_invalid_workload_or_options_are_rejected(graft: Graft, words: tuple[str
 def test_percentiles() -> None:
     assert [percentile(range(1, 101), percent) for percent in (50, 99, 100)] == [50, 99, 100]
     assert (percentile([7], 50), percentile([], 50)) == (7, 0)
+
+
+def test_background_tasks_are_simulated() -> None:
+    plan = compile_text("[nodes.send]\npython = 'shop:send'\n[outputs]\nresult = '${ send.out }'").plan
+    plan = evolve(plan, blocks=(evolve(plan.root, is_task=True),))
+    steps = {"send": WorkloadStep("succeeded", 100, (WorkloadAttempt(100),))}
+    runs = [WorkloadRun(f"r{number}", "plan", 0, 100, steps=steps) for number in range(20)]
+    result = CapacitySimulation({"plan": plan}, runs, ClusterSetup(("a",), (("*", 2),))).simulate()
+    assert (result.makespan, max(result.waits), result.unfinished) == (1000, 900, 0)
+
+
+async def test_the_export_overlaps_requests_and_counts_what_it_leaves_out(autojump_clock: object) -> None:
+    async def get(run_id: str) -> None:
+        await trio.sleep(1)
+        raise UnknownRun(run_id)
+
+    async def runs() -> AsyncIterator[SimpleNamespace]:
+        for number in range(64):
+            yield SimpleNamespace(run_id=str(number), status="succeeded" if number else "running")
+
+    warnings: list[str] = []
+    assert [record async for record in workload_records(SimpleNamespace(get=get), runs(), warnings.append)] == []
+    assert warnings == ["left out 1 run: not finished", "left out 63 runs: removed during the export"]
+    assert trio.current_time() == 2
