@@ -55,7 +55,7 @@ _RENAME: Final = "write to a temporary name, and rename the finished file, as in
 _KEEP_INPUT: Final = "move or delete an input only once its result is in place, and let a retry accept that it is gone"
 _ACCEPT_FILES: Final = (
     "make the command accept what a killed attempt leaves: use `mkdir -p`, and `flock` instead of a lock file, since "
-    "no `trap` runs"
+    "no `trap` runs; make related changes to a database in one transaction"
 )
 _NEW_FILE: Final = (
     "write the result to a new file instead of editing the input, so that a retry starts from the same data"
