@@ -62,7 +62,7 @@ class DenialCounter(Protocol):
     denial_count: int
 
 
-def count_unrecorded_denial(audit: Audit) -> None:
+def count_unrecorded_denial(audit: Audit | DenialCounter) -> None:
     """Count a denial that the sink does not receive, such as a repeat, so that a burst from one host is visible."""
     if isinstance(audit, DenialCounter):
         audit.denial_count += 1

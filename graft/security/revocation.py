@@ -24,7 +24,8 @@ def read_crls(source: PemSource) -> list[CertificateRevocationList]:
     if blocks := read_pem(source).split(CRL_HEADER)[1:]:
         with suppress(ValueError, x509.InvalidVersion):
             return [x509.load_pem_x509_crl(CRL_HEADER + block) for block in blocks]
-    raise OSError(errno.EINVAL, "expected complete certificate revocation lists in PEM", str(source))
+    problem = "expected complete certificate revocation lists in PEM; `openssl crl -inform DER` converts one from DER"
+    raise OSError(errno.EINVAL, problem, str(source))
 
 
 def extract_crls(source: PemSource) -> PemText:

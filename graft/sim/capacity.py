@@ -38,7 +38,7 @@ from graft.engine.driver.state.view import StateView
 from graft.engine.graph import constant_key, constant_priority
 from graft.engine.records import HOUR_MS, MILLIONTHS, NONE
 from graft.ids import StepKey
-from graft.plan import ErrorRecord, Node, Plan, encode, plan_hash
+from graft.plan import ErrorRecord, Node, Plan, Retry, encode, plan_hash
 from graft.plan.actions import WaitAction
 from graft.raft.driver.overlay import Overlay
 from graft.sim.flow.cluster import ClusterSetup, required_capacities
@@ -146,12 +146,17 @@ class CapacitySimulation:
     ) -> None:
         self._cluster_hourly_cost = hourly_cost * len(setup.members)
         self._job_cost = self._run_cost = 0.0
-        self._runs, self._plans = sorted(runs, key=lambda run: (run.arrived_at, run.run)), plans
+        self._plans = plans
+        self._by_id: dict[str, WorkloadRun] = {}
+        for run in sorted(runs, key=lambda run: (run.arrived_at, run.run)):
+            # A user can copy lines to add load.
+            id = f"{run.run}~{len(self._by_id)}" if run.run in self._by_id else run.run
+            self._by_id[id] = evolve(run, run=id)
+        self._runs = list(self._by_id.values())
         self._engine = Engine(strict=True)
         self._view = StateView(MemoryStore(), Overlay())
         self._loading = Loader(self._engine, self._view)
         self._paths = Values(self._engine, self._view).paths
-        self._by_id = {run.run: run for run in runs}
         self._now, self._start_ms = 0, self._runs[0].arrived_at if runs else 0
         self._index, self._serial = count(1), count()
         self._due: list[tuple[int, int, Callable[[], None]]] = []
@@ -236,6 +241,11 @@ class CapacitySimulation:
     def _apply_pending(self) -> None:
         while self._pending:
             command = replace(self._pending.popleft(), now=self._now, wall=self._start_ms + self._now)
+            if isinstance(command, AttemptSettled):
+                # A workload lacks the cluster's default policy, but has the attempts and delays that it caused.
+                recorded = self._recorded((command.run, command.scope, command.ordinal)).attempts
+                attempts = 1 + sum(bool(attempt.waits_ms) for attempt in recorded)
+                self._engine.state.default_retry = Retry(attempts=attempts, initial_ms=0) if attempts > 1 else None
             applied = self._loading.apply(next(self._index), command)
             self._view.stage(self._engine.drain())
             if isinstance(command, StartRun) and applied.refused is None:

@@ -124,3 +124,12 @@ async def test_the_export_overlaps_requests_and_counts_what_it_leaves_out(autoju
     assert [record async for record in workload_records(SimpleNamespace(get=get), runs(), warnings.append)] == []
     assert warnings == ["left out 1 run: not finished", "left out 63 runs: removed during the export"]
     assert trio.current_time() == 2
+
+
+@pytest.mark.parametrize("copies", [1, 2])
+def test_the_clusters_default_retries_and_copied_runs_are_simulated(copies: int) -> None:
+    plan = compile_text("nodes.send.run = 'true'").plan
+    attempts = (WorkloadAttempt(100, "failed", "exit.1", 1000), WorkloadAttempt(100))
+    run = WorkloadRun("r", "plan", 0, 1200, steps={"send": WorkloadStep("succeeded", 1200, attempts)})
+    result = CapacitySimulation({"plan": plan}, [run] * copies, ClusterSetup(("a",), (("*", 2),))).simulate()
+    assert (result.took, result.refused) == ([1200] * copies, 0)
