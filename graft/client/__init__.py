@@ -1,5 +1,8 @@
 """The Python client for a cluster, or for the process that owns a data directory.
 
+It sends the requests of `api` over gRPC to a `service` that is already running. Unlike `sdk` and `use_cases`, which
+build on it, it never starts an engine.
+
 Importing the package itself does not load Trio or gRPC, which the library's starts do without.
 """
 

@@ -1,5 +1,8 @@
 """Running flows from Python: `graft.run` and its relatives.
 
+This is a front end, like the command line. It takes the user's flows and returns Python values, whereas `client` works
+with the records of the protocol. Running steps in the user's own process is the job of `apps`.
+
 With a server or an app, the user's program (the *caller*) is an ordinary client. It sends starts from the calling
 thread or task, and makes its other calls in a background thread.
 
