@@ -2,6 +2,7 @@
 
 import tomllib
 from pathlib import Path
+from typing import Any
 
 from graft import __version__
 
@@ -25,3 +26,25 @@ redirects = {
     for old, new in moves.items()
 }
 redirect_html_template_file = "redirect.html"  # the default template cannot redirect to a section
+
+UNSEARCHED = ("internals/", "decisions/")
+# The search ranks a main index entry above every other match. Each term leads to a section of a guide.
+SEARCH_TERMS = {
+    "write/errors": {"retry": "retry-a-task", "retries": "retry-a-task", "undo": "undo-completed-steps"},
+    "write/values": {"cache": "cache-results", "caching": "cache-results"},
+    "write/messages": {"signal": "wait-for-a-signal"},
+    "run/schedules": {"schedule": "run-a-flow-on-a-schedule", "cron": "run-a-flow-on-a-schedule"},
+}
+
+
+def tune_search(app: Any, doctree: Any) -> None:
+    page = app.env.docname
+    if page.startswith(UNSEARCHED):
+        app.env.metadata[page]["no-search"] = ""
+    for term, section in SEARCH_TERMS.get(page, {}).items():
+        assert section in doctree.ids, f"{page} has no section {section}"
+        app.env.get_domain("index").entries.setdefault(page, []).append(("single", term, section, "main", None))
+
+
+def setup(app: Any) -> None:
+    app.connect("doctree-read", tune_search)

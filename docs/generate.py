@@ -18,6 +18,7 @@ import pkgutil
 import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from copy import copy
 from functools import partial
 from importlib import import_module
 from itertools import pairwise
@@ -32,6 +33,7 @@ from graft import errors
 from graft.api import exit_codes as exits
 from graft.apps import lifecycle as attempt_lifecycle
 from graft.cli import app, overview
+from graft.cli.options.help_sections import LOCATION_FLAGS
 from graft.config import LEAVES
 from graft.config.aliases import ALIASES
 from graft.config.conversion import iter_settings, type_name
@@ -270,24 +272,39 @@ def space_thresholds() -> str:
 
 def command_line() -> str:
     """Render the `--help` output of every command."""
-    parts = []
     graft = click.Context(app.cli, info_name="graft", **app.cli.context_settings)
+    run = app.cli.get_command(graft, "run")
+    assert run is not None
+    records = (param.get_help_record(graft) for param in run.params if param.opts[0] in LOCATION_FLAGS)
+    common = [record for record in records if record is not None]
+    formatter = click.HelpFormatter(width=88)
+    formatter.write_dl(common)
+    parts = ["## Common options", "A command's entry says whether it takes these.", f"```\n{formatter.getvalue()}```"]
     for title, commands in overview.SECTIONS.items():
         parts.append(f"## {title}")
         for name in commands:
             command = app.cli.get_command(graft, name)
             assert command is not None
-            parts += _render_help(command, graft, name)
+            parts += _render_help(command, graft, name, common)
     return "\n\n".join(parts)
 
 
-def _render_help(command: click.Command, parent: click.Context, name: str) -> Iterator[str]:
-    """Yield the help of a command and its subcommands."""
+def _render_help(
+    command: click.Command, parent: click.Context, name: str, common: list[tuple[str, str]]
+) -> Iterator[str]:
+    """Yield the help of a command and its subcommands, without `--help` and the `common` options."""
+    shared = [param for param in command.params if param.get_help_record(parent) in common]
+    command = copy(command)
+    command.add_help_option = False
+    command.params = [param for param in command.params if param not in shared]
     context = click.Context(command, parent=parent, info_name=name, terminal_width=88, **command.context_settings)
     yield f"### {context.command_path}\n\n```\n{command.get_help(context)}\n```"
+    if shared:
+        flags = "all" if len(shared) == len(common) else ", ".join(code(param.opts[0]) for param in shared)
+        yield f"[Common options](#common-options): {flags}."
     if isinstance(command, click.Group):
         for inner, subcommand in command.commands.items():
-            yield from _render_help(subcommand, context, inner)
+            yield from _render_help(subcommand, context, inner, common)
 
 
 def option_variables() -> str:

@@ -52,10 +52,12 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         "artifacts": "List or download the artifacts of a run.",
         "inbox": "List what needs attention.",
         "replay": "Replay a run, optionally with different step outcomes.",
+        "resources": "Show the usage of pools and concurrency keys.",
+    },
+    "Manage schedules, queues and stored data": {
         "schedule": "Manage schedules.",
         "backfill": "Run a flow for past times in its schedule.",
         "queue": "List, pause and resume the queues of apps.",
-        "resources": "Show the usage of pools and concurrency keys.",
         "cache": "List or clear cached results.",
         "rm": "Remove finished runs.",
         "prune": "Remove old runs.",

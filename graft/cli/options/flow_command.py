@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 import click
 
 from graft.cli.options.env_file import ENV_FILE, load_env_files
+from graft.cli.options.help_sections import SectionedCommand
 from graft.cli.options.location import NAMESPACE
 from graft.cli.options.params import Flags, build_flags, flag_name
 from graft.errors import GraftError, InvalidFlow, UsageError
@@ -40,7 +41,7 @@ The parameter keeps the flag; the option has a variable or a short form.
 """
 
 
-class RunCommand(click.Command):
+class RunCommand(SectionedCommand):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         is_help_only = ctx.resilient_parsing or self._requests_help(ctx, args)
         if not is_help_only:
@@ -94,13 +95,11 @@ class RunCommand(click.Command):
         return [param if taken.isdisjoint(param.opts) else _without_flags(param, taken) for param in params]
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        own = [param.get_help_record(ctx) for param in self._own_params(ctx) if isinstance(param, click.Option)]
         flags: Flags = ctx.meta.get(FLAGS, NO_FLAGS)
         if COMPILED in ctx.meta:
             with formatter.section(f"Parameters of {ctx.meta[COMPILED].plan.name}"):
                 self._format_parameters(ctx, formatter, flags)
-        with formatter.section("Options"):
-            formatter.write_dl([record for record in own if record is not None])
+        self.format_sections(ctx, formatter, self._own_params(ctx))
         if PROBLEM in ctx.meta:
             formatter.write_paragraph()
             formatter.write_text(_describe_problem(ctx.meta[PROBLEM]))

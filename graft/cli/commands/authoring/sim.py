@@ -12,6 +12,7 @@ import click
 from graft.api import exit_codes
 from graft.cli.commands.authoring.sim_app import simulate_app
 from graft.cli.options.common import outside_option
+from graft.cli.options.help_sections import SectionedCommand
 from graft.cli.options.recorded_mocks import recording_options, resolve_recording
 from graft.cli.render.counterexample_page import write_page
 from graft.cli.render.counterexamples import ReportedRun, TracePrinter, describe_frequency, finding_record, run_record
@@ -71,7 +72,16 @@ def _price(ctx: click.Context, param: click.Parameter, price: float | None) -> f
     return price
 
 
-@click.command("sim")
+@click.command(
+    "sim",
+    cls=SectionedCommand,
+    sections={
+        "Reports": ("--trace", "--save-seeds", "--junit", "--html", "--json"),
+        "Faults and cluster": ("--explore", "--only", "--tier", "--members", "--faults", "--unattended"),
+        "Recorded runs": ("--from", "--save-mocks", "--mocks"),
+        "Capacity planning": ("--workload", "--slots", "--hourly-cost"),
+    },
+)
 @click.argument("flow", metavar="[FLOW]", required=False)
 @click.option(
     "--seeds",

@@ -59,7 +59,15 @@ MAX_PARALLEL_VARIABLE: Final = "GRAFT_MAX_PARALLEL"
 KEEP_GOING_VARIABLE: Final = "GRAFT_KEEP_GOING"
 
 
-@click.command("run", cls=RunCommand)
+@click.command(
+    "run",
+    cls=RunCommand,
+    sections={
+        "Part of a flow": ("--up-to", "--from", "--only", "--accept-changed"),
+        "Output and debugging": ("--json", "--logs", "-q", "-v", "--ui", "--pdb"),
+        "Advanced": ("--alias", "--executor", "--allow-outside", "--no-bundle", "--no-wait", "--ephemeral"),
+    },
+)
 @click.argument("flow", metavar="FLOW")
 @click.option(
     "--params-file",
