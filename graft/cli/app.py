@@ -10,7 +10,7 @@ from graft.cli.overview import COMMANDS, PURPOSE, SECTIONS, VERSION, overview
 from graft.errors import UsageError
 from graft.utilities.suggestions import closest
 
-PACKAGES = ("execution", "inspection", "authoring", "cluster", "setup")
+PACKAGES = ("execution", "inspection", "inspection", "authoring", "cluster", "setup")
 """The subpackage of `graft.cli.commands` for each of `SECTIONS`."""
 
 SHARED_MODULES = {
