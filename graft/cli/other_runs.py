@@ -1,4 +1,7 @@
-"""The decision whether a followed run is blocked, which may depend on the runs that it waits for."""
+"""The decision whether a followed run is blocked, which may depend on the runs that it waits for.
+
+A command exits only if two successive reads show the same idle runs, since it cannot read them atomically.
+"""
 
 from __future__ import annotations
 

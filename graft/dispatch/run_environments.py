@@ -15,6 +15,9 @@ of an app                               a worker of that app: it is never bound 
 started by a flow, as a flow object     what its starter had then: it gets a copy of the binding
 started by a flow, by a deployed name   the server's environment
 ======================================  ==========================================================
+
+A started run's copy of its starter's fingerprint is not synced. An owner that finds it missing copies it again, and the
+directory is synced before any fingerprint is removed.
 """
 
 from __future__ import annotations

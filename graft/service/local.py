@@ -2,6 +2,9 @@
 
 Every request ends up here, whether it comes from a command in this process or through a transport. Checks therefore
 belong here or in `Runs`, never in an adapter or a front end.
+
+Only a standalone member refuses to resume or retry a flow with tasks whose directory is missing. On a cluster, the
+directory may exist only on the workers.
 """
 
 from __future__ import annotations

@@ -6,6 +6,8 @@ set.
 
 A sleep has no result, and libraries for retries draw its length at random. So it is first recognized by the calls that
 precede it, and then matches even if its length differs.
+
+An upgrade that changes a sleep in progress is refused, since the change would have no effect.
 """
 
 from __future__ import annotations

@@ -21,6 +21,9 @@ first (`overdue_timer`).
 A restore or a forced failover may have lost an answer, so it suspends the timeouts of open waits. They start again in
 full once a user can answer: when a member registers or, if the run is paused, when it resumes. Restarting them at the
 failover itself would not do, since it is applied offline. A suspended wait has a `timeout` but no `wake`.
+
+A run warns when two of its flows wait for one signal at once. Plans are not checked for this, since a buffered signal
+may end one wait before the other starts.
 """
 
 from __future__ import annotations

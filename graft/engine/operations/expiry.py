@@ -11,6 +11,8 @@ Two things remain:
 * The id of a message, so that it is never delivered again. Its payload is replaced by `EXPIRED`, from which the removal
   of the run finds the id.
 * A reset without a step, in place of the expired start of the stream.
+
+Events are deleted first, so that expiry can stop anywhere. Templates stay, because histories share them.
 """
 
 from __future__ import annotations

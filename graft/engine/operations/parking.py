@@ -12,6 +12,8 @@ and their idempotency keys.
 
 A rewind cannot take back an effect. So it needs the user's consent if cleanup has run, or if a rejected message has
 changed something. Without that, other code only replays the journal as it is.
+
+`on_error` is not in the plan, so a run follows the code that it has now.
 """
 
 from __future__ import annotations
