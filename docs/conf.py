@@ -38,12 +38,14 @@ SEARCH_TERMS = {
 
 
 def tune_search(app: Any, doctree: Any) -> None:
+    from sphinx import addnodes  # The tests read this file without Sphinx.
+
     page = app.env.docname
     if page.startswith(UNSEARCHED):
         app.env.metadata[page]["no-search"] = ""
     for term, section in SEARCH_TERMS.get(page, {}).items():
         assert section in doctree.ids, f"{page} has no section {section}"
-        app.env.get_domain("index").entries.setdefault(page, []).append(("single", term, section, "main", None))
+        doctree.append(addnodes.index(entries=[("single", term, section, "main", None)]))
 
 
 def setup(app: Any) -> None:
