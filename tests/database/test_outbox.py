@@ -127,10 +127,16 @@ def test_a_batch_is_one_statement_of_its_transaction(bank, db, monkeypatch):
         raise ZeroDivisionError
     values = [1, "'\"\\\0 :now %s é😀", Decimal("1.10"), None]
     statements = []
-    driver = type(adapt(db, is_async=False, async_hint=""))
+    own_driver = adapt(db, is_async=False, async_hint="")
+    execute = type(own_driver).execute
+
+    def record(driver, statement, parameters):
+        if driver.connection is own_driver.connection:  # The worker's relay thread polls through the same class.
+            statements.append(statement)
+        return execute(driver, statement, parameters)
+
     with monkeypatch.context() as patch, transaction(bank, db):
-        execute = driver.execute
-        patch.setattr(driver, "execute", lambda *args: statements.append(args[1]) or execute(*args))
+        patch.setattr(type(own_driver), "execute", record)
         calls = [*map(echo.prepare, values), echo.using(id="007").prepare(), echo.using(alias="batch").prepare()]
         runs = echo.using(connection=db).enqueue_many(calls)
         assert bank.query("SELECT id FROM graft_outbox") == []
