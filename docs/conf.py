@@ -13,7 +13,7 @@ release = version = __version__
 
 extensions = ["myst_parser", "sphinx_inline_tabs", "sphinx_reredirects"]
 myst_enable_extensions = ["colon_fence", "deflist"]
-myst_heading_anchors = 3
+myst_heading_anchors = 4
 suppress_warnings = ["misc.highlighting_failure"]  # the diagnostics page shows deliberately invalid TOML
 exclude_patterns = ["_build"]
 html_theme = "furo"

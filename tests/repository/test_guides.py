@@ -9,7 +9,6 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 SECTIONS = ("start", "write", "run", "test", "dags", "operate", "concepts", "migrate")
-CHANGELOGS = ("CHANGELOG.md", "docs/reference/earlier-releases.md")
 READERS = ("Flow authors", "Service developers", "Operators", "Test and simulation authors")
 SHELL_BLOCK = re.compile(r"^ *```sh\b(?! file=)[^\n]*\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
 SOURCE_BLOCK = re.compile(r"^ *```(?:python|toml|sh)\b.*?^ *```$", re.MULTILINE | re.DOTALL)
@@ -68,7 +67,10 @@ def test_version_history_is_found(text: str) -> None:
 
 def read_releases() -> dict[str, str]:
     """Return the text under each release's heading, in the changelog and in the reference."""
-    sections = [section for path in CHANGELOGS for section in (ROOT / path).read_text().split("\n## ")[1:]]
+    _, earlier = (ROOT / "docs/reference/upgrades.md").read_text().split("\n## Releases before 0.4.0\n")
+    earlier = earlier.replace("\n##", "\n#")  # Its headings are one level deeper than the changelog's.
+    changelog = (ROOT / "CHANGELOG.md").read_text()
+    sections = [section for text in (changelog, earlier) for section in text.split("\n## ")[1:]]
     releases = dict(section.split("\n\n", 1) for section in sections)
     releases.pop("Earlier releases", None)
     return releases
