@@ -6,13 +6,16 @@ from graft.client import Start
 from tests.compatibility.releases import PREVIOUS, check_out, open_mixed_fleet
 from tests.member.server.harness import FLOW
 from tests.support.servers import plan_of
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.release
 
 
 async def test_previous_release_follows_a_leader_that_compresses(tmp_path):
     previous = check_out(PREVIOUS, tmp_path / "previous")
-    async with open_mixed_fleet(tmp_path) as fleet:
+    # Member b must stay the leader although a busy machine stalls it.
+    settings = {"engine.election_timeout": "10s", "engine.lease": "60s"}
+    async with open_mixed_fleet(tmp_path, settings=settings) as fleet:
         # Member b accepts the connection of a, and dials c.
         fleet.start("a", previous)
         fleet.start("c", previous)
@@ -21,7 +24,7 @@ async def test_previous_release_follows_a_leader_that_compresses(tmp_path):
         await fleet.all_live()
         async with fleet.client("b") as client:
             if await fleet.leader() != "b":
-                await client.transfer("b")
+                await until(lambda: client.transfer("b"))
             plan = plan_of(FLOW.replace("echo", "true; " * 2000 + "echo"), tmp_path)
             await client.wait(await client.start_run(Start(plan, {"x": 1}, base=tmp_path)))
         assert {status.leader for status in (await fleet.settled()).values()} == {"b"}

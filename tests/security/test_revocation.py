@@ -16,6 +16,7 @@ from graft.security.expiry import expires_at, expiry_warning
 from graft.security.tls import ClientSecurity, ServerSecurity, misplaced_crl_warning
 from graft.transport.channel import open_channel
 from tests.support.network import make_node, serving
+from tests.support.steady_clock import steady_clock  # noqa: F401
 from tests.support.waiting import until
 from tests.transport.test_security import call, guarded, send_request
 

@@ -12,10 +12,11 @@ from graft.observability.audit import SIGNED_IN, AuditRecord
 from graft.platform import LINUX
 from graft.platform.processes import resident_bytes
 from graft.service.audit.trail import MAX_PER_SOURCE, AuditTrail
-from tests.member.server.harness import Field
+from tests.member.server.harness import Field, steady_members  # noqa: F401
 from tests.member.server.test_endpoints import get, numbers
 from tests.support.programs import find_program
 from tests.support.servers import plan_of
+from tests.support.steady_clock import steady_clock  # noqa: F401
 from tests.support.waiting import until
 
 SETTINGS = {"observability.http_listen": "127.0.0.1:0", "transport.keepalive_interval": "100ms"}
