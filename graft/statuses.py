@@ -1,7 +1,7 @@
 """Statuses and reasons, shared by the engine, the queries, the CLI and the docs.
 
 Identifiers and reason strings are stored in the log and matched by clients, so they must never change. Only the
-descriptions in the tables may be reworded.
+descriptions in the tables may be reworded. `graft.reasons` parses the reasons.
 """
 
 from __future__ import annotations
@@ -76,11 +76,25 @@ PAUSES: Final[dict[Pause, str]] = {
     "store_full": "the store is nearly full; the run resumes when space is freed",
     "internal": "an internal error in Graft, reported with the log entry that caused it",
 }
+PAUSE_PREFIX: Final = "paused "  # in a run's reason; followed by the note of its pause, such as the next two
+NEEDS_KEYS: Final = "by a forced failover: a message waits for `graft choose-keys`"
+MAY_BE_UNDONE: Final = "by a forced failover: the old primary may have undone its steps"
 
 
 # Reasons that the engine records for steps. Those of join rules are in `graft.plan.joins`.
 
 DELAYED: Final = "is delayed until "
+DELAY_FORMAT: Final = "%Y-%m-%d %H:%M:%S UTC"
+PLACED: Final = "on "  # followed by the member
+KEY_WAIT: Final = "waits for its turn"  # prefix
+POOL_WAIT: Final = "waits for pool"  # prefix
+QUEUE_PAUSED: Final = "its queue is paused: "  # followed by the queue
+SUPERSEDED: Final = "a later one took its place"  # prefix
+SKIPPED_ITSELF: Final = "the step skipped itself"  # prefix
+CACHE_MISS: Final = "ran because "  # followed by a change that only the worker can see
+BY: Final = "by "  # followed by the user who acted; a verb such as "cancelled" may precede it
+UPGRADE_PREFIX: Final = "upgraded "  # followed by the user and the change
+CANCELLED_WITH_CALL: Final = "cancelled with its call in run "  # followed by the id of the parent
 SLEEPING: Final = "sleeping"
 DEADLINE: Final = "until its block ends or times out"  # of a deadline's timer in an async flow
 SLEPT: Final = "slept"
@@ -89,6 +103,7 @@ BETWEEN_ITERATIONS: Final = "between two rounds"
 UNPLACEABLE: Final = "unplaceable: "  # followed by the missing resource
 HOSTS_FAIL: Final = "worker hosts cannot start on "  # followed by the member and the cause
 NO_APP_WORKER: Final = "no worker of the app "  # follows UNPLACEABLE; followed by the app and its release
+SERVES_QUEUE: Final = "serves the queue "  # follows NO_APP_WORKER and the app; followed by the queue
 MOVED: Final = "moved to release "  # followed by the release
 HOST_LOST: Final = "its worker host terminated: "  # prefix of an error's title; followed by the cause
 HOST_WAIT: Final = "waited for a private host for "  # followed by the duration
@@ -96,7 +111,7 @@ PLACEABLE: Final = "a member can run it"
 APPROVAL: Final = "approval: "  # followed by the prompt
 SIGNAL: Final = "signal: "  # followed by the signal name
 PEER: Final = "run: "  # followed by the id of the run that the step waits for
-ANSWERS: Final = (APPROVAL, SIGNAL)
+REQUEST_PREFIX: Final = "request:"  # of the signal name and of the answer id of a request
 PARTLY_UNDONE: Final = "partly_undone"  # a replaced map item was undone, and the undo step runs again
 NO_ANSWER: Final = "nobody answered in time"
 AWAITING: Final = "awaiting "  # followed by the source lines at which an async flow's function is suspended
@@ -140,6 +155,7 @@ OUTAGE_PREFIX: Final = "cannot reach the executor "  # follows the state of a jo
 WARNING_PREFIX: Final = "warning: "  # in the reason of a step that has succeeded; followed by its first warning
 PARKED: Final = "parked"  # the label of a run that its code cannot continue; not a stored status
 GAVE_UP: Final = "gave up"  # prefix; the step is parked for an operator
+EXHAUSTED: Final = f"{GAVE_UP} after "  # followed by the number of attempts and the error's type
 RELEASE_GAVE_UP: Final = f"{GAVE_UP} on this release: "  # followed by the cause; another release may continue the step
 EXCEPTION_GAVE_UP: Final = f"{GAVE_UP} on an exception: "  # followed by its title; the flow has `on_error="park"`
 CLEANUP_SKIPPED: Final = "the flow's own cleanup did not run"  # in the reason of a function that was cancelled

@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Any, Final, get_args
 
 from attrs import field, frozen
 
-from graft.plan.calls import REQUEST_PREFIX, signal_text
+from graft.plan.calls import signal_text
+from graft.statuses import REQUEST_PREFIX
 
 if TYPE_CHECKING:
     from graft.plan import Plan

@@ -11,16 +11,8 @@ from attrs import field, frozen
 
 from graft.plan import ErrorRecord, Plan
 from graft.plan.calls import contested_signal_warning
-from graft.statuses import (
-    AWAITING,
-    CLEANUP_SKIPPED,
-    EXCEPTION_GAVE_UP,
-    FINAL,
-    INTERRUPTED,
-    NO_APP_WORKER,
-    PARKED,
-    UNPLACEABLE,
-)
+from graft.reasons import parse_reason
+from graft.statuses import CLEANUP_SKIPPED, FINAL, INTERRUPTED, PARKED
 
 Idle = tuple[tuple[int, int], ...]
 """The (start, end) intervals during which a run was paused, interrupted or finished. An ongoing one ends with 0."""
@@ -179,7 +171,7 @@ class StepView:
     @property
     def is_suspended(self) -> bool:
         """True if the step is the function of an async flow, and waits for its calls instead of a user."""
-        return self.status == "waiting" and self.reason.startswith(AWAITING)
+        return self.status == "waiting" and parse_reason(self.reason).kind == "awaiting"
 
     @property
     def awaits_run(self) -> bool:
@@ -189,7 +181,7 @@ class StepView:
     @property
     def lacks_worker(self) -> bool:
         """True if the step waits for a worker of its app to connect."""
-        return self.status == "waiting" and self.reason.startswith(UNPLACEABLE + NO_APP_WORKER)
+        return self.status == "waiting" and parse_reason(self.reason).subkind == "no_app_worker"
 
 
 @frozen
@@ -361,7 +353,7 @@ class RunView(RunSummary):
         steps = list(self.steps)
         # The list grows during the loop.
         for step in steps:
-            if CLEANUP_SKIPPED in step.reason:
+            if parse_reason(step.reason).skips_cleanup:
                 return (
                     f"{CLEANUP_SKIPPED}, because it was parked: undos are not affected, but whatever its `except` "
                     "and `finally` blocks would have done is left to you"
@@ -373,7 +365,7 @@ class RunView(RunSummary):
     @property
     def is_parked_by_exception(self) -> bool:
         """True if an exception has parked the run, because its flow has `on_error="park"`."""
-        return any(step.reason.startswith(EXCEPTION_GAVE_UP) for step in self.steps)
+        return any(parse_reason(step.reason).subkind == "parked_by_exception" for step in self.steps)
 
     @property
     def signal_warning(self) -> str:

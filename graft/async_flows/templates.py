@@ -27,11 +27,12 @@ from graft.errors import GraftError, InvalidFlow, UsageError
 from graft.expressions.trees import free_vars
 from graft.plan import Block, Node, Plan, Tree, decode, encode
 from graft.plan.actions import FlowAction, PythonAction, WaitAction
-from graft.plan.calls import FORM_LABEL, REQUEST_PREFIX
+from graft.plan.calls import FORM_LABEL
 from graft.plan.signature import Signature
 from graft.plan.sim_settings import Simulation
 from graft.plan.types import render_type
 from graft.programs.tracing import build_in_process, inspection, python_target
+from graft.statuses import REQUEST_PREFIX
 from graft.usercode.annotations import form_tree, type_tree
 from graft.usercode.by_value.loading import sent_as
 from graft.usercode.by_value.origins import is_named

@@ -35,7 +35,8 @@ from graft.engine.driver.state.reasons import display_reason
 from graft.errors import GraftError, RunConflict
 from graft.plan.placement import external_executors
 from graft.platform.wall_clock import now_ms
-from graft.statuses import FINAL, MANUAL, OUTAGE_PREFIX
+from graft.reasons import parse_reason
+from graft.statuses import FINAL, MANUAL
 from graft.use_cases.interrupts import Interrupts
 
 if TYPE_CHECKING:
@@ -275,8 +276,8 @@ def _notify(spans: list[Span], screen: Screen) -> None:
 
 def _outages(view: RunView) -> dict[str, str]:
     """Return a message for each unreachable executor, keyed by the part before its cause, which may vary."""
-    reasons = (step.reason.partition(": ")[2] for step in walk_steps(view.steps) if step.status == "running")
-    return {reason.partition(": ")[0]: reason for reason in reasons if reason.startswith(OUTAGE_PREFIX)}
+    outages = (parse_reason(step.reason).outage for step in walk_steps(view.steps) if step.status == "running")
+    return {outage.heading: outage.text for outage in outages if outage is not None}
 
 
 class _Follower:

@@ -26,7 +26,7 @@ from graft.errors import GraftError, NoQuorum, Unreachable, UsageError
 from graft.formatting import counted, join_names
 from graft.plan.placement import external_executors
 from graft.platform.terminal import terminal_variables
-from graft.statuses import APPROVAL
+from graft.reasons import parse_reason
 from graft.use_cases.connection import Body, run_in_loop, wait_for_remote_hooks, with_detached, with_service
 from graft.use_cases.cooperation.related_runs import (
     RelatedRuns,
@@ -221,7 +221,9 @@ async def _mention_started_runs(engine: Service, view: RunView) -> None:
 async def _prompt(engine: Service, views: list[RunView], interrupts: Interrupts) -> bool:
     """Prompt for the approvals of the first run that has any, and return whether one was resolved."""
     for view in views:
-        if any(step.status == "waiting" and step.reason.startswith(APPROVAL) for step in walk_steps(view.steps)):
+        if any(
+            step.status == "waiting" and parse_reason(step.reason).kind == "approval" for step in walk_steps(view.steps)
+        ):
             return await prompt_for_approvals(engine, view, await last_event(engine, view.run_id), interrupts)
     return False
 

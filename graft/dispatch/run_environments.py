@@ -48,8 +48,9 @@ from graft.errors import GraftError, StorageError
 from graft.plan.actions import PythonAction
 from graft.plan.apps import split_app_base
 from graft.plan.deployment import scheduled_run_id
+from graft.reasons import parse_reason
 from graft.service.anomalies import unassessed_runs
-from graft.statuses import FINAL, INTERRUPTED, RETRIED_WITH
+from graft.statuses import FINAL, INTERRUPTED
 from graft.usercode.environments.flow_base import base_directory
 from graft.worker import Assignment, HostedWorker, Outcome
 from graft.worker.hosts.caller import CallerEnvironment
@@ -159,7 +160,7 @@ class RunEnvironments(Stage, MemberObserver):
     def _inherit_if_retried(self, number: int) -> None:
         """Give a child that its parent has retried the environment in which that was retried."""
         run = self._host.engine.state.runs.get(number)
-        if run is not None and run.has_starter_code and run.reason.startswith(RETRIED_WITH):
+        if run is not None and run.has_starter_code and parse_reason(run.reason).kind == "retried_with":
             environment = self.caller_of(run.starter)
             if environment is not None and environment is not self.caller_of(run.id):
                 self._inherit(run)

@@ -40,7 +40,7 @@ from graft.plan.artifacts import WORKSPACES_SINCE
 from graft.plan.calls import is_function
 from graft.platform.files import rename_directory
 from graft.platform.processes import boot_id
-from graft.statuses import WARNING_PREFIX
+from graft.reasons import parse_reason
 from graft.storage.directory import FILES
 from graft.storage.failures import translate
 from graft.worker import Assignment, Outcome
@@ -121,7 +121,7 @@ class Workspaces(Stage):
         bundle, subpath = split_base(str(attempt.assignment.base)) or ("", "")
         # A change to an output that is stored is not lost.
         paths.changed |= stored_outputs(outcome, subpath)
-        is_reused = outcome.source and not outcome.source.startswith(WARNING_PREFIX)
+        is_reused = outcome.source and parse_reason(outcome.source).kind != "warning"
         if outcome.status != "succeeded" or is_reused or bundle not in paths.unpacked:
             return outcome
         files = self._manifests.get(bundle)
@@ -168,7 +168,7 @@ class Workspaces(Stage):
         nodes = values.graph(scope).block.nodes
         earlier = (ordinal for ordinal, other in enumerate(nodes) if other.name in (*node.needs, *node.after))
         steps = (values.step(scope.run, scope.no, ordinal) for ordinal in earlier)
-        return any(step is not None and step.reason.startswith("taken from") for step in steps)
+        return any(step is not None and parse_reason(step.reason).kind == "cached" for step in steps)
 
     def _bundle_path(self, paths: RunPaths, bundle: str) -> Path:
         return _joined(paths.bundles, f"{short_hash(bundle)}-{self._boot}")

@@ -18,9 +18,10 @@ import msgspec
 
 from graft.api.runs import EventView, RunView
 from graft.plan import ErrorRecord
+from graft.reasons import parse_reason
 from graft.sdk.calls import session_at
 from graft.sdk.waiters import BLOCKING, complete
-from graft.statuses import FINAL, GAVE_UP, MOVED, NOT_READY, RELEASE_GAVE_UP
+from graft.statuses import FINAL
 from graft.use_cases.location import Location
 from graft.usercode.raised_exceptions import as_raised
 from graft.utilities.safe_text import shorten
@@ -107,20 +108,23 @@ class History:
 
 
 def _is_refusal(event: EventView | None) -> bool:
-    return event is not None and event.reason.startswith((RELEASE_GAVE_UP, MOVED))
+    if event is None:
+        return False
+    reason = parse_reason(event.reason)
+    return reason.subkind == "parked_by_release" or reason.kind == "moved"
 
 
 def _failed_ends(events: Sequence[EventView]) -> Iterator[EventView]:
     """Yield the event with which each failed execution has ended. One that was lost with its worker has not failed."""
     for previous, event in pairwise(events):
-        is_retried = event.what == "backing_off" and not event.reason.startswith(NOT_READY)
-        is_exhausted = event.what == "waiting" and event.reason.startswith(f"{GAVE_UP} after ")
+        is_retried = event.what == "backing_off" and parse_reason(event.reason).kind != "not_ready"
+        is_exhausted = event.what == "waiting" and parse_reason(event.reason).subkind == "exhausted"
         if previous.what in ("running", "cancelling") and (is_retried or is_exhausted or event.what in _FAILED):
             yield event
 
 
 def _final_failure(run: RunView) -> Failure:
-    title = run.reason if run.reason.startswith(run.status) else f"{run.status} {run.reason}"
+    title = parse_reason(run.reason).with_status(run.status)
     error = run.error.representative() if run.error else ErrorRecord(run.status, title)
     class_path = error.classes[0].removeprefix("python.").replace(":", ".") if error.classes else ENGINE_ERROR
     return Failure(class_path, _format_record(error))

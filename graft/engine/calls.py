@@ -80,6 +80,7 @@ from graft.plan import ErrorRecord
 from graft.plan.actions import PeerAction, WaitAction
 from graft.plan.apps import REPLAY
 from graft.plan.calls import EVENTS, HISTORY_VERSION, Activation, Call, NewCall, decode_activation, is_irrevocable
+from graft.reasons import parse_reason
 from graft.statuses import (
     AWAITING,
     CANCELLED_BY_FLOW,
@@ -93,7 +94,6 @@ from graft.statuses import (
     RESTARTED,
     SLEEPING,
     SUSPENDED,
-    WARNING_PREFIX,
 )
 
 MAX_REASON: Final = 200
@@ -260,7 +260,7 @@ def _record_return(s: State, scope: Scope, step: Step, command: AttemptSettled, 
     if activation.restarts:
         s.write("values", value_key(scope.run, scope.no, NONE, ARGUMENTS), command.value)
         reason = RESTARTED
-    elif s.meta.rules >= FLOW_WARNING_RULES and command.reason.startswith(WARNING_PREFIX):
+    elif s.meta.rules >= FLOW_WARNING_RULES and parse_reason(command.reason).kind == "warning":
         reason = command.reason
     steps.finish(s, step, "succeeded", reason, value=command.value)
 

@@ -20,9 +20,9 @@ from graft.engine.records import Run, Step
 from graft.engine.state import State
 from graft.ids import StepKey
 from graft.plan.apps import AppRelease, release_of
-from graft.plan.calls import REQUEST_PREFIX
 from graft.plan.named_queues import AppQueue
-from graft.statuses import FINAL, INTERRUPTED, SIGNAL
+from graft.reasons import parse_reason
+from graft.statuses import FINAL, INTERRUPTED
 
 
 class Topic(StrEnum):
@@ -207,6 +207,6 @@ def _step_topic(s: State, step: Step) -> Topic | None:
         return Topic.STRANDED
     if s.is_parked(step):
         return Topic.AWAITS_CODE if awaits_code(step, s.node_of(step)) else Topic.OUT_OF_RETRIES
-    if not step.awaits_answer or step.reason.startswith(SIGNAL + REQUEST_PREFIX):
+    if not step.awaits_answer or parse_reason(step.reason).subkind == "request":
         return None
-    return Topic.SIGNAL if step.reason.startswith(SIGNAL) else Topic.APPROVAL
+    return Topic.SIGNAL if parse_reason(step.reason).kind == "signal" else Topic.APPROVAL

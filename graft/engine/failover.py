@@ -31,8 +31,8 @@ from graft.engine.records import NONE, Failover, Run
 from graft.engine.registries import schedules
 from graft.engine.replay_rules import KEY_CHOICE_RULES, SUSPENDED_TIMEOUT_RULES
 from graft.engine.state import Section, State
-from graft.plan.calls import NEEDS_KEYS, NEW_KEYS, OLD_KEYS
-from graft.statuses import FINAL
+from graft.plan.calls import NEW_KEYS, OLD_KEYS
+from graft.statuses import FINAL, NEEDS_KEYS
 
 NOT_SUSPECT: Final = "the run is not affected by a forced failover"
 NO_CHOICE: Final = "it has no idempotency keys to choose"

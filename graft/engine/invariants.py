@@ -27,11 +27,11 @@ from graft.engine.scheduler.shared_pools import declarations_of, strictest
 from graft.engine.scheduler.slot_ledger import TOTAL
 from graft.engine.scheduler.wait_index import group_of
 from graft.engine.state import BLOCKED, REFILL_TIMER, State
-from graft.engine.suspects import MAY_BE_UNDONE
 from graft.ids import StepKey
 from graft.namespaces import namespace_of
 from graft.plan.apps import release_key, release_of, split_slot_kind
-from graft.statuses import BETWEEN_ITERATIONS, CHECK_DELAYED, FINAL, SIGNAL
+from graft.reasons import parse_reason
+from graft.statuses import BETWEEN_ITERATIONS, CHECK_DELAYED, FINAL, MAY_BE_UNDONE
 
 
 def check(s: State) -> None:
@@ -386,11 +386,11 @@ def answers_are_delivered(s: State) -> None:
     waiting: dict[tuple[int, str], list[tuple[int, StepKey]]] = {}
     for key, step in s.steps.items():
         if step.awaits_answer:
-            signal = step.reason.removeprefix(SIGNAL)
-            to = signal if signal != step.reason else f"{step.scope}/{step.ordinal}"
+            reason = parse_reason(step.reason)
+            to = reason.detail if reason.kind == "signal" else f"{step.scope}/{step.ordinal}"
             buffered = next((answer for answer in s.runs[step.run].buffered_answers if answer.to == to), None)
             assert buffered is None or _is_held_back(s, step.run, buffered), f"{step} waits for a buffered answer"
-            if to == signal:
+            if reason.kind == "signal":
                 waiting.setdefault((step.run, to), []).append((step.position, key))
     for line, expected in waiting.items():
         assert s.listeners.waiting(*line) == sorted(expected), f"index of waiters for {line}"

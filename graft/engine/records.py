@@ -26,7 +26,8 @@ from graft.plan.apps import APP_SLOT, VACANCY_MS
 from graft.plan.calls import Parking
 from graft.plan.computed_limits import LimitValues
 from graft.plan.start_context import StoredContext
-from graft.statuses import ANSWERS, AWAITING, AWAITS_THREAD, DEADLINE, FINAL
+from graft.reasons import parse_reason
+from graft.statuses import AWAITS_THREAD, DEADLINE, FINAL
 
 VERSION: Final = 1  # of the encoding
 
@@ -800,7 +801,7 @@ class Step(Record):
     @property
     def is_suspended(self) -> bool:
         """True if the step is the function of an async flow, and waits for its calls."""
-        return self.status == "waiting" and self.reason.startswith(AWAITING)
+        return self.status == "waiting" and parse_reason(self.reason).kind == "awaiting"
 
     def is_passive(self, wall: int) -> bool:
         """Return whether the step only accompanies others: a suspended function, or a deadline that has not passed."""
@@ -809,7 +810,7 @@ class Step(Record):
     @property
     def awaits_answer(self) -> bool:
         """True if the step waits for an approval or a signal."""
-        return self.status == "waiting" and self.reason.startswith(ANSWERS)
+        return self.status == "waiting" and parse_reason(self.reason).awaits_answer
 
 
 class JobRecord(NamedRecord):

@@ -21,7 +21,8 @@ from graft.engine.records import MinuteCounts, Run, RunCounts, Step, run_key
 from graft.engine.replay_rules import COUNT_RULES
 from graft.engine.state import State
 from graft.plan.apps import split_app_base
-from graft.statuses import BAD, FINAL, UNPLACEABLE
+from graft.reasons import parse_reason
+from graft.statuses import BAD, FINAL
 
 QUEUED: Final = "queued"
 RUNNING: Final = "running"
@@ -48,7 +49,7 @@ def recent_minutes(counts: RunCounts, wall: int) -> tuple[MinuteCounts, ...]:
 def _step_activity(status: str, reason: str, member: str) -> str:
     if member or status == "ready":
         return RUNNING
-    if status == "queued" or (status == "waiting" and reason.startswith(UNPLACEABLE)):
+    if status == "queued" or (status == "waiting" and parse_reason(reason).kind == "unplaceable"):
         return QUEUED
     return WAITING
 

@@ -81,7 +81,8 @@ from graft.plan.apps import SCHEME, AppRelease, release_of, slot_kind, split_app
 from graft.plan.calls import is_function
 from graft.plan.hooks import flow_of
 from graft.plan.named_queues import group_kind, queue_of_node
-from graft.statuses import FINAL, SIGNAL, UNPLACEABLE
+from graft.reasons import parse_reason
+from graft.statuses import FINAL
 
 _pack = msgspec.msgpack.Encoder().encode
 
@@ -954,8 +955,9 @@ class State:
 
     def listen(self, step: Step) -> None:
         """Add a step to the waiters for its signal."""
-        if step.reason.startswith(SIGNAL):
-            self.listeners.add(step.reason.removeprefix(SIGNAL), step.position, (step.run, step.scope, step.ordinal))
+        reason = parse_reason(step.reason)
+        if reason.kind == "signal":
+            self.listeners.add(reason.detail, step.position, (step.run, step.scope, step.ordinal))
 
     def _is_waiting(self, position: int, key: StepKey) -> bool:
         """Return whether the step queued at `position` is still waiting."""
@@ -1024,7 +1026,7 @@ class State:
     @staticmethod
     def is_stranded(step: Step) -> bool:
         """Return whether a step waits because no live member can run it."""
-        return step.status == "waiting" and step.reason.startswith(UNPLACEABLE)
+        return step.status == "waiting" and parse_reason(step.reason).kind == "unplaceable"
 
     def unfinished_run(self, no: int) -> Run | None:
         """Return a run unless it has finished. Absence from `runs` does not show that, since it may be shelved."""

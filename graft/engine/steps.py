@@ -129,11 +129,12 @@ from graft.plan import ErrorRecord, Node
 from graft.plan.apps import APP_SLOT, NO_WORKER, REPLAY, WORKER_LEFT, grace_slot, is_worker_loss
 from graft.plan.calls import is_function
 from graft.plan.error_types import PREEMPTED
+from graft.reasons import parse_reason
 from graft.statuses import (
     BAD,
-    CACHED,
     CONFIRMED_EARLIER,
     EARLIER_GENERATION,
+    EXHAUSTED,
     FAILED_UNCHECKED,
     FINAL,
     GAVE_UP,
@@ -141,7 +142,9 @@ from graft.statuses import (
     LOST_MEMBER,
     NOT_READY,
     PARTLY_UNDONE,
+    PLACED,
     REUSED,
+    SKIPPED_ITSELF,
     SLEEPING,
     STOPPED_OUTSIDE,
     THREAD_LOST,
@@ -505,7 +508,7 @@ def start(s: State, step: Step, member: str, line: QueueLine) -> None:
     reset_stream(s, step)
     step.token += 1
     aliases.record_attempt(s, s.run_of(step))
-    s.move(step, "start", f"on {member}" if len(s.members) > 1 and s.meta.rules else "")
+    s.move(step, "start", PLACED + member if len(s.members) > 1 and s.meta.rules else "")
     step.member = member
     if s.meta.rules:
         step.ran_on = member
@@ -786,7 +789,7 @@ def _mark_uncertain(s: State, step: Step, error: ErrorRecord) -> None:
 
 def _skip_reason(error: ErrorRecord | None) -> str:
     title = "" if error is None else error.title
-    return f"the step skipped itself: {title}"[:200] if title else "the step skipped itself"
+    return f"{SKIPPED_ITSELF}: {title}"[:200] if title else SKIPPED_ITSELF
 
 
 def _record_locality(s: State, step: Step, member: str) -> None:
@@ -905,7 +908,7 @@ def _fail_or_back_off(s: State, step: Step, command: AttemptSettled) -> None:
         s.set_timer(step.due, *key_of(step))
     elif may_park(retry, error):
         step.error = error
-        park(s, step, f"{GAVE_UP} after {step.attempt} attempts: {error.type}")
+        park(s, step, f"{EXHAUSTED}{step.attempt} attempts: {error.type}")
     else:
         status = "timed_out" if command.status == "timed_out" else "failed"
         finish(s, step, status, f"{error.type}: {error.title}"[:200], error=error)
@@ -1062,7 +1065,7 @@ def start_meter(s: State, step: Step, requirements: Requirements) -> None:
 def charge(s: State, step: Step, command: AttemptSettled) -> None:
     """Add the cost of a settled attempt to its step and run, before its slot is released."""
     cost, run = command.cost or 0.0, s.run_of(step)
-    if (meter := step.meter) is not None and not command.reason.startswith(CACHED):
+    if (meter := step.meter) is not None and parse_reason(command.reason).kind != "cached":
         # The end of a lost attempt is unknown. Engine time leaves out an outage of the whole cluster.
         elapsed_ms = s.meta.wall - meter.wall if s.is_attached(step) else s.meta.now - meter.now
         cost += meter.rate * elapsed_ms / HOUR_MS

@@ -14,12 +14,11 @@ from graft.engine.records import Failover, Meta, Run, Scope, Step
 from graft.engine.replay_rules import RETAINED_PAUSE_RULES
 from graft.engine.state import State
 from graft.plan import ErrorRecord, Node
-from graft.statuses import NOT_UNDONE
+from graft.statuses import MAY_BE_UNDONE, NOT_UNDONE
 
 MAY_HAVE_RUN: Final = ErrorRecord("failover", "the old primary may have started it")
 PAUSED: Final = "paused by a forced failover; see `graft failover --resume`"
 JOB_MAY_RUN: Final = "a job of the old primary may still be running, so the negative check does not count"
-MAY_BE_UNDONE: Final = "by a forced failover: the old primary may have undone its steps"
 FAILOVER_SHIFT: Final = 52  # a fencing token holds the number of forced failovers above this bit
 
 

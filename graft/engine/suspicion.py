@@ -17,7 +17,7 @@ from graft.engine.limits import step_timeout
 from graft.engine.operations import key_choice, pause_start
 from graft.engine.records import Failover, Run, Step
 from graft.engine.state import State
-from graft.statuses import FINAL, MANUAL
+from graft.statuses import FINAL, MANUAL, MAY_BE_UNDONE
 
 
 def catch_up(s: State, run: Run) -> None:
@@ -30,7 +30,7 @@ def catch_up(s: State, run: Run) -> None:
     root = s.scopes[run.no, 0]
     # The only pause with which a run is shelved is this one.
     if suspects.is_suspect(s, run) and not run.paused and suspects.is_saga(run, root, s.graph_of(root)):
-        pause_start.pause(s, run, MANUAL, MANUAL, missed[0].clock, suspects.MAY_BE_UNDONE)
+        pause_start.pause(s, run, MANUAL, MANUAL, missed[0].clock, MAY_BE_UNDONE)
         run.paused_at = missed[0].now
     for step in s.steps_of_run(run.no):
         if step.awaits_answer:

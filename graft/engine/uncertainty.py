@@ -41,6 +41,7 @@ from graft.engine.retries import check_delay_ms
 from graft.engine.state import State
 from graft.plan.apps import release_of
 from graft.plan.calls import is_function
+from graft.reasons import parse_reason
 from graft.statuses import (
     CHECK_DELAYED,
     CHECK_INCONCLUSIVE,
@@ -408,7 +409,8 @@ def hold_undo(s: State, undo: Step, step: Step) -> bool:
 
 
 def _is_held_undo(step: Step) -> bool:
-    return step.status == "waiting" and step.reason.startswith((MAY_STILL_RUN, WORKER_MAY_STILL_RUN))
+    kinds = ("member_may_still_run", "worker_may_still_run")
+    return step.status == "waiting" and parse_reason(step.reason).kind in kinds
 
 
 def _release_undo(s: State, undo: Step) -> None:

@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from graft.errors import UsageError
 from graft.namespaces import namespace_of, qualify
-from graft.plan.named_queues import queue_in, serve_queues_hint, split_group_kind
+from graft.plan.named_queues import serve_queues_hint, split_group_kind
+from graft.reasons import parse_reason
 from graft.statuses import LOST_MEMBER
 
 if TYPE_CHECKING:
@@ -156,6 +157,6 @@ def is_worker_loss(error: ErrorRecord) -> bool:
 
 def start_worker_hint(app: str, reason: str = "") -> str:
     """Return the remedy for the steps of an app that have no worker. Their `reason` may name a queue."""
-    if queue := queue_in(reason):
+    if queue := parse_reason(reason).unserved_queue:
         return serve_queues_hint(app, [queue])
     return f"start a process that enters the app {app}, or run `graft worker`"

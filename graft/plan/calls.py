@@ -42,6 +42,7 @@ import msgspec
 from graft.errors import UsageError
 from graft.plan.actions import PeerAction, PythonAction
 from graft.plan.records import Block, ErrorRecord, Node
+from graft.statuses import REQUEST_PREFIX
 
 ASYNC_FLOWS_SINCE: Final = 12
 """The first cluster version that supports async flows."""
@@ -87,8 +88,6 @@ FORM_LABEL: Final = "graft.form"
 CONTINUED_WAIT: Final = "Continues a wait after an invalid signal was set aside."
 """The `doc` of the step that repeats a wait, because its signal had the wrong type."""
 
-REQUEST_PREFIX: Final = "request:"
-"""The prefix of the signal name and of the answer id of a request."""
 REQUEST_NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,63}")
 """The pattern of a valid name for a request."""
 SIGNAL_NAME: Final = re.compile(rf"(?!{REQUEST_PREFIX})[A-Za-z0-9._:@+=,-]{{1,255}}|[A-Za-z][A-Za-z0-9_-]*")
@@ -118,8 +117,6 @@ OLD_KEYS: Final = "old"
 NEW_KEYS: Final = "new"
 KEY_CHOICES: Final = (OLD_KEYS, NEW_KEYS)
 """The idempotency keys that an operator can choose after a restore (`graft.engine.operations.key_choice`)."""
-NEEDS_KEYS: Final = "by a forced failover: a message waits for `graft choose-keys`"
-"""The note of the pause in which a run waits for that choice."""
 
 # An activation comes from a process that runs user code, so decoding it checks these bounds.
 Number = Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)]

@@ -27,11 +27,6 @@ MAX_QUEUES: Final = 100  # of one worker
 QUEUE_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 QUEUE_SYNTAX: Final = "a name of up to 63 letters, digits, `.`, `_` or `-`, starting with a letter or a digit"
 
-SERVES_QUEUE: Final = "serves the queue "
-"""The words before the name of a queue, in the reason of a step that has no worker."""
-
-QUEUE_PAUSED: Final = "its queue is paused: "
-"""The start of the reason of a step that a pause holds."""
 
 _GROUP_KIND: Final = re.compile(rf"([^#]+)#({QUEUE_NAME.pattern}(?:,{QUEUE_NAME.pattern})*)")
 
@@ -104,12 +99,6 @@ def serving_kinds(slots: Iterable[tuple[str, int]], kind: str, queue: str | None
         if count and plain == kind and (not queues or queue is None or queue in queues):
             ranked.append((not queues, len(queues), name))
     return [name for _, _, name in sorted(ranked)]
-
-
-def queue_in(reason: str) -> str:
-    """Return the queue that has no worker according to a step's reason, or an empty string."""
-    match = QUEUE_NAME.match(reason.partition(SERVES_QUEUE)[2])
-    return "" if match is None else match[0]
 
 
 def serve_queues_hint(app: str, queues: Iterable[str]) -> str:

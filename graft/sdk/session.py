@@ -33,7 +33,7 @@ from graft.errors import ErrorCode, GraftError, Rejected, RunConflict, UnknownFl
 from graft.expressions.dataflow import may_return_pickles
 from graft.formatting import join_names
 from graft.plan.apps import split_app_base
-from graft.plan.calls import NEEDS_KEYS, choose_keys_hint, is_async
+from graft.plan.calls import choose_keys_hint, is_async
 from graft.plan.migration import align_plan, align_validators, compare_plans
 from graft.plan.placement import with_executor
 from graft.plan.queueing import DEFAULT_QUEUEING, Queueing
@@ -43,6 +43,7 @@ from graft.plan.targets import with_same_targets
 from graft.plan.validators import has_validators, validated_params, without_validators
 from graft.programs.exceptions import RunBlocked, failure_of
 from graft.programs.records import Program
+from graft.reasons import parse_reason
 from graft.sdk.adoption import adopt_runs
 from graft.sdk.batched_waits import BatchedWaits
 from graft.sdk.messages import (
@@ -57,7 +58,7 @@ from graft.sdk.messages import (
 )
 from graft.sdk.outbox import session as outbox
 from graft.sdk.transfers import prepare_transfer
-from graft.statuses import APPROVAL, BAD, FINAL
+from graft.statuses import BAD, FINAL
 from graft.storage.blobs.buffers import Blobs
 from graft.storage.directory import FILES
 from graft.use_cases.cooperation.related_runs import RelatedRuns, resume_all, resume_interrupted
@@ -112,7 +113,11 @@ def _find_approval(view: RunView, name: str) -> str:
     try:
         return find_step(view, name)
     except UsageError:
-        paths = [step.path for step in walk_steps(view.steps) if step.node == name and step.reason.startswith(APPROVAL)]
+        paths = [
+            step.path
+            for step in walk_steps(view.steps)
+            if step.node == name and parse_reason(step.reason).kind == "approval"
+        ]
         if len(paths) != 1:
             raise
         return paths[0]
@@ -839,7 +844,7 @@ class CallerSession:
     async def _explain_pending_request(self, run_id: str) -> bool:
         """Report if only an operator can make a run reply, and return whether so. Raises RunBlocked in a test."""
         run = await self._service.summary(run_id)
-        if run.reason.endswith(NEEDS_KEYS):
+        if parse_reason(run.reason).subkind == "needs_keys":
             await _notify(f"run {run_id} was restored, and is paused: {choose_keys_hint(run_id)}")
             return True
         for item in await self._service.inbox(run.run_id) if run.is_parked else ():
@@ -877,7 +882,7 @@ class CallerSession:
             view = await self._service.get(run_id, brief=True)
             if view.status in FINAL:
                 raise RunConflict(f"run {run_id} has already finished: {view.status}")
-            paths = [step.path for step in walk_steps(view.steps) if step.reason.startswith(APPROVAL)]
+            paths = [step.path for step in walk_steps(view.steps) if parse_reason(step.reason).kind == "approval"]
             if len(paths) == 1:
                 return paths[0]
             if paths:

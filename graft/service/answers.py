@@ -23,10 +23,9 @@ from graft.engine.records import NONE, Run, answer_key, digest
 from graft.errors import RunConflict, UsageError, unknown_step
 from graft.ids import StepKey
 from graft.plan.actions import WaitAction
-from graft.plan.calls import REQUEST_PREFIX
 from graft.plan.spilled import INLINE_BYTES
 from graft.plan.tags import escape_input
-from graft.statuses import FINAL
+from graft.statuses import FINAL, REQUEST_PREFIX
 
 
 class WaitAnswer(msgspec.Struct, frozen=True):

@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from graft.errors import UsageError
+from graft.statuses import BY
 
 MAX_REASON: Final = 300  # characters
 UNNAMED: Final = "a person"
@@ -18,7 +19,7 @@ def format_attribution(by: str, reason: str = "") -> str:
     reason = " ".join(reason.split())
     if len(reason) > MAX_REASON:
         raise UsageError(f"the reason has {len(reason)} characters; the limit is {MAX_REASON}")
-    return f"by {by or UNNAMED}" + (f": {reason}" if reason else "")
+    return f"{BY}{by or UNNAMED}" + (f": {reason}" if reason else "")
 
 
 def format_deployment_note(by: str, reason: str = "") -> str:

@@ -21,10 +21,9 @@ from graft.engine.operations.interaction import request_number
 from graft.engine.records import STATE_TOPIC, STREAM_TOPIC
 from graft.errors import RunConflict
 from graft.namespaces import DEFAULT_NAMESPACE, belongs_to, stored_name
-from graft.plan.calls import REQUEST_PREFIX
 from graft.plan.peers import ALIAS_PREFIX
 from graft.service.confinement import localize
-from graft.statuses import FINAL, INTERRUPTED
+from graft.statuses import FINAL, INTERRUPTED, REQUEST_PREFIX
 
 if TYPE_CHECKING:
     from graft.api.access import AuditPage, TokenView
@@ -32,15 +31,7 @@ if TYPE_CHECKING:
     from graft.api.inspection import Inspection, ReplayOutline, TrialInput
     from graft.api.membership import MemberView
     from graft.api.resources import CachedView, NamedQueueView, QueueView, ResourceView
-    from graft.api.runs import (
-        ArtifactView,
-        EventView,
-        InboxItem,
-        MapView,
-        RunSummary,
-        RunView,
-        StepResult,
-    )
+    from graft.api.runs import ArtifactView, EventView, InboxItem, MapView, RunSummary, RunView, StepResult
     from graft.service.queries.history import RunReader
 
 SEARCH_PAGE_SECONDS = 2.0  # a slow search returns a partial page after this long

@@ -58,7 +58,7 @@ from graft.ids import StepKey
 from graft.namespaces import DEFAULT_NAMESPACE, unqualified
 from graft.plan import Plan
 from graft.plan.apps import split_app_base
-from graft.plan.calls import KEY_CHOICES, NEEDS_KEYS, choose_keys_hint, is_async
+from graft.plan.calls import KEY_CHOICES, choose_keys_hint, is_async
 from graft.plan.migration import names_of
 from graft.plan.peers import ALIAS_PREFIX
 from graft.plan.undo_blocks import undone_path
@@ -91,7 +91,7 @@ from graft.service.upgrades import (
     check_reused_results,
     plan_upgrade,
 )
-from graft.statuses import BAD, FINAL, INTERRUPTED, MANUAL, SIGNAL, STORE_FULL, WARNING_PREFIX
+from graft.statuses import BAD, FINAL, INTERRUPTED, MANUAL, NEEDS_KEYS, SIGNAL, STORE_FULL, WARNING_PREFIX
 from graft.worker.logs.store import LogStore
 
 if TYPE_CHECKING:

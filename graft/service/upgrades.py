@@ -44,7 +44,7 @@ from graft.plan.partial_runs import isolate_like
 from graft.plan.spilled import is_spilled, with_json_forms
 from graft.plan.targets import with_same_targets
 from graft.service.queries.history import RunReader
-from graft.statuses import FINAL, NOT_SELECTED, REUSED
+from graft.statuses import FINAL, NOT_SELECTED, REUSED, UPGRADE_PREFIX
 from graft.usercode.environments.flow_base import is_same_base
 
 _CONTROL_KEYS: Final = ("for_each", "repeat", "join", "on_failure", "catch")
@@ -83,7 +83,7 @@ def plan_upgrade(
     if run.status == "succeeded" and not (rerun or inside or from_step or stale_steps):
         raise RunConflict(f"run {run.id} succeeded, and nothing has changed that would run again", hint=hint)
     change = "to new code" if plan == old else f"from plan {short_hash(old)} to {short_hash(plan)}"
-    description = f"upgraded {attribution}, {change}"
+    description = f"{UPGRADE_PREFIX}{attribution}, {change}"
     params = msgspec.json.encode(_migrate_params(values, run, old, plan))
     return plan, UpgradeRun(
         run.no,

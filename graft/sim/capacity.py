@@ -41,8 +41,9 @@ from graft.ids import StepKey
 from graft.plan import ErrorRecord, Node, Plan, Retry, encode, plan_hash
 from graft.plan.actions import WaitAction
 from graft.raft.driver.overlay import Overlay
+from graft.reasons import parse_reason
 from graft.sim.flow.cluster import ClusterSetup, required_capacities
-from graft.statuses import BAD, NO_ANSWER, UNPLACEABLE, OutcomeStatus
+from graft.statuses import BAD, NO_ANSWER, OutcomeStatus
 from graft.storage.memory import MemoryStore
 
 UNLIMITED: Final = 1 << 62  # of each resource, since a workload does not record machine sizes
@@ -270,7 +271,7 @@ class CapacitySimulation:
             case Happened():
                 self._run_cost += effect.cost
                 for scope, ordinal, status, reason, _ in effect.events:
-                    if status == "failed" and reason.startswith(UNPLACEABLE):
+                    if status == "failed" and parse_reason(reason).kind == "unplaceable":
                         self._unplaceable.add(effect.run)
                     if status in ("queued", "ready"):
                         self._queued.setdefault((effect.run, scope, ordinal), self._now)

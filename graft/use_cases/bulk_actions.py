@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Final
 
 from graft.api.operations import Cancel, Dismiss, Pause, Resolve, Resume, Retry, Unpause
 from graft.api.run_query import FAILING, IS_PAUSED, IS_SUSPECT, comparison
-from graft.engine.suspects import MAY_BE_UNDONE
 from graft.errors import RunConflict, UnknownRun, UsageError
+from graft.reasons import parse_reason
 from graft.service.resolution import ADD_RESULT_HINT, DID, DID_NOT, REMAINING_STEPS
 from graft.statuses import BAD, FINAL, MANUAL
 from graft.use_cases.analysis.retry_preview import check_retry, read_for_retry, read_retry_effect
@@ -77,7 +77,7 @@ def unpause_action(reason: str, *, reviewed: bool) -> BulkAction:
     """Return the action that continues the runs that a user paused, or else those that a recovery paused for review."""
 
     async def accepts(reader: RunReader, run: RunSummary) -> bool:
-        return run.paused == MANUAL and run.reason.endswith(MAY_BE_UNDONE) == reviewed
+        return run.paused == MANUAL and (parse_reason(run.reason).subkind == "may_be_undone") == reviewed
 
     async def apply(service: Service, run: RunSummary) -> RunResult:
         await service.submit(Unpause(run.run_id, reason))

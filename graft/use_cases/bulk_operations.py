@@ -28,7 +28,8 @@ from graft.api.protocol import RunReader, Service
 from graft.api.run_query import RunQuery
 from graft.api.runs import RunSummary
 from graft.errors import Denied, ErrorCode, GraftError, RunConflict, UnknownRun, UsageError
-from graft.statuses import DELAYED, FINAL
+from graft.reasons import parse_reason
+from graft.statuses import FINAL
 from graft.use_cases.analysis.run_filter import combine_filters
 
 PAGE_SIZE: Final = 200
@@ -167,8 +168,7 @@ async def count_early_starts(reader: RunReader, selection: RunSelection) -> int:
         with suppress(UnknownRun):
             async with aclosing(reader.event_pages(run_id)) as pages:
                 events = [event for event in await anext(pages, ()) if event.what in ("queued", "running")]
-            if events and events[-1].reason.startswith(DELAYED):
-                due = datetime.strptime(events[-1].reason, f"{DELAYED}%Y-%m-%d %H:%M:%S UTC").replace(tzinfo=UTC)
+            if events and (due := parse_reason(events[-1].reason).due) is not None:
                 count += due > datetime.now(UTC)
     return count
 

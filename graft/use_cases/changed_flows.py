@@ -21,6 +21,7 @@ from graft.plan.calls import is_async
 from graft.plan.migration import align_plan
 from graft.plan.placement import with_executor
 from graft.platform.files import read_file
+from graft.reasons import parse_reason
 from graft.use_cases.analysis.changes import MAX_FLOWS, bundled_files
 from graft.use_cases.analysis.exclusions import as_selected
 from graft.use_cases.analysis.outline import walk_nodes
@@ -65,7 +66,7 @@ async def _describe_pinned(source: RunReader, run: RunView) -> list[str]:
     pinned_at = run.started_at
     if run.upgrades:
         events = await source.events(run.run_id)
-        pinned_at = max((event.at for event in events if event.reason.startswith("upgraded ")), default=0)
+        pinned_at = max((event.at for event in events if parse_reason(event.reason).kind == "upgraded"), default=0)
     return _describe_edited(run, pinned_at)
 
 

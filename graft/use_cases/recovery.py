@@ -13,6 +13,7 @@ from graft.errors import ErrorCode, RunConflict, UsageError
 from graft.formatting import join_names
 from graft.plan import Plan
 from graft.plan.undo_blocks import undone_path
+from graft.reasons import parse_reason
 from graft.service.queries.result_use import expected_result, readers
 from graft.statuses import FINAL, INTERRUPTED, WARNING_PREFIX
 from graft.use_cases.analysis.outline import block_of, node_at, plan_path, run_nodes
@@ -100,10 +101,9 @@ async def resolve_step(
     engine: Service, run_id: str, path: str, *, had_effect: bool, result: str | None, reason: str
 ) -> None:
     from graft.engine.driver.state.reasons import display_reason
-    from graft.engine.suspects import MAY_BE_UNDONE
 
     view = await engine.get(run_id)
-    if view.paused and view.reason.endswith(MAY_BE_UNDONE):
+    if view.paused and parse_reason(view.reason).subkind == "may_be_undone":
         hint = f"run `graft unpause {run_id}` if none was undone, or else cancel it and start a new run"
         raise RunConflict(f"run {run_id} is {display_reason(view.reason)}", hint=hint)
     if view.paused:
@@ -117,8 +117,8 @@ async def conversion_warning(source: RunReader, run_id: str, path: str) -> str:
     # The events of a single step end with its final status, which precedes the resolution of a finished step.
     events = await source.events(run_id)
     reasons = [event.reason for event in events if event.path == path and event.what in ("answered", "succeeded")]
-    _, prefix, text = "".join(reasons[-1:]).partition(WARNING_PREFIX)
-    return prefix + text
+    warning = parse_reason(reasons[-1]).warning if reasons else ""
+    return WARNING_PREFIX + warning if warning else ""
 
 
 async def find_stale_steps(

@@ -14,7 +14,8 @@ from graft.formatting import join_names
 from graft.ids import HOOK_MARK
 from graft.plan.peers import ALIAS_PREFIX
 from graft.platform.wall_clock import now_ms
-from graft.statuses import APPROVAL, FINAL, INTERRUPTED, JOB_PREFIX, MANUAL
+from graft.reasons import parse_reason
+from graft.statuses import FINAL, INTERRUPTED, MANUAL
 from graft.use_cases.cooperation.related_runs import RelatedRuns
 from graft.use_cases.data_directory import LAST, match_run_id
 
@@ -139,7 +140,7 @@ def check_cancellable(view: RunView, path: str) -> None:
 
 
 def only_pending_approval(view: RunView) -> str:
-    pending = [step.path for step in walk_steps(view.steps) if step.reason.startswith(APPROVAL)]
+    pending = [step.path for step in walk_steps(view.steps) if parse_reason(step.reason).kind == "approval"]
     if len(pending) != 1:
         what = (
             f"{len(pending)} steps of run {view.run_id} are waiting"
@@ -228,7 +229,7 @@ def describe_resume(view: RunView) -> list[str]:
         from graft.engine.driver.state.reasons import display_reason
 
         lines.append(f"  it was {display_reason(view.reason)}")
-    jobs = {step.path for step in steps if step.reason.startswith(JOB_PREFIX)}
+    jobs = {step.path for step in steps if parse_reason(step.reason).kind == "job"}
     for label, is_job in (("restarts", False), ("reattaches to", True)):
         if paths := [path for path in restarted if (path in jobs) == is_job]:
             lines.append(f"  {label}: {join_names(paths)}")

@@ -6,7 +6,7 @@ import graft
 from graft import flow, signal
 from graft.engine.commands import ForceFailover, UnpauseRun
 from graft.errors import RunConflict, UsageError
-from graft.plan.calls import NEEDS_KEYS
+from graft.statuses import NEEDS_KEYS
 from tests.async_flows.sites import eviction, local, probe, site, steady_clock  # noqa: F401
 from tests.async_flows.tasks import echo, flaky, gated, key_of, revert
 from tests.support.waiting import until

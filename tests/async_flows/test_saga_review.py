@@ -4,8 +4,8 @@ import pytest
 
 import graft
 from graft import flow, signal, task
-from graft.engine.suspects import MAY_BE_UNDONE
 from graft.service.resolution import DID_NOT, REMAINING_STEPS
+from graft.statuses import MAY_BE_UNDONE
 from tests.async_flows.sites import local, probe, site, steady_clock  # noqa: F401
 from tests.async_flows.tasks import ShopError, flaky, gated
 from tests.async_flows.test_key_choice import fail_over

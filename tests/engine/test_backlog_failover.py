@@ -7,9 +7,10 @@ import pytest
 from graft.engine import batches, invariants
 from graft.engine.commands import ClearRun, ForceFailover, SetClockOffset, WakeRuns
 from graft.engine.failover import protection_for
-from graft.engine.suspects import FAILOVER_SHIFT, MAY_BE_UNDONE, is_suspect
+from graft.engine.suspects import FAILOVER_SHIFT, is_suspect
 from graft.plan import Concurrency, Node
 from graft.plan.actions import PythonAction, WaitAction
+from graft.statuses import MAY_BE_UNDONE
 from tests.engine.test_backlog import ASYNC, HOUR, WINDOW, Shop
 from tests.support.engines import flow, task
 from tests.support.operation_counts import assert_bounded, count_operations

@@ -8,7 +8,7 @@ from graft.engine.failover import NOT_SUSPECT
 from graft.plan import Concurrency, ForEach, Node, Retry, encode
 from graft.plan.actions import PythonAction
 from graft.plan.deployment import decode_schedule
-from graft.statuses import NOT_UNDONE
+from graft.statuses import MAY_BE_UNDONE, NOT_UNDONE
 from tests.engine import test_deployments
 from tests.engine.test_answers import approval, put, signal
 from tests.engine.test_hooks import with_hooks
@@ -114,7 +114,7 @@ def test_undos_and_hooks(driven):
     driven.start(with_hooks(task("a", undo=back(effect="once")), task("b"), events=("failure",), effect="once"))
     finish(driven, "a")
     fail_over(driven)
-    assert (driven.engine.state.runs[1].pause_note, names(driven)) == (suspects.MAY_BE_UNDONE, [])
+    assert (driven.engine.state.runs[1].pause_note, names(driven)) == (MAY_BE_UNDONE, [])
     driven.unpause()
     driven.settle(out(driven, "b"), "failed")
     assert (uncertain(driven), names(driven)) == (["a.undo"], [])
@@ -124,7 +124,7 @@ def test_undos_and_hooks(driven):
 
 
 def assert_awaits_review(driven, run=1):
-    assert (driven.engine.state.runs[run].pause_note, names(driven)) == (suspects.MAY_BE_UNDONE, [])
+    assert (driven.engine.state.runs[run].pause_note, names(driven)) == (MAY_BE_UNDONE, [])
 
 
 def test_a_saga_is_paused_before_its_first_undoable_step(driven):
@@ -278,4 +278,4 @@ def test_under_older_rules_only_a_restore_pauses_an_async_run_without_an_undo(ru
     driven.start(flow(Node("flow", PythonAction("flows:main", role="flow"))))
     driven.attempts.clear()
     driven.apply(ForceFailover(is_restore, **driven.stamp()))
-    assert (driven.engine.state.runs[1].pause_note == suspects.MAY_BE_UNDONE) == is_paused
+    assert (driven.engine.state.runs[1].pause_note == MAY_BE_UNDONE) == is_paused

@@ -21,12 +21,11 @@ from graft.engine.commands import (
 )
 from graft.engine.records import NONE, ReleaseFlow
 from graft.engine.registries.apps import MAX_RELEASES
-from graft.engine.suspects import MAY_BE_UNDONE
 from graft.plan import ErrorRecord, Node, encode
 from graft.plan.actions import PythonAction
 from graft.plan.apps import NO_WORKER, REPLAY, VACANCY_MS, WORKER_LEFT, app_base, slot_kind
 from graft.plan.deployment import DeclaredSchedule, encode_schedule
-from graft.statuses import LOST_MEMBER, NO_APP_WORKER, WORKER_MAY_STILL_RUN
+from graft.statuses import LOST_MEMBER, MAY_BE_UNDONE, NO_APP_WORKER, WORKER_MAY_STILL_RUN
 from tests.engine.test_uncertainty import CHECK, once, status
 from tests.engine.test_undo import finish, names, out
 from tests.support.engines import EngineHarness, flow

@@ -20,12 +20,12 @@ from graft.api.runs import WIDE_MAP, CallView, EventView, Idle, ItemsSucceeded, 
 from graft.cli.render import styles
 from graft.cli.render.styles import Span
 from graft.engine.driver.state.reasons import display_reason
-from graft.plan.calls import FUNCTION_NAME, NEEDS_KEYS, is_function
+from graft.plan.calls import FUNCTION_NAME, is_function
 from graft.plan.undo_blocks import SUFFIX
 from graft.platform.wall_clock import now_ms
+from graft.reasons import parse_reason
 from graft.statuses import (
     ACTIVE,
-    AWAITING,
     BAD,
     BETWEEN_ITERATIONS,
     CHECK_DELAYED,
@@ -33,11 +33,11 @@ from graft.statuses import (
     FINAL,
     INTERRUPTED,
     MANUAL,
+    NEEDS_KEYS,
     PEER,
     RESTARTED,
     SLEEPING,
     STATUSES,
-    UNPLACEABLE,
 )
 from graft.use_cases.analysis.failures import error_title
 from graft.use_cases.analysis.outline import layer_depth, run_calls
@@ -122,7 +122,7 @@ def _sleeps(line: Line, reason: str) -> bool:
         return line.is_short
     if node is None:
         return reason == SLEEPING
-    return node.action.is_timer or (bool(node.queue_timeout_ms) and reason.startswith(UNPLACEABLE))
+    return node.action.is_timer or (bool(node.queue_timeout_ms) and parse_reason(reason).kind == "unplaceable")
 
 
 def _opened_block(line: Line) -> Block | None:
@@ -167,7 +167,7 @@ class Board:
         board = cls(view.plan)
         board.root.status, board.root.started_at, board.root.ended_at = view.status, view.started_at, view.ended_at
         board.paused, board.idle = view.paused or "", view.idle
-        if view.reason.endswith(NEEDS_KEYS):
+        if parse_reason(view.reason).subkind == "needs_keys":
             board.paused = NEEDS_KEYS  # Unlike a user's pause, it is not worth waiting for.
         board._load(view)
         return board
@@ -269,7 +269,7 @@ class Board:
             waiting += descendant.children.values()
 
     def _pause(self, event: EventView) -> None:
-        is_manual = event.reason.startswith("by ") and event.reason != NEEDS_KEYS
+        is_manual = parse_reason(event.reason).kind == "attributed" and event.reason != NEEDS_KEYS
         self.paused = "" if event.what != "paused" else MANUAL if is_manual else event.reason
         is_paused = bool(self.idle) and not self.idle[-1][1]
         if event.what == "paused" and not is_paused:
@@ -296,7 +296,7 @@ class Board:
                 self.abbreviate_error(leaf)
         while (line := line.parent) is not None:
             if line.status in BAD and error.type in line.reason:
-                line.reason = line.reason.partition(":")[0]
+                line.reason = parse_reason(line.reason).heading
 
     def set_items(self, line: Line, items: MapView | None) -> None:
         """Record the items of a map; some of them may have lines already."""
@@ -369,7 +369,7 @@ class Board:
 
     def _count(self, line: Line, status: str, reason: str, change: int) -> None:
         is_rest = status == "waiting" and reason in (BETWEEN_ITERATIONS, CHECK_DELAYED)
-        if (line.is_scope and not is_rest) or (status == "waiting" and reason.startswith(AWAITING)):
+        if (line.is_scope and not is_rest) or (status == "waiting" and parse_reason(reason).kind == "awaiting"):
             return
         if status == "running" and _may_be_function(line):
             self.functions += change
@@ -507,7 +507,7 @@ def _details(line: Line, now: int, idle: Idle) -> Iterable[Span]:
         yield (where, "dim")
     if line.call is not None and line.call.line and line.status != "succeeded":
         yield (f"at {line.call.line}", "dim")
-    if line.other_run and not line.reason.startswith(PEER):
+    if line.other_run and parse_reason(line.reason).kind != "peer":
         yield (PEER + line.other_run, "dim")
     if line.progress:
         yield (line.progress, "cyan")

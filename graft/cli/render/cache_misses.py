@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from graft.api.json_records import walk_steps
 from graft.errors import GraftError
-from graft.statuses import CACHED
+from graft.reasons import parse_reason
 from graft.use_cases.analysis.outline import node_at, plan_path, run_nodes
 from graft.utilities.safe_text import plain_text
 
@@ -32,10 +32,10 @@ async def fetch_cache_misses(source: RunReader, view: RunView) -> list[str]:
         turns = (paths[item] for item in range(MAX_ITEMS) for paths in by_node if item < len(paths))
         reasons: dict[str, str] = {}
         for path in islice(turns, MAX_REQUESTS):
-            reason = (await source.step(view.run_id, path, summarize=True)).why_ran
-            if reason.startswith(RAN_BECAUSE):
-                reasons[path] = reason.removeprefix("it ")
-            elif reason:  # The whole run ignores the cache.
+            why_ran = (await source.step(view.run_id, path, summarize=True)).why_ran
+            if why_ran.startswith(RAN_BECAUSE):
+                reasons[path] = why_ran.removeprefix("it ")
+            elif why_ran:  # The whole run ignores the cache.
                 break
             if len(reasons) == MAX_LINES:
                 break
@@ -60,7 +60,12 @@ async def _executed_steps(source: RunReader, view: RunView) -> list[list[str]]:
         nodes = run_nodes(view)
     by_node: dict[str, list[str]] = {}
     for step in walk_steps(view.steps):
-        if step.status == "succeeded" and step.attempt and not step.children and not step.reason.startswith(CACHED):
+        if (
+            step.status == "succeeded"
+            and step.attempt
+            and not step.children
+            and parse_reason(step.reason).kind != "cached"
+        ):
             with suppress(KeyError):
                 if node_at(nodes, step.path).cache is not None:
                     by_node.setdefault(plan_path(step.path), []).append(step.path)

@@ -21,16 +21,8 @@ from graft.cli.render import styles
 from graft.cli.render.board import Board, Line, label_of
 from graft.cli.render.styles import Span
 from graft.engine.driver.state.reasons import display_reason
-from graft.statuses import (
-    AWAITING,
-    BETWEEN_ITERATIONS,
-    CANCELLED_BY_FLOW,
-    EXPIRED,
-    FINAL,
-    NOTHING_TO_UNDO,
-    RESTARTED,
-    WARNING_PREFIX,
-)
+from graft.reasons import parse_reason
+from graft.statuses import BETWEEN_ITERATIONS, CANCELLED_BY_FLOW, EXPIRED, FINAL, NOTHING_TO_UNDO, RESTARTED
 from graft.use_cases.analysis.outline import has_async_flow
 
 if TYPE_CHECKING:
@@ -91,7 +83,7 @@ def render_event(event: EventView, line: Line, idle: Idle = (), *, verbose: bool
     what = event.what
     if event.path == "" and what in FINAL:  # shown in the summary
         return None
-    if event.path == "" and event.reason.startswith(WARNING_PREFIX):
+    if event.path == "" and parse_reason(event.reason).kind == "warning":
         return [(event.reason, "yellow")]
     if not verbose and _is_minor(event, line):
         return None
@@ -105,13 +97,13 @@ def render_event(event: EventView, line: Line, idle: Idle = (), *, verbose: bool
     elif event.attempt > 1 and what in FINAL and event.path:
         spans.append((f" (attempt {event.attempt})", "dim"))
     # The summary shows the warnings of steps, but it does not read the items of a wide map.
-    if event.reason and ("[" in event.path or not event.reason.startswith(WARNING_PREFIX)):
+    if event.reason and ("[" in event.path or parse_reason(event.reason).kind != "warning"):
         spans.append((f": {display_reason(event.reason)}", ""))
     return spans
 
 
 def _is_minor(event: EventView, line: Line) -> bool:
-    if event.reason.startswith(AWAITING) or (line.is_deadline and event.what != "succeeded"):
+    if parse_reason(event.reason).kind == "awaiting" or (line.is_deadline and event.what != "succeeded"):
         return True
     if (event.what in QUIET and not event.reason) or event.reason == BETWEEN_ITERATIONS:
         return True

@@ -22,7 +22,8 @@ from graft.cli.render.summary import app_advice_lines, headline
 from graft.engine.driver.state.reasons import display_reason
 from graft.plan.migration import short_hash
 from graft.plan.tags import displayed
-from graft.statuses import ACTIVE, BAD, FINAL, INTERRUPTED, MANUAL, NOT_UNDONE, STORE_FULL
+from graft.reasons import parse_reason
+from graft.statuses import ACTIVE, BAD, FINAL, INTERRUPTED, MANUAL, STORE_FULL
 from graft.use_cases.analysis.failures import fatal_errors
 from graft.use_cases.analysis.inspection.nurseries import NURSERY, Nursery, nest
 
@@ -134,7 +135,7 @@ def head_lines(view: RunView, *, unicode: bool) -> Iterator[list[Span]]:
     if view.starter:
         by += f" from run {view.starter}"
     yield [("  " + ", ".join([f"started {formatting.timestamp(view.started_at)}{by}", *extra_fields(view)]), "dim")]
-    if (view.status in ("queued", "cancelled") and view.reason) or view.reason.endswith(NOT_UNDONE):
+    if (view.status in ("queued", "cancelled") and view.reason) or parse_reason(view.reason).skips_undos:
         yield [(f"  {display_reason(view.reason)}", "yellow")]
     for warning in view.warnings:
         yield [(f"  warning: {warning}", "yellow")]

@@ -27,24 +27,12 @@ from graft.errors import GraftError
 from graft.formatting import join_names, truncate
 from graft.plan import peers
 from graft.plan.apps import FIX_RELEASE_HINT, start_worker_hint
-from graft.plan.calls import NEEDS_KEYS, REQUEST_PREFIX, sending_command
+from graft.plan.calls import sending_command
 from graft.plan.partial_runs import outputs_of
 from graft.plan.tags import displayed
 from graft.plan.undo_blocks import undone_path
-from graft.statuses import (
-    ANSWERS,
-    APPROVAL,
-    BAD,
-    CACHED,
-    DEADLINE,
-    FINAL,
-    NOT_SELECTED,
-    NOT_UNDONE,
-    REUSED,
-    SIGNAL,
-    STORE_FULL,
-    WARNING_PREFIX,
-)
+from graft.reasons import parse_reason
+from graft.statuses import BAD, DEADLINE, FINAL, NOT_SELECTED, REQUEST_PREFIX, REUSED, STORE_FULL
 from graft.use_cases.analysis.failures import error_title, fatal_errors, may_have_logs, tolerated_errors, undone_steps
 from graft.use_cases.analysis.outline import run_nodes
 from graft.use_cases.analysis.step_details import GROUP_LINES, failed_attempt_tail
@@ -91,9 +79,9 @@ def _step_warnings(view: RunView) -> list[str]:
     """Return the distinct warnings of a run's steps, each with the first step that has it."""
     paths: dict[str, str] = {}
     for step in walk_steps(view.steps):
-        origin, is_warning, text = step.reason.partition(WARNING_PREFIX)
-        if step.status == "succeeded" and is_warning and (not origin or origin.startswith(CACHED)):
-            paths.setdefault(text, step.path)
+        reason = parse_reason(step.reason)
+        if step.status == "succeeded" and reason.kind in ("warning", "cached") and reason.warning:
+            paths.setdefault(reason.warning, step.path)
     warnings = [plain_text(f"{path}: {text}") for text, path in paths.items()]
     if len(warnings) > MAX_NAMED:
         warnings[MAX_NAMED:] = [f"{len(warnings) - MAX_NAMED} more are in the logs"]
@@ -119,7 +107,7 @@ def print_summary(
     columns = width(sys.stderr) - 6 if is_terminal(sys.stderr) else None
     bar = "    │ " if supports_unicode(sys.stderr) else "    | "
     note(styles.paint_line(headline(view, unicode=supports_unicode(sys.stderr)), paint))
-    if (view.status == "cancelled" and view.reason) or view.reason.endswith(NOT_UNDONE):
+    if (view.status == "cancelled" and view.reason) or parse_reason(view.reason).skips_undos:
         note(paint("  " + display_reason(plain_text(view.reason)), "yellow"))
     for warning in view.warnings:
         note(paint(f"  warning: {warning}", "yellow"))
@@ -255,7 +243,7 @@ def next_commands(view: RunView, code: int, flags: str) -> list[tuple[str, str]]
         ]
     if code == exit_codes.CANCELLED:
         return _retry_commands(view, *_retry_or_preview(view, "rerun the cancelled steps", flags), flags)
-    if code == exit_codes.WAITING and view.reason.endswith(NEEDS_KEYS):
+    if code == exit_codes.WAITING and parse_reason(view.reason).subkind == "needs_keys":
         return [
             (f"graft choose-keys old {run}{flags}", "the lost messages are being repeated, in their order"),
             (f"graft choose-keys new {run}{flags}", "they are not"),
@@ -285,7 +273,7 @@ def next_commands(view: RunView, code: int, flags: str) -> list[tuple[str, str]]
 
         if parked_steps(view):
             commands.append((f"graft retry {run}{flags}", "retry the parked steps"))
-        if not waiting or any(step not in stranded and not step.reason.startswith(ANSWERS) for step in waiting):
+        if not waiting or any(step not in stranded and not parse_reason(step.reason).awaits_answer for step in waiting):
             commands.append((f"graft resume {run}{flags}", "keep waiting"))
         if stranded:
             commands.append((f"graft cancel {run}{flags}", "if no suitable member will join"))
@@ -361,12 +349,12 @@ def _response_commands(view: RunView, waiting: Sequence[StepView], run: str, fla
     """Suggest commands for the first pending approval and the first awaited signal."""
     from graft.use_cases.analysis.run_tree import RunTree
 
-    approval = next((step for step in waiting if step.reason.startswith(APPROVAL)), None)
+    approval = next((step for step in waiting if parse_reason(step.reason).kind == "approval"), None)
     if approval is not None:
         yield f"graft approve {quote(f'{run}/{approval.path}')}{flags}", "approve it, or use `graft reject`"
-    receiver = next((step for step in waiting if step.reason.startswith(SIGNAL)), None)
+    receiver = next((step for step in waiting if parse_reason(step.reason).kind == "signal"), None)
     if receiver is not None:
-        signal = receiver.reason.removeprefix(SIGNAL)
+        signal = parse_reason(receiver.reason).detail
         payload_type = RunTree(view).required_payload(receiver)
         purpose = f"send the {'request' if signal.startswith(REQUEST_PREFIX) else 'signal'}"
         if payload_type:

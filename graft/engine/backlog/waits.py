@@ -11,7 +11,8 @@ from graft.engine.records import NONE, Run, Scope, Step
 from graft.engine.replay_rules import REVIEW_LANE_RULES
 from graft.engine.state import State
 from graft.plan.calls import is_function
-from graft.statuses import SIGNAL
+from graft.reasons import parse_reason
+from graft.statuses import MAY_BE_UNDONE
 
 _OPEN: Final = ("running", "cancelling")
 
@@ -56,7 +57,7 @@ def waits_of(s: State, run: Run) -> Waits | None:
         return _find_waits(s, run)
     # A run that waits for a review can be shelved. Otherwise a backlog would fill the memory after all, as the leader
     # wakes its runs and each makes room for the next.
-    if run.pause_note != suspects.MAY_BE_UNDONE or s.meta.rules < REVIEW_LANE_RULES:
+    if run.pause_note != MAY_BE_UNDONE or s.meta.rules < REVIEW_LANE_RULES:
         return None
     waits = _find_waits(s, run)
     if waits is None:
@@ -109,5 +110,5 @@ def line_of(s: State, step: Step) -> Line | None:
     if step.awaits_answer:
         # A registration restarts the timeouts that a forced failover has suspended, but only those in memory.
         is_suspended = not step.wake and not s.run_of(step).paused and step_timeout(s, step) is not None
-        return Line("message") if step.reason.startswith(SIGNAL) and not is_suspended else None
+        return Line("message") if parse_reason(step.reason).kind == "signal" and not is_suspended else None
     return Line("timer") if step.status == "waiting" and step.is_timed else None

@@ -47,14 +47,14 @@ from graft.namespaces import SEPARATOR, namespace_of, qualify, unqualified
 from graft.plan import ErrorRecord, Plan, peers
 from graft.plan.actions import PeerAction
 from graft.plan.apps import is_same_app
-from graft.plan.calls import REQUEST_PREFIX, is_async
+from graft.plan.calls import is_async
 from graft.plan.defaults import CHANGED
 from graft.plan.peers import EXACT_PREFIX, MAX_DESCENDANTS, MAX_MESSAGE_BYTES, PARAM_PREFIX, PeerFailure
 from graft.plan.queueing import Queueing, parse_queueing
 from graft.plan.spilled import MARK, is_spilled, with_json_forms
 from graft.plan.tags import escape_input, escape_json, exported
 from graft.plan.validators import validated_params
-from graft.statuses import BAD, FINAL, RETRIED_WITH
+from graft.statuses import BAD, FINAL, REQUEST_PREFIX, RETRIED_WITH
 
 MAX_TEXT: Final = 2000  # characters in an error's title, or the reason of a cancellation
 

@@ -31,7 +31,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from graft.engine import errors, steps, suspects
+from graft.engine import errors, steps
 from graft.engine.commands import AnswerWait, Decision
 from graft.engine.limits import step_timeout
 from graft.engine.operations import handover, interaction, key_choice
@@ -50,9 +50,10 @@ from graft.engine.scheduler import fairness
 from graft.engine.state import State, Timer
 from graft.ids import StepKey
 from graft.plan.actions import WaitAction
-from graft.plan.calls import REQUEST_PREFIX, contested_signal_warning
+from graft.plan.calls import contested_signal_warning
 from graft.plan.quantities import render_duration
-from graft.statuses import APPROVAL, NO_ANSWER, SIGNAL, WARNING_PREFIX
+from graft.reasons import parse_reason
+from graft.statuses import APPROVAL, MAY_BE_UNDONE, NO_ANSWER, REQUEST_PREFIX, SIGNAL, WARNING_PREFIX
 
 MAX_BUFFERED: Final = 1000  # buffered answers per run
 MAX_REASON: Final = 400  # characters that describe a signal that was set aside
@@ -147,7 +148,7 @@ def _set_aside(s: State, step: Step, description: str) -> None:
 
 def _start_timeout(s: State, step: Step) -> None:
     limit = step_timeout(s, step)
-    is_in_review = s.meta.rules >= SUSPENDED_TIMEOUT_RULES and s.run_of(step).pause_note == suspects.MAY_BE_UNDONE
+    is_in_review = s.meta.rules >= SUSPENDED_TIMEOUT_RULES and s.run_of(step).pause_note == MAY_BE_UNDONE
     if limit is not None and not is_in_review:
         s.edit(step)
         step.wake = s.meta.wall + limit
@@ -173,7 +174,7 @@ def restart_timeouts(s: State, run: int) -> None:
 def carry_over_approvals(s: State, run: Run) -> None:
     """Carry the open approvals into a new generation, so that each still accepts only one answer."""
     for step in s.steps_of_run(run.no):
-        if step.awaits_answer and not step.reason.startswith(SIGNAL):
+        if step.awaits_answer and parse_reason(step.reason).kind != "signal":
             s.claim_id(_question_key(*steps.key_of(step)), run.generation)
 
 

@@ -38,7 +38,7 @@ from graft.engine.registries import aliases
 from graft.engine.replay_rules import HOLD_RULES
 from graft.engine.state import State
 from graft.namespaces import unqualified
-from graft.plan.calls import REQUEST_PREFIX
+from graft.statuses import REQUEST_PREFIX
 
 UNREAD_NOTICE: Final = "unread"
 OBSOLETE: Final = "the run has no messages to pass on"

@@ -20,8 +20,9 @@ from graft.engine import suspects
 from graft.engine.operations import pause_start
 from graft.engine.records import BufferedAnswer, KeyChoice, Run, Scope, Step, digest
 from graft.engine.state import State
-from graft.plan.calls import NEEDS_KEYS, NEW_KEYS, OLD_KEYS, is_async
-from graft.statuses import MANUAL, SIGNAL
+from graft.plan.calls import NEW_KEYS, OLD_KEYS, is_async
+from graft.reasons import parse_reason
+from graft.statuses import MANUAL, NEEDS_KEYS
 
 RENEWED: Final = "renewed"
 """The `KeyChoice.keys` of a run whose new keys are in use."""
@@ -98,7 +99,7 @@ def salt_of(run: Run) -> int:
 def _keys_for(s: State, step: Step, answer: BufferedAnswer) -> str:
     """Return the `KeyChoice.keys` that apply to a message, or `OLD_KEYS` if it changes nothing."""
     choice = s.run_of(step).key_choice
-    if choice is None or answer.number in choice.earlier or not step.reason.startswith(SIGNAL):
+    if choice is None or answer.number in choice.earlier or parse_reason(step.reason).kind != "signal":
         return OLD_KEYS
     # A run that is being cancelled must not pause, or its cleanup would never end.
     is_running = s.scopes[step.run, 0].status == "running"

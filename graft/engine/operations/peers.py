@@ -54,10 +54,9 @@ from graft.plan.peers import (
     PeerFailure,
 )
 from graft.plan.start_context import StoredContext
-from graft.statuses import FINAL, PEER
+from graft.statuses import CANCELLED_WITH_CALL, FINAL, PEER
 
 OBSOLETE: Final = "the step no longer awaits this command"
-CANCELLED_WITH_CALL: Final = "cancelled with its call in run "
 MAX_REASON: Final = 200
 
 NO_WAIT: Final = -1

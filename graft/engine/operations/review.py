@@ -15,7 +15,7 @@ from graft.engine.operations import answers, pause, pause_start
 from graft.engine.records import Run
 from graft.engine.replay_rules import ASYNC_REVIEW_RULES, SUSPENDED_TIMEOUT_RULES
 from graft.engine.state import State
-from graft.statuses import MANUAL
+from graft.statuses import MANUAL, MAY_BE_UNDONE
 
 
 def pause_suspect_saga(s: State, run: Run, *, is_restore: bool = False) -> None:
@@ -26,7 +26,7 @@ def pause_suspect_saga(s: State, run: Run, *, is_restore: bool = False) -> None:
     if run.status in ("queued", "running") and _may_compensate(s, run, is_restore=is_restore):
         if run.paused:
             pause.unpause(s, run)  # some pauses end automatically
-        pause_start.pause(s, run, MANUAL, MANUAL, note=suspects.MAY_BE_UNDONE)
+        pause_start.pause(s, run, MANUAL, MANUAL, note=MAY_BE_UNDONE)
         if s.meta.rules >= SUSPENDED_TIMEOUT_RULES:
             answers.suspend_timeouts(s, run.no)
 

@@ -27,10 +27,10 @@ from graft.engine.scheduler.key_limits import limit_of
 from graft.engine.state import State
 from graft.plan import Concurrency
 from graft.plan.apps import is_same_app
-from graft.statuses import DELAYED, FINAL
+from graft.statuses import DELAY_FORMAT, DELAYED, FINAL, KEY_WAIT
 
 EXISTS = "exists"  # rejection for an id in use, possibly by a duplicate of the same request
-WAITING_FOR_KEY = "waits for its turn: the key `{}` is taken"
+WAITING_FOR_KEY = KEY_WAIT + ": the key `{}` is taken"
 KEY_HELD = "try again when that has ended"  # ends the rejection of a retry that needs a key
 
 
@@ -103,7 +103,7 @@ def _delay(s: State, run: Run, command: StartRun) -> None:
     run.due_wall = _due_wall(s, command)
     due = datetime.fromtimestamp((run.due_wall + s.meta.clock_offset) // 1000, UTC)
     run.status = "queued"
-    run.reason = f"{DELAYED}{due:%Y-%m-%d %H:%M:%S} UTC"
+    run.reason = f"{DELAYED}{due.strftime(DELAY_FORMAT)}"
     s.record_event(run.no, 0, NONE, run.status, run.reason, run.generation)
     s.index_queued_run(run)
 

@@ -27,6 +27,7 @@ from graft.engine.scheduler.concurrency_keys import Owner, flow_key
 from graft.engine.scheduler.key_limits import called_flow, limit_of
 from graft.engine.state import State
 from graft.plan import Concurrency
+from graft.statuses import KEY_WAIT, SUPERSEDED
 
 PROCEED: Final = "proceed"
 WAIT: Final = "wait"
@@ -74,7 +75,7 @@ def record_of(s: State, owner: Owner) -> Run | Step:
 def replaced_by(s: State, run: int) -> str:
     """Return the cancellation reason for owners superseded by `run`."""
     suffix = f" (run {s.runs[run].id})" if s.meta.rules >= NAMED_REPLACEMENT_RULES else ""
-    return f"a later one took its place{suffix}: `cancel_running`"
+    return f"{SUPERSEDED}{suffix}: `cancel_running`"
 
 
 def next_owner(s: State) -> Owner | None:
@@ -178,7 +179,7 @@ def _request(s: State, step: Step, policy: Concurrency, decision: Decision | Non
         else:
             # `graft.engine.scheduler.admission.sections` cancels it.
             s.superseded_runs.append((other, reason))
-    steps.enqueue(s, step, "waits for its turn")
+    steps.enqueue(s, step, KEY_WAIT)
 
 
 def _release_from_ancestors(s: State, step: Step) -> None:

@@ -37,16 +37,9 @@ from graft.engine.scheduler.slot_ledger import MAX_JOBS, TOTAL, SlotLedger
 from graft.ids import ScopeKey, StepKey
 from graft.namespaces import unqualified
 from graft.plan.apps import APP_SLOT, RELEASE_NAME, AppRelease, missing_flow_slot, slot_kind, split_slot_kind
-from graft.plan.named_queues import (
-    DEFAULT_QUEUE,
-    QUEUE_PAUSED,
-    SERVES_QUEUE,
-    queue_key,
-    serving_kinds,
-    split_group_kind,
-)
+from graft.plan.named_queues import DEFAULT_QUEUE, queue_key, serving_kinds, split_group_kind
 from graft.plan.quantities import Amounts, render_amounts
-from graft.statuses import HOSTS_FAIL, NO_APP_WORKER, UNPLACEABLE
+from graft.statuses import HOSTS_FAIL, NO_APP_WORKER, QUEUE_PAUSED, SERVES_QUEUE, UNPLACEABLE
 
 SLACK: Final = 1  # extra attempts tolerated for locality
 ANY: Final = "*"  # in `runs_on`: matches any label value

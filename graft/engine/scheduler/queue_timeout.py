@@ -16,7 +16,7 @@ from graft.engine.scheduler import pools
 from graft.engine.state import State
 from graft.plan import ErrorRecord
 from graft.plan.quantities import render_duration
-from graft.statuses import HOSTS_FAIL, UNPLACEABLE
+from graft.reasons import parse_reason
 
 
 def start(s: State, step: Step) -> None:
@@ -42,7 +42,7 @@ def follow_host_failure(s: State, step: Step) -> None:
 
 
 def _awaits_hosts(step: Step) -> bool:
-    return step.reason.startswith(UNPLACEABLE + HOSTS_FAIL)
+    return parse_reason(step.reason).subkind == "hosts_fail"
 
 
 def timeout_error(s: State, step: Step) -> ErrorRecord:
@@ -53,7 +53,7 @@ def timeout_error(s: State, step: Step) -> ErrorRecord:
     subject = f"attempt {step.attempt + 1} of {node.name}" if step.attempt or step.lost else node.name
     title = f"{subject} never began: {_describe_cause(s, step)} within {render_duration(limit)}"
     if _awaits_hosts(step):
-        title += f"; {step.reason.removeprefix(UNPLACEABLE)}"
+        title += f"; {parse_reason(step.reason).detail}"
     return errors.step_error(s, step, "timeout", title)
 
 

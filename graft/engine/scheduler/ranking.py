@@ -30,7 +30,7 @@ from graft.engine.state import State
 from graft.plan.artifacts import stored_sizes
 from graft.plan.quantities import CPU, ONE_CPU
 from graft.plan.spilled import INLINE_BYTES
-from graft.statuses import CACHED
+from graft.reasons import parse_reason
 
 
 def set_leader(s: State, command: AnnounceLeader) -> None:
@@ -116,7 +116,7 @@ def combine(first: RegionBytes, second: RegionBytes) -> RegionBytes:
 
 def record_result(s: State, step: Step, member: str, command: AttemptSettled) -> None:
     """Record where the blobs of a result were produced. That is unknown for a cached one."""
-    if member in s.members and (region := s.members[member].region) and not command.reason.startswith(CACHED):
+    if member in s.members and (region := s.members[member].region) and parse_reason(command.reason).kind != "cached":
         size = sum(stored_sizes(command.value or b"").values())
         step.output_bytes = {region: size} if size else None
 

@@ -8,7 +8,8 @@ from typing import Final
 from graft.engine.records import Step
 from graft.engine.scheduler.ordered import Ordered
 from graft.ids import StepKey
-from graft.statuses import GAVE_UP, SLEEPING
+from graft.reasons import parse_reason
+from graft.statuses import SLEEPING
 
 # The names of groups are stored in `Meta.scans`.
 PARKED: Final = "parked"
@@ -31,7 +32,7 @@ def group_of(step: Step) -> str | None:
         return SLEEPS
     if step.awaits_answer:
         return QUESTIONS
-    return PARKED if step.release and step.reason.startswith(GAVE_UP) else None
+    return PARKED if step.release and parse_reason(step.reason).kind == "gave_up" else None
 
 
 class WaitIndex:

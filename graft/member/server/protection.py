@@ -12,10 +12,11 @@ from graft.api.timestamps import iso
 from graft.engine.driver.state.view import StateView
 from graft.engine.failover import paused_names
 from graft.engine.state import State
-from graft.engine.suspects import MAY_BE_UNDONE, is_suspect
+from graft.engine.suspects import is_suspect
 from graft.errors import UsageError
 from graft.service.queries.named_queues import paused_queue_names
 from graft.service.queries.queues import count_unfinished
+from graft.statuses import MAY_BE_UNDONE
 
 Progress = Callable[[str], None]
 """A receiver of frequent messages about a long operation. It may drop any of them."""

@@ -10,7 +10,8 @@ from graft.engine.census import ACTIVITIES, Topic
 from graft.engine.state import State
 from graft.namespaces import belongs_to
 from graft.plan.apps import AppRelease, release_key, slot_kind, split_slot_kind
-from graft.plan.named_queues import queue_in, serving_kinds
+from graft.plan.named_queues import serving_kinds
+from graft.reasons import parse_reason
 from graft.service.queries.missing_workers import no_worker_reason
 
 
@@ -74,6 +75,8 @@ def _release_views(engine: Engine) -> dict[AppRelease, ReleaseView]:
             live_runs=live[own],
             parked_runs=parked[own],
             steps_without_worker=stranded_steps[own],
-            queues_without_worker=tuple(sorted(set(map(queue_in, reasons[own])) - {""})),
+            queues_without_worker=tuple(
+                sorted({parse_reason(reason).unserved_queue for reason in reasons[own]} - {""})
+            ),
         )
     return views

@@ -18,19 +18,10 @@ from attrs import evolve
 
 from graft.agent_notes import AGENT_LABEL, NOTE_ARGUMENT
 from graft.api.run_query import CandidateRun, RunQuery
-from graft.api.runs import (
-    NO_INPUTS,
-    ArtifactView,
-    EventView,
-    InboxItem,
-    MapView,
-    RunSummary,
-    RunView,
-    StepResult,
-)
+from graft.api.runs import NO_INPUTS, ArtifactView, EventView, InboxItem, MapView, RunSummary, RunView, StepResult
 from graft.engine import Engine, Happened
 from graft.engine.commands import Command, decode_command
-from graft.engine.driver.state.cache_misses import RAN_BECAUSE, MissContext, explain_cache_miss
+from graft.engine.driver.state.cache_misses import MissContext, explain_cache_miss
 from graft.engine.driver.state.cached_results import cached_views, file_dependencies, results_to_compare
 from graft.engine.driver.state.hooks import lookup_of
 from graft.engine.driver.state.interaction_reader import InteractionReader
@@ -47,6 +38,7 @@ from graft.errors import StoreCorrupt, unknown_step
 from graft.interfaces import BlobStore, Reader
 from graft.namespaces import belongs_to, unqualified
 from graft.plan import Node
+from graft.reasons import parse_reason
 from graft.security.encryption import KEY_FILE, SecretCipher
 from graft.service.queries.app_problems import app_problem_items
 from graft.service.queries.brief_events import brief_events
@@ -504,8 +496,9 @@ class RunReader:
             return result
         path = self._paths.path(*key)
         cached = results_to_compare(self._view, self._name_of(scope, node), path)
-        files = file_dependencies(cached, run, path, step.reason)
-        if step.reason.startswith(RAN_BECAUSE.removeprefix("it ")):  # Only the worker sees a missing output file.
+        reason = parse_reason(step.reason)
+        files = file_dependencies(cached, run, path, reason)
+        if reason.kind == "cache_miss":  # Only the worker sees a missing output file.
             return evolve(result, why_ran=f"it {step.reason}", dependencies=files)
         context = MissContext(self._view, self._paths, self._values, key, node)
         return evolve(result, why_ran=explain_cache_miss(cached, run, path, context), dependencies=files)

@@ -20,17 +20,28 @@ from graft.engine.driver.state.view import StateView
 from graft.engine.operations.releases import awaits_code
 from graft.engine.records import NONE, NOTICED, Run, Step
 from graft.engine.state import BLOCKED, State
-from graft.engine.suspects import MAY_BE_UNDONE, PAUSED, is_suspect_in
+from graft.engine.suspects import PAUSED, is_suspect_in
 from graft.formatting import counted
 from graft.namespaces import belongs_to, namespace_of, unqualified
 from graft.plan.actions import WaitAction
 from graft.plan.apps import FIX_RELEASE_HINT, is_worker_loss, release_of, start_worker_hint
-from graft.plan.calls import NEEDS_KEYS, REQUEST_PREFIX, is_function, parked_by_exception_hint
+from graft.plan.calls import is_function, parked_by_exception_hint
 from graft.plan.types import render_type
+from graft.reasons import parse_reason
 from graft.service.queries.deferred_failures import failure_warning
 from graft.service.queries.result_use import expected_result
 from graft.service.queries.run_views import notice_path, step_reason
-from graft.statuses import FINAL, GAVE_UP, INTERNAL, MANUAL, PAUSES, POSSIBLE_EFFECT, SIGNAL, STORE_FULL, UNPLACEABLE
+from graft.statuses import (
+    FINAL,
+    GAVE_UP,
+    INTERNAL,
+    MANUAL,
+    MAY_BE_UNDONE,
+    NEEDS_KEYS,
+    PAUSES,
+    POSSIBLE_EFFECT,
+    STORE_FULL,
+)
 
 WebhookUrl = Callable[[str, str], str]  # (run id, step path) -> webhook URL
 
@@ -154,7 +165,7 @@ def _parked_items(
             )
         # The step's reason has only the start of the cause, and its error has all of it.
         if step.release and parks_run:
-            cause = step.reason.removeprefix(f"{GAVE_UP}: ") if step.error is None else step.error.title
+            cause = parse_reason(step.reason).parking_cause if step.error is None else step.error.title
             text = f"release {step.release} cannot continue it: {cause}; {FIX_RELEASE_HINT}"
             return InboxItem(run.id, run.name, path, "unreplayable", text, since, parks_run=True)
         reason = step_reason(view, step)
@@ -222,7 +233,7 @@ def _stranded_item(view: StateView, paths: Paths, run: Run, steps: Sequence[Step
     # The function of an async flow may have started long before the last worker left.
     if (app := view.app(release.app)) is not None and app.vacant_since:
         since = max(since, app.vacant_since + view.meta().clock_offset)
-    text = f"{reason.removeprefix(UNPLACEABLE)}; {start_worker_hint(unqualified(release.app), reason)}"
+    text = f"{parse_reason(reason).detail}; {start_worker_hint(unqualified(release.app), reason)}"
     return InboxItem(run.id, run.name, path, "no_worker", text, since)
 
 
@@ -272,7 +283,7 @@ def waiting_steps(
                     wait.by,
                     has_conversation=_has_run_agent(values, step),
                 )
-            elif step.reason.startswith(SIGNAL + REQUEST_PREFIX):
+            elif parse_reason(step.reason).subkind == "request":
                 continue  # it has no webhook, and a caller repeats a request that was lost
             elif isinstance(wait, WaitAction) and (address_of is not None or is_suspect_in(meta, run)):
                 path, until = paths.path(*key), step.wake + offset if step.wake else None

@@ -7,7 +7,8 @@ from graft.engine.records import Lane
 from graft.engine.state import State, app_requirements
 from graft.namespaces import unqualified
 from graft.plan.apps import AppRelease, release_key
-from graft.statuses import NO_APP_WORKER, UNPLACEABLE
+from graft.reasons import parse_reason
+from graft.statuses import NO_APP_WORKER
 
 
 def no_worker_reason(state: State, lane: Lane) -> str:
@@ -24,6 +25,6 @@ def no_worker_reason(state: State, lane: Lane) -> str:
         record = state.releases.get(release_key(*release))
         if choice.is_placeable and record is not None and record.has_workers:
             return ""
-        reason = choice.reason.removeprefix(UNPLACEABLE)
+        reason = parse_reason(choice.reason).detail
     # Placement gives no reason while no member is live.
     return reason or f"{NO_APP_WORKER}{unqualified(lane.app)}, release {lane.release}, is connected"

@@ -52,6 +52,7 @@ from graft.plan.error_types import UNPLACEABLE_ERROR
 from graft.plan.migration import as_written
 from graft.plan.spilled import MARK, decode_stored
 from graft.plan.tags import may_hold_tags, without_hints
+from graft.reasons import parse_reason
 from graft.service.queries.deferred_failures import failure_warning
 from graft.statuses import (
     BAD,
@@ -60,8 +61,8 @@ from graft.statuses import (
     MAY_STILL_RUN,
     NEVER_STARTED,
     NOTHING_TO_UNDO,
+    PAUSE_PREFIX,
     STORE_FULL,
-    WARNING_PREFIX,
 )
 from graft.usercode.environments.flow_base import base_directory
 
@@ -174,7 +175,7 @@ def summary(run: Run, waiting: str | None = None, awaited_run: str = "", *, is_p
         started_at=run.started_wall,
         ended_at=run.ended_wall or None,
         paused=run.paused,
-        reason=f"paused {run.pause_note}" if run.pause_note else plain_reason(run.reason),
+        reason=PAUSE_PREFIX + run.pause_note if run.pause_note else plain_reason(run.reason),
         idle=run.pauses,
         waiting=waiting,
         schedule=run.schedule,
@@ -371,7 +372,7 @@ class TreeBuilder:
         assert scope.history is not None
         calls, omitted = range(scope.history.first, scope.history.end - WIDE_MAP), 0
         for step in steps:
-            is_uneventful = step.status == "succeeded" and not step.reason.startswith(WARNING_PREFIX)
+            is_uneventful = step.status == "succeeded" and parse_reason(step.reason).kind != "warning"
             if is_uneventful and step.ordinal in calls and step.ordinal != named and not self._discard_reason(step):
                 omitted += 1
             else:
@@ -557,7 +558,7 @@ def step_reason(view: StateView, step: Step) -> str:
     Only the data directory in which an attempt was lost can confirm that it has stopped (`graft.engine.uncertainty`).
     """
     reason = plain_reason(step.reason)
-    if not step.orphan or MAY_STILL_RUN not in reason:
+    if not step.orphan or (start := parse_reason(reason).before_orphan) is None:
         return reason
     lost = next((entry for entry in view.meta().unconfirmed if entry[0] == step.orphan), None)
     if lost is None:
@@ -569,7 +570,7 @@ def step_reason(view: StateView, step: Step) -> str:
     fate = "was replaced and no longer has its old data directory" if name in directories else "was removed"
     command = "resolve" if step.status == "uncertain" else "retry"
     return (
-        f"{reason.partition(MAY_STILL_RUN)[0]}{MAY_STILL_RUN}{name}, which {fate}, so nothing will confirm that the "
+        f"{start}{MAY_STILL_RUN}{name}, which {fate}, so nothing will confirm that the "
         f"attempt has stopped: make sure that the old machine is off, then use `graft {command}`"
     )
 

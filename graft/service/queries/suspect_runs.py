@@ -8,12 +8,12 @@ from graft.engine.driver.state.paths import Paths
 from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
 from graft.engine.records import NONE, Run, Step
-from graft.engine.suspects import MAY_BE_UNDONE, is_held, is_suspect_in
+from graft.engine.suspects import is_held, is_suspect_in
 from graft.errors import RunConflict
 from graft.namespaces import unqualified
 from graft.plan.types import problems
 from graft.service.queries.result_use import readers
-from graft.statuses import FINAL
+from graft.statuses import FINAL, MAY_BE_UNDONE
 
 
 def needs_resolution(view: StateView, run: Run) -> bool:

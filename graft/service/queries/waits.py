@@ -1,7 +1,4 @@
-"""Explanations of why steps and runs are queued, and the usage of pools and concurrency keys.
-
-Clients classify reasons by the prefixes "waits for pool" and "waits for its turn", so those must not change.
-"""
+"""Explanations of why steps and runs are queued, and the usage of pools and concurrency keys."""
 
 from __future__ import annotations
 
@@ -28,6 +25,7 @@ from graft.plan.calls import is_function
 from graft.plan.named_queues import DEFAULT_QUEUE, queue_key
 from graft.plan.pools import render_rate
 from graft.service.queries.missing_workers import no_worker_reason
+from graft.statuses import KEY_WAIT, POOL_WAIT
 
 if TYPE_CHECKING:
     from graft.api.resources import ResourceView
@@ -147,13 +145,13 @@ class WaitInspector:
         flow, _, local_name = pool.name.partition("/")
         label = local_name if local_name and flow == own_flow else pool.name
         if 0 < pool.limit < count:
-            return f"waits for pool `{label}`: needs {count}, but the limit is {pool.limit}"
+            return f"{POOL_WAIT} `{label}`: needs {count}, but the limit is {pool.limit}"
         if not s.pool_ledger.is_within_limit(pool, count):
             used, demand = s.pool_ledger.used(pool.name), f" (needs {count})" if count > 1 else ""
             holders = self._names(sorted(s.pool_ledger.holders.get(pool.name, ())), run)
-            return f"waits for pool `{label}`{demand}: {used} of {pool.limit} held by {holders}"
+            return f"{POOL_WAIT} `{label}`{demand}: {used} of {pool.limit} held by {holders}"
         if wait_ms(pool, count, s.meta.now):
-            return f"waits for pool `{label}`: rate limited to {render_rate(pool.count, pool.per_ms)}"
+            return f"{POOL_WAIT} `{label}`: rate limited to {render_rate(pool.count, pool.per_ms)}"
         return ""
 
     def _stricter_declarations(self, pool: Pool, step: Step) -> str:
@@ -198,7 +196,7 @@ class WaitInspector:
         keys = self.engine.state.keys
         owners = self.key_holders(key)
         holders = self._names(owners, owner[0])
-        text = f"waits for its turn: the key `{key}` is held by {holders}" if holders else "waits for its turn"
+        text = f"{KEY_WAIT}: the key `{key}` is held by {holders}" if holders else KEY_WAIT
         if self._find_deadlock(owner, is_thorough=with_position) is not None:
             waiter = "run" if owner[2] == NONE else "call"
             return f"{text}; deadlock: the holder waits for this {waiter}; {_BREAK_DEADLOCK}"

@@ -83,8 +83,9 @@ from graft.plan.deployment import DeclaredSchedule, encode_schedule, scheduled_r
 from graft.plan.migration import align_plan, compare_plans, nodes_to_rerun
 from graft.plan.records import AffinityRule
 from graft.plan.state import apply_reducers
+from graft.reasons import parse_reason
 from graft.sim.engine.effects import EffectModel
-from graft.statuses import APPROVAL, FINAL, ORPHAN_STOPPED, RECLAIMED
+from graft.statuses import FINAL, ORPHAN_STOPPED, RECLAIMED
 
 Stored = dict[tuple[str, bytes], bytes]
 
@@ -321,14 +322,16 @@ class EngineHarness:
             if run.caller and run.no >= next_run:
                 called[run.caller, run.name.rpartition(".")[2]] += 1
             for scope, ordinal, status, reason, _ in happened.events:
-                event = HOOKS.get(status, "") if ordinal == NONE else "give_up" * reason.startswith("gave up")
+                event = (
+                    HOOKS.get(status, "") if ordinal == NONE else "give_up" * (parse_reason(reason).kind == "gave_up")
+                )
                 if event in state.plans[run.plan].hooks:
                     expected[run.no, event] += 1
                 step = state.steps.get((run.no, scope, ordinal))
                 if step is not None and (status, reason) == (step.status, step.reason) and not state.is_open(step):
                     # A step whose orphan has stopped was uncertain already.
                     is_newly_uncertain = status == "uncertain" and reason != ORPHAN_STOPPED
-                    needs_operator = is_newly_uncertain or reason.startswith(APPROVAL)
+                    needs_operator = is_newly_uncertain or parse_reason(reason).kind == "approval"
                     waits[run.no, "waiting"] += needs_operator and "waiting" in state.plans[run.plan].hooks
         actual = {key: count for key, count in called.items() if key[1] not in ("waiting", "anomaly")}
         assert actual == expected, f"expected hooks {expected}, got {actual}"

@@ -15,16 +15,16 @@ from attrs import evolve
 from graft.engine import Applied, StartAttempt
 from graft.engine.commands import Command, ForceFailover, ResumeFirings, SetStandbys
 from graft.engine.state import State
-from graft.engine.suspects import MAY_BE_UNDONE
 from graft.ids import StepKey
 from graft.plan import Node
+from graft.reasons import parse_reason
 from graft.sim.engine.effects import EffectModel, Position
 from graft.sim.engine.injectors import EVERYTHING
 from graft.sim.engine.trial import Trial, draw
 from graft.sim.engine.world import MS, EngineWorld
 from graft.sim.faults import Fault
 from graft.sim.rng import SplitMix, stream
-from graft.statuses import NOT_UNDONE
+from graft.statuses import MAY_BE_UNDONE
 
 FORCED: Final = "forced_failover"
 REVIEW_MS: Final = 500  # until an operator unpauses a suspect saga
@@ -52,7 +52,7 @@ class FailoverEffects(EffectModel):
         self.lost = {other: name for other, name in self.lost.items() if other[: len(position)] != position}
 
     def end(self, run: int, status: str, reason: str) -> None:
-        super().end(run, status, reason.removesuffix(f"; {NOT_UNDONE}"))
+        super().end(run, status, parse_reason(reason).without_skipped_undos)
 
     def inherit(self, primary: FailoverEffects, next_run: int) -> None:
         """Record the primary's `once` effects in the runs below `next_run` and in their hooks."""

@@ -20,12 +20,13 @@ from graft.engine.shared_state import flow_scope
 from graft.ids import KeyParts, StepKey
 from graft.plan import Concurrency, ErrorRecord, Node, Plan, encode
 from graft.plan.actions import WaitAction
+from graft.reasons import parse_reason
 from graft.sim.engine.harness import MEMBER, EngineHarness
 from graft.sim.engine.plans import draw_added
 from graft.sim.engine.trial import Trial
 from graft.sim.heap import Heap
 from graft.sim.rng import SplitMix, stream
-from graft.statuses import ANSWERS, FINAL, NO_ANSWER
+from graft.statuses import FINAL, NO_ANSWER
 
 AttemptResult = tuple[str, str, bytes]  # status, error type, value
 MS: Final = 1000  # the heap counts microseconds
@@ -252,7 +253,7 @@ class EngineWorld(EngineHarness):
         """Schedule answers for most waits, and record how each wait finished."""
         for scope, ordinal, status, reason, _ in happened.events:
             key = (happened.run, scope, ordinal)
-            if status == "waiting" and reason.startswith(ANSWERS):
+            if status == "waiting" and parse_reason(reason).awaits_answer:
                 self.prompted.add(key)
                 rng = self._rng("answer", key)
                 if self.trial.is_flat or rng.chance(600):

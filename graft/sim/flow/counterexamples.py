@@ -9,20 +9,20 @@ from collections.abc import Sequence
 from heapq import nlargest
 from typing import Final
 
+from graft.plan.sim_settings import CANCEL, LATE_ERROR, LOST_REPLY
 from graft.sim.flow.invariants import Finding
 from graft.sim.flow.steps import step_name
 from graft.sim.flow.world import FlowResult, TraceLine
-from graft.statuses import ANSWERS
 
 MAX_CAUSES: Final = 10
 
 _FIXES: Final = {
-    "overlap(": "give the steps or runs that must not overlap the same concurrency key, or a pool of size 1",
-    "order(": "make the later step depend on the success of the earlier one, with `needs` or `when`",
-    "waits for pool": "enlarge the pool, or do not hold it while waiting for a step that needs it too",
-    **{f"is waiting: {reason}": "set a `timeout` on the waiting step" for reason in ANSWERS},
+    "overlap": "give the steps or runs that must not overlap the same concurrency key, or a pool of size 1",
+    "order": "make the later step depend on the success of the earlier one, with `needs` or `when`",
+    "pool_wait": "enlarge the pool, or do not hold it while waiting for a step that needs it too",
+    **dict.fromkeys(("approval", "signal"), "set a `timeout` on the waiting step"),
 }
-"""Likely fixes, by a phrase in the finding."""
+"""Likely fixes, by the topic of a finding."""
 
 _LOST_REPLY_FIX: Final = (
     "a step that fails may still have taken effect: check that its `retry`, `catch` and `undo` allow for that"
@@ -44,15 +44,14 @@ _CANCEL_FIX: Final = (
     "a run can be cancelled at any step, even one that has taken effect: clean up with an `undo`, or with a `finally` "
     "that covers the step itself"
 )
-_LATE_ERROR: Final = "take effect, and then fail"
 _FAULT_FIXES: Final = {
-    "reply will be lost": _LOST_REPLY_FIX,
-    _LATE_ERROR: _LATE_ERROR_FIX,
-    "a user cancels": _CANCEL_FIX,
+    LOST_REPLY: _LOST_REPLY_FIX,
+    LATE_ERROR: _LATE_ERROR_FIX,
+    CANCEL: _CANCEL_FIX,
 }
-"""Likely fixes, by a phrase in the description of an injected fault."""
+"""Likely fixes, by the kind of an injected fault."""
 
-_DAG_FAULT_FIXES: Final = _FAULT_FIXES | {_LATE_ERROR: _DAG_LATE_ERROR_FIX}
+_DAG_FAULT_FIXES: Final = _FAULT_FIXES | {LATE_ERROR: _DAG_LATE_ERROR_FIX}
 
 MAX_LINES: Final = 18  # in an abbreviated trace
 LAST_LINES: Final = 8  # always shown
@@ -60,7 +59,7 @@ _QUOTED: Final = re.compile(r"""[`'"]([^`'"\s]+)[`'"]""")
 
 
 def is_operator_action(line: TraceLine) -> bool:
-    return line.text.startswith("an operator ")
+    return line.kind == "operator"
 
 
 def cause_lines(trace: Sequence[TraceLine]) -> list[int]:
@@ -70,7 +69,7 @@ def cause_lines(trace: Sequence[TraceLine]) -> list[int]:
     """
     first: dict[tuple[str, str], int] = {}
     for number, line in enumerate(trace):
-        if line.fault or line.detail or is_operator_action(line) or line.text.startswith("mocked values: "):
+        if line.fault or line.detail or line.kind in ("operator", "variant"):
             first.setdefault((line.fault or line.text, line.detail), number)
     numbers, half = list(first.values()), MAX_CAUSES // 2
     return numbers if len(numbers) <= MAX_CAUSES else numbers[:half] + numbers[-half:]
@@ -80,13 +79,13 @@ def suggest_fix(finding: Finding, result: FlowResult) -> str:
     """Return the finding's hint, or else a likely fix, or "" if none is known."""
     if finding.hint:
         return finding.hint
-    for phrase, fix in _FIXES.items():
-        if phrase in finding.text:
+    for topic, fix in _FIXES.items():
+        if topic in finding.topics:
             return fix
-    faults = [line.text for line in result.story[: finding.line] if line.fault]
+    faults = {line.kind for line in result.story[: finding.line] if line.fault}
     fixes = _FAULT_FIXES if result.rounds else _DAG_FAULT_FIXES  # Only async flows have rounds.
-    for phrase, fix in fixes.items():
-        if any(phrase in text for text in faults):
+    for kind, fix in fixes.items():
+        if kind in faults:
             return fix
     is_cut_short = finding.rule == "eventually" and result.status == "failed" and not result.rounds
     return _DAG_FAILURE_FIX if is_cut_short else ""

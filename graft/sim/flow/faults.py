@@ -154,7 +154,9 @@ class FaultTarget(Protocol):
     @property
     def run(self) -> int: ...
 
-    def log(self, text: str, member: str = "", *, fault: str = "", opens: str = "", closes: str = "") -> None: ...
+    def log(
+        self, text: str, member: str = "", *, fault: str = "", opens: str = "", closes: str = "", kind: str = ""
+    ) -> None: ...
 
 
 def inject(world: FaultTarget, fault: Fault, member: str) -> Undo | None:

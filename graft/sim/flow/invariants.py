@@ -35,13 +35,14 @@ from graft.plan.sim_settings import (
     mock_table,
     too_many_steps,
 )
+from graft.reasons import parse_reason
 from graft.sim.flow.coverage import FlowCoverage
 from graft.sim.flow.models import ServiceModels, WrongUndo
 from graft.sim.flow.operands import abbreviate, measure_call, measure_calls, operand_values
 from graft.sim.flow.runs import SimulatedRun
 from graft.sim.flow.steps import EffectLedger, SideEffect, known_name
 from graft.sim.flow.vacuity import CALLED, CONTENDED, explain_no_effects, witnesses
-from graft.statuses import ANSWERS, BAD, STATUSES
+from graft.statuses import BAD, STATUSES
 
 _PRECEDENCE: Final = sorted(STATUSES, key=lambda status: status == "succeeded")
 """The status of a step with several instances is the first of these that any of them has."""
@@ -105,7 +106,7 @@ class StepMeasures:
     def _record_event(self, run: str, path: str, status: str, reason: str) -> None:
         name = known_name(path, self._names)
         self._statuses.setdefault((run, name), {})[path] = status
-        if status == "waiting" and reason.startswith(ANSWERS):
+        if status == "waiting" and parse_reason(reason).awaits_answer:
             self._prompted.append((run, name))
             self._waiting.add((run, path))
         elif (run, path) in self._waiting:
@@ -200,6 +201,7 @@ class Finding:
         values: The operands of a violated invariant, as pairs of source text and abbreviated JSON.
         location: The source line of the step, if an async flow has called it.
         suspects: The steps that may have caused it, if there are several. A finding about one of them explains it.
+        topics: The step functions that a violated invariant calls, or the kinds of wait that block a run.
     """
 
     rule: str
@@ -210,6 +212,7 @@ class Finding:
     values: tuple[tuple[str, str], ...] = ()
     location: str = ""
     suspects: tuple[str, ...] = ()
+    topics: tuple[str, ...] = ()
 
     @property
     def key(self) -> tuple[str, str]:
@@ -468,7 +471,8 @@ class InvariantChecker:
             return
         self.exercised.update(witness.id for witness in witnesses(invariant))
         text, values = f"{_VIOLATIONS[invariant.kind]}: {invariant.text}", operand_values(invariant.tree, self._value)
-        self.add(Finding(invariant.kind, invariant.text, text, self._hint(invariant), values=values))
+        functions = tuple(function for function, _ in measure_calls(invariant.tree))
+        self.add(Finding(invariant.kind, invariant.text, text, self._hint(invariant), values=values, topics=functions))
 
     def _hint(self, invariant: FlowInvariant) -> str:
         """Suggest a fix for the common causes of a violation."""

@@ -23,6 +23,7 @@ from graft.plan import Node
 from graft.plan.actions import WaitAction
 from graft.plan.calls import CONTINUED_WAIT, describe_signal
 from graft.plan.sim_settings import NO_ANSWER, Mock, Simulation, mock_table
+from graft.reasons import parse_reason
 from graft.sim.flow.cluster import FlowCluster
 from graft.sim.flow.coverage import Gap
 from graft.sim.flow.interfaces import FlowMember, KnownSteps
@@ -30,7 +31,7 @@ from graft.sim.flow.invariants import Finding, key_template
 from graft.sim.flow.mock_values import param_example
 from graft.sim.flow.steps import MockWorker, known_name, mocked_latency_us, recorded_value
 from graft.sim.rng import stream
-from graft.statuses import BAD, EXCEPTION_GAVE_UP
+from graft.statuses import BAD
 
 READ_US: Final = 1_000_000  # minimum response time
 ANSWER_US: Final = 2_000_000  # mean additional response time
@@ -128,7 +129,7 @@ class Operators:
         for leader, step, path in self._blocked_steps(run):
             if _has_invalid_inputs(step) and path in self.unblocked:
                 continue
-            if step.reason.startswith(EXCEPTION_GAVE_UP) and not self._fix_causes(leader, step):
+            if parse_reason(step.reason).subkind == "parked_by_exception" and not self._fix_causes(leader, step):
                 continue
             self.unblocked.append(path)
             self._interventions += step.error != MAY_HAVE_RUN  # a forced failover affects any number of steps
@@ -158,7 +159,7 @@ class Operators:
             if step.error is not None and _has_invalid_inputs(step):
                 text = f"`{path}` can never succeed, so the run does not finish: {step.error.title}"
                 yield Finding("no_end", name, text, _invalid_inputs_hint(name, step.error.title))
-            elif step.error is not None and step.reason.startswith(EXCEPTION_GAVE_UP):
+            elif step.error is not None and parse_reason(step.reason).subkind == "parked_by_exception":
                 text = f"`{path}` is parked by an exception, so the run does not finish: {step.error.title}"
                 yield Finding("no_end", name, text, "fix the cause, catch the exception, or list it in `fail_on`")
             elif self._simulation.unattended:

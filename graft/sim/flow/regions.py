@@ -15,7 +15,6 @@ from attrs import evolve
 from graft import raft
 from graft.engine.commands import CancelRun, ChooseKeys, ForceFailover, SetStandbys, UnpauseRun
 from graft.engine.records import NONE, Run
-from graft.engine.suspects import MAY_BE_UNDONE
 from graft.errors import UsageError
 from graft.member.cluster.failover import Done, Swap, participants, scheduler_update
 from graft.plan.calls import OLD_KEYS
@@ -29,6 +28,7 @@ from graft.sim.flow.interfaces import FlowMember
 from graft.sim.flow.process import FlowProcess
 from graft.sim.network import both_ways
 from graft.sim.rng import SplitMix
+from graft.statuses import MAY_BE_UNDONE
 
 VOTING_REGIONS: Final = ("east", "west", "south")
 STANDBY_REGION: Final = "north"
@@ -144,7 +144,7 @@ class RegionFaults:
 
     def _fail_over(self, fault: Fault) -> Procedure:
         """Swap the regions' roles, then stop the old primary for a while, which must lose nothing."""
-        self._world.log("an operator starts a planned failover", fault=fault.name)
+        self._world.log("an operator starts a planned failover", fault=fault.name, kind="operator")
         yield from self._move_votes()
         self._primary, self._standbys = self._standbys, self._primary
         start = self._stop(self._standbys)
@@ -173,7 +173,9 @@ class RegionFaults:
         cluster, best, primary = self._cluster, self._most_complete(self._standbys), self._most_complete(self._primary)
         logs = (process.store.entries(1, process.store.bounds().last, max_bytes=1 << 40) for process in (best, primary))
         shared = sum(ours == theirs for ours, theirs in zip(*logs, strict=False))
-        self._world.log(f"an operator forces a failover; log entries lost: {primary.last - shared}", best.id)
+        self._world.log(
+            f"an operator forces a failover; log entries lost: {primary.last - shared}", best.id, kind="operator"
+        )
         running = [process for process in map(self._process, self._standbys) if process.alive]
         for process in running:
             cluster.power_off(process)
@@ -206,14 +208,16 @@ class RegionFaults:
 
     def _choose_keys(self, run: Run) -> None:
         # The simulated senders repeat their lost signals in order.
-        self._world.log(f"an operator chooses the old idempotency keys for `{self._cluster.labels.run(run.id)}`")
+        self._world.log(
+            f"an operator chooses the old idempotency keys for `{self._cluster.labels.run(run.id)}`", kind="operator"
+        )
         self._cluster.submit(ChooseKeys(run.no, OLD_KEYS), lambda applied: None)
 
     def _review(self, run: Run) -> None:
         """Resume a run that the failover paused, or cancel it if the old primary has undone any of its steps."""
         is_undone = any(effect.undoes and effect.run == run.id for effect in self._world.steps.effects.all)
         label = self._cluster.labels.run(run.id)
-        self._world.log(f"an operator {'cancels' if is_undone else 'resumes'} the paused `{label}`")
+        self._world.log(f"an operator {'cancels' if is_undone else 'resumes'} the paused `{label}`", kind="operator")
         self._cluster.submit(CancelRun(run.no, NONE, NONE) if is_undone else UnpauseRun(run.no), lambda applied: None)
 
     def _most_complete(self, members: list[str]) -> FlowProcess:

@@ -186,7 +186,7 @@ def _paused_run(world: FaultTarget, fault: Fault, member: str, rng: SplitMix) ->
             world.log("the run is resumed")
 
     world.cluster.submit(PauseRun(run, "person"), lambda applied: reached("paused"))
-    world.log("an operator pauses the run", fault=fault.name)
+    world.log("an operator pauses the run", fault=fault.name, kind="operator")
     return lambda: reached("over")
 
 

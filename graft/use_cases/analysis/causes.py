@@ -15,43 +15,35 @@ from graft import formatting
 from graft.api.runs import is_in_step
 from graft.engine.jobs import UNCONFIRMED
 from graft.plan.apps import FIX_RELEASE_HINT, start_worker_hint
-from graft.plan.calls import MAX_CAUSES, NEEDS_KEYS, choose_keys_hint, parked_by_exception_hint, sending_command
+from graft.plan.calls import MAX_CAUSES, choose_keys_hint, parked_by_exception_hint, sending_command
 from graft.plan.error_types import PREEMPTED
-from graft.plan.named_queues import QUEUE_PAUSED
 from graft.plan.undo_blocks import undone_path
+from graft.reasons import parse_reason
 from graft.statuses import (
-    APPROVAL,
     AWAITS_THREAD,
     BETWEEN_ITERATIONS,
     CANCELLED_BY_FLOW,
     CHECK_DELAYED,
     DEADLINE,
-    DELAYED,
     FINAL,
     FINALLY_TIMEOUT,
-    HOST_WAIT,
     INTERRUPTED,
-    JOB_PREFIX,
     LOST_MEMBER,
     LOST_RACE,
     MANUAL,
     NEVER_STARTED,
-    NOT_READY,
     NOT_SELECTED,
     NOTHING_CAUGHT,
     PAUSES,
     PLACEABLE,
-    SIGNAL,
     SLEEPING,
     STOPPED_OUTSIDE,
     TIMEOUT,
     TOTAL_TIMEOUT,
-    UNPLACEABLE,
 )
 from graft.use_cases.analysis.failures import error_title
 from graft.use_cases.analysis.run_tree import RunTree, is_item
 from graft.use_cases.analysis.step_details import describe_retry
-from graft.use_cases.analysis.time_spent import KEY_WAIT_PREFIX
 
 if TYPE_CHECKING:
     from graft.api.runs import EventView, StepView
@@ -133,7 +125,7 @@ def find_causes(
     if step.status == "uncertain":
         result = [evolve(cause, at=_last(events, "uncertain")) if cause.code == "doubt" else cause for cause in result]
     for text in (step.reason, progress):
-        if text.startswith(HOST_WAIT):
+        if parse_reason(text).kind == "host_wait":
             result.append(Cause("host", f'{text}: with `hosts = "shared"` in the flow, its runs share hosts'))
     result += _rerun_causes(tree, step, events, run_events)
     return [*result, *_undo(tree, step, undo or tree.undos.get(step.path))]
@@ -154,7 +146,7 @@ def _paused_causes(tree: RunTree, step: StepView) -> Iterator[Cause]:
         if step.status == "uncertain":
             return  # resuming would not resolve it
         yield Cause("paused", f"the run was interrupted: continue it with `graft resume {run.run_id}`")
-    elif run.paused == MANUAL and run.reason.endswith(NEEDS_KEYS):
+    elif run.paused == MANUAL and parse_reason(run.reason).subkind == "needs_keys":
         yield Cause("paused", f"the run was {run.reason}: {choose_keys_hint(run.run_id)}")
     elif run.paused == MANUAL and (run.is_left or step.status != "running"):
         verb = "resume" if run.is_left else "unpause"
@@ -165,7 +157,9 @@ def _paused_causes(tree: RunTree, step: StepView) -> Iterator[Cause]:
 
 def _pending(tree: RunTree, step: StepView) -> Iterator[Cause]:
     if tree.view.status == "queued" and not tree.view.paused:
-        yield Cause("timer" if tree.view.reason.startswith(DELAYED) else "key", f"the run {tree.view.reason}")
+        yield Cause(
+            "timer" if parse_reason(tree.view.reason).kind == "delayed" else "key", f"the run {tree.view.reason}"
+        )
     needs = tree.needs(step)
     for need in needs:
         if need.status not in FINAL:
@@ -175,20 +169,20 @@ def _pending(tree: RunTree, step: StepView) -> Iterator[Cause]:
 
 
 def _queued(tree: RunTree, step: StepView) -> Iterator[Cause]:
-    codes = {"waits for pool": "pool", KEY_WAIT_PREFIX: "key", QUEUE_PAUSED: "queue"}
-    code = next((code for prefix, code in codes.items() if step.reason.startswith(prefix)), "slot")
+    codes = {"pool_wait": "pool", "key_wait": "key", "queue_paused": "queue"}
+    code = codes.get(parse_reason(step.reason).kind, "slot")
     yield Cause(code, step.reason or "about to start")
     if step.due_at is not None:
         yield Cause("timeout", "times out unless it starts", until=step.due_at)
 
 
 def _running(tree: RunTree, step: StepView) -> Iterator[Cause]:
-    if step.reason.startswith(JOB_PREFIX):
+    if parse_reason(step.reason).kind == "job":
         yield Cause("job", step.reason)
 
 
 def _backing_off(tree: RunTree, step: StepView) -> Iterator[Cause]:
-    if step.reason.startswith(NOT_READY):
+    if parse_reason(step.reason).kind == "not_ready":
         yield Cause("timer", "waiting to poll `can_start` again", until=step.due_at)
     else:
         yield Cause("timer", "backing off before the next attempt", until=step.due_at)
@@ -207,7 +201,7 @@ def _waiting(tree: RunTree, step: StepView) -> Iterator[Cause]:
         yield Cause("person", parked_by_exception_hint(tree.view.run_id, is_app=bool(tree.view.app)))
     elif tree.awaits_release(step):
         yield Cause("release", f"release {tree.view.release} of {tree.view.app} cannot continue it: {FIX_RELEASE_HINT}")
-    elif tree.is_function(step) and not step.reason.startswith(UNPLACEABLE):
+    elif tree.is_function(step) and parse_reason(step.reason).kind != "unplaceable":
         run = tree.view.run_id
         remedy = (
             f"`graft upgrade {run} --to FLOW` for new code, `graft retry {run}` to try again, or `graft cancel {run}`"
@@ -219,10 +213,10 @@ def _waiting(tree: RunTree, step: StepView) -> Iterator[Cause]:
         yield Cause("timer", "waiting to check again", until=step.due_at)
     elif step.reason in (SLEEPING, BETWEEN_ITERATIONS):
         yield Cause("timer", "sleeping" if step.reason == SLEEPING else "waiting between iterations", until=step.due_at)
-    elif step.reason.startswith((APPROVAL, SIGNAL)):
+    elif parse_reason(step.reason).awaits_answer:
         yield from _awaiting_response(tree, step)
-    elif step.reason.startswith(UNPLACEABLE):
-        yield Cause("member", step.reason.removeprefix(UNPLACEABLE))
+    elif parse_reason(step.reason).kind == "unplaceable":
+        yield Cause("member", parse_reason(step.reason).detail)
     else:
         target = quote(f"{tree.view.run_id}/{step.path}")
         yield Cause(
@@ -243,8 +237,8 @@ def _awaited_calls(tree: RunTree, function: StepView) -> Iterator[Cause]:
 def _awaiting_response(tree: RunTree, step: StepView) -> Iterator[Cause]:
     """Yield the causes for a step that is waiting for an approval or a signal."""
     run = tree.view.run_id
-    if step.reason.startswith(SIGNAL):
-        signal = step.reason.removeprefix(SIGNAL)
+    if parse_reason(step.reason).kind == "signal":
+        signal = parse_reason(step.reason).detail
         cause = Cause("signal", f"send it with `{sending_command(run, signal)}`")
         if payload_type := tree.required_payload(step):
             command = sending_command(run, signal, needs_payload=True)
@@ -293,11 +287,11 @@ def upstream_causes(tree: RunTree, step: StepView) -> Iterator[Cause]:
 
 
 def _skipped(tree: RunTree, step: StepView) -> Iterator[Cause]:
-    words = {"`when`": "when", "the step skipped itself": "itself", NOT_SELECTED: "selection"}
-    for begin, code in words.items():
-        if step.reason.startswith(begin):
-            yield Cause(code, step.reason)
-            return
+    codes = {"when_false": "when", "skipped_itself": "itself"}
+    code = "selection" if step.reason == NOT_SELECTED else codes.get(parse_reason(step.reason).kind)
+    if code is not None:
+        yield Cause(code, step.reason)
+        return
     needs = tree.needs(step)
     if step.reason != NOTHING_CAUGHT:
         needs = [dependency for dependency in needs if dependency.status != "succeeded"] or needs
@@ -374,13 +368,13 @@ def _stop_cause(tree: RunTree, path: str, target: str, reason: str) -> Cause:
         target = scope
     if reason == CANCELLED_BY_FLOW:
         return Cause("flow", f"the flow stopped waiting for {target}: a deadline, a lost race or a failed branch")
-    if reason.startswith("cancelled by "):
+    if parse_reason(reason).kind == "cancelled_by":
         return Cause("person", f"{_name(target)} was {reason}")
     if reason in _LIMITS:
         return Cause("timeout", _LIMITS[reason].format(_name(target)))
     if reason == LOST_RACE:
         return _race(tree, target)
-    if reason == STOPPED_OUTSIDE or reason.startswith("a later one took its place"):
+    if reason == STOPPED_OUTSIDE or parse_reason(reason).kind == "superseded":
         return Cause("stopped", f"{_name(target)} was stopped: {reason}")
     return _failure(tree, path, reason) or Cause("failure", f"{_name(target)} stopped early: {reason}")
 
@@ -450,7 +444,7 @@ def _rerun_causes(
     failed: list[EventView] = []  # consecutive failures with the same reason
     member, has_finished = "", False
     for event in events:
-        if event.reason.startswith(NOT_READY):
+        if parse_reason(event.reason).kind == "not_ready":
             continue
         is_repeat = bool(failed) and event.reason == failed[-1].reason and event.attempt > failed[-1].attempt
         if failed and event.what == "backing_off" and not is_repeat:
@@ -463,7 +457,7 @@ def _rerun_causes(
         elif event.what == "queued":
             yield from _queued_again(event, member)
         if event.what == "running":
-            member = event.reason.removeprefix("on ") if event.reason.startswith("on ") else ""
+            member = parse_reason(event.reason).member
         has_finished = event.what in FINAL or (has_finished and event.what == "caught")
     if failed:
         yield _retried(failed)
@@ -476,18 +470,19 @@ def _retried(failed: Sequence[EventView]) -> Cause:
 
 
 def _queued_again(event: EventView, member: str) -> Iterator[Cause]:
+    reason = parse_reason(event.reason)
     if event.reason == LOST_MEMBER:
         where = f"its member {member}" if member else "the process that ran it"
         yield Cause("lost", f"an attempt was lost with {where}", at=event.at)
-    elif event.reason.startswith(f"{LOST_MEMBER}: "):
-        yield Cause("lost", f"an attempt was lost when {event.reason.partition(': ')[2]}", at=event.at)
-    elif event.reason.startswith(f"{PREEMPTED}: "):
+    elif reason.error_type == LOST_MEMBER:
+        yield Cause("lost", f"an attempt was lost when {reason.message}", at=event.at)
+    elif reason.error_type == PREEMPTED:
         yield Cause("lost", f"an attempt was restarted after {event.reason}", at=event.at)
-    elif event.reason.startswith(("retried by ", "resolved by ")):
+    elif reason.kind in ("retried_by", "resolved_by"):
         yield Cause("person", f"it was {event.reason}", at=event.at)
-    elif event.reason.startswith("by "):
+    elif reason.kind == "attributed":
         yield Cause("person", f"it was resolved {event.reason}", at=event.at)
-    elif event.reason and event.reason != PLACEABLE and not event.reason.startswith(KEY_WAIT_PREFIX):
+    elif event.reason and event.reason != PLACEABLE and reason.kind != "key_wait":
         yield Cause("answer", event.reason, at=event.at)
 
 

@@ -14,7 +14,7 @@ from graft.api.timestamps import iso
 from graft.errors import UnknownRun
 from graft.formatting import status_phrase
 from graft.plan.undo_blocks import undo_paths
-from graft.statuses import DEADLINE, FINAL
+from graft.statuses import DEADLINE, FINAL, PLACED
 from graft.use_cases.analysis.causes import Cause, find_causes, upstream_causes
 from graft.use_cases.analysis.critical_path import PathLink, critical_path
 from graft.use_cases.analysis.run_tree import RunTree
@@ -217,7 +217,7 @@ def _placement(tree: RunTree, step: StepView, events: Sequence[EventView]) -> li
     """Return the recorded reasons for a step's member, or else the default rule if there were several members."""
     if step.placement:
         return [Cause("placement", step.placement)]
-    was_placed = any(event.what == "running" and event.reason == f"on {step.member}" for event in events)
+    was_placed = any(event.what == "running" and event.reason == PLACED + step.member for event in events)
     if not was_placed or step.status in ("queued", "waiting"):
         return []
     node = tree.node(step)

@@ -15,24 +15,13 @@ from attrs import evolve
 
 from graft.api.runs import EventView, RunView, StepResult, StepView
 from graft.plan.actions import TASK_KINDS
+from graft.reasons import parse_reason
 from graft.service.queries.run_views import SEQUENCE_BITS
 from graft.sim.flow.operations import OperationKind, RecordedOperation, milestone
-from graft.statuses import (
-    CHECK_VERDICT_PREFIX,
-    EARLIER_GENERATION,
-    FINAL,
-    GAVE_UP,
-    LATE_RESULT,
-    LOST_MEMBER,
-    NEVER_STARTED,
-    RECLAIMED,
-    STATUSES,
-)
+from graft.statuses import EARLIER_GENERATION, FINAL, LATE_RESULT, NEVER_STARTED, RECLAIMED, STATUSES
 
 MICROSECONDS_PER_MS: Final = 1000  # microseconds per millisecond
 CHECK: Final = "/check"
-CANCELLED: Final = "cancelled by "  # prefixes of event reasons
-RETRIED: Final = "retried by "
 
 StepHistories = Mapping[str, Sequence[EventView]]
 
@@ -139,7 +128,7 @@ def recorded_operations(
         if what := milestone(event):
             seen[event.path, what] += 1
             needs[event.path] = (event.path, what, seen[event.path, what])
-            since = max(since, _paused_at(view, event.at) if LOST_MEMBER in event.reason else event.at)
+            since = max(since, _paused_at(view, event.at) if parse_reason(event.reason).is_lost else event.at)
     if view.status not in FINAL:
         operations[history[-1].seq + 1 if history else 0] = RecordedOperation("now", needs=tuple(needs.values()))
     return operations
@@ -163,7 +152,7 @@ def _operation_kinds(history: Sequence[EventView], by_path: StepHistories) -> It
         events = list(group)
         # A cancellation implicitly unpauses the run. Its consequences share its reason, even in later log entries.
         first = next((event for event in events if event.what != "resumed"), events[0])
-        if first.reason.startswith(CANCELLED) and before.get(first.path) != "cancelling":
+        if parse_reason(first.reason).kind == "cancelled_by" and before.get(first.path) != "cancelling":
             yield first.seq, "cancel"
         else:
             yield from ((event.seq, "pause") for event in events if event.what == "paused")
@@ -180,15 +169,15 @@ def _operation_kinds(history: Sequence[EventView], by_path: StepHistories) -> It
 
 def needs_intervention(event: EventView) -> bool:
     """Return whether the event leaves its step uncertain or parked."""
-    return event.what == "uncertain" or (event.what == "waiting" and event.reason.startswith(GAVE_UP))
+    return event.what == "uncertain" or (event.what == "waiting" and parse_reason(event.reason).kind == "gave_up")
 
 
 def _intervention_kind(event: EventView) -> OperationKind | None:
     """Return the user operation that unblocked a step, or None if something else did."""
-    if event.reason.startswith(CHECK_VERDICT_PREFIX):
+    if parse_reason(event.reason).kind == "check_verdict":
         return None
     if event.what == "succeeded":
         return "did"
     if event.what == "queued":
-        return "retry" if event.reason.startswith(RETRIED) else "did_not"
+        return "retry" if parse_reason(event.reason).kind == "retried_by" else "did_not"
     return None

@@ -20,25 +20,19 @@ from graft.plan import ErrorRecord, Plan, encode
 from graft.plan.actions import TASK_KINDS
 from graft.plan.added_nodes import GROUP
 from graft.plan.error_types import PREEMPTED, is_class_pattern, is_definite
+from graft.reasons import parse_reason
 from graft.sim.flow.interfaces import KnownOutcome
 from graft.sim.flow.replay import NO_ANSWER, RecordedAttempt, RunRecording
 from graft.sim.flow.steps import failed
 from graft.statuses import (
-    ANSWERS,
     CHECK_DELAYED,
-    CHECK_INCONCLUSIVE,
-    CHECK_VERDICT_PREFIX,
     EARLIER_GENERATION,
     FAILED_UNCHECKED,
     FINAL,
-    GAVE_UP,
     LOST_MEMBER,
-    MAY_STILL_RUN,
-    NOT_READY,
     NOT_SELECTED,
     ORPHAN_STOPPED,
     REUSED,
-    UNCERTAIN_PREFIX,
 )
 from graft.use_cases.analysis.outline import plan_path, run_nodes
 from graft.use_cases.analysis.recorded_history import (
@@ -152,7 +146,7 @@ class _StepReader:
             reasons = [event.reason for event in takewhile(lambda event: event.what == "uncertain", later)]
             if ORPHAN_STOPPED in reasons:
                 return
-            if reasons and reasons[0].startswith(MAY_STILL_RUN):
+            if reasons and parse_reason(reasons[0]).kind == "member_may_still_run":
                 attempt = evolve(attempt, outcome=Outcome("failed", error=ErrorRecord(LOST_MEMBER, reasons[0])))
         yield attempt
 
@@ -183,7 +177,9 @@ class _StepReader:
 
     def _as_lost_response(self, outcome: Outcome, verdict: EventView | None) -> Outcome:
         """Return the outcome of an exception that made its step uncertain. A negative check may have delivered it."""
-        if verdict is not None and (verdict.what in ("failed", "backing_off") or verdict.reason.startswith(GAVE_UP)):
+        if verdict is not None and (
+            verdict.what in ("failed", "backing_off") or parse_reason(verdict.reason).kind == "gave_up"
+        ):
             outcome = self._outcome(verdict, is_stopped=False) or outcome
         return replace(outcome, is_in_doubt=True)
 
@@ -205,10 +201,10 @@ class _StepReader:
                 return StepResult("succeeded", b"false", None)
             changes = self._history.get(event.path.removesuffix(CHECK), ())
             verdict = next((change for change in changes if change.seq > event.seq), None)
-            if verdict is not None and verdict.reason.startswith(CHECK_INCONCLUSIVE):
+            if verdict is not None and parse_reason(verdict.reason).kind == "check_inconclusive":
                 return StepResult("succeeded", b"null", None)
             if verdict is not None and not (
-                verdict.what == "succeeded" and verdict.reason.startswith(CHECK_VERDICT_PREFIX)
+                verdict.what == "succeeded" and parse_reason(verdict.reason).kind == "check_verdict"
             ):
                 return StepResult("succeeded", b"false", None)
         return self._results.get(event.path, StepResult("succeeded", None, None))
@@ -222,11 +218,11 @@ class _StepReader:
         if is_stopped:
             return None
         if event.what in ("skipped", "cancelled"):
-            reason = event.reason.partition(": ")[2]
+            reason = parse_reason(event.reason).message
             return Outcome("skipped" if event.what == "skipped" else "cancelled", error=ErrorRecord("skipped", reason))
-        if event.reason.startswith(NOT_READY):
-            return Outcome("deferred", error=ErrorRecord("deferred", event.reason.removeprefix(NOT_READY)))
-        if event.what == "queued" and not event.reason.startswith(PREEMPTED):
+        if parse_reason(event.reason).kind == "not_ready":
+            return Outcome("deferred", error=ErrorRecord("deferred", parse_reason(event.reason).detail))
+        if event.what == "queued" and parse_reason(event.reason).heading != PREEMPTED:
             return Outcome("lost")
         if event.what in FINAL and step is not None and step.error is not None:
             # No policy repeats a `once` step that has lost a response, even if a user has resolved it since.
@@ -238,7 +234,7 @@ class _StepReader:
                 is_in_doubt=step.is_unresolved,
             )
         outcome = _failure(event.reason)
-        if event.what == "backing_off" or event.reason.startswith(GAVE_UP):
+        if event.what == "backing_off" or parse_reason(event.reason).kind == "gave_up":
             return self._as_retried(event.path, outcome)
         return outcome
 
@@ -256,7 +252,7 @@ class _StepReader:
         """Return the response to an approval or signal step, or None if it never waited for one."""
         waiting_since, answer = None, None
         for event in self._history.get(path, ()):
-            if event.what == "waiting" and event.reason.startswith(ANSWERS):
+            if event.what == "waiting" and parse_reason(event.reason).awaits_answer:
                 waiting_since, answer = event.at, NO_ANSWER
             elif waiting_since is not None and event.what in ("succeeded", "failed"):
                 value = self._results[path].out if path in self._results else None
@@ -272,7 +268,8 @@ def _failure(reason: str) -> Outcome:
     """Reconstruct the outcome of a non-final attempt. The history stores only its error type and title."""
     if reason == EARLIER_GENERATION:
         return Outcome("lost", error=ErrorRecord("retried", reason))
-    if reason.startswith(GAVE_UP):
-        return failed(reason.rpartition(": ")[2] if reason.startswith(f"{GAVE_UP} after ") else "lost")
-    kind, _, title = reason.removeprefix(UNCERTAIN_PREFIX).partition(": ")
+    parsed = parse_reason(reason)
+    kind, title = parsed.error
+    if parsed.kind == "gave_up":
+        return failed(kind if parsed.subkind == "exhausted" else "lost")
     return failed("lost" if kind == LOST_MEMBER else kind, title)

@@ -27,7 +27,8 @@ from graft.plan.added_nodes import GROUP
 from graft.plan.calls import FUNCTION_NAME, is_async
 from graft.plan.undo_blocks import undone_path
 from graft.plan.validators import is_validator
-from graft.statuses import ANSWERS, AWAITS_THREAD, BAD, FINAL, NEVER_STARTED, NOT_SELECTED
+from graft.reasons import parse_reason
+from graft.statuses import AWAITS_THREAD, BAD, FINAL, NEVER_STARTED, NOT_SELECTED
 from graft.use_cases.analysis.changes import changed_flow
 from graft.use_cases.analysis.exclusions import excluded_nodes
 from graft.use_cases.analysis.failures import tolerated_errors, undone_steps
@@ -92,7 +93,9 @@ def parked_steps(view: RunView) -> list[StepView]:
     waiting = [step for step in walk_steps(view.steps) if step.status == "waiting" and step.due_at is None]
     waiting = [step for step in waiting if not step.awaits_run]
     return [
-        step for step in waiting if not (is_unplaceable(step) or step.is_suspended or step.reason.startswith(ANSWERS))
+        step
+        for step in waiting
+        if not (is_unplaceable(step) or step.is_suspended or parse_reason(step.reason).awaits_answer)
     ]
 
 

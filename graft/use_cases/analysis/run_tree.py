@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
@@ -12,6 +11,7 @@ from graft.api.json_records import walk_steps
 from graft.plan.calls import is_function
 from graft.plan.types import problems, render_type
 from graft.plan.undo_blocks import undone_path
+from graft.reasons import parse_reason
 from graft.statuses import BAD
 from graft.use_cases.analysis.failures import undone_steps
 from graft.use_cases.analysis.inspection.nurseries import Nursery, nest
@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from graft.plan import Node
 
 REASON_PREFIX_LENGTH: Final = 150  # characters to compare, because a scope truncates the reason of a failure
-_ITEMS_FAILED: Final = re.compile(r"\d+ of \d+ items failed")
 
 
 class RunTree:
@@ -141,7 +140,7 @@ def is_item(step: StepView) -> bool:
 
 def _matches_reason(step: StepView, reason: str) -> bool:
     if is_item(step):
-        return _ITEMS_FAILED.fullmatch(reason) is not None
+        return parse_reason(reason).counts_failed_items
     return bool(step.reason) and step.reason[:REASON_PREFIX_LENGTH] in reason
 
 

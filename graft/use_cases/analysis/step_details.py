@@ -16,6 +16,7 @@ from graft.api.json_records import walk_steps
 from graft.api.logs import TRACEBACK_NOTE, is_restart_marker
 from graft.api.timestamps import iso
 from graft.errors import GraftError, UnknownRun
+from graft.reasons import parse_reason
 from graft.statuses import FINAL
 
 if TYPE_CHECKING:
@@ -143,11 +144,11 @@ def reconstruct_attempts(
     for event in events:
         if has_finished and event.what != "caught":
             restart, has_finished = describe_retry(event, run_events), False
-        elif event.what == "queued" and event.reason.startswith("retried by "):
+        elif event.what == "queued" and parse_reason(event.reason).kind == "retried_by":
             restart = f"the step was {event.reason}"
         has_finished |= event.what in FINAL
         if event.what == "running" and event.attempt:
-            member = event.reason.removeprefix("on ") if event.reason.startswith("on ") else ""
+            member = parse_reason(event.reason).member
             attempts.append(AttemptView(event.attempt, event.at, member=member, restart=restart if attempts else ""))
             restart = ""
         elif attempts and not attempts[-1].outcome and event.what in ATTEMPT_END_EVENTS:

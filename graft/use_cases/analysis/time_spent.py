@@ -6,22 +6,16 @@ from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Final
 
+from graft.reasons import parse_reason
 from graft.statuses import (
-    AWAITING,
     AWAITS_THREAD,
     BETWEEN_ITERATIONS,
     CHECK_DELAYED,
     DEADLINE,
-    DELAYED,
     FINAL,
     INTERRUPTED,
-    LOST_MEMBER,
-    NO_APP_WORKER,
-    PEER,
-    SIGNAL,
     SLEEPING,
     STATUSES,
-    UNPLACEABLE,
 )
 
 if TYPE_CHECKING:
@@ -50,7 +44,6 @@ ACTIVITIES: Final = {
 }
 """The stable activity codes and their meanings. They partition the duration of a run."""
 
-KEY_WAIT_PREFIX: Final = "waits for its turn"
 
 Interval = tuple[int, int, str]
 """(start, end, activity code)"""
@@ -121,15 +114,16 @@ class TimeSpent:
 
     def _kind(self, path: str, at: int, *, is_between: bool) -> str:
         event = self._events[path][at]
+        reason = parse_reason(event.reason)
         match event.what:
             case "running" | "cancelling":
                 if is_between or not path:
                     return "between"
-                was_lost = any(LOST_MEMBER in after.reason for after in self._events[path][at + 1 : at + 2])
+                was_lost = any(parse_reason(after.reason).is_lost for after in self._events[path][at + 1 : at + 2])
                 return "lost" if was_lost else "ran"
-            case "queued" if event.reason.startswith(DELAYED):
+            case "queued" if reason.kind == "delayed":
                 return "timer"
-            case "queued" if not path or event.reason.startswith(KEY_WAIT_PREFIX):  # Any other run waits for its key.
+            case "queued" if not path or reason.kind == "key_wait":  # Any other run waits for its key.
                 return "key"
             case "queued":
                 node = self._tree.node(self._tree.steps[path])
@@ -138,16 +132,16 @@ class TimeSpent:
                 return "backoff"
             case "waiting" if event.reason in (SLEEPING, BETWEEN_ITERATIONS, CHECK_DELAYED, DEADLINE):
                 return "timer"
-            case "waiting" if event.reason.startswith(AWAITING):
+            case "waiting" if reason.kind == "awaiting":
                 return "between"
-            case "waiting" if event.reason.startswith(SIGNAL):
+            case "waiting" if reason.kind == "signal":
                 return "signal"
-            case "waiting" if event.reason.startswith(PEER):
+            case "waiting" if reason.kind == "peer":
                 return "run"
-            case "waiting" if event.reason.startswith((UNPLACEABLE + NO_APP_WORKER, AWAITS_THREAD)):
+            case "waiting" if reason.subkind == "no_app_worker" or event.reason == AWAITS_THREAD:
                 return "worker"
             case "waiting":
-                return "member" if event.reason.startswith(UNPLACEABLE) else "person"
+                return "member" if reason.kind == "unplaceable" else "person"
             case "uncertain":
                 return "doubt"
         return "between"

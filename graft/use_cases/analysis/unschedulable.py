@@ -8,18 +8,18 @@ from typing import TYPE_CHECKING
 from attrs import evolve
 
 from graft.plan.quantities import render_amounts
+from graft.reasons import parse_reason
 
 if TYPE_CHECKING:
     from graft.api.membership import MemberCapacity
     from graft.api.runs import StepView
     from graft.plan import Node, Plan
 
-UNPLACEABLE = "unplaceable: "  # prefix of the engine's reason for such a step
 ANY = "*"
 
 
 def is_unplaceable(step: StepView) -> bool:
-    return step.status == "waiting" and step.reason.startswith(UNPLACEABLE)
+    return step.status == "waiting" and parse_reason(step.reason).kind == "unplaceable"
 
 
 def unschedulable_nodes(plan: Plan, members: Sequence[MemberCapacity]) -> dict[str, str]:

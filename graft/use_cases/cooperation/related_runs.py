@@ -19,7 +19,8 @@ from graft.api.runs import RunSummary, RunView
 from graft.errors import Denied, Rejected, RunConflict, StorageError, UnknownRun, UsageError
 from graft.formatting import counted, join_names
 from graft.ids import HOOK_MARK
-from graft.statuses import FINAL, SIGNAL
+from graft.reasons import parse_reason
+from graft.statuses import FINAL
 
 
 def awaited_ids(view: RunView) -> list[str]:
@@ -32,7 +33,9 @@ def describe_unfinished(run_id: str, descendants: Sequence[str]) -> str:
 
 
 def _awaits_signal(view: RunView) -> bool:
-    return any(step.status == "waiting" and step.reason.startswith(SIGNAL) for step in walk_steps(view.steps))
+    return any(
+        step.status == "waiting" and parse_reason(step.reason).kind == "signal" for step in walk_steps(view.steps)
+    )
 
 
 class RelatedRuns:

@@ -141,7 +141,7 @@ def explain_finding(flow: FlowDecl, scenario: Scenario, finding: Finding, result
 def _race_hint(finding: Finding, result: FlowResult) -> str:
     """Suggest a fix for an invariant that an async flow violates only in a certain order, or return ""."""
     slow = [path for path, _, kind in (name.rpartition(":") for name in result.struck) if kind == SLOW]
-    fix = "await the earlier step before the later one" if "order(" in finding.text else ""
+    fix = "await the earlier step before the later one" if "order" in finding.topics else ""
     if not slow:
         return fix
     location = f" ({result.locations[slow[0]]})" if slow[0] in result.locations else ""

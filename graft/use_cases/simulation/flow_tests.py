@@ -9,6 +9,7 @@ from pathlib import Path
 from graft.plan import Node
 from graft.plan.joins import DEFAULT_JOIN
 from graft.plan.targets import is_placeholder
+from graft.reasons import parse_reason
 from graft.sim.flow.cases import CaseResult, StepEnd
 from graft.sim.flow.invariants import PlannedStep
 from graft.sim.flow.steps import known_name
@@ -18,8 +19,6 @@ from graft.use_cases.simulation.mocked_flows import run_mocked
 from graft_dsl import Compiled
 from graft_dsl.reader.flow_tests import FlowCase, read_flow_tests
 from graft_dsl.reader.sim_override import SimOverride
-
-WHEN = "`when` said no"
 
 
 def read_cases(path: Path, named: str = "", *, allow_outside: bool) -> list[FlowCase]:
@@ -48,7 +47,7 @@ def coverage_gaps(runs: Sequence[Mapping[str, StepEnd]], planned: Mapping[str, P
         if is_placeholder(step.node):
             continue
         ends = outcomes.get(name, [])
-        was_false = [end.reason.startswith(WHEN) for end in ends]
+        was_false = [parse_reason(end.reason).kind == "when_false" for end in ends]
         if all(end.status == "skipped" for end in ends):
             yield f"`{name}` runs"
         elif step.node.when is not None and not any(was_false):

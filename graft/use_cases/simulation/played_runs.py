@@ -36,7 +36,7 @@ from graft.errors import GraftError, UsageError
 from graft.ids import HOOK_MARK
 from graft.plan import ErrorRecord, Plan
 from graft.plan.actions import PythonAction
-from graft.plan.calls import REQUEST_PREFIX, is_async, needs_coroutine
+from graft.plan.calls import is_async, needs_coroutine
 from graft.plan.durations import Duration
 from graft.plan.hooks import step_name as hook_name
 from graft.plan.peers import ALIAS_PREFIX
@@ -55,6 +55,7 @@ from graft.sim.flow.world import FlowTrial, Scenario
 from graft.sim.heap import MICRO
 from graft.sim.in_process.attempts import InlineAttempt
 from graft.sim.in_process.program import Program, function_of
+from graft.statuses import REQUEST_PREFIX
 from graft.use_cases.flows.flow_objects import base_of, compile_in_process
 from graft.use_cases.simulation.app_settings import AppSettings, table_header
 from graft.use_cases.simulation.flow_mocks import FlowReplacer, MockableFlow, stand_in_flow, stand_in_task
@@ -219,8 +220,9 @@ class PlayedWorld(CaseWorld):
             self._abandon("its time is up")
         super()._poll()
 
-    def _stop_waiting(self, reason: str, *, is_limit: bool = False) -> None:
-        self._abandon(self._stuck_reason())
+    def _stop_waiting(self, *, is_limit: bool = False) -> None:
+        description, _ = self._describe_waits()
+        self._abandon(description)
 
     # Calls
 

@@ -15,7 +15,7 @@ from graft.engine.driver.state.answers import check_signal, encode_payload, form
 from graft.engine.records import NONE
 from graft.errors import GraftError, UsageError
 from graft.plan.actions import WaitAction
-from graft.plan.calls import REQUEST_PREFIX, signal_text
+from graft.plan.calls import signal_text
 from graft.plan.durations import Duration, to_seconds
 from graft.plan.peers import ALIAS_PREFIX
 from graft.plan.tags import escape_input
@@ -24,6 +24,7 @@ from graft.sim.flow.runs import SimulatedRun
 from graft.sim.flow.steps import known_name
 from graft.sim.flow.world import FlowWorld
 from graft.sim.heap import MICRO
+from graft.statuses import REQUEST_PREFIX
 from graft.use_cases.simulation.mocked_flows import to_flow_value
 from graft.worker.assignment import Assignment, Outcome
 from graft_dsl.grammar.names import flow_name

@@ -13,11 +13,12 @@ from graft.api.json_records import walk_steps
 from graft.api.params import ParamView, param_view
 from graft.api.protocol import RunReader
 from graft.plan.actions import WaitAction
-from graft.plan.calls import FORM_LABEL, MAX_REQUEST_ID, REQUEST_PREFIX
+from graft.plan.calls import FORM_LABEL, MAX_REQUEST_ID
 from graft.plan.params import Param
 from graft.plan.records import Node
 from graft.plan.types import Type, head, parse_type, render_type
-from graft.statuses import SIGNAL
+from graft.reasons import parse_reason
+from graft.statuses import REQUEST_PREFIX
 from graft.use_cases.analysis.outline import run_nodes
 from graft.web.records import Cursor, Limit, RunRow, decode_cursor, encode_cursor, run_row
 from graft.web.routing import Route
@@ -104,7 +105,7 @@ async def _read_forms(reader: RunReader, run_id: str, *, of_requests: bool) -> R
         if node.action.signal.startswith(REQUEST_PREFIX) == of_requests:
             name = node.action.signal.removeprefix(REQUEST_PREFIX)
             if name not in forms or not forms[name].is_awaited:
-                forms[name] = _form(name, _data_type(node), waiting.get(path, "").startswith(SIGNAL))
+                forms[name] = _form(name, _data_type(node), parse_reason(waiting.get(path, "")).kind == "signal")
     return RequestForms(sorted(forms.values(), key=lambda form: (not form.is_awaited, form.name)))
 
 

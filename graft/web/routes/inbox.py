@@ -13,7 +13,8 @@ from graft.api.protocol import RunReader
 from graft.api.runs import InboxItem, StepView
 from graft.plan.actions import WaitAction
 from graft.plan.tags import displayed
-from graft.statuses import APPROVAL, FINAL
+from graft.reasons import parse_reason
+from graft.statuses import FINAL
 from graft.use_cases.analysis.outline import node_at, run_nodes
 from graft.web.records import Cursor, Limit, paginate
 from graft.web.routing import Route
@@ -81,7 +82,7 @@ async def list_answers(reader: RunReader, run_id: str) -> AnswerList:
     if not approvals:
         return AnswerList([])
     waits = await reader.inspect(EventQuery(run_id, tuple(step.path for step, _ in approvals), "waiting", reverse=True))
-    asks = {event.path: event.reason.removeprefix(APPROVAL) for event in reversed(waits.events)}
+    asks = {event.path: parse_reason(event.reason).detail for event in reversed(waits.events)}
     answers = []
     for step, wait in approvals:
         if step.path in asks:  # otherwise it never asked

@@ -19,7 +19,7 @@ from graft.plan.actions import PythonAction
 from graft.plan.artifacts import files_in, is_stored
 from graft.plan.records import CODE, FILES
 from graft.plan.types import problems
-from graft.statuses import WARNING_PREFIX
+from graft.statuses import CACHE_MISS, WARNING_PREFIX
 from graft.worker.assignment import CacheHit, Outcome
 from graft.worker.cache.values import MAX_NAME
 from graft.worker.failures import StepFailure
@@ -120,9 +120,9 @@ async def run_cached(
         changed_output = f"{key.rewritten[0][:MAX_NAME]} was missing or had changed"
     elif command is not None and command.changed_output:
         changed_output = f"{command.changed_output[:MAX_NAME]} was missing or had changed"
-    reason = "" if changed_output is None else f"ran because {changed_output}"
+    reason = "" if changed_output is None else f"{CACHE_MISS}{changed_output}"
     if dependencies is not None and dependencies.new_file:
-        reason = f"ran because {dependencies.new_file[:MAX_NAME]} had appeared"
+        reason = f"{CACHE_MISS}{dependencies.new_file[:MAX_NAME]} had appeared"
     if reason and not attempt.warning:
         outcome = replace(outcome, source=attempt.redact(reason.encode(errors="replace").decode()))
     if others := await list_other_files(attempt, outcome.value):

@@ -129,7 +129,7 @@ def test_abbreviated_trace_keeps_early_causes():
     causes = [
         TraceLine(0, "a", "crashes", fault="1"),
         TraceLine(0, "a", "`load` fails: expression", detail="division by zero"),
-        TraceLine(0, "", "an operator retries `load`"),
+        TraceLine(0, "", "an operator retries `load`", kind="operator"),
         TraceLine(0, "a", "`pay[2]` takes effect"),
     ]
     trace = [*noise, *causes, *[TraceLine(0, "a", "starts `pay[1]` again")] * 50]

@@ -18,7 +18,8 @@ from graft.cli.options.runs import StepName, Utf8String, run_argument, waiting_o
 from graft.cli.options.timeouts import parse_timeout
 from graft.cli.render.terminal import note, out_json
 from graft.errors import RunConflict, UsageError
-from graft.plan.calls import NEEDS_KEYS, choose_keys_hint
+from graft.plan.calls import choose_keys_hint
+from graft.reasons import parse_reason
 from graft.statuses import FINAL, MANUAL
 from graft.use_cases.data_directory import find_step
 from graft.use_cases.interrupts import Interrupts
@@ -325,7 +326,7 @@ def request(
         if scope.cancelled_caught:
             note(f"run {run_id} has not replied in {seconds:g} s; repeat the request with --id {operation.id}")
             run = await engine.summary(run_id)
-            if run.reason.endswith(NEEDS_KEYS):
+            if parse_reason(run.reason).subkind == "needs_keys":
                 note(f"it was restored, and is paused: {choose_keys_hint(run_id)}")
             elif run.is_parked:
                 note(f"it is parked: see `graft inbox{location.flags}`")

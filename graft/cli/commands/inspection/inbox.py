@@ -20,12 +20,12 @@ from graft.cli.render.styles import Span, print_lines
 from graft.cli.render.summary import parked_commands
 from graft.cli.render.terminal import note, out_json
 from graft.engine.driver.state.reasons import display_reason
-from graft.engine.suspects import MAY_BE_UNDONE, MAY_HAVE_RUN
+from graft.engine.suspects import MAY_HAVE_RUN
 from graft.plan.app_problems import BLOCKED_SLOTS, REFUSED_ROWS
-from graft.plan.calls import KEY_CHOICES, NEEDS_KEYS
+from graft.plan.calls import KEY_CHOICES
 from graft.plan.types import parse_type
 from graft.platform.wall_clock import now_ms
-from graft.statuses import POSSIBLE_EFFECT, UNUSED_RESULT
+from graft.statuses import MAY_BE_UNDONE, NEEDS_KEYS, POSSIBLE_EFFECT, UNUSED_RESULT
 from graft.use_cases.location import Location
 
 if TYPE_CHECKING:

@@ -17,7 +17,6 @@ from graft.plan.apps import split_app_base
 from graft.plan.calls import (
     MAX_REQUEST_ID,
     REQUEST_NAME,
-    REQUEST_PREFIX,
     ReceivedSignal,
     check_signal_name,
     invalid_request_name,
@@ -28,7 +27,7 @@ from graft.plan.defaults import with_changed_fields
 from graft.plan.misspellings import describe_misspellings, find_misspellings_by_type
 from graft.plan.tags import escape_input, for_validation
 from graft.plan.types import problems, render_type
-from graft.statuses import WARNING_PREFIX
+from graft.statuses import REQUEST_PREFIX, WARNING_PREFIX
 
 MAX_QUESTION: Final = 4000  # characters
 MAX_LINE: Final = 200

@@ -17,6 +17,7 @@ from graft.engine.driver.state.cached_results import NEEDS, node_positions
 from graft.engine.registries.cache import CachedResult, key_digest
 from graft.namespaces import unqualified
 from graft.plan.records import CODE, FILES, INPUTS
+from graft.statuses import CACHE_MISS
 
 if TYPE_CHECKING:
     from graft.engine.driver.state.paths import Paths
@@ -32,7 +33,7 @@ READ_KINDS: Final = ("read", "script")  # of the inputs in a footprint
 CHANGED: Final = "changed"
 APPEARED: Final = "appeared"
 DISAPPEARED: Final = "disappeared"
-RAN_BECAUSE: Final = "it ran because "
+RAN_BECAUSE: Final = f"it {CACHE_MISS}"
 EXPIRED: Final = "its cached result had expired"
 HINT_SEPARATOR: Final = "; `needs` waits for all items of a map: "
 

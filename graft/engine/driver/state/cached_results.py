@@ -34,6 +34,7 @@ from graft.namespaces import belongs_to, unqualified
 from graft.plan import Node
 from graft.plan.quantities import DURATION_UNITS
 from graft.plan.records import DEFAULT_PARTS
+from graft.reasons import Reason
 from graft.statuses import CACHED
 from graft.worker.assignment import CacheHit, CacheLookup
 from graft.worker.cache.values import digest_of
@@ -194,14 +195,9 @@ def _look_up(
     files = tuple(entry for entry in cached.dependencies if not entry[0].startswith(NEEDS))
     value = view.get("values", value_key_of(key)) if cached.dependencies == (*needs, *files) else None
     age = _format_age(state.meta.wall - cached.created_at)
-    source = f"{_origin(cached.run, cached.path)}{age} old"
+    source = f"{CACHED}{unqualified(cached.run)}/{cached.path}, {age} old"
     created_at, digest = cached.created_at + state.meta.clock_offset, key_digest(parts, cached.dependencies)
     take(None if value is None else CacheHit(value, source, created_at, files, has_dependents, digest, is_final, later))
-
-
-def _origin(run_id: str, path: str) -> str:
-    """Return the start of the reason of each step that reuses this step's result."""
-    return f"{CACHED}{unqualified(run_id)}/{path}, "
 
 
 def _format_age(milliseconds: int) -> str:
@@ -249,14 +245,15 @@ def results_to_compare(view: StateView, node: str, path: str = "") -> list[Cache
     return list(map(decode_result, encoded))
 
 
-def file_dependencies(results: Sequence[CachedResult], run: Run, path: str, reason: str) -> dict[str, str]:
+def file_dependencies(results: Sequence[CachedResult], run: Run, path: str, reason: Reason) -> dict[str, str]:
     """Return the digests of the files behind the entry that a step stored or reused, if it is among `results`."""
     for result in results:
-        if (result.run, result.path) == (run.id, path) or reason.startswith(_origin(result.run, result.path)):
+        if (result.run, result.path) == (run.id, path) or reason.is_cached_from(unqualified(result.run), result.path):
             return {name: digest.hex() for name, digest in result.dependencies if not name.startswith(NEEDS)}
     for result in results:
         if result.replaces and not result.replaces[0].startswith(NEEDS):
             name, earlier_run, earlier_path = result.replaces
-            if (earlier_run, earlier_path) == (run.id, path) or reason.startswith(_origin(earlier_run, earlier_path)):
+            is_own = (earlier_run, earlier_path) == (run.id, path)
+            if is_own or reason.is_cached_from(unqualified(earlier_run), earlier_path):
                 return {name: "00"}  # its digest is gone, but it has changed since, and this one matches nothing
     return {}

@@ -16,12 +16,12 @@ import msgspec
 from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
 from graft.engine.operations.joint_retries import Grant, grant_key
-from graft.engine.operations.peers import CANCELLED_WITH_CALL
 from graft.engine.operations.rewind import ending_position
 from graft.engine.records import END_TOPIC, NONE, Run, Scope, Step
 from graft.engine.steps import key_of
 from graft.ids import StepKey
 from graft.plan.calls import EVENTS
+from graft.reasons import parse_reason
 from graft.statuses import BAD
 
 
@@ -40,7 +40,8 @@ def may_continue(view: StateView, child: Run) -> bool:
 
 def is_failed_child(view: StateView, parent: Run, run: Run) -> bool:
     """Return whether `parent` has started a run that then failed, or that was cancelled along with its call."""
-    has_failed = run.status in BAD or (run.status == "cancelled" and run.reason.startswith(CANCELLED_WITH_CALL))
+    is_cancelled_by_parent = run.status == "cancelled" and parse_reason(run.reason).kind == "cancelled_with_call"
+    has_failed = run.status in BAD or is_cancelled_by_parent
     return has_failed and run.starter == parent.id and run.no > parent.no and may_continue(view, run)
 
 

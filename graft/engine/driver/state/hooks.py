@@ -8,7 +8,7 @@ from graft.engine.driver.state.paths import Paths
 from graft.engine.driver.state.values import Lookup, Values
 from graft.engine.records import error_from
 from graft.ids import StepKey
-from graft.statuses import APPROVAL
+from graft.reasons import parse_reason
 
 
 class HookLookup(Lookup):
@@ -31,7 +31,8 @@ class HookLookup(Lookup):
         table = self._values.run_table(self._run, 0) | {"status": self._payload["status"], "error": error}
         if (step := self._payload.get("step")) is not None:
             path = self._paths.path(self._run, step["scope"], step["ordinal"])
-            table["step"] = {"path": path, "reason": step["reason"].removeprefix(APPROVAL)}
+            reason = parse_reason(step["reason"])
+            table["step"] = {"path": path, "reason": reason.detail if reason.kind == "approval" else reason.text}
         elif "anomaly" in self._payload:
             table["anomaly"] = self._payload["anomaly"]
         elif table["status"] == "succeeded":

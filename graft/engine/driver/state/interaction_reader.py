@@ -22,9 +22,8 @@ from graft.engine.operations.expiry import EXPIRED
 from graft.engine.operations.interaction import request_number
 from graft.engine.records import Run, canonical_json
 from graft.errors import RunConflict
-from graft.plan.calls import REQUEST_PREFIX
 from graft.plan.defaults import without_marks
-from graft.statuses import FINAL
+from graft.statuses import FINAL, REQUEST_PREFIX
 
 MAX_PAGE_ITEMS: Final = 1000
 MAX_PAGE_BYTES: Final = 1 << 20  # may be exceeded by one row

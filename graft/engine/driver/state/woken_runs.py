@@ -18,7 +18,7 @@ from graft.engine.records import NONE, KeyChoice, Meta, Run, Scope, Step
 from graft.engine.run_counts import WAITING
 from graft.plan.calls import is_async
 from graft.plan.computed_limits import timeout_of
-from graft.statuses import MANUAL, UNCERTAIN_PREFIX
+from graft.statuses import MANUAL, MAY_BE_UNDONE, UNCERTAIN_PREFIX
 
 
 class Records(Protocol):
@@ -43,7 +43,7 @@ def anticipate_run(records: Records, meta: Meta, run: Run) -> None:
     if not run.paused and suspects.is_saga(run, root, _block_of(records, run, root)):
         run.paused = MANUAL
         run.paused_at = missed[0].now
-        run.pause_note = suspects.MAY_BE_UNDONE
+        run.pause_note = MAY_BE_UNDONE
         run.pauses = (*run.pauses, (max(run.started_wall, missed[0].clock), 0))
         run.activity = WAITING
     if _has_async_flow(records, run):

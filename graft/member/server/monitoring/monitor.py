@@ -24,8 +24,9 @@ from graft.namespaces import namespace_of, unqualified
 from graft.observability.instruments import Measurements, Registry
 from graft.observability.logs import RUN_LOGGER
 from graft.plan import ErrorRecord
+from graft.reasons import parse_reason
 from graft.service.anomalies import AnomalyCounter, AnomalyHooks
-from graft.statuses import BAD, GAVE_UP
+from graft.statuses import BAD
 from graft.worker import Assignment
 
 if TYPE_CHECKING:
@@ -53,7 +54,9 @@ class RunLog(MemberObserver):
         if batch.run >= self._next_run:
             self._log_start_by_flow(batch.run)
         for event in batch.events:
-            if not (event.kind == "waiting" and event.reason.startswith(GAVE_UP) and self._host.driver.leads):
+            if not (
+                event.kind == "waiting" and parse_reason(event.reason).kind == "gave_up" and self._host.driver.leads
+            ):
                 continue
             step = state.steps.get((batch.run, event.scope, event.ordinal))
             if step is not None and step.error is not None and awaits_code(step, state.node_of(step)):

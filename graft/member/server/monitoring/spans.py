@@ -6,7 +6,6 @@ new leader can report an attempt whose member crashed. Spans held open in memory
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from hashlib import blake2b
 from typing import Final
@@ -24,23 +23,27 @@ from graft.plan.calls import is_function
 from graft.plan.error_types import PREEMPTED
 from graft.plan.start_context import traceparent_of
 from graft.plan.traceparents import Traceparent, parse_traceparent
-from graft.statuses import BAD, FINAL, GAVE_UP, LOST_MEMBER, NOT_READY, STATUSES, UNCERTAIN_PREFIX
+from graft.reasons import parse_reason
+from graft.statuses import BAD, FINAL, LOST_MEMBER, STATUSES
 
 ENDS_ATTEMPT: Final = frozenset(STATUSES) - {"running", "cancelling"}
 
-_ERROR_TYPE: Final = re.compile(rf"{GAVE_UP} after \d+ attempts: (\S+)|(?:{UNCERTAIN_PREFIX})?([\w.-]+): ")
 
 Position = tuple[int, int]  # a step's scope and ordinal
 
 
 def starts_attempt(event: HistoryEvent) -> bool:
     """Return whether a step's event starts an attempt. Opening a scope and reattaching to a job do not."""
-    return event.kind == "running" and event.attempt > 0 and (not event.reason or event.reason.startswith("on "))
+    return (
+        event.kind == "running"
+        and event.attempt > 0
+        and (not event.reason or parse_reason(event.reason).kind == "placed")
+    )
 
 
 def member_of(start: HistoryEvent) -> str:
     """Return the member on which an attempt started, or "" if the cluster had only one."""
-    return start.reason.removeprefix("on ")
+    return parse_reason(start.reason).member
 
 
 def ends_run(event: HistoryEvent) -> bool:
@@ -49,13 +52,14 @@ def ends_run(event: HistoryEvent) -> bool:
 
 def error_type(event: HistoryEvent) -> str:
     """Return the error type of the attempt or step that `event` ends, or "" if it did not fail."""
+    reason = parse_reason(event.reason)
     if event.kind == "queued":
-        return kind if (kind := event.reason.partition(": ")[0]) in (LOST_MEMBER, PREEMPTED) else ""
+        return reason.heading if reason.heading in (LOST_MEMBER, PREEMPTED) else ""
     is_failure = event.kind in BAD or event.kind in ("backing_off", "uncertain", "waiting")
-    if not is_failure or event.reason.startswith(NOT_READY):
+    if not is_failure or reason.kind == "not_ready":
         return ""
-    if match := _ERROR_TYPE.match(event.reason):
-        return match[1] or match[2]
+    if reason.error_type:
+        return reason.error_type
     return {"timed_out": "timeout", "waiting": LOST_MEMBER}.get(event.kind, event.kind)
 
 

@@ -17,9 +17,10 @@ from graft.engine.records import NONE, UNDO, Run, Scope, digest
 from graft.plan.artifacts import stored_bytes
 from graft.plan.calls import is_function
 from graft.plan.codec import encode_action
+from graft.reasons import parse_reason
 from graft.service.queries.anomalies.baselines import SPAN, Extremes, Sample, Series
 from graft.service.queries.inspection.states import Pacer
-from graft.statuses import BAD, CACHED, FINAL, GAVE_UP, INTERRUPTED, STATUSES
+from graft.statuses import BAD, FINAL, INTERRUPTED, STATUSES
 
 MAX_EVENTS: Final = 20_000  # per run
 MAX_ITEMS: Final = 5000  # a wider map would use up the events
@@ -148,12 +149,12 @@ class RunProfile:
 
     def _record_outcome(self, subject: Subject, event: HistoryEvent, at: int) -> None:
         step = event.scope, event.ordinal
-        if event.kind == "succeeded" and not event.reason.startswith(CACHED):
+        if event.kind == "succeeded" and parse_reason(event.reason).kind != "cached":
             self._end_attempt(step, at, self.samples)
             if (result := self._view.out(self._run.no, *step)) is not None:
                 self.events += len(result) // BYTES_PER_EVENT
                 self.samples.add(subject.series(RESULT_SIZE), Sample(len(result) + stored_bytes(result), step))
-        elif event.kind in (*BAD, "backing_off", "cancelling") or event.reason.startswith(f"{GAVE_UP} after"):
+        elif event.kind in (*BAD, "backing_off", "cancelling") or parse_reason(event.reason).subkind == "exhausted":
             self._end_attempt(step, at, self._unsuccessful)
         else:  # cached, skipped or lost
             del self.running[step]

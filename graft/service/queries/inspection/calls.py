@@ -17,13 +17,12 @@ from graft.engine.records import NONE, UNDO, Scope, Step
 from graft.errors import UsageError, unknown_step
 from graft.formatting import format_value
 from graft.plan.actions import WaitAction
-from graft.plan.calls import REQUEST_PREFIX
 from graft.plan.records import Node
 from graft.plan.tags import displayed
 from graft.service.queries.inspection.call_index import CallIndex, CallIndexes, Stretch
 from graft.service.queries.inspection.states import Pacer, RunState
 from graft.service.queries.run_views import TreeBuilder
-from graft.statuses import BAD, FINAL, NOTHING_TO_UNDO
+from graft.statuses import BAD, FINAL, NOTHING_TO_UNDO, REQUEST_PREFIX
 
 MAX_CURRENT: Final = 20
 MAX_LOOP_NAMES: Final = 8

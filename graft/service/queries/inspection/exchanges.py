@@ -20,9 +20,9 @@ from graft.engine.driver.state.interaction_reader import InteractionReader
 from graft.engine.operations.interaction import request_number
 from graft.engine.records import NONE, REQUEST, Run, Step, decode_record, run_key, slot_key
 from graft.errors import RunConflict
-from graft.plan.calls import REQUEST_PREFIX
 from graft.plan.tags import displayed
 from graft.service.queries.inspection.states import Pacer, RunState
+from graft.statuses import REQUEST_PREFIX
 
 MAX_LISTED_BYTES: Final = 4096  # of the data of a request in a list
 

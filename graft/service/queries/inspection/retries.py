@@ -32,10 +32,10 @@ from graft.engine.state import State
 from graft.engine.steps import key_of
 from graft.errors import RunConflict, unknown_step
 from graft.formatting import join_names
-from graft.plan.calls import REQUEST_PREFIX, describe_signal
+from graft.plan.calls import describe_signal
 from graft.plan.validators import is_validator
 from graft.service.queries.inspection.states import RunState
-from graft.statuses import BAD, FINAL, REOPENED
+from graft.statuses import BAD, FINAL, REOPENED, REQUEST_PREFIX
 
 PAST_CLEANUP: Final = (
     "rerun from the step that it reversed (--from NODE), or force the retry if it reversed none (--force)"

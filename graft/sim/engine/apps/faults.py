@@ -10,6 +10,7 @@ from attrs import evolve
 from graft.engine.commands import MoveRun, PauseQueue
 from graft.plan import Node
 from graft.plan.actions import PythonAction
+from graft.reasons import parse_reason
 from graft.sim.engine import injectors
 from graft.sim.engine.apps.checks import APP, is_parked_by_release
 from graft.sim.engine.apps.queues import QUEUES, with_pauses
@@ -20,7 +21,6 @@ from graft.sim.engine.trial import Trial, draw
 from graft.sim.engine.world import MS, key_of
 from graft.sim.faults import Fault
 from graft.sim.rng import SplitMix, stream
-from graft.statuses import WORKER_MAY_STILL_RUN
 
 UNSUPPORTED: Final = ("schedule", "upgrade")
 """The ordinary faults that releases replace."""
@@ -219,5 +219,5 @@ def check_progress(world: AppWorld) -> None:
     for key, step in state.steps.items():
         assert not is_parked_by_release(state, step), f"{step} is not tried on the current release"
         assert not state.is_stranded(step), f"{step} is stranded although a release has a worker"
-        if step.reason.startswith(WORKER_MAY_STILL_RUN):
+        if parse_reason(step.reason).kind == "worker_may_still_run":
             assert not world.effects.is_confirmed(state, key), f"{step} waits for a function that has ended"

@@ -27,9 +27,9 @@ from graft.engine.commands import (
 from graft.engine.driver.state.view import StateView
 from graft.engine.failover import protection_for
 from graft.engine.records import NONE, Run, Step
-from graft.engine.suspects import MAY_BE_UNDONE, is_held
+from graft.engine.suspects import is_held
 from graft.interfaces import WriteBatch
-from graft.plan.calls import NEEDS_KEYS, OLD_KEYS
+from graft.plan.calls import OLD_KEYS
 from graft.sim.engine.apps.backlog import BacklogWorld
 from graft.sim.engine.effects import Position, role_of
 from graft.sim.engine.harness import load, load_and_apply
@@ -37,6 +37,7 @@ from graft.sim.engine.injectors import EVERYTHING
 from graft.sim.engine.trial import Trial
 from graft.sim.faults import Fault
 from graft.sim.rng import SplitMix, stream
+from graft.statuses import MAY_BE_UNDONE, NEEDS_KEYS
 from graft.storage.memory import MemoryStore
 
 REVIEW_MS: Final = 500

@@ -32,6 +32,7 @@ from graft.plan import ErrorRecord, encode
 from graft.plan.apps import NO_WORKER, REPLAY, VACANCY_MS, WORKER_LEFT, app_base, slot_kind
 from graft.plan.calls import encode_activation, is_async, is_function
 from graft.plan.deployment import DeclaredSchedule, encode_schedule
+from graft.reasons import parse_reason
 from graft.sim.engine.apps.checks import APP, BudgetModel, ReleaseModel
 from graft.sim.engine.apps.effects import WorkerEffects
 from graft.sim.engine.apps.queues import QueueModel
@@ -40,7 +41,7 @@ from graft.sim.engine.effects import ABSENT, LATE, role_of
 from graft.sim.engine.trial import Trial
 from graft.sim.engine.world import AttemptResult, EngineWorld
 from graft.sim.rng import SplitMix, stream
-from graft.statuses import LOST_MEMBER, WORKER_MAY_STILL_RUN
+from graft.statuses import LOST_MEMBER
 
 FIRST_RELEASE: Final = "r0"
 """A release that can run everything."""
@@ -151,7 +152,7 @@ class AppWorld(EngineWorld):
         if isinstance(command, RetryRun):
             self.effects.forget_confirmations(command.run)
             for step in state.steps_of_run(command.run):
-                if state.is_parked(step) and step.reason.startswith(WORKER_MAY_STILL_RUN):
+                if state.is_parked(step) and parse_reason(step.reason).kind == "worker_may_still_run":
                     self.effects.stop_functions(state, (step.run, step.scope, step.ordinal))
         return command
 

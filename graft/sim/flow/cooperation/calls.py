@@ -17,11 +17,11 @@ from graft.expressions import ProgramCache
 from graft.ids import StepKey
 from graft.plan import peers
 from graft.plan.actions import PeerAction
-from graft.plan.calls import REQUEST_PREFIX
 from graft.plan.sim_settings import SLOW
 from graft.sim.flow.cluster import FlowCluster
 from graft.sim.flow.interfaces import FlowMember
 from graft.sim.rng import stream
+from graft.statuses import REQUEST_PREFIX
 
 REORDERED: Final = f"messages:{SLOW}"
 """The name of the variation in `--only`."""

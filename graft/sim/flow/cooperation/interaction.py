@@ -15,9 +15,8 @@ from graft.engine.driver.state.view import StateView
 from graft.engine.operations.interaction import request_number
 from graft.engine.records import Run
 from graft.errors import GraftError
-from graft.plan.calls import REQUEST_PREFIX
 from graft.plan.tags import exported
-from graft.statuses import FINAL
+from graft.statuses import FINAL, REQUEST_PREFIX
 from graft.values.json_data import encode_json
 from graft.worker.assignment import Assignment
 

@@ -17,9 +17,9 @@ from graft.engine.records import Step
 from graft.engine.state import State
 from graft.ids import StepKey
 from graft.plan.actions import WaitAction
-from graft.plan.calls import REQUEST_PREFIX
 from graft.sim.flow.cooperation.calls import CallObserver, Mailbox
 from graft.sim.flow.cooperation.waits import WaitGraph
+from graft.statuses import REQUEST_PREFIX
 
 MAX_SKIPS: Final = 10
 """The number of other runs' timers that a wait outlasts before it gets its signal anyway."""

@@ -13,10 +13,10 @@ from graft.engine.driver.state.interaction import receiver_of, stored_reply, sto
 from graft.engine.operations.interaction import request_number
 from graft.engine.records import Run
 from graft.ids import StepKey
-from graft.plan.calls import REQUEST_PREFIX
 from graft.sim.flow.interfaces import FlowMember
 from graft.sim.flow.invariants import Finding
 from graft.sim.flow.review.records import Tip
+from graft.statuses import REQUEST_PREFIX
 
 _ANSWER_FIX: Final = (
     "call `reply` or `reject` on every path, also after an error, and wait for the handlers before the flow {}"

@@ -10,6 +10,7 @@ from graft.engine.records import Run
 from graft.ids import StepKey
 from graft.plan.calls import FUNCTION_NAME
 from graft.plan.sim_settings import Mock, Simulation
+from graft.reasons import parse_reason
 from graft.sim.faults import Fault
 from graft.sim.flow.cluster import FlowCluster
 from graft.sim.flow.interfaces import FlowMember
@@ -31,7 +32,7 @@ from graft.sim.flow.task_faults import (
     timing_fault,
 )
 from graft.sim.heap import MICRO
-from graft.statuses import BAD, FINAL, RESTARTED, SIGNAL
+from graft.statuses import BAD, FINAL, RESTARTED
 
 SLOW_US: Final = 10 * MICRO  # enough for other steps to finish, and for the next message to arrive
 MAX_MESSAGES: Final = 2  # of each name, when the outcomes of an endless flow are compared
@@ -121,8 +122,8 @@ class Reviewer:
         (self._live.discard if status in FINAL else self._live.add)(path)
         if status == "waiting":
             self._waits.add(path)
-        if status == "waiting" and reason.startswith(SIGNAL):
-            self.messages.wait_started(key[0], reason.removeprefix(SIGNAL), path)
+        if status == "waiting" and parse_reason(reason).kind == "signal":
+            self.messages.wait_started(key[0], parse_reason(reason).detail, path)
             self._after_stream = ""
         if status == "succeeded" and path in self._waits:
             self.events[self._checker.locations.get(path, path)] += 1

@@ -110,6 +110,7 @@ class TraceLine:
         closes: The span that ends here.
         leader: The leader at that time, or "".
         detail: The message of the error that occurred here, or "". It is not part of the trace hash.
+        kind: The type of event, if a report depends on it: `operator`, `variant`, or the kind of a step's fault.
     """
 
     at_us: int
@@ -120,6 +121,7 @@ class TraceLine:
     closes: str = ""
     leader: str = ""
     detail: str = ""
+    kind: str = ""
 
 
 @frozen

@@ -21,7 +21,7 @@ from graft.errors import AbsentValue, UsageError
 from graft.ids import HOOK_MARK, StepKey
 from graft.plan import ErrorRecord
 from graft.plan.actions import PeerAction
-from graft.plan.calls import FUNCTION_NAME, REQUEST_PREFIX
+from graft.plan.calls import FUNCTION_NAME
 from graft.plan.computed_limits import TIMEOUT
 from graft.plan.sim_settings import (
     CANCEL,
@@ -38,6 +38,7 @@ from graft.plan.sim_settings import (
     STATE_VARIABLES,
 )
 from graft.plan.validators import is_validator
+from graft.reasons import parse_reason
 from graft.service.queries.waits import WaitInspector
 from graft.sim.faults import Fault, PowerOff
 from graft.sim.flow.advice import Symptom, SymptomLog
@@ -61,15 +62,7 @@ from graft.sim.flow.regions import RegionFaults
 from graft.sim.flow.review.records import Tip
 from graft.sim.flow.review.reviewer import Reviewer
 from graft.sim.flow.runs import RunReport, RunStart, SimulatedRun, display_run, duplicate
-from graft.sim.flow.steps import (
-    ERRORS,
-    PREEMPTION,
-    MockAttempt,
-    MockWorker,
-    error_message,
-    known_name,
-    task_name,
-)
+from graft.sim.flow.steps import ERRORS, PREEMPTION, MockAttempt, MockWorker, error_message, known_name, task_name
 from graft.sim.flow.targeted import late_errors
 from graft.sim.flow.targeted.cancellation import Canceller
 from graft.sim.flow.targeted.selection import ASSUMPTIONS
@@ -80,7 +73,7 @@ from graft.sim.flow.world.step_coverage import CoverageRecorder
 from graft.sim.flow.world.step_failures import StepFailures
 from graft.sim.heap import MICRO
 from graft.sim.rng import stream
-from graft.statuses import ANSWERS, AWAITING, FINAL, LOST_MEMBER, RESTARTED, SIGNAL, WARNING_PREFIX
+from graft.statuses import FINAL, LOST_MEMBER, REQUEST_PREFIX, RESTARTED
 from graft.usercode.active_simulations import simulations
 
 if TYPE_CHECKING:
@@ -105,7 +98,9 @@ class FlowWorld:
         simulation, founded = scenario.simulation, scenario.cluster
         world = ServiceModels(simulation, scenario.models)
         self.steps = MockWorker(simulation, trial.seed, scenario.usage, scenario.programs, scenario.known, world)
-        self.operators = Operators(simulation, trial.seed, self.steps, scenario.known, self.log)
+        self.operators = Operators(
+            simulation, trial.seed, self.steps, scenario.known, partial(self.log, kind="operator")
+        )
         self.executors = MockExecutors(self.steps, self.log)
         plan = founded.graph.plan
         self.cluster = FlowCluster(founded.members, plan, trial.seed, self.executors, self._observe, founded.setup)
@@ -237,11 +232,21 @@ class FlowWorld:
     # Trace
 
     def log(
-        self, text: str, member: str = "", *, fault: str = "", opens: str = "", closes: str = "", detail: str = ""
+        self,
+        text: str,
+        member: str = "",
+        *,
+        fault: str = "",
+        opens: str = "",
+        closes: str = "",
+        detail: str = "",
+        kind: str = "",
     ) -> None:
         at_us = self.cluster.now_us - self.started_us
         leader = self.cluster.leader
-        self.trace.append(TraceLine(at_us, member, text, fault, opens, closes, leader.id if leader else "", detail))
+        self.trace.append(
+            TraceLine(at_us, member, text, fault, opens, closes, leader.id if leader else "", detail, kind)
+        )
         self.cluster.trace.add((self.cluster.heap.now_us, member, text))
         if fault:
             self.injected.append(fault)
@@ -305,7 +310,11 @@ class FlowWorld:
         run = next(run for run in self.all_runs if run.start.id == run_id)
         self.fired[CANCEL] += 1
         self.checker.is_excused = CANCEL not in self.scenario.simulation.named_faults
-        self.log(f"a user cancels {self._run_label(run)} while {self._label(fault.step)} {moment}", fault=fault.name)
+        self.log(
+            f"a user cancels {self._run_label(run)} while {self._label(fault.step)} {moment}",
+            fault=fault.name,
+            kind=CANCEL,
+        )
 
     def _note_targets(self, attempt: MockAttempt) -> None:
         assignment = attempt.assignment
@@ -364,7 +373,7 @@ class FlowWorld:
             failure = "step_error"  # a retry has no further effect
         error = ERRORS[kind] if failure == "step_error" else failure
         prediction = _PREDICTIONS.get(failure, f"fail: {error}")
-        self.log(f"`{path}` will {prediction}", attempt.process.id, fault=fault)
+        self.log(f"`{path}` will {prediction}", attempt.process.id, fault=fault, kind=failure)
         return error
 
     def took_effect(self, attempt: MockAttempt) -> None:
@@ -454,13 +463,13 @@ class FlowWorld:
                 if reason == RESTARTED and status == "succeeded":
                     self.log(f"`{path}` restarts")
                     self.checker.commit(record.id, path.removesuffix(FUNCTION_NAME))
-            if status == "waiting" and ordinal != NONE and not reason.startswith(AWAITING):
+            if status == "waiting" and ordinal != NONE and parse_reason(reason).kind != "awaiting":
                 self.canceller.step_waiting(record.no, record.id, path)
             if ordinal != NONE:
                 self.review.step_changed(process, (report.run, scope, ordinal), path, status, reason)
             if path in self.prompted:
                 self.symptoms.wait_changed(path, status, reason)
-            if status == "waiting" and reason.startswith(ANSWERS):
+            if status == "waiting" and parse_reason(reason).awaits_answer:
                 self._step_waiting(process, (report.run, scope, ordinal), path, reason)
             elif status == "queued" and reason == LOST_MEMBER:
                 self.log(f"`{path}` was lost with its member and is requeued")
@@ -468,7 +477,7 @@ class FlowWorld:
                 self.log(f"`{path}` will be retried")
             elif status == "succeeded" and path in self.prompted:
                 self.log(f"`{path}` {self._wait_outcome(path)}")
-            elif status == "waiting" and reason.startswith(AWAITING):
+            elif status == "waiting" and parse_reason(reason).kind == "awaiting":
                 continue
             elif status in _TRACED_STATUSES and ordinal != NONE and path not in self._failed:
                 self.log(f"`{path}` {_TRACED_STATUSES[status]}{f': {_shown_reason(reason)}' if reason else ''}")
@@ -515,13 +524,13 @@ class FlowWorld:
     def _step_waiting(self, process: FlowMember, key: StepKey, path: str, reason: str) -> None:
         self.prompted.append(path)
         self.log(f"`{path}` waits for an answer: {_shown_reason(reason)}")
-        if reason.startswith(f"{SIGNAL}{REQUEST_PREFIX}"):
+        if parse_reason(reason).subkind == "request":
             self._request_waits.add(path)
         state = process.orchestrator.engine.state
         mailbox = self.others.signals.mailbox(state, state.steps[key]) if key in state.steps else None
         simulation = self.scenario.simulation
-        if reason.startswith(SIGNAL):
-            self.awaited_signals.setdefault(reason.removeprefix(SIGNAL), set()).add(key[0])
+        if parse_reason(reason).kind == "signal":
+            self.awaited_signals.setdefault(parse_reason(reason).detail, set()).add(key[0])
         if mailbox is not None and known_name(path, simulation.results) not in simulation.mocks:
             self._unmocked_waits[key] = (mailbox, path)
             if self.others.is_active or self.others.signals.is_internal(mailbox):
@@ -563,7 +572,7 @@ class FlowWorld:
         is_main = not self.is_other_run(record.id)
         run = next(run for run in self.runs if run.start.id == record.id) if is_main else self.others.runs[record.id]
         run.no = record.no
-        if reason.startswith(WARNING_PREFIX):
+        if parse_reason(reason).kind == "warning":
             self.log(reason)
         if status in FINAL and is_main and self.takes_turns and not run.is_finished:
             for later in self.runs[self.runs.index(run) + 1 :][:1]:
@@ -706,7 +715,7 @@ class FlowWorld:
         self.started_us = cluster.now_us
         cluster.before_operation = self._before_operation
         if self.trial.variant is not None:
-            self.log(f"mocked values: {self.trial.variant.text}")
+            self.log(f"mocked values: {self.trial.variant.text}", kind="variant")
         if self.run_fault:
             self.fired[self.run_fault] += 1
             name = CONCURRENT_RUNS if self.trial.is_advisory else self.run_fault
@@ -772,10 +781,10 @@ class FlowWorld:
             # The timeout of a real task is a timer of its worker, which flow time does not know.
             will_time_out = any(attempt.assignment.node.timeout_ms for attempt in self.steps.running.values())
             if not will_time_out and not self._help():
-                self._stop_waiting(self._stuck_reason())
+                self._stop_waiting()
         elif idle_us > MIN_SKIP_US:
             if self.cluster.now_us - self.started_us + idle_us > self.max_flow_us:
-                self._stop_waiting(f"it would take more than a year; {self._stuck_reason()}", is_limit=True)
+                self._stop_waiting(is_limit=True)
             else:
                 self.cluster.skip(idle_us)
 
@@ -909,8 +918,11 @@ class FlowWorld:
             step.awaits_answer for step in leader.orchestrator.engine.state.steps.values()
         )
 
-    def _stop_waiting(self, reason: str, *, is_limit: bool = False) -> None:
+    def _stop_waiting(self, *, is_limit: bool = False) -> None:
         """End the simulation of an idle run. For an async flow, it is normal to wait indefinitely."""
+        reason, waits = self._describe_waits()
+        if is_limit:
+            reason = f"it would take more than a year; {reason}"
         self._check_others()
         is_blocked = any(True for run in self.all_runs for _ in self.operators.diagnose(run.no))
         if self.steps.functions is not None and not is_blocked and (is_limit or self._awaits_answer()):
@@ -918,7 +930,7 @@ class FlowWorld:
         elif is_limit and not (is_blocked or self._awaits_answer() or self._has_queued_steps()):
             self._stop_at_limit(reason)
         else:
-            self._report_stuck(reason)
+            self._report_stuck(reason, waits)
 
     def _has_queued_steps(self) -> bool:
         leader = self.cluster.leader
@@ -931,25 +943,30 @@ class FlowWorld:
         text = f"a run was stopped without its final checks, because {reason}"
         self.covered.gaps.add(Gap("limit", "", text, "if it should end, set results, params or latencies that end it"))
 
-    def _report_stuck(self, reason: str) -> None:
+    def _report_stuck(self, reason: str, waits: tuple[str, ...] = ()) -> None:
         self.is_finished = True
         self.log(f"the run does not finish: {reason}")
         blocked = [finding for run in self.all_runs for finding in self.operators.diagnose(run.no)]
-        for finding in blocked or [Finding("no_end", "", f"the run does not finish: {reason}")]:
+        for finding in blocked or [Finding("no_end", "", f"the run does not finish: {reason}", topics=waits)]:
             self.checker.add(finding)
 
-    def _stuck_reason(self) -> str:
+    def _describe_waits(self) -> tuple[str, tuple[str, ...]]:
+        """Return a description of the first few blocked steps, and the kinds of their reasons."""
         leader = self.cluster.leader
         assert leader is not None, "a quiescent cluster has a leader"
         engine, paths = leader.orchestrator.engine, leader.orchestrator.paths
-        waits, blocked = WaitInspector(engine, paths), list[str]()
+        waits = WaitInspector(engine, paths)
+        blocked: list[str] = []
+        kinds: list[str] = []
         for run in self.all_runs:
             for step in engine.state.steps_of_run(run.no):
                 if step.status in ("waiting", "queued", "uncertain") and not step.is_suspended:
                     reason = waits.step_reason(step) if step.status == "queued" else step.reason
                     path = self.cluster.step_path(leader, (step.run, step.scope, step.ordinal))
                     blocked.append(f"`{path}` is {step.status}: {_shown_reason(reason)}")
-        return "; ".join(blocked[:3]) or "it is waiting for running steps"
+                    parsed = parse_reason(reason)
+                    kinds.append(parsed.subkind or parsed.kind)
+        return "; ".join(blocked[:3]) or "it is waiting for running steps", tuple(kinds[:3])
 
     def _mocked_by_default(self) -> Iterator[str]:
         simulation = self.scenario.simulation
@@ -1030,7 +1047,10 @@ def _summarize_error(error: ErrorRecord) -> str:
 
 def _shown_reason(reason: str) -> str:
     """Reword a stored reason, in which a request is a signal with a prefix, and an exception's type is repeated."""
-    return plain_reason(reason.replace(f"{SIGNAL}{REQUEST_PREFIX}", "request: "))
+    parsed = parse_reason(reason)
+    if parsed.subkind == "request":
+        return f"request: {parsed.detail.removeprefix(REQUEST_PREFIX)}"
+    return plain_reason(reason)
 
 
 _PREDICTIONS: Final = {

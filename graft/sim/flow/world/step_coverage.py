@@ -9,11 +9,12 @@ from graft.engine.records import NONE, UNDO
 from graft.ids import StepKey
 from graft.plan import Node
 from graft.plan.actions import FailAction
+from graft.reasons import parse_reason
 from graft.sim.flow.coverage import UNTIL, WHEN, FlowCoverage, sibling
 from graft.sim.flow.interfaces import FlowMember
 from graft.sim.flow.invariants import PlannedStep
 from graft.sim.flow.steps import known_name
-from graft.statuses import BAD, WHEN_FALSE
+from graft.statuses import BAD
 
 _STARTED: Final = frozenset({"running", "waiting", "succeeded"})
 
@@ -33,7 +34,7 @@ class CoverageRecorder:
         node, level = self._planned[name].node, path.rpartition("/")[2].count("[")
         if status in BAD and not level:
             self._failed.add(name)
-        if status == "skipped" and reason.startswith(WHEN_FALSE):
+        if status == "skipped" and parse_reason(reason).kind == "when_false":
             self.covered.outcomes.add((name, WHEN, False))
         elif status in _STARTED or (status == "failed" and isinstance(node.action, FailAction)):
             self._record_start(name, node, level)

@@ -16,7 +16,8 @@ from graft.plan.actions import WaitAction
 from graft.plan.calls import is_async
 from graft.plan.tags import displayed
 from graft.plan.undo_blocks import undone_path
-from graft.statuses import FINAL, GAVE_UP, MANUAL
+from graft.reasons import parked_paths, parse_reason
+from graft.statuses import FINAL, MANUAL
 from graft.use_cases.analysis.inspection.nurseries import NURSERY, Nursery, nest
 from graft.use_cases.analysis.inspection.records import GraphEdge, OperationName, RunDetail, RunGraph, RunLink, StepNode
 from graft.use_cases.analysis.inspection.tree import OutlineTree
@@ -87,11 +88,10 @@ def _operations(view: RunView) -> Iterator[OperationName]:
 
 
 def _has_step_that_gave_up(view: RunView) -> bool:
-    if any(step.status == "waiting" and step.reason.startswith(GAVE_UP) for step in walk_steps(view.steps)):
+    if any(step.status == "waiting" and parse_reason(step.reason).kind == "gave_up" for step in walk_steps(view.steps)):
         return True
     # An outline omits map items. `waiting` names them, but also the steps of awaited runs, as `RUN/STEP`.
-    reasons = (view.waiting or "").split("; ")
-    paths = [reason.partition(f": {GAVE_UP}")[0] for reason in reasons if f": {GAVE_UP}" in reason]
+    paths = parked_paths(view.waiting or "")
     scopes = [step.path for step in view.steps if step.status not in FINAL and step.status != "waiting"]
     return any(is_in_step(path, scope) for path in paths for scope in scopes)
 
