@@ -6,10 +6,11 @@ A member that takes over a remote job copies its log from the beginning.
 from __future__ import annotations
 
 import re
-from collections import OrderedDict
 from typing import Final
 
 from attrs import field, frozen
+
+from graft.utilities.caches import BoundedDict
 
 TRACEBACK_NOTE = "the step raised an exception:"
 """The line in the `graft` stream that introduces the traceback at the end of a failed attempt."""
@@ -89,12 +90,10 @@ class ReplayFilter:
     """A filter for lines that another member has already reported, with the same step, attempt and timestamp."""
 
     def __init__(self) -> None:
-        self._counts: OrderedDict[int, dict[str, int]] = OrderedDict()  # by line and member
+        self._counts = BoundedDict[int, dict[str, int]](limit=MAX_LINES)  # by line and member
 
     def is_new(self, line: LogLine) -> bool:
         counts = self._counts.setdefault(hash((line.time, line.path, line.attempt, line.stream, line.text)), {})
-        if len(self._counts) > MAX_LINES:
-            self._counts.popitem(last=False)
         shown = max(counts.values(), default=0)  # a step can print the same text twice in a millisecond
         counts[line.member] = counts.get(line.member, 0) + 1
         return counts[line.member] > shown

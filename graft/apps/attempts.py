@@ -24,6 +24,7 @@ from graft.plan.apps import AppRelease
 from graft.plan.artifacts import stored_hashes
 from graft.platform.clocks import boottime
 from graft.transport.responses import PROXY_HINT
+from graft.utilities.caches import BoundedDict
 from graft.worker.assignment import Assignment, CacheHit, Outcome, retries_by_name
 from graft.worker.continuations import Continuations
 from graft.worker.heartbeat import ProgressNote
@@ -209,7 +210,7 @@ class WorkerState:
     unclaimed: dict[ReceivedAttempt, None] = Factory(dict)  # the unsettled attempts that no session is handling
     abandoned: dict[Identity, app_wire.Abandoned] = Factory(dict)  # the functions that have outlived their attempts
     # The most recent `once` or abandoned attempts with their results, the oldest first.
-    ended: dict[Identity, app_wire.Returned | None] = Factory(dict)
+    ended: BoundedDict[Identity, app_wire.Returned | None] = Factory(lambda: BoundedDict(limit=app_wire.MAX_LISTED))
     changes: trio.lowlevel.ParkingLot = Factory(trio.lowlevel.ParkingLot)  # an attempt or a session has ended
     is_leaving: bool = False
     continuations: Continuations = field(init=False)
@@ -281,9 +282,9 @@ class WorkerState:
             case "reclaim":
                 self.reclaim()
             case "remember_end":
-                self.remember_ended(attempt.identity, None)
+                self.ended[attempt.identity] = None
             case "remember_result":
-                self.remember_ended(attempt.identity, attempt.late_result())
+                self.ended[attempt.identity] = attempt.late_result()
             case "report_end":
                 self.report_ended([attempt.identity])
             case _:
@@ -327,7 +328,7 @@ class WorkerState:
         self.abandoned.pop(attempt.identity, None)
         # The end of a `once` function is reported together with its result.
         if not attempt.lifecycle.is_once:
-            self.remember_ended(attempt.identity, None)
+            self.ended[attempt.identity] = None
             self.report_ended([attempt.identity])
 
     # Settling
@@ -357,11 +358,6 @@ class WorkerState:
             substitute = replace(result, value=None, artifacts=None)
         attempt.outputs = set()
         self.handle(attempt, "undeliverable", substitute)
-
-    def remember_ended(self, identity: Identity, result: app_wire.Returned | None) -> None:
-        self.ended[identity] = result
-        if len(self.ended) > app_wire.MAX_LISTED:
-            del self.ended[next(iter(self.ended))]
 
     def report_ended(self, attempts: Iterable[Identity]) -> None:
         """Report ended attempts to the newest member, if there is one."""

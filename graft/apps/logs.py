@@ -27,6 +27,7 @@ from graft.plan.apps import REPLAY
 from graft.plan.calls import decode_activation, is_function
 from graft.statuses import LOST_MEMBER
 from graft.usercode.calling_step import StepRun
+from graft.utilities.caches import BoundedDict
 from graft.worker.assignment import Assignment, Outcome
 from graft.worker.attempt import RunningAttempt
 from graft.worker.failures import TIMED_OUT
@@ -103,7 +104,7 @@ class FailedScopes:
     """
 
     def __init__(self) -> None:
-        self._scopes: dict[tuple[StepRun, str], object] = {}  # by the run and the step's path, the oldest first
+        self._scopes = BoundedDict[tuple[StepRun, str], object](limit=MAX_FAILED_SCOPES)  # by run and step path
 
     def pass_on(self, attempt: RunningAttempt, outcome: Outcome) -> None:
         """Keep the scope of a failed step, or give a failed flow that of the step whose exception it has raised."""
@@ -113,8 +114,6 @@ class FailedScopes:
         run = run_of(assignment)
         if not is_function(assignment.node):
             self._scopes[run, assignment.path] = scope
-            if len(self._scopes) > MAX_FAILED_SCOPES:
-                del self._scopes[next(iter(self._scopes))]
             return
         origin = None if attempt.exception is None else origin_of(attempt.exception)
         if origin is not None and origin.error is not None and (run, origin.error.node) in self._scopes:

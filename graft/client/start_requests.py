@@ -27,6 +27,7 @@ from graft.plan.peers import PEERS_SINCE
 from graft.plan.queueing import CHOSEN_QUEUE_SINCE, QUEUEING_SINCE
 from graft.plan.run_settings import RUN_SETTINGS_SINCE, check_max_parallel
 from graft.plan.start_context import CONTEXT_SINCE, has_custom_keys, stored_context
+from graft.utilities.caches import BoundedDict
 
 PLAN_CACHE_SIZE: Final = 64
 PLANS_PER_STREAM: Final = 128  # plans that a member is assumed to cache during one stream
@@ -42,7 +43,8 @@ class PlanEncodings:
     """A cache of encoded plans, which threads can share."""
 
     def __init__(self) -> None:
-        self._entries: dict[int, tuple[Plan, bytes, str]] = {}  # The reference to a plan keeps its id unique.
+        # The reference to a plan keeps its id unique.
+        self._entries = BoundedDict[int, tuple[Plan, bytes, str]](limit=PLAN_CACHE_SIZE)
 
     def get(self, plan: Plan) -> tuple[bytes, str]:
         """Return the plan's canonical encoding and its hash."""
@@ -50,18 +52,14 @@ class PlanEncodings:
         if entry is None:
             data = encode(plan)
             entry = self._entries[id(plan)] = (plan, data, hash_of_encoded(data))
-            for oldest in list(self._entries)[:-PLAN_CACHE_SIZE]:
-                self._entries.pop(oldest, None)
         return entry[1:]
 
 
-def remember_plan(sent: dict[str, None], plan_hash: str) -> bool:
+def remember_plan(sent: BoundedDict[str, None], plan_hash: str) -> bool:
     """Add a plan to those of a stream, and return whether it was recently sent, so that a request can omit it."""
     if plan_hash in sent:
         return True
     sent[plan_hash] = None
-    if len(sent) > PLANS_PER_STREAM:
-        del sent[next(iter(sent))]
     return False
 
 

@@ -25,7 +25,14 @@ from graft.api.starts import (
 from graft.client.bundles import upload_start
 from graft.client.calls import ClientCalls
 from graft.client.failover import DELAY_SHARE, is_transient
-from graft.client.start_requests import PlanEncodings, outcome_of, remember_plan, request_fields, required_version
+from graft.client.start_requests import (
+    PLANS_PER_STREAM,
+    PlanEncodings,
+    outcome_of,
+    remember_plan,
+    request_fields,
+    required_version,
+)
 from graft.errors import ErrorCode, GraftError, Rejected, RunConflict, Unreachable, UsageError, too_old
 from graft.observability.current_trace import current_trace
 from graft.plan import Plan
@@ -37,6 +44,7 @@ from graft.transport.framing import frame
 from graft.transport.headers import MAX_DELAY_HEADER
 from graft.transport.peer_stream import PeerStream, StreamClosed
 from graft.transport.proto import graft_pb2 as pb
+from graft.utilities.caches import BoundedDict
 from graft.utilities.eager_waits import acquire, put, take
 from graft.utilities.exception_groups import first_error
 
@@ -383,7 +391,7 @@ class _Requests:
         self, unacknowledged: Iterable[pb.StartRequest], next_request: Callable[[], Awaitable[pb.StartRequest]]
     ) -> None:
         self._unacknowledged, self._next_request = deque(unacknowledged), next_request
-        self._known: dict[str, None] = {}
+        self._known = BoundedDict[str, None](limit=PLANS_PER_STREAM)
         self.is_closed = False
 
     def __aiter__(self) -> _Requests:

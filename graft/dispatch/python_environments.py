@@ -41,6 +41,7 @@ from graft.usercode.environments.declarations import (
     is_switched_off,
 )
 from graft.usercode.environments.flow_base import base_directory, base_file
+from graft.utilities.caches import BoundedDict
 from graft.worker import Assignment, HostedWorker, Outcome, Settle
 from graft.worker.hosts.caller import CallerEnvironment
 from graft.worker.hosts.groups import HostKey
@@ -92,7 +93,7 @@ class PythonEnvironments(Stage):
     ) -> None:
         self._host, self._hosts, self._jobs, self._nursery = host, hosts, jobs, nursery
         self._worker, self._own, self._is_server = worker, own, worker is None
-        self._routes: dict[object, _Route] = {}  # by run number, or by what several runs share
+        self._routes = BoundedDict[object, _Route](limit=MAX_ROUTES)  # by run number, or by what several runs share
         self._selecting: dict[object, tuple[trio.Event, list[_Route]]] = {}  # equal selections in progress are shared
         self._own_code: bytes | None = None  # the pinned code of this process's Python steps, once it has run one
         self._builds = trio.CapacityLimiter(MAX_BUILDS)
@@ -141,8 +142,6 @@ class PythonEnvironments(Stage):
         is_current = route and route.version == version and route.caller is caller and route.error is None
         if route and is_current and (route.for_python is None or os.path.exists(route.for_python.interpreter)):
             return route
-        if len(self._routes) >= MAX_ROUTES:
-            del self._routes[next(iter(self._routes))]
         route = self._routes[scope] = _Route(version, f"{run.base}/{run.name}", caller, caller, caller)
         if is_switched_off(os.environb if caller is None else caller.variables):
             return route

@@ -43,6 +43,7 @@ from graft.platform.processes import boot_id
 from graft.reasons import parse_reason
 from graft.storage.directory import FILES
 from graft.storage.failures import translate
+from graft.utilities.caches import BoundedDict
 from graft.worker import Assignment, Outcome
 from graft.worker.files.file_clock import file_clock_ns, wait_for_file_clock
 from graft.worker.workspace import Workspace
@@ -75,7 +76,7 @@ class Workspaces(Stage):
         self._root, self._boot = directory.resolve(), boot_id()[:8]
         self.owner_of = owner_of or (lambda run_id: _joined(self._root, FILES))
         self.directories = RunDirectories(host, self._root, nursery)
-        self._manifests: dict[str, Sequence[BundledFile]] = {}  # by bundle, the oldest first
+        self._manifests = BoundedDict[str, Sequence[BundledFile]](limit=MAX_CACHED_MANIFESTS)  # by bundle
         self._writers: dict[tuple[StepKey, int], RunPaths] = {}  # see `RunPaths.writers`
         self._unpacking = WeakValueDictionary[str, trio.CapacityLimiter]()  # by bundle
 
@@ -144,8 +145,6 @@ class Workspaces(Stage):
         if (files := self._manifests.get(bundle)) is None:
             files = await read_bundle(self._blobs, self._fetch, bundle)
             self._manifests[bundle] = files
-            if len(self._manifests) > MAX_CACHED_MANIFESTS:
-                del self._manifests[next(iter(self._manifests))]
         return files
 
     def _shared_paths(self, assignment: Assignment, bundle: str) -> RunPaths | None:

@@ -14,6 +14,8 @@ from typing import Final, Protocol, runtime_checkable
 
 import attrs
 
+from graft.utilities.caches import BoundedDict
+
 log = logging.getLogger("graft.audit")
 
 AUDIT_FILE: Final = "audit.log"  # the default file, in the data directory
@@ -72,14 +74,12 @@ class RepeatFilter:
     """A filter for duplicate records, which rejected clients produce by retrying. Times are monotonic seconds."""
 
     def __init__(self) -> None:
-        self._recorded: dict[Hashable, float] = {}
+        self._recorded = BoundedDict[Hashable, float](limit=MAX_TRACKED_KEYS)
 
     def is_repeat(self, key: Hashable, now: float) -> bool:
         """Return whether `key` was recorded in the last REPEAT_SECONDS, and record it if not."""
         if now - self._recorded.get(key, -math.inf) < REPEAT_SECONDS:
             return True
-        if len(self._recorded) >= MAX_TRACKED_KEYS:  # bound the memory, at the cost of a few duplicates
-            self._recorded.clear()
         self._recorded[key] = now
         return False
 

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable
 from typing import Any, Final, TypeVar
 
+from graft.utilities.caches import BoundedDict
+
 T = TypeVar("T")
 
 MAX_RESULTS: Final = 16_384
@@ -17,7 +19,7 @@ MAX_RESULTS: Final = 16_384
 class PlanMemo:
     def __init__(self) -> None:
         self.is_enabled = False
-        self._results: dict[Hashable, Any] = {}
+        self._results = BoundedDict[Hashable, Any](limit=MAX_RESULTS)
 
     def call(self, key: Hashable, function: Callable[..., T], *arguments: object) -> T:
         """Call a function, unless its result for `key` is known. The result must be immutable."""
@@ -25,8 +27,6 @@ class PlanMemo:
             return function(*arguments)
         result: T | None = self._results.get((function, key))
         if result is None:
-            if len(self._results) >= MAX_RESULTS:
-                self._results.clear()
             result = function(*arguments)
             self._results[function, key] = result
         return result

@@ -63,12 +63,6 @@ def is_system_path(path: str) -> bool:
     return path.startswith(SYSTEM_DIRECTORIES) and not path.startswith(SHARED_MEMORY)
 
 
-def file_version(status: os.stat_result) -> tuple[int, ...]:
-    """Return the metadata that a write changes, with the change time last. It is empty unless the file is regular."""
-    is_regular = stat.S_ISREG(status.st_mode)
-    return (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns) if is_regular else ()
-
-
 def temporary_sibling(path: Path, suffix: str = ".new") -> Path:
     """Return a hidden temporary path next to `path`, truncated to fit the file name limit."""
     max_bytes = MAX_NAME_BYTES - len(f".{suffix}")

@@ -27,6 +27,7 @@ from graft.errors import UsageError
 from graft.platform.pem import PemSource, PemText, pem_file, pem_source, read_pem
 from graft.platform.tls import load_identity
 from graft.security.revocation import CRL_HEADER, RevokedCertificates, extract_crls
+from graft.utilities.file_stamps import WriteStamp, write_stamp
 
 log = logging.getLogger(__name__)
 
@@ -91,10 +92,9 @@ class TlsFiles:
         context.set_alpn_protocols(protocols)
         return context
 
-    def fingerprint(self) -> tuple[tuple[int, int, int], ...]:
+    def fingerprint(self) -> tuple[WriteStamp, ...]:
         """Return a value that changes whenever a file is modified or replaced. Raises OSError."""
-        stats = [os.stat(path) for path in _paths(self)]
-        return tuple((stat.st_mtime_ns, stat.st_size, stat.st_ino) for stat in stats)
+        return tuple(write_stamp(os.stat(path)) for path in _paths(self))
 
 
 def misplaced_crl_warning(files: TlsFiles) -> str:
@@ -115,7 +115,7 @@ class Contexts:
     check_seconds: float = 1.0
     clock: Callable[[], float] = time.monotonic
     _context: ssl.SSLContext | None = field(default=None, init=False)
-    _fingerprint: tuple[tuple[int, int, int], ...] = field(default=(), init=False)
+    _fingerprint: tuple[WriteStamp, ...] = field(default=(), init=False)
     _checked_at: float = field(default=0.0, init=False)
     _revoked: RevokedCertificates | None = field(default=None, init=False)
     _logged_problem: str = field(default="", init=False)

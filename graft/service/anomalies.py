@@ -20,13 +20,13 @@ from attrs import asdict
 from graft.engine.commands import ReportAnomalies
 from graft.engine.driver.host import Host
 from graft.engine.driver.observer import MemberObserver
-from graft.engine.driver.state.bounded_cache import LruCache
 from graft.engine.effects import Happened
 from graft.engine.records import UNASSESSED, Run, anomaly_key, digest
 from graft.errors import Rejected
 from graft.plan.hooks import ANOMALY_EVENT
 from graft.service.queries.history import RunReader
 from graft.statuses import FINAL
+from graft.utilities.caches import LruCache
 
 if TYPE_CHECKING:
     from graft.api.inspection import Anomaly

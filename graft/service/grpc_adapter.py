@@ -7,7 +7,6 @@ and only decode, paginate and encode. The transport authorizes calls, and sends 
 from __future__ import annotations
 
 import inspect
-from collections import OrderedDict
 from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from functools import lru_cache, partial
@@ -49,6 +48,7 @@ from graft.transport.message_checks import check_get_request
 from graft.transport.methods import METHODS
 from graft.transport.proto import graft_pb2 as pb
 from graft.transport.statuses import encode_error
+from graft.utilities.caches import BoundedDict
 
 PLAN_CACHE_SIZE: Final = 256
 CALLER_CACHE_SIZE: Final = 256
@@ -175,7 +175,7 @@ class _StartHandlers:
     """The start handlers, which cache decoded plans so that clients can send just the hash."""
 
     def __init__(self) -> None:
-        self._plans: OrderedDict[tuple[str, str], Plan] = OrderedDict()  # by namespace and hash
+        self._plans = BoundedDict[tuple[str, str], Plan](limit=PLAN_CACHE_SIZE)  # by namespace and hash
 
     async def start(self, service: LocalService, request: pb.StartRequest) -> pb.StartReply:
         start = Start(
@@ -246,8 +246,6 @@ class _StartHandlers:
         if request.plan_hash and request.plan_hash != hash:
             raise UsageError(f"expected a plan with the hash {short_hash(request.plan_hash)}, got {short_hash(hash)}")
         self._plans[namespace, hash] = plan
-        if len(self._plans) > PLAN_CACHE_SIZE:
-            self._plans.popitem(last=False)
         return plan
 
 

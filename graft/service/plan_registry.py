@@ -8,7 +8,6 @@ from attrs import evolve
 
 from graft.engine.commands import DeployFlow, RegisterPlan, SetSchedules, StartRun, UpgradeRun
 from graft.engine.driver.host import Host
-from graft.engine.driver.state.bounded_cache import LruCache
 from graft.engine.effects import Applied
 from graft.engine.graph import plan_graph
 from graft.engine.registries.deployments import NO_PLAN
@@ -16,6 +15,7 @@ from graft.plan import Plan, encode
 from graft.plan.codec import hash_of_encoded
 from graft.plan.deployment import KEEP_ALL, RunRetention
 from graft.service.queries.waits import WaitInspector
+from graft.utilities.caches import LruCache
 
 PLAN_CACHE_SIZE: Final = 16
 

@@ -6,13 +6,13 @@ The limiter is a token bucket, stored as the time at which it will be full again
 from __future__ import annotations
 
 import math
-from collections import OrderedDict
 from collections.abc import Mapping
 from typing import Final
 
 from attrs import Factory, frozen
 
 from graft.errors import Rejected
+from graft.utilities.caches import BoundedDict
 
 RATE_LIMITED: Final = "rate_limited"
 MAX_BUCKETS: Final = 10_000  # beyond this, the least recently used one is forgotten
@@ -35,7 +35,7 @@ class RateLimiter:
 
     def __init__(self, policy: RatePolicy | None = None) -> None:
         self._policy = policy or RatePolicy()
-        self._full_at: OrderedDict[str, float] = OrderedDict()
+        self._full_at = BoundedDict[str, float](limit=MAX_BUCKETS)
 
     def try_acquire(self, identity: str, now: float) -> float:
         """Count a request and return 0, or return the seconds until one is allowed."""
@@ -46,8 +46,6 @@ class RateLimiter:
         delay = full_at - now + period / count - period
         is_allowed = delay <= ROUNDING_SECONDS
         self._full_at[identity] = full_at + period / count if is_allowed else full_at
-        if len(self._full_at) > MAX_BUCKETS:
-            self._full_at.popitem(last=False)
         return 0.0 if is_allowed else delay
 
     def check(self, identity: str, now: float) -> None:

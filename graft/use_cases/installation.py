@@ -5,13 +5,14 @@ from __future__ import annotations
 import os
 from typing import Final
 
+from graft.utilities.file_stamps import WriteStamp, write_stamp
 
-def _identity() -> tuple[int, int] | None:
+
+def _identity() -> WriteStamp | None:
     try:
-        status = os.stat(__file__)
+        return write_stamp(os.stat(__file__))
     except OSError:
         return None
-    return status.st_ino, status.st_mtime_ns
 
 
 _IDENTITY_AT_IMPORT: Final = _identity()

@@ -22,6 +22,7 @@ from types import CodeType, ModuleType
 from typing import Final
 
 from graft.usercode.module_index import ModuleIndex
+from graft.utilities.file_stamps import FileStamp, file_stamp
 
 TIMESTAMP_RESOLUTION_NS: Final = 2_000_000_000  # on the coarsest file systems
 _INSTALLED: Final = re.compile(r"(^|[/\\])((site|dist)-packages([/\\]|$)|python3)")
@@ -80,12 +81,12 @@ class LoadedSource:
         if content is None:
             content = pinned_source(file)
         self.content = self._file.read_bytes() if content is None else content
-        self._verified: tuple[int, int] | None = None  # an inode and ctime that prove the content is the same
+        self._verified: FileStamp | None = None  # While the file has this stamp, its content is the same.
 
     def has_changed(self) -> bool:
         try:
             now, status = time.time_ns(), self._file.stat()
-            stamp = status.st_ino, status.st_ctime_ns
+            stamp = file_stamp(status)
             if stamp != self._verified and self._file.read_bytes() != self.content:
                 return True
         except OSError:

@@ -20,7 +20,7 @@ import math
 import threading
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import msgspec
 import trio
@@ -32,6 +32,7 @@ from graft.ids import StepKey
 from graft.plan.calls import JOURNAL, JournalPage, PageEntry, is_function
 from graft.plan.spilled import decode_stored
 from graft.statuses import SUSPENDED
+from graft.utilities.caches import BoundedDict
 from graft.worker.assignment import Assignment, Continuation, ContinuationOffer, Outcome, Settle
 from graft.worker.page_requests import requested_page
 
@@ -49,7 +50,6 @@ MAX_ENDED: Final = 100  # continuations that may yet get a successor
 
 _decode_page: Final = msgspec.json.Decoder(JournalPage).decode
 
-T = TypeVar("T")
 Identity = tuple[StepKey, int]  # a step and a fencing token
 Start = Callable[[Assignment, Settle], None]
 
@@ -148,9 +148,9 @@ class Continuations:
         self._is_remote = is_remote
         self._nursery: trio.Nursery | None = None
         # These three are indexed by the function's key, the oldest first.
-        self._functions: dict[StepKey, _Function] = {}
+        self._functions = BoundedDict[StepKey, _Function](limit=MAX_FUNCTIONS)
         self._running: dict[StepKey, _Activation] = {}
-        self._ended: dict[StepKey, _Activation] = {}
+        self._ended = BoundedDict[StepKey, _Activation](limit=MAX_ENDED)
         self._held: dict[Identity, _HeldResult] = {}
         self._successors: dict[Identity, trio.CancelScope] = {}
         self._has_timer = False
@@ -204,7 +204,7 @@ class Continuations:
             # The attempt's variables and callbacks end with it.
             template = replace(assignment.without_callbacks(), lookup=_no_variable)
             function = _Function(template, _journal_of(assignment), assignment.token)
-            _remember(self._functions, assignment.key, function, MAX_FUNCTIONS)
+            self._functions[assignment.key] = function
         settle(assignment, outcome)
 
     async def _run_successor(
@@ -274,12 +274,12 @@ class Continuations:
         if is_reported and outcome.status == SUSPENDED:
             # If the engine drops this activation, the coroutine reports its calls again.
             function = _Function(activation.function.assignment, activation.function.journal, offer.token + 1)
-            _remember(self._functions, offer.key, function, MAX_FUNCTIONS)
+            self._functions[offer.key] = function
         else:
             activation.outcome = outcome if is_usable else None
             if outcome.stored_hashes():
                 activation.valid_until = trio.current_time() + FILE_SECONDS
-            _remember(self._ended, offer.key, activation, MAX_ENDED)
+            self._ended[offer.key] = activation
         if is_reported:
             self._release(held, outcome, activation.log.take())
         else:
@@ -327,9 +327,3 @@ def _journal_of(activation: Assignment) -> tuple[str, str, int]:
 
 def _no_variable(name: str) -> Any:
     raise AbsentValue(f"a continued function does not have {name}")
-
-
-def _remember(table: dict[StepKey, T], key: StepKey, value: T, limit: int) -> None:
-    table[key] = value
-    if len(table) > limit:
-        del table[next(iter(table))]

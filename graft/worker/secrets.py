@@ -11,6 +11,8 @@ from weakref import WeakValueDictionary
 
 from graft.plan import DeclaredSecret
 from graft.platform.files import read_file
+from graft.utilities.caches import BoundedDict
+from graft.utilities.file_stamps import WriteStamp, write_stamp
 from graft.worker.failures import StepFailure
 from graft.worker.logs.redaction import Redactor, is_too_short, unredacted_warning
 
@@ -29,7 +31,7 @@ class SecretResolver:
 
     def __init__(self, resolved: Mapping[str, str] | None = None) -> None:
         self._resolved = resolved or {}
-        self._files: dict[Path, tuple[tuple[int, int], str]] = {}
+        self._files = BoundedDict[str, tuple[WriteStamp, str]](limit=MAX_CACHED)
         self._redactors = WeakValueDictionary[frozenset[str], Redactor]()
         self._recent = deque[Redactor](maxlen=MAX_RECENT)
 
@@ -85,14 +87,11 @@ class SecretResolver:
         return data
 
     def _read(self, path: Path) -> str:
-        status = path.stat()
-        stamp = (status.st_mtime_ns, status.st_size)
-        cached = self._files.get(path)
+        stamp = write_stamp(path.stat())
+        cached = self._files.get(str(path))
         if cached is None or cached[0] != stamp:
             text = read_file(path, MAX_SECRET_BYTES).decode()
-            if len(self._files) >= MAX_CACHED:
-                self._files.clear()
-            cached = self._files[path] = (stamp, text.removesuffix("\n").removesuffix("\r"))
+            cached = self._files[str(path)] = (stamp, text.removesuffix("\n").removesuffix("\r"))
         return cached[1]
 
 

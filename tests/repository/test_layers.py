@@ -15,7 +15,12 @@ ROOT = Path(__file__).resolve().parents[2]
 CONTRACTS = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
 NAMES = {contract["id"]: contract["name"] for contract in CONTRACTS}
 PURE = {"errors", "ids", "namespaces", "plan", "expressions", "raft", "engine"}
-PURE_UTILITIES = {"graft.utilities.exception_groups", "graft.utilities.safe_text", "graft.utilities.suggestions"}
+PURE_UTILITIES = {
+    "graft.utilities.caches",
+    "graft.utilities.exception_groups",
+    "graft.utilities.safe_text",
+    "graft.utilities.suggestions",
+}
 
 # (file to plant in, the line, the contract that must break). The other contracts may break too.
 BREACHES = [

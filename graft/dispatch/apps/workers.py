@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections import Counter, OrderedDict
+from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
@@ -42,6 +42,7 @@ from graft.plan.app_problems import APP_PROBLEMS_SINCE, problem_slot
 from graft.plan.apps import GRACE_SECONDS, NO_WORKER, REPLAY, abandoned_kind, missing_flow_slot
 from graft.plan.calls import needs_coroutine
 from graft.plan.named_queues import group_kind, split_group_kind
+from graft.utilities.caches import BoundedDict
 from graft.worker import Assignment, Outcome, Settle
 from graft.worker.heartbeat import ProgressNote
 from graft.worker.workspace import Workspace
@@ -71,7 +72,7 @@ class AppWorkers(Stage, MemberObserver):
         self._attempts: dict[tuple[StepKey, int], AppAttempt] = {}
         self._queued: dict[str, dict[AppAttempt, None]] = {}  # by kind of slot, the oldest first
         # The worker that last ran the coroutine of a flow, by run and scope.
-        self._coroutines = OrderedDict[tuple[int, int], "WorkerConnection"]()
+        self._coroutines = BoundedDict[tuple[int, int], "WorkerConnection"](limit=MAX_COROUTINES)
         self._limit: int | None = None
         self._is_closing = False
         self._lease_until = math.inf if host.environment.transport is None else -math.inf
@@ -394,8 +395,6 @@ class AppWorkers(Stage, MemberObserver):
                 return owner
         if has_coroutine:
             self._coroutines[run, scope] = worker
-            if len(self._coroutines) > MAX_COROUTINES:
-                self._coroutines.popitem(last=False)
         return worker
 
     def _send(self, attempt: AppAttempt, worker: WorkerConnection) -> None:

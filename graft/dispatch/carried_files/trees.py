@@ -23,6 +23,7 @@ from graft.dispatch.carried_files.journal import Change, Pending
 from graft.errors import StorageError
 from graft.interfaces import BlobStore
 from graft.plan.artifacts import PERMISSIONS
+from graft.utilities.file_stamps import file_stamp
 from graft.worker.cache.file_references import TOOL_DIRECTORIES, TOOL_MARKERS
 from graft.worker.files.file_clock import wait_for_file_clock
 from graft.worker.logs.redaction import Redactor
@@ -49,7 +50,7 @@ class Signature(NamedTuple):
     def of(cls, status: os.stat_result) -> Signature:
         if stat.S_ISDIR(status.st_mode):
             return cls(status.st_mode)
-        return cls(status.st_mode, status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
+        return cls(status.st_mode, *file_stamp(status))
 
 
 TOOL: Final = Signature(0)

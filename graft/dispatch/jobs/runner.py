@@ -31,7 +31,6 @@ from graft.engine import jobs
 from graft.engine.commands import ForgetJobs, JobReport, ReportJobs
 from graft.engine.driver.attempts import JobAttempt
 from graft.engine.driver.host import Host
-from graft.engine.driver.state.bounded_cache import LruCache
 from graft.engine.records import HOUR_MS, JobRecord
 from graft.engine.replay_rules import PREEMPTION_RULES
 from graft.engine.retries import SHORTAGE
@@ -51,6 +50,7 @@ from graft.plan.error_types import JOB_FAILED, JOB_REJECTED, PREEMPTED, is_defin
 from graft.security.keys.variables import without_master_key
 from graft.statuses import JOB_NEVER_STARTED, JOB_PREFIX, OUTAGE_PREFIX
 from graft.usercode.environments.flow_base import base_directory
+from graft.utilities.caches import LruCache
 from graft.utilities.exception_groups import unwrap_group
 from graft.utilities.safe_text import shorten
 from graft.worker import Assignment, Outcome, Settle

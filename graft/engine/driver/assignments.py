@@ -12,7 +12,6 @@ from msgspec.structs import replace
 from graft.engine import Engine, StartAttempt
 from graft.engine.driver.activations import ActivationLookup, Activations, with_coroutine
 from graft.engine.driver.result_limits import ResultLimits
-from graft.engine.driver.state.bounded_cache import LruCache
 from graft.engine.driver.state.cached_results import NeededKeys, cache_lookup
 from graft.engine.driver.state.evaluation import CACHED_PLANS, Decider
 from graft.engine.driver.state.hooks import lookup_of
@@ -48,6 +47,7 @@ from graft.plan.placement import with_executor
 from graft.plan.start_context import traceparent_of
 from graft.usercode.by_value.files import is_by_value, manifest_file
 from graft.usercode.environments.flow_base import base_code, base_directory, code_bundle
+from graft.utilities.caches import LruCache
 from graft.utilities.suggestions import did_you_mean
 from graft.worker.assignment import Assignment, Outcome
 from graft.worker.workspace import Workspace

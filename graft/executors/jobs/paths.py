@@ -24,11 +24,6 @@ def is_within(path: str, roots: Iterable[str]) -> bool:
     return any(f"{path}/".startswith(f"{root.rstrip('/')}/") for root in roots)
 
 
-def version_of(status: os.stat_result) -> tuple[int, ...]:
-    """Return a value that changes when a file does."""
-    return status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
-
-
 def directory_identity(*paths: Path | bytes) -> tuple[int, ...]:
     """Return a value that is equal for the same user on machines that share these directories. Raises OSError."""
     return os.geteuid(), *(os.stat(path).st_ino for path in paths)

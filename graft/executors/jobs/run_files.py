@@ -33,7 +33,7 @@ from graft.config.executors import project_files
 from graft.config.loader import merge
 from graft.errors import UsageError
 from graft.executors.interface import JobRejected
-from graft.executors.jobs.paths import is_within, open_file, version_of, walk
+from graft.executors.jobs.paths import is_within, open_file, walk
 from graft.executors.jobs.records import DIRECTORY, Entry, Files, Manifest, encode_manifest
 from graft.executors.jobs.shared_inputs import SharedInputs
 from graft.executors.jobs.write_back import WriteBack
@@ -47,6 +47,7 @@ from graft.usercode.environments import ENV_FILE_VARIABLE, declarations
 from graft.usercode.environments.flow_base import base_directory, base_file
 from graft.usercode.environments.uv_settings import redact_credentials
 from graft.usercode.pinned_code import stored_files
+from graft.utilities.file_stamps import file_stamp
 from graft.utilities.syntax_trees import parse_module
 from graft.worker.files.file_clock import is_current_tick
 from graft.worker.workspace import Workspace
@@ -321,7 +322,7 @@ class RunFiles:
     def _upload(self, path: str, status: os.stat_result) -> str:
         """Upload a file unless that has been done. Return its hash, or an empty string for a private key."""
         version, sha256 = self._hashes.get(path, ((), ""))
-        if version == version_of(status) and self._inputs.use(sha256):
+        if version == file_stamp(status) and self._inputs.use(sha256):
             return sha256
         may_change_unnoticed = is_current_tick(status.st_ctime_ns)
         with open_file(path) as file:
@@ -331,7 +332,7 @@ class RunFiles:
             file.seek(0)
             sha256 = self._inputs.add(file)
         if not may_change_unnoticed:
-            self._hashes[path] = version_of(status), sha256
+            self._hashes[path] = file_stamp(status), sha256
         return sha256
 
     def _may_be_key(self, path: str) -> bool:

@@ -26,7 +26,7 @@ from msgspec.structs import replace
 from graft.errors import StoreCorrupt, UsageError
 from graft.executors.interface import JobRejected, JobStore
 from graft.executors.jobs.blobs import download_blob, outcome_hashes, relocate_outcome
-from graft.executors.jobs.paths import directory_identity, relocate, version_of, walk
+from graft.executors.jobs.paths import directory_identity, relocate, walk
 from graft.executors.jobs.records import (
     DIRECTORY,
     Change,
@@ -43,6 +43,7 @@ from graft.plan.artifacts import named_hashes
 from graft.plan.codec import decode_node
 from graft.storage.blobs import BlobDirectory
 from graft.usercode.environments.declarations import Declaration, is_switched_off
+from graft.utilities.file_stamps import file_stamp
 from graft.worker.assignment import Assignment, Outcome
 from graft.worker.files.file_clock import wait_for_file_clock
 from graft.worker.files.output_locks import OutputLocks
@@ -103,7 +104,8 @@ class Mirror:
                 os.chmod(self.root + path, entry.mode | stat.S_IRUSR)
                 os.utime(self.root + path, ns=(time.time_ns(), entry.mtime_ns))
                 status = os.stat(self.root + path)
-                self._versions[path], latest_ns = version_of(status), max(latest_ns, status.st_ctime_ns)
+                self._versions[path] = file_stamp(status)
+                latest_ns = max(latest_ns, status.st_ctime_ns)
         wait_for_file_clock(latest_ns)
         return latest_ns
 
@@ -116,7 +118,7 @@ class Mirror:
                 after[path] = DIRECTORY
             elif stat.S_ISLNK(status.st_mode):
                 after[path] = Entry("link", target=os.fsencode(os.readlink(copy).removeprefix(self.root)))
-            elif path in before and self._versions.get(path) == version_of(status):
+            elif path in before and self._versions.get(path) == file_stamp(status):
                 after[path] = before[path]
             elif stat.S_ISREG(status.st_mode):
                 with open(copy, "rb") as file:

@@ -29,6 +29,7 @@ from graft.plan import Node
 from graft.plan.artifacts import named_hashes
 from graft.plan.codec import encode_node
 from graft.storage.blobs import BlobDirectory
+from graft.utilities.caches import BoundedDict
 from graft.worker.assignment import Assignment, Outcome
 from graft.worker.heartbeat import ProgressNote
 from graft.worker.hosts import wire
@@ -75,7 +76,7 @@ class JobTransport:
         self._python, self._passed, self._grace_ms = python or sys.executable, pass_environment, stop_grace_ms
         self._is_shared = shared_filesystem
         self._inputs = SharedInputs(store, owner)
-        self._runs: dict[object, RunFiles] = {}
+        self._runs = BoundedDict[object, RunFiles](limit=MAX_RUNS)
         self._attempts: dict[str, _Attempt] = {}
         self._staging, self._collecting = trio.CapacityLimiter(THREADS), trio.CapacityLimiter(THREADS)
 
@@ -114,8 +115,6 @@ class JobTransport:
         workspace, generation = assignment.workspace, assignment.token >> 32
         identity = (workspace.scratch, workspace.since_ns, generation, origin.base, origin.directory, id(origin.plan))
         if identity not in self._runs:
-            if len(self._runs) >= MAX_RUNS:
-                del self._runs[next(iter(self._runs))]
             excluded = (self._store.url, str(self._blobs.directory.parent))
             self._runs[identity] = RunFiles(origin, workspace, self._inputs, excluded)
         return self._runs[identity]

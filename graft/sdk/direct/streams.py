@@ -15,7 +15,7 @@ from typing import Any, Final
 from attrs import Factory, define
 
 from graft.client.failover import CALL_SECONDS, DELAY_SHARE
-from graft.client.start_requests import remember_plan
+from graft.client.start_requests import PLANS_PER_STREAM, remember_plan
 from graft.errors import GraftError, Unreachable
 from graft.sdk.direct.drivers import Driver
 from graft.transport.bare_connection import BareConnection
@@ -23,6 +23,7 @@ from graft.transport.bare_http2 import BareCall
 from graft.transport.bare_messages import START_REPLY, START_REQUEST, decode_message, encode_message
 from graft.transport.headers import MAX_DELAY_HEADER, PACKAGE, Headers, authority_of, request_headers
 from graft.transport.namespacing import add_namespace
+from graft.utilities.caches import BoundedDict
 
 TICK_SECONDS: Final = 0.05
 """The reader's longest wait. It then notices what another thread has left for it, such as the rest of a large write."""
@@ -83,7 +84,7 @@ class SharedStream:
         self._reader: Caller | None = None
         self._is_broken = False  # True if it may have lost a reply
         self._starts: BareCall | None = None
-        self._plans: dict[str, None] = {}  # the hashes of those that the member has received
+        self._plans = BoundedDict[str, None](limit=PLANS_PER_STREAM)  # the hashes that the member has received
         # Replies are matched by run id, so only the first start with each id has been sent.
         self._pending: dict[bytes, deque[tuple[Caller, Request]]] = {}
         self._awaited: dict[bytes, tuple[Caller, Request]] = {}  # the starts whose outcomes will follow

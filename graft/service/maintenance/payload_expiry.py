@@ -17,7 +17,6 @@ from msgspec.structs import replace
 
 from graft.engine.backlog import rows
 from graft.engine.driver.host import Host
-from graft.engine.driver.state.bounded_cache import LruCache
 from graft.engine.driver.state.old_histories import due_histories, expiry_commands
 from graft.engine.records import Run
 from graft.errors import UsageError
@@ -26,6 +25,7 @@ from graft.plan.types import parse_duration_seconds
 from graft.service.maintenance.retention import CHECKPOINT_INTERVAL, GRACE_MS, INTERVAL_SECONDS
 from graft.service.maintenance.store_space import SpaceMonitor
 from graft.storage.space import Level
+from graft.utilities.caches import LruCache
 from graft.worker.logs.store import LogStore
 
 IDLE_FACTOR: Final = 10  # ratio of idle time to the time of a pass

@@ -26,6 +26,7 @@ from typing import Final, NamedTuple
 
 from graft.errors import UsageError
 from graft.sim.full.protection import SCRATCH_PREFIX, are_files_confined, scratch_root
+from graft.utilities.file_stamps import write_stamp
 
 MAX_COPY_BYTES: Final = 512 << 20  # copied in advance; a larger file is always read-only
 MAX_ENTRIES: Final = 5_000  # copied in advance; every run checks them all
@@ -47,7 +48,7 @@ class Stamp(NamedTuple):
 def stamp_of(status: os.stat_result) -> Stamp:
     if stat.S_ISDIR(status.st_mode):
         return Stamp(status.st_mode)
-    return Stamp(status.st_mode, status.st_ino, status.st_size, status.st_mtime_ns)
+    return Stamp(status.st_mode, *write_stamp(status))
 
 
 def is_tool_directory(path: str) -> bool:

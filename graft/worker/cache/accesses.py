@@ -31,8 +31,9 @@ from urllib.parse import unquote, urlsplit
 from attrs import define
 
 from graft.async_flows import current as current_flow
-from graft.platform.files import MACHINE_DIRECTORIES, file_version, is_system_path
+from graft.platform.files import MACHINE_DIRECTORIES, is_system_path
 from graft.usercode.source_tracking import is_project_code
+from graft.utilities.file_stamps import regular_file_stamp, write_stamp
 from graft.worker.cache import native_opens
 from graft.worker.cache.file_references import (
     TOOL_DIRECTORIES,
@@ -239,8 +240,8 @@ def state_of(kind: str, path: str) -> State:
             return (time.time_ns(),)
         if kind == "database":  # without the change time, which SQLite may update even if it only reads
             statuses = map(_stat, with_write_ahead_log(path))
-            return tuple(field for status in statuses for field in (status.st_ino, status.st_size, status.st_mtime_ns))
-        return file_version(_stat(path))
+            return tuple(field for status in statuses for field in write_stamp(status))
+        return regular_file_stamp(_stat(path))
     except (OSError, ValueError):
         return frozenset() if kind in ("list", "names") else None
 

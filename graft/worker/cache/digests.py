@@ -20,6 +20,7 @@ from itertools import count
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from graft.utilities.file_stamps import file_stamp
 from graft.worker.files.access import AbandonFlag, read_chunks
 
 MAX_CACHED_FILES: Final = 65_536
@@ -44,7 +45,7 @@ class FileDigests:
     def digest(self, file: Path | str, abandoned: AbandonFlag) -> str:
         """Return a file's digest, which is meaningless if the thread was abandoned. Raises OSError."""
         status = os.stat(file)
-        identity = (status.st_dev, status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
+        identity = (status.st_dev, *file_stamp(status))
         cached = self._cache.get(file)
         if cached is not None and cached.identity == identity and cached.tick > _trusted_since.get():
             return cached.digest

@@ -29,6 +29,7 @@ from graft.plan.artifacts import SCRATCH_VARIABLE, below_scratch, files_in
 from graft.plan.records import FILES
 from graft.plan.validators import is_validator
 from graft.platform.files import read_file
+from graft.utilities.file_stamps import write_stamp
 from graft.worker.assignment import MAX_FOOTPRINT_BYTES, Assignment, Outcome
 from graft.worker.cache.command_files import CommandFiles
 from graft.worker.cache.digests import DIGESTS
@@ -265,8 +266,7 @@ class FootprintRecorder:
         versions = {}
         for file in islice(reference.files(), self._limit + 1):
             with suppress(OSError):
-                status = os.stat(file)
-                versions[file] = _Version(status.st_ino, status.st_size, status.st_mtime_ns)
+                versions[file] = _Version(*write_stamp(os.stat(file)))
         if len(versions) <= self._limit and sum(version.size for version in versions.values()) <= MAX_HASHED_BYTES:
             return versions
         if is_item:

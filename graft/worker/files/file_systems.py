@@ -14,6 +14,7 @@ from typing import Final, TypeVar
 import trio
 
 from graft.platform.mounts import is_local
+from graft.utilities.caches import BoundedDict
 from graft.worker.files.access import AbandonFlag, in_thread
 
 MAX_CACHED: Final = 1024  # cache size
@@ -29,15 +30,13 @@ class FileSystems:
     """A cache of which directories are on local disks."""
 
     def __init__(self) -> None:
-        self._local: dict[tuple[str, ...], bool] = {}
+        self._local = BoundedDict[tuple[str, ...], bool](limit=MAX_CACHED)
 
     async def may_hang(self, directories: tuple[str, ...]) -> bool:
         """Return whether any directory is on a file system that may hang. Cancellable even if one does."""
         if directories not in self._local:
             limiter = trio.CapacityLimiter(1)  # a hung thread must not starve other steps
             are_local = await trio.to_thread.run_sync(_are_local, directories, abandon_on_cancel=True, limiter=limiter)
-            if len(self._local) > MAX_CACHED:
-                self._local.clear()
             self._local[directories] = are_local
         return not self._local[directories]
 

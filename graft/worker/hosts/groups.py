@@ -28,6 +28,7 @@ from attrs import evolve
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.plan.calls import needs_coroutine
 from graft.platform.system import memory_bytes
+from graft.utilities.caches import BoundedDict
 from graft.worker.hosts.caller import CallerEnvironment
 from graft.worker.hosts.environment import HostUser
 from graft.worker.settings import HostSettings
@@ -90,7 +91,8 @@ class HostGroup:
         self.freed_at = 0.0  # when waiting for a private host was last quicker than starting one
         self.grows_after = 0.0  # no private host is added until then, because the machine is short of CPU
         self._unserved = 0  # waiting tenants that found no host
-        self._coroutines: dict[tuple[int, int], int | None] = {}  # the PID of each scope's latest host, oldest first
+        # This holds the PID of each scope's latest host.
+        self._coroutines = BoundedDict[tuple[int, int], int | None](limit=MAX_COROUTINES)
 
     def tenant_of(self, attempt: HostedAttempt) -> Hashable:
         """Return a value that is equal for the attempts that may be in one host together."""
@@ -180,8 +182,6 @@ class HostGroup:
         previous = self._coroutines.pop(scope := assignment.key[:2], None)
         host = next((host for host in free if host.pid == previous), None) or min(free, key=_load)
         self._coroutines[scope] = host.pid
-        if len(self._coroutines) > MAX_COROUTINES:
-            del self._coroutines[next(iter(self._coroutines))]
         return host
 
     def _acquire(

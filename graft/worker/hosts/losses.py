@@ -14,6 +14,7 @@ from graft.ids import StepKey
 from graft.namespaces import unqualified
 from graft.plan import ErrorRecord
 from graft.statuses import HOST_LOST, LOST_MEMBER
+from graft.utilities.caches import BoundedDict
 from graft.utilities.safe_text import shorten
 from graft.worker.assignment import Assignment, Outcome
 from graft.worker.failures import DETAIL_CHARS, describe_stuck_flow, render_seconds
@@ -36,7 +37,7 @@ class Suspects:
     """
 
     def __init__(self) -> None:
-        self._crashes: dict[StepKey | int, int] = {}  # by step or by run number, least recent first
+        self._crashes = BoundedDict[StepKey | int, int](limit=MAX_SUSPECTS)  # by step or by run number
 
     def is_quarantined(self, key: StepKey) -> bool:
         return max(self._crashes.get(key, 0), self._crashes.get(key[0], 0)) >= QUARANTINE_CRASHES
@@ -54,8 +55,6 @@ class Suspects:
 
     def _count(self, suspect: StepKey | int, crashes: int) -> None:
         self._crashes[suspect] = self._crashes.pop(suspect, 0) + crashes
-        if len(self._crashes) > MAX_SUSPECTS:
-            del self._crashes[next(iter(self._crashes))]
 
 
 def run_ids(attempts: Sequence[HostedAttempt]) -> list[str]:

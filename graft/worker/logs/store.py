@@ -28,7 +28,6 @@ import stat
 import tempfile
 import threading
 import time
-from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -41,6 +40,7 @@ from graft.api.logs import RESTART_NOTE, LogLine
 from graft.platform.disks import sync_file
 from graft.platform.files import read_file, sync_directory
 from graft.security.keys.file_keys import file_key
+from graft.utilities.caches import BoundedDict
 from graft.worker.logs.redaction import RedactedStream, Redactor
 
 
@@ -358,7 +358,7 @@ class LogStore:
     ) -> None:
         self.directory = directory  # None discards logs
         self._max_run_bytes = max_run_bytes
-        self._runs: OrderedDict[str, RunLogQuota] = OrderedDict()
+        self._runs = BoundedDict[str, RunLogQuota](limit=COUNTED_RUNS)
         self._max_bytes = max_bytes
         self._wall = wall
 
@@ -381,8 +381,6 @@ class LogStore:
     def _run(self, run_id: str, directory: Path) -> RunLogQuota:
         run = self._runs.setdefault(run_id, RunLogQuota(directory, self._max_run_bytes))
         self._runs.move_to_end(run_id)
-        if len(self._runs) > COUNTED_RUNS:
-            self._runs.popitem(last=False)
         return run
 
     def file(self, run_id: str, path: str) -> Path:

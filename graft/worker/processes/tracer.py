@@ -40,8 +40,9 @@ from typing import Final
 
 from graft.platform import file_tracing
 from graft.platform.file_tracing import Location, SystemCall, Tracees
-from graft.platform.files import MACHINE_DIRECTORIES, SHARED_MEMORY, SYSTEM_DIRECTORIES, file_version
+from graft.platform.files import MACHINE_DIRECTORIES, SHARED_MEMORY, SYSTEM_DIRECTORIES
 from graft.platform.processes import is_exiting
+from graft.utilities.file_stamps import regular_file_stamp
 
 MAX_ENTRIES: Final = 100_000
 MAX_LINKS: Final = 40  # in one path, as in the kernel
@@ -328,7 +329,7 @@ def _kind_of_open(flags: int) -> str:
 
 def _version_of(path: bytes) -> tuple[int, ...] | None:
     try:
-        return file_version(os.stat(path))
+        return regular_file_stamp(os.stat(path))
     except OSError:
         return None
 

@@ -12,7 +12,6 @@ from graft.api.starts import Start
 from graft.engine import state
 from graft.engine.commands import StartRun
 from graft.engine.driver.state import evaluation, view
-from graft.engine.driver.state.bounded_cache import LruCache
 from graft.engine.registries.deployments import NO_PLAN
 from graft.member.embedded.engine import Embedded, open_embedded
 from graft.plan import Block, Node, Plan, plan_hash
@@ -62,12 +61,3 @@ async def test_dropped_plan_is_rejected_even_if_cached(tmp_path: Path) -> None:
         assert host.view._plans.get(hash) is not None
         applied = await host.propose(StartRun("again", hash, b"{}", "", (), (), (), **host.stamp()))
         assert applied.refused == NO_PLAN
-
-
-def test_lru_cache_evicts_least_recently_used() -> None:
-    cache = LruCache[str, int](2)
-    cache.put("a", 1)
-    cache.put("b", 2)
-    assert cache.get("a") == 1
-    cache.put("c", 3)
-    assert (cache.get("a"), cache.get("b"), cache.get("c"), len(cache)) == (1, None, 3, 2)

@@ -12,7 +12,6 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from graft.engine import Engine
-from graft.engine.driver.state.bounded_cache import LruCache
 from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
 from graft.engine.records import NONE, Run, Scope, Step
@@ -36,6 +35,7 @@ from graft.plan.quantities import DURATION_UNITS
 from graft.plan.records import DEFAULT_PARTS
 from graft.reasons import Reason
 from graft.statuses import CACHED
+from graft.utilities.caches import LruCache
 from graft.worker.assignment import CacheHit, CacheLookup
 from graft.worker.cache.values import digest_of
 from graft.worker.inputs import names_read

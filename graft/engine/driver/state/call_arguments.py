@@ -12,10 +12,10 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from graft.engine.driver.state.bounded_cache import LruCache
 from graft.engine.driver.state.view import StateView
 from graft.engine.records import ARGUMENTS, value_key
 from graft.plan.spilled import decode_stored
+from graft.utilities.caches import LruCache
 
 MIN_DELTA_BYTES: Final = 1024
 """The least that a delta must save."""

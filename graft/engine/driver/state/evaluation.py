@@ -20,7 +20,6 @@ from msgspec.structs import replace
 from graft.engine.commands import Decision
 from graft.engine.driver.result_limits import ResultLimits
 from graft.engine.driver.state.answers import encode_question, stored_mismatch, timeout_answer
-from graft.engine.driver.state.bounded_cache import LruCache
 from graft.engine.driver.state.hooks import lookup_of
 from graft.engine.driver.state.map_items import encode_items
 from graft.engine.driver.state.paths import Paths
@@ -55,6 +54,7 @@ from graft.plan.spilled import INLINE_BYTES, MAX_ENTRY_BYTES, decode_stored, spi
 from graft.plan.tags import displayed, escape_input, exported, for_validation, listed_items, plain, view
 from graft.plan.types import convert, kind, parse_timestamp, problems
 from graft.statuses import NO_ANSWER, WHEN_FALSE
+from graft.utilities.caches import LruCache
 from graft.worker.spilled_inputs import InputLoader
 
 CACHED_PLANS: Final = 64

@@ -14,7 +14,6 @@ import re
 from collections import Counter
 from collections.abc import Iterator
 
-from graft.engine.driver.state.bounded_cache import LruCache
 from graft.engine.driver.state.paths import Paths
 from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
@@ -24,6 +23,7 @@ from graft.ids import KEYED_METHODS, StepKey, header_key
 from graft.plan import Node
 from graft.plan.actions import HttpAction
 from graft.plan.undo_blocks import undone_path
+from graft.utilities.caches import LruCache
 
 CACHED_RUNS = 256
 

@@ -13,13 +13,13 @@ from urllib.parse import quote, unquote
 
 from attrs import evolve
 
-from graft.engine.driver.state.bounded_cache import LruCache
 from graft.engine.errors import parse_step_reference
 from graft.engine.graph import BlockGraph
 from graft.engine.records import NONE, UNDO, Scope, Step
 from graft.ids import StepKey
 from graft.plan import ErrorRecord, Node
 from graft.plan.undo_blocks import SUFFIX
+from graft.utilities.caches import LruCache
 
 CACHED_SCOPES = 4096
 MAX_DIGITS = 9  # item ordinals have 32 bits

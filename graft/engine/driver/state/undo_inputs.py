@@ -21,7 +21,6 @@ import msgspec
 from attrs import evolve
 from msgspec.structs import replace
 
-from graft.engine.driver.state.bounded_cache import LruCache
 from graft.engine.driver.state.idempotency_keys import IdempotencyKeys
 from graft.engine.driver.state.map_items import MapItems
 from graft.engine.driver.state.values import Lookup, Values
@@ -35,6 +34,7 @@ from graft.plan import Node, Param, Tree
 from graft.plan.actions import ExecAction, PythonAction, RunAction
 from graft.plan.calls import ARGUMENTS
 from graft.plan.spilled import decode_stored, fingerprint
+from graft.utilities.caches import LruCache
 from graft.worker.inputs import names_read
 
 MAX_BYTES: Final = 4 << 20  # of a snapshot, which has to fit in a log entry

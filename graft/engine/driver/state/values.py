@@ -14,7 +14,6 @@ from typing import Any, Final
 
 from graft.engine import Engine
 from graft.engine.driver.state import secret_params
-from graft.engine.driver.state.bounded_cache import LruCache
 from graft.engine.driver.state.call_arguments import CallArguments
 from graft.engine.driver.state.map_items import MapItems
 from graft.engine.driver.state.paths import Paths
@@ -32,6 +31,7 @@ from graft.plan.state import initial
 from graft.plan.tags import escape_input, wrap
 from graft.plan.validators import validated_params, validator_name
 from graft.security.encryption import SecretCipher
+from graft.utilities.caches import LruCache
 
 CACHED_MAPS: Final = 64
 

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from graft.engine.backlog import rows as backlog_rows
-from graft.engine.driver.state.bounded_cache import LruCache
 from graft.engine.driver.state.woken_runs import anticipate_run, anticipate_step
 from graft.engine.effects import Change, Happened, HistoryEvent, LazyChange
 from graft.engine.graph import PlanGraph, added_graph, plan_graph
@@ -63,6 +62,7 @@ from graft.interfaces import Reader
 from graft.namespaces import belongs_to
 from graft.plan import decode
 from graft.statuses import FINAL
+from graft.utilities.caches import LruCache
 
 if TYPE_CHECKING:
     from graft.raft.driver.overlay import LazyValue, Overlay

@@ -13,7 +13,6 @@ from attrs import frozen
 from graft.api.inspection import FAILURE_RATE, ITEM_COUNT, RESULT_SIZE, SLOW_STEP, Anomaly, RunAssessment
 from graft.api.run_query import RunQuery
 from graft.api.runs import active_ms
-from graft.engine.driver.state.bounded_cache import LruCache
 from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import RunHead, StateView
 from graft.engine.records import NONE, Run, Scope, Step
@@ -36,6 +35,7 @@ from graft.service.queries.candidates import CandidateSource
 from graft.service.queries.inspection.states import Checkpoint, Pacer
 from graft.service.queries.search import RunFilter
 from graft.statuses import BAD, FINAL, INTERRUPTED
+from graft.utilities.caches import LruCache
 
 UNKNOWN: Final = inf  # propagates through sums and maxima
 

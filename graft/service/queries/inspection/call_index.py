@@ -17,7 +17,6 @@ from typing import Final
 
 from attrs import define
 
-from graft.engine.driver.state.bounded_cache import LruCache
 from graft.engine.driver.state.interaction import discard_reason
 from graft.engine.journal import Journal
 from graft.engine.records import NONE, UNDO, Scope, Step
@@ -25,6 +24,7 @@ from graft.plan.calls import EVENTS, Call
 from graft.service.queries.inspection.items import count_items
 from graft.service.queries.inspection.states import Pacer, RunState
 from graft.statuses import BAD, FINAL
+from graft.utilities.caches import LruCache
 
 CACHED_INDEXES: Final = 128
 MAX_LOOP_BODY: Final = 50  # calls between two from the same site

@@ -27,7 +27,6 @@ from graft.api.inspection import (
     StartedQuery,
 )
 from graft.api.runs import WIDE_MAP, RunSummary
-from graft.engine.driver.state.bounded_cache import LruCache
 from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
 from graft.engine.journal import Journal
@@ -46,6 +45,7 @@ from graft.service.queries.inspection.states import Checkpoint, Pacer, PastState
 from graft.service.queries.run_views import MAX_HOOKS, TreeBuilder, summary
 from graft.service.queries.waits import WaitInspector
 from graft.statuses import FINAL, NOTHING_TO_UNDO
+from graft.utilities.caches import LruCache
 
 CACHED_COUNTS: Final = 4096  # of finished scopes
 BRIEF_CALLS: Final = 20  # a brief outline lists all the calls of a flow that has no more
