@@ -409,7 +409,8 @@ def get_run(
 
     The handle stays with that run, even if a later one takes the alias.
 
-    `flow` supplies the types of the result. Without it, dataclasses, dates and the like stay in their JSON form.
+    The result of an async flow or a background task keeps its type. For a DAG, `flow` supplies the types of the result.
+    Without it, dataclasses, dates and the like may stay in their JSON form.
     The runs of an app that this process has entered need neither `flow` nor a location.
     """
     return Run(

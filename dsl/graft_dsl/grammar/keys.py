@@ -165,7 +165,7 @@ MOCK = Fields(
         "next": KeySpec(
             Anything(), 'the steps added by an `expands` node: `[{ node = "search", with = { query = "x" } }]`'
         ),
-        "latency": KeySpec(Duration(), "the step's duration, randomized by ±50%"),
+        "latency": KeySpec(Duration(), "the step's duration, randomized by ±50% except in unit tests of async flows"),
         "fails": KeySpec(
             TableOf(Number(0, 1), "error type"),
             "failure probability per attempt, by error type (0 disables one); `lost_reply` applies the effect but "

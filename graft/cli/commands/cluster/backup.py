@@ -119,8 +119,8 @@ def restore(
     or both will run the same steps.
 
     Runs may have advanced after the backup. As after a forced failover, their remaining `once` steps are therefore
-    uncertain, and runs with an `undo`, schedules and triggers are paused. `graft inbox` lists what needs a decision.
-    Runs whose start delay has not ended are spared.
+    uncertain. Async runs, DAG runs that could undo a step, schedules and triggers are paused. `graft inbox` lists what
+    needs a decision. Runs whose start delay has not ended are spared.
 
     With --files, restore only the stored files that are missing or corrupt in an existing DIR (see `graft doctor`),
     which may be in use. Exits with 1 if any are still missing.

@@ -135,7 +135,7 @@ def _describe(report: FailoverReport, stopped_at: int) -> Iterator[str]:
     else:
         yield f"Stored files that are missing here: {report.missing_blobs}"
     yield f"Unfinished runs, whose remaining `once` steps become uncertain: {report.live_runs}"
-    yield "  those with an `undo` are paused, because the primary may have compensated them"
+    yield "  async runs and those with an `undo` are paused, because the primary may have compensated them"
     yield "  those whose start delay ends after --stopped-at are spared" if stopped_at else f"  {STOPPED_AT_HINT}"
     yield f"Schedules and triggers to pause: {report.schedules + report.triggers}"
     yield f"Members to fence: {', '.join(report.other_members) or 'none'}"

@@ -39,8 +39,8 @@ def command(directory: str, yes: bool, assume_current: bool, stopped_at: int, as
     (without --yes) shows. The lost members can rejoin only with empty data directories.
 
     If there were more than two voters, runs may have advanced without this member. As after a forced failover, their
-    remaining `once` steps are therefore uncertain, and runs with an `undo`, schedules and triggers are paused.
-    `graft inbox` lists what needs a decision.
+    remaining `once` steps are therefore uncertain. Async runs, DAG runs that could undo a step, schedules and triggers
+    are paused. `graft inbox` lists what needs a decision.
     """
     import trio
 

@@ -59,8 +59,9 @@ def apply_to_runs(
 def pause(runs: tuple[str, ...], selector: Selector, reason: str, as_json: bool, location: Location) -> int:
     """Stop starting new steps in a run. Running steps finish normally.
 
-    RUN is an id, an id prefix, `@ALIAS` or `last`. The run's timeouts are suspended while it is paused. Continue with
-    `graft unpause`, or with `graft resume` to also wait for the result.
+    RUN is an id, an id prefix, `@ALIAS` or `last`. The run's timeouts are suspended while it is paused, but those of
+    approvals and signals keep counting, as do sleeps and deadlines such as `fail_after`. Continue with `graft unpause`,
+    or with `graft resume` to also wait for the result.
 
     Instead of RUN, select many runs as in `graft cancel`. That pauses only existing runs. To hold a queue's later tasks
     too, use `graft queue pause`.
