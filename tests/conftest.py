@@ -11,6 +11,7 @@ import logging
 import os
 import signal
 import sys
+import tempfile
 import warnings
 from pathlib import Path
 
@@ -121,3 +122,12 @@ def _stop_client_threads():
     yield
     if module := sys.modules.get("graft.sdk.client_threads"):
         module.client_threads.shutdown()
+
+
+@pytest.fixture
+def public_path():
+    """A directory that other users can enter. Each pytest that starts makes the root of `tmp_path` private again."""
+    with tempfile.TemporaryDirectory() as directory:
+        path = Path(directory)
+        path.chmod(0o755)
+        yield path

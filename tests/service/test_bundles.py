@@ -222,21 +222,18 @@ def test_an_oversized_file_is_not_unpacked(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
-def test_steps_of_another_user_can_write_files(tmp_path: Path) -> None:
+def test_steps_of_another_user_can_write_files(public_path: Path) -> None:
     """A bundle may contain the output of an earlier local run, which a step overwrites."""
-    blobs = BlobDirectory(tmp_path / "files")
+    blobs = BlobDirectory(public_path / "files")
     blob = blobs.put([b"#!/bin/sh\ntouch sub/made made && echo anew > sub/x\n"])
     files = [BundledFile("sub/x", blob.size, blob.sha256), BundledFile("do", blob.size, blob.sha256, is_program=True)]
-    os.chown(tmp_path / "files", 65534, 65534)
-    unpack(blobs, files, tmp_path / "bundles" / "one", tmp_path / "files")
-    for path in (tmp_path, *tmp_path.parents):
-        if path.name.startswith(("pytest-", "popen-", "test_")):
-            path.chmod(0o755)
-    done = subprocess.run(["./do"], cwd=tmp_path / "bundles" / "one", user=65534, group=65534, extra_groups=[])
+    os.chown(public_path / "files", 65534, 65534)
+    unpack(blobs, files, public_path / "bundles" / "one", public_path / "files")
+    done = subprocess.run(["./do"], cwd=public_path / "bundles" / "one", user=65534, group=65534, extra_groups=[])
     assert done.returncode == 0
-    assert (tmp_path / "bundles/one/sub/x").read_text() == "anew\n"
-    assert (tmp_path / "bundles/one/sub/made").stat().st_uid == 65534
-    assert (tmp_path / "bundles").stat().st_uid == 0, "or they could put a link there, and root would follow it"
+    assert (public_path / "bundles/one/sub/x").read_text() == "anew\n"
+    assert (public_path / "bundles/one/sub/made").stat().st_uid == 65534
+    assert (public_path / "bundles").stat().st_uid == 0, "or they could put a link there, and root would follow it"
 
 
 @pytest.mark.usefixtures("no_python_step")

@@ -21,9 +21,9 @@ READER = 'needs = ["write"], affinity.apart_from = ["write"]'
 @pytest.fixture
 def cluster(tmp_path):
     @asynccontextmanager
-    async def serve(**settings):
-        field = Field(tmp_path, "abc")
-        directory = tmp_path / "flow"
+    async def serve(base=tmp_path, **settings):
+        field = Field(base, "abc")
+        directory = base / "flow"
         directory.mkdir()
 
         async def run(text, params=None, *, is_bundled=True):
@@ -183,10 +183,8 @@ async def test_a_step_with_other_labels_gets_a_warning_instead_of_a_copy(cluster
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can run steps as another user")
 @pytest.mark.release
 @pytest.mark.unforked
-async def test_files_belong_to_the_user_of_the_steps(cluster, tmp_path):
-    for directory in (tmp_path, *tmp_path.parents[:2]):
-        directory.chmod(directory.stat().st_mode | 0o111)
-    async with cluster(**{"resources.worker_user": "nobody"}) as flows:
+async def test_files_belong_to_the_user_of_the_steps(cluster, public_path):
+    async with cluster(public_path, **{"resources.worker_user": "nobody"}) as flows:
         write = 'mkdir out; echo 1 > out/x; echo 2 > "$GRAFT_SCRATCH/x"'
         view = await flows.exchange(write, 'echo 3 >> out/x; stat -c %U out out/x "$GRAFT_SCRATCH/x"; cat out/x')
         assert read_by(view).split() == ["nobody", "nobody", "nobody", "1", "3"]
