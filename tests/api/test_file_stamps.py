@@ -1,4 +1,4 @@
-"""Which changes each file stamp notices."""
+"""The changes that each file stamp detects."""
 
 import os
 from pathlib import Path
