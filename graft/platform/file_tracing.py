@@ -26,6 +26,7 @@ from functools import cache
 from typing import Final, NamedTuple
 
 from graft.platform import LINUX, seccomp
+from graft.platform.landlock import system_call
 from graft.platform.seccomp import ALLOW, JUMP_IF_AT_LEAST, JUMP_IF_EQUAL, JUMP_IF_SET, LOAD, RETURN, Instruction
 
 Location = tuple[int | None, int | None]
@@ -116,6 +117,7 @@ _AT_FDCWD: Final = -100 & 0xFFFFFFFF
 _FLAGS_IN_MEMORY: Final = (SYSTEM_CALLS["openat2"], SYSTEM_CALLS["clone3"])
 _TRACE: Final = 0x7FF00000
 _KEEP_SPECULATION: Final = 1 << 2  # Otherwise, a filter turns on a mitigation that slows all computation.
+_MFD_CLOEXEC: Final = 1
 _PR_SET_PTRACER: Final = 0x59616D61
 
 # From `linux/ptrace.h`.
@@ -199,7 +201,15 @@ def compiled_filter(selected: tuple[SystemCall, ...] | None = None) -> bytes:
 
 def open_memory_file() -> int:
     """Return the descriptor of an anonymous file that needs no disk space. Raises OSError."""
-    return os.memfd_create("graft-trace")
+    return _open_descriptor("memfd_create", b"graft-trace", _MFD_CLOEXEC)
+
+
+def _open_descriptor(call: str, *arguments: int | bytes) -> int:
+    """Make a call that `os` lacks if Python was built for an old C library, as conda's is. Raises OSError."""
+    result = system_call(seccomp.call_numbers(os.uname().machine)[call], *arguments)
+    if result < 0:
+        raise OSError(-result, os.strerror(-result))
+    return result
 
 
 def allow_tracer(tracer: int) -> None:

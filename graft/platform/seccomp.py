@@ -41,6 +41,7 @@ SYSTEM_CALLS: Final = {  # the number on each of `MACHINES`
     "rt_tgsigqueueinfo": (297, 240),
     "pidfd_send_signal": (424, 424),
     "io_uring_setup": (425, 425),
+    "memfd_create": (319, 279),
     "truncate": (76, 45),
     "open": (2, None),
     "openat": (257, 56),

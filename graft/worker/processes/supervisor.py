@@ -346,7 +346,6 @@ class Supervisor:
 
         If there are `roots`, the program is traced (`graft.worker.processes.tracer`).
         """
-        tracer = None
         files = self.descriptors.pop(0) if file_count else []
         heartbeat_fd = -1
         outputs: dict[int, str] = {}
@@ -356,7 +355,6 @@ class Supervisor:
                 raise OSError(errno.EMFILE, "too many open files")
             os.chdir(cwd)
             stage = "exec"
-            tracer = _start_tracer(roots) if roots else None
             if file_count < 3:
                 for stream in ("out", "err"):
                     reader, writer = os.pipe()
@@ -365,10 +363,8 @@ class Supervisor:
             if heartbeat:
                 reader, heartbeat_fd = os.pipe()
                 outputs[reader] = HEARTBEAT
-            pid = self._start(argv, {**self.environment, **env}, files, heartbeat_fd, tracer)
+            pid, tracer = self._start(argv, {**self.environment, **env}, files, heartbeat_fd, roots)
         except Exception as error:  # one bad request must not affect other steps
-            if tracer is not None:
-                tracer.close()
             for reader in outputs:
                 os.close(reader)
             if isinstance(error, OSError):
@@ -392,9 +388,9 @@ class Supervisor:
                 os.close(descriptor)
 
     def _start(
-        self, argv: list[bytes], env: dict[bytes, bytes], files: list[int], heartbeat_fd: int, tracer: Tracer | None
-    ) -> int:
-        """Start a program in a new session, searching the PATH in `env` like `execvpe`.
+        self, argv: list[bytes], env: dict[bytes, bytes], files: list[int], heartbeat_fd: int, roots: tuple[bytes, ...]
+    ) -> tuple[int, Tracer | None]:
+        """Start a program in a new session, searching the PATH in `env` like `execvpe`. Return its id and its tracer.
 
         It inherits its standard streams and open file limit, because `file_actions` rejects descriptors above that
         limit.
@@ -407,13 +403,13 @@ class Supervisor:
                 os.dup2(descriptor, target)
             if heartbeat_fd >= 0:
                 os.dup2(heartbeat_fd, HEARTBEAT_FD)
-            if tracer is not None:
-                return fork_session(argv, env, self.step_limit, tracer.meet)
+            if roots and (traced := _start_traced(argv, env, self.step_limit, roots)):
+                return traced
             resource.setrlimit(resource.RLIMIT_NOFILE, self.step_limit)
-            return os.posix_spawnp(argv[0], argv, env, setsid=True, setsigmask=(), setsigdef=_DEFAULT_SIGNALS)
+            return os.posix_spawnp(argv[0], argv, env, setsid=True, setsigmask=(), setsigdef=_DEFAULT_SIGNALS), None
         except NotImplementedError:  # Python was built against a C library without `setsid` here, as conda's is
             resource.setrlimit(resource.RLIMIT_NOFILE, self.limit)
-            return fork_session(argv, env, self.step_limit)
+            return fork_session(argv, env, self.step_limit), None
         finally:
             resource.setrlimit(resource.RLIMIT_NOFILE, self.limit)
             for target in range(3):  # otherwise the pipes would never reach EOF
@@ -635,12 +631,28 @@ class Supervisor:
         reservations.remove_abandoned()
 
 
-def _start_tracer(roots: tuple[bytes, ...]) -> Tracer:
-    if TYPE_CHECKING or __package__:
-        from graft.worker.processes import tracer
-    else:
-        import tracer
-    return tracer.Tracer(roots)
+def _start_traced(
+    argv: list[bytes], env: dict[bytes, bytes], files_limit: tuple[int, int], roots: tuple[bytes, ...]
+) -> tuple[int, Tracer] | None:
+    """Start a program under a tracer. After any failure, return None: the program has then not been executed.
+
+    A process cannot shed its filter or regain privileges, so the untraced program needs a new one.
+    """
+    tracer = None
+    try:
+        if TYPE_CHECKING or __package__:
+            from graft.worker.processes.tracer import Tracer
+        else:
+            from tracer import Tracer
+        tracer = Tracer(roots)
+        pid = fork_session(argv, env, files_limit, tracer.meet)
+        if tracer.has_started():  # Otherwise the fork was killed, by a sandbox or along with the tracer.
+            return pid, tracer
+    except Exception:  # If the program itself is at fault, the untraced start reports that.
+        pass
+    if tracer is not None:
+        tracer.close()
+    return None
 
 
 def fork_session(

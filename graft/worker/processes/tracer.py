@@ -71,7 +71,7 @@ class Tracer:
             self._descriptors += (*os.pipe(), *os.pipe())
             self._journal, requests, self._request, self._response, responses = self._descriptors
             self._pid = os.fork()
-        except OSError:
+        except Exception:
             self.close()
             raise
         if self._pid == 0:
@@ -83,12 +83,16 @@ class Tracer:
         self._close(requests, responses)
 
     def meet(self) -> None:
-        """Have the tracer attach to this process, which is about to execute the command."""
+        """Have the tracer attach to this process, which is about to execute the command. Raises OSError."""
         file_tracing.allow_tracer(self._pid)
-        with suppress(OSError):
-            os.write(self._request, b"%d" % os.getpid())
-            if os.read(self._response, 1):
-                file_tracing.install_filter()
+        os.write(self._request, b"%d" % os.getpid())
+        if os.read(self._response, 1) and file_tracing.install_filter():
+            os.stat("/proc")  # A tracer that works notes `traced` at the first call.
+        if not self.has_started():
+            raise OSError(errno.ENOSYS, "this system does not allow tracing")
+
+    def has_started(self) -> bool:
+        return os.fstat(self._journal).st_size > 0
 
     def end_meeting(self) -> None:
         """Release the pipes. If no command has started, that ends the tracer."""
@@ -111,11 +115,10 @@ def _detach(*kept: int) -> None:
     signal.set_wakeup_fd(-1)
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     os.chdir("/")
-    start = 0
-    for descriptor in (*sorted(kept), os.sysconf("SC_OPEN_MAX")):
-        if start < descriptor:
-            os.closerange(start, descriptor)
-        start = descriptor + 1
+    # On conda's Python, `closerange` makes a call for each number up to the limit, which can be a billion.
+    for descriptor in set(map(int, os.listdir("/proc/self/fd"))).difference(kept):
+        with suppress(OSError):  # The listing's own descriptor is already closed.
+            os.close(descriptor)
 
 
 def _serve(journal: int, requests: int, responses: int, roots: tuple[bytes, ...]) -> None:
