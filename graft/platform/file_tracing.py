@@ -51,6 +51,7 @@ SYSTEM_CALLS: Final = {
     "openat2": SystemCall("open", (437, 437), _AT, flags=2),
     "creat": SystemCall("write", (85, None), _FIRST),
     "truncate": SystemCall("patch", (76, 45), _FIRST),
+    "ftruncate": SystemCall("empty", (77, 46), (0, None)),  # only to a length of 0
     "utime": SystemCall("touch", (132, None), _FIRST),
     "utimes": SystemCall("touch", (235, None), _FIRST),
     "utimensat": SystemCall("touch", (280, 88), _AT),
@@ -80,8 +81,11 @@ SYSTEM_CALLS: Final = {
     "unlink": SystemCall("replace", (87, None), _FIRST),
     "unlinkat": SystemCall("replace", (263, 35), _AT),
     "rmdir": SystemCall("replace", (84, None), _FIRST),
-    "mkdir": SystemCall("mkdir", (83, None), _FIRST),
-    "mkdirat": SystemCall("mkdir", (258, 34), _AT),
+    "mkdir": SystemCall("mkdir", (83, None), _FIRST, flags=1),
+    "mkdirat": SystemCall("mkdir", (258, 34), _AT, flags=2),
+    "bind": SystemCall("bind", (49, 200)),
+    "listen": SystemCall("listen", (50, 201)),
+    "connect": SystemCall("connect", (42, 203)),
     "io_uring_setup": SystemCall("io_uring", (425, 425)),
     "chroot": SystemCall("mount", (161, 51)),
     "pivot_root": SystemCall("mount", (155, 41)),
@@ -194,6 +198,11 @@ def compiled_filter(selected: tuple[SystemCall, ...] | None = None) -> bytes:
             rule = [load_flags, Instruction(JUMP_IF_SET, _AT_EMPTY_PATH, if_false=1), allow, trace]
         elif call is SYSTEM_CALLS["clone"]:
             rule = [load_flags, Instruction(JUMP_IF_SET, CLONE_UNTRACED, if_true=1), allow, trace]
+        elif call.action == "empty":
+            rule = []
+            for half_of_length in (seccomp.ARGUMENTS + 8, seccomp.ARGUMENTS + 12):
+                rule += [Instruction(LOAD, half_of_length), Instruction(JUMP_IF_EQUAL, 0, if_true=1), allow]
+            rule.append(trace)
         program += [Instruction(JUMP_IF_EQUAL, number, if_false=len(rule)), *rule]
     _libc()
     return seccomp.encode_filter([*program, allow])
@@ -341,6 +350,21 @@ class Tracees:
 
     def open_file(self, descriptor: int) -> bytes:
         return os.readlink(b"/proc/%d/fd/%d" % (self.thread, descriptor))
+
+    def shares_path(self, path: bytes) -> bool:
+        """Return whether an absolute path means the same to the thread as to this process, despite its mounts."""
+        root = b"/proc/%d/root" % self.thread
+        while path and not os.path.exists(path) and not os.path.exists(root + path):
+            path = path.rpartition(b"/")[0]
+        try:
+            return os.path.samefile(path or b"/", root + path)
+        except OSError:
+            return False
+
+    def socket_address(self) -> bytes:
+        """Return the `struct sockaddr` of a `bind` or `connect`."""
+        size = min(self.arguments[2] & 0xFFFFFFFF, _PAGE_BYTES)
+        return self._read(self.arguments[1], size) if size else b""
 
     def program(self) -> bytes:
         return os.readlink(b"/proc/%d/exe" % self.thread)

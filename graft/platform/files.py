@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 import stat
 import sys
 from collections.abc import Iterator
@@ -23,11 +24,10 @@ MAX_NAME_BYTES: Final = 255
 DISK_FULL_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 """Error numbers that indicate a full disk."""
 SYSTEM_DIRECTORIES: Final = ("/dev/", "/proc/", "/sys/", "/bin/", "/sbin/", "/usr/bin/", "/usr/sbin/")
-MACHINE_DIRECTORIES: Final = (
-    *("/etc/", "/lib/", "/lib64/", "/run/", "/usr/", "/var/run/"),
-    *(f"{prefix}/" for prefix in (sys.prefix, sys.base_prefix)),
-)
+_PYTHON_DIRECTORIES: Final = (f"{sys.prefix}/", f"{sys.base_prefix}/")
+MACHINE_DIRECTORIES: Final = ("/etc/", "/lib/", "/lib64/", "/run/", "/usr/", "/var/run/", *_PYTHON_DIRECTORIES)
 """The directories of installed software and credentials, which differ between the machines that share a cache."""
+_USER_MOUNT: Final = re.compile(r"(/var)?/run/(media|mnt|user/\d+/(gvfs|doc|kio-fuse-\w+))/")
 SHARED_MEMORY: Final = "/dev/shm/"  # Unlike the rest of /dev, this is a file system for ordinary files.
 SHORTAGE_ERRNOS: Final = frozenset(
     {errno.EMFILE, errno.ENFILE, errno.EAGAIN, errno.ENOMEM, errno.ENOBUFS, errno.ENOSPC, errno.EDQUOT}
@@ -61,6 +61,14 @@ def check_regular(path: Path, status: os.stat_result | None = None) -> None:
 def is_system_path(path: str) -> bool:
     """Return whether a path is that of a device, of the kernel's state or of an installed program."""
     return path.startswith(SYSTEM_DIRECTORIES) and not path.startswith(SHARED_MEMORY)
+
+
+def is_machine_path(path: str) -> bool:
+    """Return whether a path is at or below one of `MACHINE_DIRECTORIES`, and not on a user's disk or share there."""
+    directory = f"{path}/"
+    if _USER_MOUNT.match(directory):
+        return directory.startswith(_PYTHON_DIRECTORIES)
+    return directory.startswith(MACHINE_DIRECTORIES)
 
 
 def temporary_sibling(path: Path, suffix: str = ".new") -> Path:

@@ -11,19 +11,22 @@ been resolved, and each has an entry of its own.
 kind         meaning
 ===========  =========================================================================================================
 `read`       The file was opened for reading, executed, renamed or linked to.
+`execute`    The program was executed, even in a system directory. Its links are not resolved, and it has no state.
 `use`        It was opened for both reading and writing.
-`write`      It was overwritten, replaced or removed.
+`write`      It was overwritten, emptied, replaced or removed.
 `patch`      It was opened for writing without being emptied, as by `touch`.
 `append`     It was opened for appending.
 `touch`      Its timestamps were set.
 `mkdir`      The directory was created, unless it existed.
+`private`    That `mkdir` had the mode 0700, as for a temporary directory.
 `probe`      It was checked, as by `stat`.
 `link`       The symbolic link was followed or inspected. The state is its target.
 `list`       The directory was listed. The state is its names.
 `search`     Likewise, but possibly for an import of Python. Only a directory's first such entry has a state.
 `import`     A `search` of the directory has turned out to be that of an import.
 `traced`     The filter works.
-`blind`      The journal is incomplete. The state says why.
+`connect`    The command connected to a server that is not its own. The state is the address of the first one.
+`blind`      The journal is incomplete, but recording continues. The state is the first reason.
 `restart`    The command has been killed, because tracing would have changed its result. The state says why.
 ===========  =========================================================================================================
 """
@@ -40,16 +43,16 @@ from typing import Final
 
 from graft.platform import file_tracing
 from graft.platform.file_tracing import Location, SystemCall, Tracees
-from graft.platform.files import MACHINE_DIRECTORIES, SHARED_MEMORY, SYSTEM_DIRECTORIES
+from graft.platform.files import SHARED_MEMORY, SYSTEM_DIRECTORIES, is_machine_path
 from graft.platform.processes import is_exiting
+from graft.platform.socket_tracing import Sockets
 from graft.utilities.file_stamps import regular_file_stamp
 
-MAX_ENTRIES: Final = 100_000
+MAX_PATHS: Final = 300_000  # for 100,000 files, their directories and temporary names, and the files of the tool
 MAX_LINKS: Final = 40  # in one path, as in the kernel
 TOO_MANY_FILES: Final = "it uses too many files"
 
-_IGNORED: Final = tuple(map(os.fsencode, (*SYSTEM_DIRECTORIES, *MACHINE_DIRECTORIES)))
-_BLIND_SPOTS: Final = {"io_uring": "it uses io_uring", "mount": "it changes its view of the file system"}
+_SYSTEM_DIRECTORIES: Final = tuple(map(os.fsencode, SYSTEM_DIRECTORIES))
 _INTERFERENCES: Final = {
     "debug": "it traces a process itself",
     "clone": "it starts a process that cannot be traced, as a sanitizer does",
@@ -139,6 +142,10 @@ class _Recorder:
         self._imports = _Imports()
         self._spellings: set[tuple[str, bytes, bool]] = set()  # the accesses that have been resolved
         self._entries: set[tuple[str, bytes]] = set()
+        self._paths = set[bytes]()  # those of the entries
+        self._sockets = Sockets(self._tracees)
+        self._has_connected = False
+        self._has_mounted = False
         self._is_blind = False
 
     def run(self) -> None:
@@ -165,10 +172,23 @@ class _Recorder:
         if action in _INTERFERENCES:
             is_harmless = action == "clone" and not tracees.flags(call) & file_tracing.CLONE_UNTRACED
             return "" if is_harmless else _INTERFERENCES[action]
-        if action in _BLIND_SPOTS:
-            self._go_blind(_BLIND_SPOTS[action])
-        if self._is_blind and action != "execute":
-            return ""
+        match action:
+            case "io_uring":
+                self._go_blind("it uses io_uring")
+            case "mount":
+                self._has_mounted = True
+                self._go_blind("it changes its view of the file system")
+            case "bind" | "listen" | "connect":
+                if not self._has_connected and (server := self._sockets.note_call(action)):
+                    self._has_connected = True
+                    self._append("connect", b"", server)
+            case _:
+                return self._record_file_call(call)
+        return ""
+
+    def _record_file_call(self, call: SystemCall) -> str:
+        tracees = self._tracees
+        action = call.action
         name = tracees.name(call.path)
         path = tracees.absolute(call.path, name)
         if action == "list":
@@ -186,17 +206,31 @@ class _Recorder:
             case "execute":
                 if file_tracing.grants_privileges(path, tracees.thread):
                     return f"it runs {os.fsdecode(path)}, which needs privileges"
-                self._access("read", path)
+                self._record_program(path)
+            case "patch" | "empty" if tracees.arguments[1] == 0:
+                if os.path.exists(path):  # An open file may have no name.
+                    self._access("write", path)
             case "write" | "patch" | "touch":
                 self._access(action, path)
             case "rename" | "link":
                 self._record_move(call.source, path, is_removed=action == "rename")
-            case _:
-                self._access("mkdir" if action == "mkdir" else "write", path, follows=False)
+            case "mkdir":
+                self._access("mkdir", path, follows=False)
+                if tracees.flags(call) & 0o777 == 0o700:
+                    self._access("private", path, follows=False)
+            case "replace":
+                self._access("write", path, follows=False)
         return ""
 
+    def _record_program(self, path: bytes) -> None:
+        self._access("read", path)
+        if ("execute", path) in self._entries or not self._is_shared(path):
+            return
+        if os.path.isfile(path) and os.access(path, os.X_OK):  # A search of PATH tries each directory.
+            self._add("execute", path, None)
+
     def _record_listing(self, directory: bytes) -> None:
-        if not self._counts(directory):
+        if not self._counts(directory) or not self._is_shared(directory):
             return
         kind = self._imports.note_listing(self._tracees, directory)
         if kind == "search" and (kind, directory) in self._entries:
@@ -213,9 +247,10 @@ class _Recorder:
                 self._access("write", source + inner, follows=False)
 
     def _access(self, kind: str, spelling: bytes, *, follows: bool = True) -> None:
-        if (kind, spelling, follows) in self._spellings or not self._counts(spelling):
+        if (kind, spelling, follows) in self._spellings or not self._counts(spelling) or not self._is_shared(spelling):
             return
-        self._spellings.add((kind, spelling, follows))
+        if len(self._paths) < MAX_PATHS:
+            self._spellings.add((kind, spelling, follows))
         path, is_link = self._resolve(spelling, follows=follows)
         is_described = is_link and kind in ("probe", "read")  # The entry of the link says it all.
         if not is_described and (kind, path) not in self._entries and self._counts(path):
@@ -250,14 +285,24 @@ class _Recorder:
     def _counts(self, path: bytes) -> bool:
         """Return whether a path may be data. Descriptors such as pipes have names that are no paths."""
         directory = path + b"/"
-        is_machine = directory.startswith(_IGNORED) and not directory.startswith(self._counted)
-        return path.startswith(b"/") and not is_machine and b"/__pycache__/" not in directory
+        if not path.startswith(b"/") or b"/__pycache__/" in directory:
+            return False
+        if directory.startswith(self._counted) or b"/site-packages/" in directory or b"/dist-packages/" in directory:
+            return True
+        return not directory.startswith(_SYSTEM_DIRECTORIES) and not is_machine_path(os.fsdecode(path))
+
+    def _is_shared(self, path: bytes) -> bool:
+        """Return whether a path of the current call names the same file outside the command."""
+        return not self._has_mounted or self._tracees.shares_path(path)
 
     def _add(self, kind: str, path: bytes, state: _State) -> None:
+        # A known path is still followed, or a file that is later overwritten would pass for an input.
+        if len(self._paths) >= MAX_PATHS and path not in self._paths:
+            self._go_blind(TOO_MANY_FILES)
+            return
+        self._paths.add(path)
         self._entries.add((kind, path))
         self._append(kind, path, state)
-        if len(self._entries) > MAX_ENTRIES:
-            self._go_blind(TOO_MANY_FILES)
 
     def _go_blind(self, reason: str) -> None:
         if not self._is_blind:

@@ -1,0 +1,254 @@
+"""The journal of a traced command, as the worker receives it from the supervisor."""
+
+import io
+import marshal
+import os
+import shutil
+import socket
+import sys
+from contextlib import suppress
+from pathlib import Path
+from textwrap import dedent
+
+import pytest
+
+from graft.platform import file_tracing, files
+from graft.worker.processes import supervisor_client
+
+pytestmark = pytest.mark.skipif(bool(file_tracing.find_obstacle()), reason=file_tracing.find_obstacle())
+
+needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can set this up")
+
+
+@pytest.fixture(autouse=True)
+def project(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("data").write_text("text")
+
+
+@pytest.fixture
+def in_supervisor(monkeypatch):
+    """Return a function that makes the supervisor run a statement when it starts."""
+
+    def prepare(statement):
+        start = f"import os, tracer; from graft.platform import file_tracing; {statement}; supervisor.main()"
+        monkeypatch.setattr(supervisor_client, "_RUN", supervisor_client._RUN.replace("supervisor.main()", start))
+
+    return prepare
+
+
+async def trace(*argv, **options):
+    """Run a program, which must succeed unless it is to be restarted, and return its journal."""
+    output = bytearray()
+    async with supervisor_client.open_supervisor() as supervisor:
+        process = await supervisor.spawn(
+            argv,
+            dict(os.environb),
+            Path.cwd(),
+            roots=[f"{Path.cwd()}/"],
+            on_output=lambda _, data: output.extend(data),
+            **options,
+        )
+        status = await process.wait()
+    stream = io.BytesIO(process.journal)
+    journal = []
+    with suppress(EOFError):
+        while True:
+            journal.append(marshal.load(stream))
+    assert status == 0 or notes(journal, "restart"), output.decode()
+    return journal
+
+
+async def trace_python(source):
+    return await trace(sys.executable, "-ISc", "import ctypes, mmap, os, socket\n" + dedent(source))
+
+
+def kinds(journal, name):
+    expected = os.fsencode(os.path.abspath(name))
+    return [kind for kind, path, _ in journal if path == expected]
+
+
+def notes(journal, expected):
+    return [state for kind, _, state in journal if kind == expected]
+
+
+# Starting
+
+
+async def test_tracing_needs_no_memfd_create(in_supervisor):
+    in_supervisor("vars(os).pop('memfd_create', None)")
+    assert kinds(await trace("cat", "data"), "data") == ["read"]
+
+
+@pytest.mark.parametrize(
+    "fault",
+    [
+        "sys.modules['tracer'] = None",
+        "file_tracing.open_memory_file = lambda: os.dup(-1)",
+        "file_tracing.attach = lambda pid: False",
+        "file_tracing.allow_tracer = None",
+        "file_tracing.install_filter = lambda: False",
+        "file_tracing.install_filter = lambda: os.kill(os.getpid(), 9)",
+        "file_tracing._GET_SYSCALL_INFO = 0x42FF",  # as before Linux 5.3
+        "tracer._Recorder = None",
+    ],
+)
+async def test_a_command_runs_once_and_untraced_if_the_tracer_cannot_start(in_supervisor, fault):
+    in_supervisor(fault)
+    assert await trace("sh", "-c", "grep TracerPid /proc/self/status >> seen") == []
+    assert Path("seen").read_text() == "TracerPid:\t0\n"
+
+
+# Files
+
+
+async def test_recording_continues_after_a_gap():
+    journal = await trace_python("ctypes.CDLL(None).syscall(425, 0, 0); open('data')")
+    assert notes(journal, "blind") == ["it uses io_uring"]
+    assert kinds(journal, "data") == ["read"]
+
+
+@needs_root
+async def test_paths_under_another_root_are_left_out():
+    journal = await trace_python("""
+        other = os.path.abspath("other")
+        if os.fork() == 0:
+            os.chroot(".")
+            os.path.exists(other)
+            open("/data")
+            os._exit(0)
+        os.wait()
+        open("data")
+        os.path.exists("missing")
+    """)
+    assert notes(journal, "blind") == ["it changes its view of the file system"]
+    assert kinds(journal, "/data") == kinds(journal, "other") == []
+    assert kinds(journal, "data") == ["read"]
+    assert kinds(journal, "missing") == ["probe"]
+
+
+@pytest.mark.release
+async def test_a_journal_holds_100_000_files():
+    journal = await trace_python("""
+        for name in map(str, range(100_000)):
+            os.path.exists(name)
+            os.mknod(name)
+            os.unlink(name)
+    """)
+    assert not notes(journal, "blind")
+    assert kinds(journal, "0") == kinds(journal, "99999") == ["probe", "write"]
+
+
+async def test_a_full_journal_still_follows_the_files_that_it_has(in_supervisor):
+    in_supervisor("tracer.MAX_PATHS = 200")
+    journal = await trace("sh", "-c", "cat data; for n in $(seq 200); do test -e $n; done; echo > data")
+    assert notes(journal, "blind") == ["it uses too many files"]
+    assert kinds(journal, "data") == ["read", "write"]
+    assert kinds(journal, "200") == []
+
+
+async def test_each_program_is_noted_once_as_it_was_spelled():
+    os.symlink(shutil.copy("/bin/sh", "real"), "sh")
+    journal = await trace("/bin/sh", "-c", "$PWD/missing; $PWD/data; $PWD/sh -c :; $PWD/sh -c :")
+    programs = [entry[1:] for entry in journal if entry[0] == "execute"]
+    assert programs == [(b"/bin/sh", None), (os.path.abspath(b"sh"), None)]
+    assert kinds(journal, "real") == ["read"]
+
+
+async def test_packages_and_disks_count_inside_system_directories():
+    counted = ["/usr/lib/x/site-packages", "/usr/lib/x/dist-packages/a.py", "/run/media/ann/disk/a"]
+    ignored = ["/usr/lib/x/site-packages/__pycache__/a.pyc", "/usr/lib/x/a.py", "/run/mediator"]
+    journal = await trace_python(f"for path in {counted + ignored}: os.path.exists(path)")
+    assert [path for path in counted + ignored if kinds(journal, path)] == counted
+
+
+def test_a_mounted_disk_is_no_part_of_the_machine():
+    machine = ["/run", "/etc/hosts", "/run/mediator", "/run/user/1000/bus", sys.prefix]
+    data = ["/running", "/run/media", "/var/run/media/ann/a", "/run/user/1000/gvfs/share/a"]
+    assert list(filter(files.is_machine_path, machine + data)) == machine
+
+
+@pytest.mark.parametrize(
+    ("arguments", "expected"),
+    [
+        ("'data', 0", ["write"]),
+        ("'data', 1", ["patch"]),
+        ("os.open('data', os.O_RDWR), 0", ["use", "write"]),
+        ("os.open('data', os.O_RDWR), 1", ["use"]),
+        ("os.open('data', os.O_RDWR), 1 << 32", ["use"]),
+    ],
+)
+async def test_emptying_a_file_overwrites_it(arguments, expected):
+    assert kinds(await trace_python(f"os.truncate({arguments})"), "data") == expected
+
+
+async def test_emptying_a_deleted_file_has_no_entry():
+    journal = await trace_python("file = open('data', 'r+'); os.unlink('data'); file.truncate(0)")
+    assert kinds(journal, "data (deleted)") == []
+
+
+async def test_a_private_directory_is_noted():
+    journal = await trace_python("os.mkdir('a', 0o700); os.mkdir('b', 0o700, dir_fd=os.open('.', 0)); os.mkdir('c')")
+    assert kinds(journal, "a") == kinds(journal, "b") == ["mkdir", "private"]
+    assert kinds(journal, "c") == ["mkdir"]
+
+
+# Connections
+
+ADDRESSES = [
+    (socket.AF_INET, ("127.0.0.1", 0)),
+    (socket.AF_INET6, ("::1", 0)),
+    (socket.AF_UNIX, "server"),
+    (socket.AF_UNIX, ""),  # The kernel chooses an abstract name.
+]
+
+
+def bind(family, address, kind=socket.SOCK_STREAM):
+    if family == socket.AF_INET6 and not os.path.exists("/proc/net/if_inet6"):
+        pytest.skip("IPv6 is off")
+    server = socket.socket(family, kind)
+    server.bind(address)
+    return server
+
+
+@pytest.mark.parametrize(("family", "address"), ADDRESSES)
+async def test_a_connection_to_a_server_is_noted_once(family, address):
+    with bind(family, address) as server:
+        server.listen()
+        name = server.getsockname()
+        journal = await trace_python(f"socket.socket({family}).connect({name!r})\n" * 2)
+    [text] = notes(journal, "connect")
+    if family == socket.AF_UNIX:
+        assert text == (os.path.abspath(name) if address else f"@{name[1:].decode()}")
+    else:
+        assert text in (f"127.0.0.1:{name[1]}", f"[::1]:{name[1]}")
+
+
+@pytest.mark.parametrize(("family", "address"), ADDRESSES)
+async def test_waiting_for_its_own_server_and_using_it_is_no_connection(family, address):
+    bind(family, address).close()
+    Path("server").unlink(missing_ok=True)
+    journal = await trace_python(f"""
+        server = socket.socket({family})
+        server.bind({address!r})
+        assert socket.socket({family}).connect_ex(server.getsockname())
+        server.listen()
+        socket.socket({family}).connect(server.getsockname())
+    """)
+    assert notes(journal, "connect") == notes(journal, "blind") == []
+
+
+@pytest.mark.parametrize(("family", "address"), ADDRESSES)
+async def test_a_datagram_socket_is_no_connection(family, address):
+    with bind(family, address, socket.SOCK_DGRAM) as server:
+        journal = await trace_python(f"socket.socket({family}, socket.SOCK_DGRAM).connect({server.getsockname()!r})")
+    assert notes(journal, "connect") == notes(journal, "blind") == []
+
+
+@pytest.mark.parametrize("name", ["run/nscd/socket", "run/systemd/userdb/a", "var/lib/sss/pipes/nss", "dev/log"])
+async def test_a_name_service_or_a_missing_socket_is_no_connection(name):
+    Path(name).parent.mkdir(parents=True)
+    with bind(socket.AF_UNIX, name) as server:
+        server.listen()
+        journal = await trace_python(f"for name in {name!r}, 'gone': socket.socket(socket.AF_UNIX).connect_ex(name)")
+    assert notes(journal, "connect") == notes(journal, "blind") == []
