@@ -7,13 +7,14 @@ that `[ -f x ]` in dash can deny an existing file.
 The filter is inherited and cannot be removed, and without a tracer its calls fail. So the tracer stays until the last
 process has exited, and takes them all along if it dies. A traced process cannot gain privileges or be debugged.
 
-Everything here is unprivileged, and exists in Linux 5.3.
+Everything here is unprivileged, and exists in Linux 5.3. Only reading an io_uring needs 5.6.
 """
 
 from __future__ import annotations
 
 import ctypes
 import errno
+import mmap
 import os
 import re
 import signal
@@ -21,7 +22,7 @@ import stat
 import struct
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import cache
 from typing import Final, NamedTuple
 
@@ -87,6 +88,7 @@ SYSTEM_CALLS: Final = {
     "listen": SystemCall("listen", (50, 201)),
     "connect": SystemCall("connect", (42, 203)),
     "io_uring_setup": SystemCall("io_uring", (425, 425)),
+    "io_uring_enter": SystemCall("submit", (426, 426)),
     "chroot": SystemCall("mount", (161, 51)),
     "pivot_root": SystemCall("mount", (155, 41)),
     "setns": SystemCall("mount", (308, 268)),
@@ -136,6 +138,7 @@ _EVENT_SECCOMP: Final = 7
 _EVENT_STOP: Final = 128
 _ALL_THREADS: Final = 0x40000000
 _CALL_INFO: Final = struct.Struct("=4xI16xQ6Q8x")
+_SIGTERM_BIT: Final = 1 << (signal.SIGTERM - 1)
 _STOP_SIGNALS: Final = frozenset({signal.SIGSTOP, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU})
 
 # On x86-64: the offsets of two registers, and the waits (`epoll_wait` and so on) that the kernel never restarts.
@@ -147,6 +150,14 @@ _RESTART_UNLESS_HANDLED: Final = -514
 _IMMEDIATE_CALLS: Final = frozenset(seccomp.SYSTEM_CALLS[name][0] for name in (*seccomp.SIGNAL_CALLS, "bind"))
 _RESTART_IF_REQUESTED: Final = -512
 _RESTART_ALWAYS: Final = -513
+
+# From `linux/io_uring.h`, and the size of the ring with which libuv batches `epoll_ctl`.
+_LIBUV_RING_ENTRIES: Final = 256
+_SETUP_NO_SQARRAY: Final = 1 << 16
+_ENTER_REGISTERED_RING: Final = 1 << 4
+_SUBMISSIONS_OFFSET: Final = 0x10000000
+_SUBMISSION_BYTES: Final = 64  # The first is the opcode.
+_HARMLESS_OPCODES: Final = frozenset({0, 29})  # NOP, as in an unused entry, and EPOLL_CTL
 
 _PAGE_BYTES: Final = 4096  # Every page size is a multiple, and no path is longer.
 _SHORT_PATH_BYTES: Final = 256
@@ -198,6 +209,8 @@ def compiled_filter(selected: tuple[SystemCall, ...] | None = None) -> bytes:
             rule = [load_flags, Instruction(JUMP_IF_SET, _AT_EMPTY_PATH, if_false=1), allow, trace]
         elif call is SYSTEM_CALLS["clone"]:
             rule = [load_flags, Instruction(JUMP_IF_SET, CLONE_UNTRACED, if_true=1), allow, trace]
+        elif call.action == "submit":  # With a count of 0, it only waits.
+            rule = [Instruction(LOAD, seccomp.ARGUMENTS + 8), Instruction(JUMP_IF_EQUAL, 0, if_false=1), allow, trace]
         elif call.action == "empty":
             rule = []
             for half_of_length in (seccomp.ARGUMENTS + 8, seccomp.ARGUMENTS + 12):
@@ -248,6 +261,7 @@ class Tracees:
         self.arguments: list[int] = []
         self.is_killed = False
         self._threads = set[int]()
+        self._held = set[int]()
         self._libc = _libc()
         self._buffer = ctypes.create_string_buffer(_PAGE_BYTES)
         self._local = (ctypes.c_size_t * 2)(ctypes.addressof(self._buffer), _PAGE_BYTES)
@@ -273,6 +287,7 @@ class Tracees:
                 return
             if not os.WIFSTOPPED(status):
                 self._threads.discard(thread)
+                self._held.discard(thread)
                 on_exit(thread, status)
                 continue
             self._threads.add(thread)
@@ -293,8 +308,21 @@ class Tracees:
                 self._restart_immediate_call(thread)
             if event == _EVENT_STOP and stop_signal in _STOP_SIGNALS:
                 ptrace(_LISTEN, thread, 0, 0)  # It stays stopped until SIGCONT.
-            else:
+            elif thread not in self._held:
                 ptrace(_CONTINUE, thread, 0, 0 if event else stop_signal)
+
+    def hold(self) -> None:
+        """Leave the current call suspended for good, so that it neither fails nor succeeds."""
+        self._held.add(self.thread)
+
+    def kill_terminated(self) -> None:
+        """Kill the held processes that have been sent SIGTERM and do not ignore it. Only SIGKILL can wake them."""
+        for thread in self._held:
+            with suppress(OSError):
+                pending = int(_read_status(thread, b"ShdPnd"), 16)
+                ignored = int(_read_status(thread, b"SigIgn"), 16)
+                if pending & ~ignored & _SIGTERM_BIT:
+                    os.kill(thread, signal.SIGKILL)
 
     def kill(self) -> None:
         """Kill all the processes, and any that they are just starting. A suspended call does not take effect."""
@@ -366,6 +394,38 @@ class Tracees:
         size = min(self.arguments[2] & 0xFFFFFFFF, _PAGE_BYTES)
         return self._read(self.arguments[1], size) if size else b""
 
+    def creates_readable_ring(self) -> bool:
+        """Return whether an `io_uring_setup` asks for a ring like libuv's, which `submits_only_epoll` can read.
+
+        Other flags change the layout, or let the kernel take requests without any call.
+        """
+        if self.arguments[0] & 0xFFFFFFFF != _LIBUV_RING_ENTRIES:
+            return False
+        flags = int.from_bytes(self._read(self.arguments[1] + 8, 4), "little")
+        return not flags & ~_SETUP_NO_SQARRAY
+
+    def submits_only_epoll(self) -> bool:
+        """Return whether the readable ring of an `io_uring_enter` is known to hold nothing but `epoll_ctl` requests."""
+        if self.arguments[3] & _ENTER_REGISTERED_RING:  # The call has no descriptor.
+            return False
+        try:
+            return _HARMLESS_OPCODES.issuperset(self._read_opcodes())
+        except (FileNotFoundError, ProcessLookupError):  # The thread has died.
+            raise
+        except (OSError, ValueError):
+            return False
+
+    def _read_opcodes(self) -> bytes:
+        # Older kernels do not let one process read another's mapping of a ring, so this one maps it too.
+        with ExitStack() as stack:
+            process = _open_descriptor("pidfd_open", int(_read_status(self.thread, b"Tgid")), 0)
+            stack.callback(os.close, process)
+            ring = _open_descriptor("pidfd_getfd", process, self.arguments[0], 0)
+            stack.callback(os.close, ring)
+            size = _LIBUV_RING_ENTRIES * _SUBMISSION_BYTES
+            with mmap.mmap(ring, size, prot=mmap.PROT_READ, offset=_SUBMISSIONS_OFFSET) as submissions:
+                return submissions[::_SUBMISSION_BYTES]
+
     def program(self) -> bytes:
         return os.readlink(b"/proc/%d/exe" % self.thread)
 
@@ -378,6 +438,11 @@ class Tracees:
         return self._buffer[:count]  # type: ignore[return-value]
 
 
+def _read_status(thread: int, field: bytes) -> bytes:
+    with open(f"/proc/{thread}/status", "rb") as status:
+        return status.read().partition(b"\n%b:" % field)[2].split()[0]
+
+
 def grants_privileges(program: str | bytes, thread: int | str = "self") -> bool:
     """Return whether executing a file would give a thread privileges, as `sudo` does."""
     try:
@@ -388,7 +453,8 @@ def grants_privileges(program: str | bytes, thread: int | str = "self") -> bool:
         if status.st_mode & stat.S_ISUID and status.st_uid != user.st_uid:
             return True
         if status.st_mode & stat.S_ISGID and status.st_gid != user.st_gid:
-            return True
+            # The group of `ssh-agent` gives access to nothing. It only keeps debuggers away from the keys.
+            return os.path.basename(os.fsdecode(program)) != "ssh-agent"
         return user.st_uid != 0 and "security.capability" in os.listxattr(program)
     except (OSError, ValueError):
         return False

@@ -42,6 +42,8 @@ SYSTEM_CALLS: Final = {  # the number on each of `MACHINES`
     "pidfd_send_signal": (424, 424),
     "io_uring_setup": (425, 425),
     "memfd_create": (319, 279),
+    "pidfd_open": (434, 434),
+    "pidfd_getfd": (438, 438),
     "truncate": (76, 45),
     "open": (2, None),
     "openat": (257, 56),

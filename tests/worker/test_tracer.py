@@ -11,6 +11,7 @@ from pathlib import Path
 from textwrap import dedent
 
 import pytest
+import trio
 
 from graft.platform import file_tracing, files
 from graft.worker.processes import supervisor_client
@@ -96,7 +97,7 @@ async def test_tracing_needs_no_memfd_create(in_supervisor):
 async def test_a_command_runs_once_and_untraced_if_the_tracer_cannot_start(in_supervisor, fault):
     in_supervisor(fault)
     assert await trace("sh", "-c", "grep TracerPid /proc/self/status >> seen") == []
-    assert Path("seen").read_text() == "TracerPid:\t0\n"
+    assert await trio.Path("seen").read_text() == "TracerPid:\t0\n"
 
 
 # Files
@@ -151,7 +152,7 @@ async def test_each_program_is_noted_once_as_it_was_spelled():
     os.symlink(shutil.copy("/bin/sh", "real"), "sh")
     journal = await trace("/bin/sh", "-c", "$PWD/missing; $PWD/data; $PWD/sh -c :; $PWD/sh -c :")
     programs = [entry[1:] for entry in journal if entry[0] == "execute"]
-    assert programs == [(b"/bin/sh", None), (os.path.abspath(b"sh"), None)]
+    assert programs == [(b"/bin/sh", None), (os.getcwdb() + b"/sh", None)]
     assert kinds(journal, "real") == ["read"]
 
 
@@ -219,7 +220,7 @@ async def test_a_connection_to_a_server_is_noted_once(family, address):
         journal = await trace_python(f"socket.socket({family}).connect({name!r})\n" * 2)
     [text] = notes(journal, "connect")
     if family == socket.AF_UNIX:
-        assert text == (os.path.abspath(name) if address else f"@{name[1:].decode()}")
+        assert text == (f"{Path.cwd()}/{name}" if address else f"@{name[1:].decode()}")
     else:
         assert text in (f"127.0.0.1:{name[1]}", f"[::1]:{name[1]}")
 
@@ -227,7 +228,7 @@ async def test_a_connection_to_a_server_is_noted_once(family, address):
 @pytest.mark.parametrize(("family", "address"), ADDRESSES)
 async def test_waiting_for_its_own_server_and_using_it_is_no_connection(family, address):
     bind(family, address).close()
-    Path("server").unlink(missing_ok=True)
+    await trio.Path("server").unlink(missing_ok=True)
     journal = await trace_python(f"""
         server = socket.socket({family})
         server.bind({address!r})
@@ -252,3 +253,69 @@ async def test_a_name_service_or_a_missing_socket_is_no_connection(name):
         server.listen()
         journal = await trace_python(f"for name in {name!r}, 'gone': socket.socket(socket.AF_UNIX).connect_ex(name)")
     assert notes(journal, "connect") == notes(journal, "blind") == []
+
+
+# io_uring
+
+RING = """
+import select, struct
+call = ctypes.CDLL(None).syscall
+parameters = (ctypes.c_uint32 * 30)(0, 0, {flags})
+ring = call(425, {entries}, parameters)
+if ring < 0:
+    raise SystemExit
+poller = select.epoll()
+argument = ctypes.create_string_buffer({argument}, 16)
+request = struct.pack("BxxxiQQI", {opcode}, {descriptor}, {offset}, ctypes.addressof(argument), 1)
+mmap.mmap(ring, 64 * {entries}, offset=0x10000000).write(request)
+queues = mmap.mmap(ring, parameters[16] + 4 * {entries})
+struct.pack_into("I", queues, parameters[11], 1)  # the tail of the submissions
+assert call(426, ring, 1, 1, 3, None, None) == 1
+assert struct.unpack_from("8xi", queues, parameters[25])[0] >= 0  # the result
+open("completed", "w")
+"""
+EPOLL_CTL = {"opcode": 29, "descriptor": "poller.fileno()", "offset": "os.pipe()[0]", "argument": b""}
+OPENAT = {"opcode": 18, "descriptor": -100, "offset": 0, "argument": b"data"}
+
+
+@pytest.mark.parametrize(
+    ("entries", "flags", "operation", "is_gap"),
+    [(256, 0, EPOLL_CTL, False), (256, 0, OPENAT, True), (8, 0, OPENAT, True), (256, 2, EPOLL_CTL, True)],
+    ids=["libuv", "open", "other size", "polled by the kernel"],
+)
+async def test_a_ring_works_and_is_a_gap_if_it_may_open_files(entries, flags, operation, is_gap):
+    journal = await trace_python(RING.format(entries=entries, flags=flags, **operation))
+    if "completed" not in os.listdir():
+        pytest.skip("io_uring is off")
+    assert notes(journal, "blind") == ["it uses io_uring"] * is_gap
+
+
+# Restarts
+
+DEBUGGER = f'{sys.executable} -ISc \'import ctypes; ctypes.CDLL(None).ptrace(0, 0, 0, 0); open("continued", "w")\''
+
+
+@pytest.mark.parametrize("trap", ["'rm -r build' EXIT", "'rm -r build; exit' TERM"])
+@pytest.mark.parametrize("command", [". ./script", "bash script; : > continued"])
+async def test_a_command_runs_its_traps_and_nothing_else_before_a_restart(trap, command):
+    await trio.Path("script").write_text(f"mkdir build; trap {trap}; {DEBUGGER}; : > continued")
+    journal = await trace("bash", "-c", command, grace_seconds=3600)
+    assert sorted(os.listdir()) == ["data", "script"]
+    assert kinds(journal, "build") == ["mkdir"]
+    assert journal[-1] == ("restart", b"", "it traces a process itself")
+
+
+@pytest.mark.parametrize("command", ["trap '' TERM; . ./script", "setsid -w bash script"])
+async def test_a_script_that_sigterm_does_not_reach_never_continues(command):
+    await trio.Path("script").write_text(f"{DEBUGGER}; : > continued")
+    assert notes(await trace("bash", "-c", command, grace_seconds=0.3), "restart")
+    assert "continued" not in os.listdir()
+
+
+@needs_root
+@pytest.mark.parametrize(("name", "is_restarted"), [("./ssh-agent", False), ("./crontab", True)])
+async def test_a_setgid_program_other_than_ssh_agent_needs_a_restart(name, is_restarted):
+    os.chown(shutil.copy("/bin/sh", name), -1, 12345)
+    os.chmod(name, 0o2755)
+    assert file_tracing.grants_privileges(name) == is_restarted
+    assert bool(notes(await trace(name, "-c", ":"), "restart")) == is_restarted

@@ -190,7 +190,7 @@ ProcessRunner = Callable[[RunningAttempt, PreparedCommand, OutputCallback], Awai
 
 
 class _TracingInterfered(Exception):
-    """The tracer has killed a command, because tracing would have changed its result. The message says how."""
+    """The tracer has stopped a command, because tracing would have changed its result. The message says how."""
 
 
 async def run_command(attempt: RunningAttempt, action: RunAction | ExecAction, run: ProcessRunner | None = None) -> Any:
@@ -263,6 +263,7 @@ async def run_process(attempt: RunningAttempt, command: PreparedCommand, on_outp
         if attempt.assignment.node.effect == "once" and (process.status != 0 or attempt.scope.cancel_called):
             await kill_strays(process.tag)  # noqa: ASYNC102 - shielded; its check may start next
     if attempt.observation is not None and (interference := await attempt.observation.receive(process.journal)):
+        await kill_strays(process.tag)  # They must not overlap with the second start.
         raise _TracingInterfered(interference)
     if process.left_processes:
         attempt.warn(BACKGROUND_KILLED)
@@ -315,6 +316,7 @@ async def _start(attempt: RunningAttempt, command: PreparedCommand, on_output: O
                     on_output=on_output,
                     heartbeat=attempt.heartbeat is not None,
                     roots=attempt.observation.roots if attempt.observation and attempt.observation.is_tracing else (),
+                    grace_seconds=attempt.resources.grace_seconds,
                 )
         except SpawnFailed as error:
             if error.errno in SHORTAGE_ERRNOS:

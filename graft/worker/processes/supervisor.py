@@ -83,6 +83,7 @@ SHUTDOWN_SECONDS = 10.0  # time to keep killing processes after Graft exits
 NEVER = float("inf")
 HEARTBEAT = "beat"
 HEARTBEAT_FD = 3  # shells accept only one digit in `>&$GRAFT_HEARTBEAT_FD`
+RESTART = "restart"  # the stream on which a tracer asks for its program to be terminated
 KEEPS_ZOMBIES = hasattr(os, "waitid")  # macOS has it since Python 3.13
 
 # Programs get the default action for all signals, because a shell or nohup may have ignored some.
@@ -121,9 +122,10 @@ class ProgramGroup:
         self.tag = tag
         self.outputs: dict[int, str] = {}  # stream names by pipe descriptor
         self.tracer: Tracer | None = None
+        self.grace_ms = 0  # for a termination that the tracer requests
         self.status: int | None = None  # None while the program runs
         self.reaped = False
-        self.closing = False  # Graft requested termination
+        self.closing = False  # Graft or the tracer requested termination
         self.deadline = 0.0  # for the grace period if `closing`, otherwise for draining output
         self.left_processes = False  # it exited on its own, and its background processes had to be killed
         self.killed_at = NEVER  # when SIGKILL was sent first
@@ -341,6 +343,7 @@ class Supervisor:
         file_count: int,
         heartbeat: bool,
         roots: tuple[bytes, ...],
+        grace_ms: int,
     ) -> None:
         """Start a program, and emit `started` or `failed`. `file_count` descriptors came with the request.
 
@@ -376,7 +379,8 @@ class Supervisor:
             step.outputs = outputs
             step.tracer = tracer
             if tracer is not None:
-                tracer.end_meeting()
+                step.grace_ms = grace_ms
+                outputs[tracer.end_meeting()] = RESTART
             for reader in outputs:
                 os.set_blocking(reader, False)
                 self.readers[reader] = step
@@ -437,10 +441,12 @@ class Supervisor:
             data = os.read(reader, READ_BYTES)
         except BlockingIOError:
             return False
-        if data:
-            self._emit("output", number=step.number, stream=step.outputs[reader], data=data, hold_seconds=HOLD_SECONDS)
-        else:
+        if not data:
             self._close_output(reader)
+        elif step.outputs[reader] != RESTART:
+            self._emit("output", number=step.number, stream=step.outputs[reader], data=data, hold_seconds=HOLD_SECONDS)
+        elif not step.closing and step.status is None:
+            self._on_close(step.number, step.grace_ms, term=True)
         return bool(data)
 
     def _read_rest(self, step: ProgramGroup) -> None:
@@ -477,8 +483,9 @@ class Supervisor:
         step.status = status
         if not step.closing:
             self._read_rest(step)
-            for reader in [descriptor for descriptor, stream in step.outputs.items() if stream == HEARTBEAT]:
-                self._close_output(reader)  # heartbeats need no draining
+            for reader, stream in list(step.outputs.items()):
+                if stream in (HEARTBEAT, RESTART):  # they need no draining
+                    self._close_output(reader)
             step.deadline = time.monotonic() + DRAIN_SECONDS
             self.terminating[step.number] = step
             self._finish_if_due(step, is_empty=False)

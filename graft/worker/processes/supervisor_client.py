@@ -306,12 +306,14 @@ class SupervisorClient:
         on_output: OutputCallback | None = None,
         heartbeat: bool = False,
         roots: Sequence[str] = (),
+        grace_seconds: float = 0.0,
     ) -> SupervisedProcess:
         """Start a program in a new process group. This takes milliseconds and cannot be cancelled.
 
         `files` is empty, stdin alone, or all three standard streams. Input defaults to empty, and output to
         `on_output`. `added` extends `environment`, which is only sent when it changes. With `heartbeat`, the program
         also gets HEARTBEAT_FD, whose data arrives as the stream HEARTBEAT. With the `roots` of a project, it is traced.
+        If tracing would change its result, it is then terminated as by `close(grace_seconds)`.
 
         Raises SpawnFailed, SupervisorLost, or OSError if the supervisor cannot be started.
         """
@@ -336,6 +338,7 @@ class SupervisorClient:
             file_count=len(files),
             heartbeat=heartbeat,
             roots=tuple(map(_encode, roots)),
+            grace_ms=int(grace_seconds * 1000),
         )
         await process.wait_started()
         if process.failure is not None:

@@ -27,7 +27,7 @@ kind         meaning
 `traced`     The filter works.
 `connect`    The command connected to a server that is not its own. The state is the address of the first one.
 `blind`      The journal is incomplete, but recording continues. The state is the first reason.
-`restart`    The command has been killed, because tracing would have changed its result. The state says why.
+`restart`    The command is terminated, as tracing would change its result. The state says why. No entry follows.
 ===========  =========================================================================================================
 """
 
@@ -53,6 +53,8 @@ MAX_LINKS: Final = 40  # in one path, as in the kernel
 TOO_MANY_FILES: Final = "it uses too many files"
 
 _SYSTEM_DIRECTORIES: Final = tuple(map(os.fsencode, SYSTEM_DIRECTORIES))
+_POLL_SECONDS: Final = 0.02
+_IO_URING: Final = "it uses io_uring"
 _INTERFERENCES: Final = {
     "debug": "it traces a process itself",
     "clone": "it starts a process that cannot be traced, as a sanitizer does",
@@ -97,9 +99,11 @@ class Tracer:
     def has_started(self) -> bool:
         return os.fstat(self._journal).st_size > 0
 
-    def end_meeting(self) -> None:
-        """Release the pipes. If no command has started, that ends the tracer."""
-        self._close(self._request, self._response)
+    def end_meeting(self) -> int:
+        """Return the pipe on which the tracer asks for the command to be terminated. The caller must close it."""
+        self._close(self._request)
+        self._descriptors.remove(self._response)
+        return self._response
 
     def read_journal(self) -> bytes:
         return os.pread(self._journal, os.fstat(self._journal).st_size, 0)
@@ -128,13 +132,14 @@ def _serve(journal: int, requests: int, responses: int, roots: tuple[bytes, ...]
     leader = int(os.read(requests, 32) or 0)
     if leader and file_tracing.attach(leader):
         os.write(responses, b"+")
-        _Recorder(journal, roots, leader).run()
+        _Recorder(journal, responses, roots, leader).run()
 
 
 class _Recorder:
     """The translation of system calls into entries."""
 
-    def __init__(self, journal: int, roots: tuple[bytes, ...], leader: int) -> None:
+    def __init__(self, journal: int, responses: int, roots: tuple[bytes, ...], leader: int) -> None:
+        self._responses = responses
         self._journal = journal
         self._counted = (*roots, os.fsencode(SHARED_MEMORY))
         self._leader = leader
@@ -147,6 +152,7 @@ class _Recorder:
         self._has_connected = False
         self._has_mounted = False
         self._is_blind = False
+        self._is_restarting = False
 
     def run(self) -> None:
         """Record until all the processes have exited. Returning earlier kills them."""
@@ -155,15 +161,38 @@ class _Recorder:
                 if count == 0:
                     self._append("traced", b"", None)
                 if interference := self._record(call):
-                    # What a daemon does after its step has ended is not worth killing it for.
-                    if os.path.exists(f"/proc/{self._leader}") and not is_exiting(self._leader):
-                        self._append("restart", b"", interference)
-                        return
-                    self._go_blind(interference)
+                    self._handle_interference(interference)
             except OSError as error:
                 # With these errors, the thread has died or its call is about to fail.
                 if error.errno not in (errno.ENOENT, errno.ESRCH, errno.EFAULT):
                     self._go_blind(f"one of its processes cannot be inspected ({error.strerror})")
+
+    def _handle_interference(self, reason: str) -> None:
+        """Have the supervisor cancel the command, to which the interfering call seems to hang.
+
+        The tracer keeps serving the other processes, because the calls of their traps would fail without it.
+        """
+        if self._is_restarting:
+            self._tracees.hold()
+            return
+        if is_exiting(self._leader):  # What a daemon does after its step has ended is not worth killing it for.
+            self._go_blind(reason)
+            return
+        self._tracees.hold()
+        self._append("restart", b"", reason)
+        self._is_restarting = True
+        signal.signal(signal.SIGALRM, self._poll_termination)
+        signal.setitimer(signal.ITIMER_REAL, _POLL_SECONDS)
+        os.write(self._responses, b"!")
+        if _read_command_line(self._leader) == _read_command_line(os.getpid()):
+            self._tracees.kill()  # Nothing has run yet, and the supervisor is blocked until this first `exec` ends.
+
+    def _poll_termination(self, *_: object) -> None:
+        # A shell runs its trap only after its child has ended, and a held thread reports no signal.
+        self._tracees.kill_terminated()
+        if not os.path.exists(f"/proc/{self._leader}"):  # The supervisor has reaped the group.
+            os._exit(0)  # This kills the processes that had left it.
+        signal.setitimer(signal.ITIMER_REAL, _POLL_SECONDS)
 
     def _record(self, call: SystemCall) -> str:
         """Record a call. If tracing would change its effect, return how."""
@@ -174,7 +203,12 @@ class _Recorder:
             return "" if is_harmless else _INTERFERENCES[action]
         match action:
             case "io_uring":
-                self._go_blind("it uses io_uring")
+                if not tracees.creates_readable_ring():
+                    self._go_blind(_IO_URING)
+            case "submit":
+                # Until the first gap, every ring is readable. After it, there is nothing more to learn.
+                if not self._is_blind and not tracees.submits_only_epoll():
+                    self._go_blind(_IO_URING)
             case "mount":
                 self._has_mounted = True
                 self._go_blind("it changes its view of the file system")
@@ -310,7 +344,8 @@ class _Recorder:
             self._is_blind = True
 
     def _append(self, kind: str, path: bytes, state: _State) -> None:
-        os.write(self._journal, marshal.dumps((kind, path, state)))
+        if not self._is_restarting:
+            os.write(self._journal, marshal.dumps((kind, path, state)))
 
 
 class _Imports:
@@ -373,6 +408,11 @@ def _kind_of_open(flags: int) -> str:
     if flags & os.O_ACCMODE == os.O_WRONLY:
         return "append" if flags & os.O_APPEND else "patch"
     return "use" if flags & (os.O_RDWR | os.O_CREAT) else "read"
+
+
+def _read_command_line(pid: int) -> bytes:
+    with open(f"/proc/{pid}/cmdline", "rb") as file:
+        return file.read()
 
 
 def _version_of(path: bytes) -> tuple[int, ...] | None:
