@@ -191,3 +191,30 @@ def test_change_affects_its_dependents(project, changed, expected):
 def test_rules_name_existing_paths():
     rules = tomllib.loads((ROOT / RULES).read_text())["rule"]
     assert [path for rule in rules for path in rule["changed"] + rule["also_run"] if not (ROOT / path).exists()] == []
+
+
+@pytest.fixture(scope="module")
+def repository():
+    if not (ROOT / ".git").exists():
+        pytest.skip("needs a git checkout")
+    return Tree(ROOT)
+
+
+@pytest.mark.parametrize(
+    ("package", "tests"),
+    [
+        ("worker/cache", "cli/execution"),
+        ("worker/cache", "cli/recovery"),
+        ("worker/hosts", "apps"),
+        ("platform", "cli/execution"),
+        ("dispatch", "engine/driver"),
+        ("usercode", "dsl"),
+        ("engine", "async_flows"),
+        ("storage", "contracts"),
+        ("config", "member"),
+        ("use_cases", "web"),
+        ("testing", "sim"),
+    ],
+)
+def test_package_affects_its_tests_in_other_directories(repository, package, tests):
+    assert is_within(f"tests/{tests}", repository.list_affected([f"graft/{package}/__init__.py"]))
