@@ -70,6 +70,7 @@ def read_releases() -> dict[str, str]:
     _, earlier = (ROOT / "docs/reference/upgrades.md").read_text().split("\n## Releases before 0.4.0\n")
     earlier = earlier.replace("\n##", "\n#")  # Its headings are one level deeper than the changelog's.
     changelog = (ROOT / "CHANGELOG.md").read_text()
+    changelog = changelog.replace("\n## Unreleased\n\n## ", "\n## ")  # The section is empty just after a release.
     sections = [section for text in (changelog, earlier) for section in text.split("\n## ")[1:]]
     releases = dict(section.split("\n\n", 1) for section in sections)
     releases.pop("Earlier releases", None)
