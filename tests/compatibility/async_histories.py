@@ -24,7 +24,16 @@ from pathlib import Path
 import trio
 
 from tests.compatibility.make_fixture import pack
-from tests.compatibility.releases import FIFTH, FOURTH, PREVIOUS, SIXTH, check_out, open_mixed_fleet, unpack_archive
+from tests.compatibility.releases import (
+    FIFTH,
+    FOURTH,
+    PREVIOUS,
+    SEVENTH,
+    SIXTH,
+    check_out,
+    open_mixed_fleet,
+    unpack_archive,
+)
 
 DIRECTORY = Path("/tmp/graft-async-fixture")
 PROJECT = DIRECTORY / "project"
@@ -111,6 +120,7 @@ EXPECTED = {
     FOURTH: OUTCOMES,
     FIFTH: CORRECTED_OUTCOMES | {"task_group": {"result": ["b", "c", "a", "caught"]}},
     SIXTH: CORRECTED_OUTCOMES | {"task_group": {"result": ["a", "b", "c", "caught"]}},
+    SEVENTH: CORRECTED_OUTCOMES | {"task_group": {"result": ["a", "b", "c", "caught"]}},
     PREVIOUS: CORRECTED_OUTCOMES | {"task_group": {"result": ["a", "b", "c", "caught"]}},
 }
 """A task group cancels its tasks in an order that depends on the run's seed, so each recording has its own."""

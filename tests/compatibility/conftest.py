@@ -19,7 +19,7 @@ from tests.compatibility.releases import (
 from tests.support.matrices import release_unless
 
 
-@pytest.fixture(params=release_unless(STORED, lambda name: name not in (FOURTH, FIFTH)))
+@pytest.fixture(params=release_unless(STORED, lambda name: name not in (FOURTH, FIFTH, SIXTH)))
 def stored(request, monkeypatch):
     """The name of each fixture of stored data, with its master key in the environment."""
     if request.param == ENCRYPTED:

@@ -10,7 +10,7 @@ from graft.worker.hosts import app_wire
 from tests.apps.harness import kill_owner
 from tests.compatibility.async_histories import python_of
 from tests.compatibility.background_runs import SHELVED_RUNS, UNFINISHED_RUNS, Mailroom
-from tests.compatibility.releases import PREVIOUS, PREVIOUS_PROTOCOL, SIXTH, open_mixed_fleet, unpack_archive
+from tests.compatibility.releases import PREVIOUS, PREVIOUS_PROTOCOL, SEVENTH, SIXTH, open_mixed_fleet, unpack_archive
 from tests.support.matrices import release_except
 from tests.support.waiting import until_sync
 
@@ -26,13 +26,13 @@ assert run.result(60) == 9
 """
 MIXES = [
     (release, *mix.split())
-    for release in (PREVIOUS, SIXTH)
+    for release in (PREVIOUS, SEVENTH, SIXTH)
     for mix in ("newer older older", "newer older newer", "newer newer older", "older older newer")
 ]
 if app_wire.VERSION == PREVIOUS_PROTOCOL:  # A worker refuses a server with an older protocol.
-    MIXES.append((PREVIOUS, "older", "newer", "newer"))
+    MIXES += [(release, "older", "newer", "newer") for release in (PREVIOUS, SEVENTH)]
 
-each_release = pytest.mark.parametrize("release", release_except([PREVIOUS, SIXTH], in_ci=[0]))
+each_release = pytest.mark.parametrize("release", release_except([PREVIOUS, SEVENTH, SIXTH], in_ci=[0]))
 
 
 @pytest.fixture

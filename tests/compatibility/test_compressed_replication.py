@@ -1,9 +1,9 @@
-"""Members of the previous release read compressed messages."""
+"""Members of 0.6.0, which sends no compressed messages, can read them."""
 
 import pytest
 
 from graft.client import Start
-from tests.compatibility.releases import PREVIOUS, check_out, open_mixed_fleet
+from tests.compatibility.releases import SEVENTH, check_out, open_mixed_fleet
 from tests.member.server.harness import FLOW
 from tests.support.servers import plan_of
 from tests.support.waiting import until
@@ -12,13 +12,13 @@ pytestmark = pytest.mark.release
 
 
 async def test_previous_release_follows_a_leader_that_compresses(tmp_path):
-    previous = check_out(PREVIOUS, tmp_path / "previous")
+    older = check_out(SEVENTH, tmp_path / "older")
     # Member b must stay the leader although a busy machine stalls it.
     settings = {"engine.election_timeout": "10s", "engine.lease": "60s"}
     async with open_mixed_fleet(tmp_path, settings=settings) as fleet:
         # Member b accepts the connection of a, and dials c.
-        fleet.start("a", previous)
-        fleet.start("c", previous)
+        fleet.start("a", older)
+        fleet.start("c", older)
         fleet.settings |= {"transport.compress_replication": "true", "transport.compress_above": 0}
         fleet.start("b")
         await fleet.all_live()

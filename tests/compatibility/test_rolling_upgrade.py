@@ -13,6 +13,7 @@ from tests.compatibility.releases import (
     FOURTH,
     PREVIOUS,
     SECOND,
+    SEVENTH,
     SIXTH,
     THIRD,
     open_command_line,
@@ -96,7 +97,7 @@ async def restart(fleet, client, member, program=None, version=CLUSTER_VERSION):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", release_except([PREVIOUS, SIXTH, FIFTH, FOURTH, THIRD, SECOND], in_ci=[0]))
+@pytest.mark.parametrize("release", release_except([PREVIOUS, SEVENTH, SIXTH, FIFTH, FOURTH, THIRD, SECOND], in_ci=[0]))
 async def test_no_run_is_lost_or_repeated_during_a_rolling_upgrade(release, program_of, tmp_path):
     previous = program_of(release)
     settings = {"engine.lease": "60s"}  # a stalled machine must not turn a `once` step uncertain

@@ -12,6 +12,7 @@ from tests.compatibility.releases import (
     FIRST,
     FOURTH,
     SECOND,
+    SEVENTH,
     SIXTH,
     STORED,
     THIRD,
@@ -92,7 +93,9 @@ def test_unfinished_runs_continue_without_repeating_steps(stored, data, graft, t
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "stored", release_unless(STORED, lambda name: name not in (SECOND, THIRD, FOURTH, FIFTH, SIXTH)), indirect=True
+    "stored",
+    release_unless(STORED, lambda name: name not in (SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH)),
+    indirect=True,
 )
 async def test_a_stopped_cluster_restarts_and_a_lagging_member_reaches_the_same_state(stored, tmp_path):
     unpack_fixture(stored, tmp_path)
