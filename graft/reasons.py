@@ -21,9 +21,9 @@ from graft import statuses
 Kind = Literal[
     "approval", "attributed", "awaiting", "cache_miss", "cached", "cancelled_by", "cancelled_with_call",
     "check_inconclusive", "check_verdict", "delayed", "gave_up", "host_wait", "job", "key_wait", "member_may_still_run",
-    "moved", "not_ready", "other", "paused", "peer", "placed", "pool_wait", "queue_paused", "resolved_by", "retried_by",
-    "retried_with", "signal", "skipped_itself", "superseded", "uncertain", "unplaceable", "upgraded", "warning",
-    "when_false", "worker_may_still_run",
+    "moved", "not_cached", "not_ready", "other", "paused", "peer", "placed", "pool_wait", "queue_paused", "resolved_by",
+    "retried_by", "retried_with", "signal", "skipped_itself", "superseded", "uncertain", "unplaceable", "upgraded",
+    "warning", "when_false", "worker_may_still_run",
 ]  # fmt: skip
 Subkind = Literal[
     "", "exhausted", "hosts_fail", "may_be_undone", "needs_keys", "no_app_worker", "parked_by_exception",
@@ -35,6 +35,7 @@ KINDS: Final[dict[str, Kind]] = {
     statuses.BY: "attributed",
     statuses.AWAITING: "awaiting",
     statuses.CACHE_MISS: "cache_miss",
+    statuses.NOT_CACHED: "not_cached",
     statuses.CACHED: "cached",
     f"cancelled {statuses.BY}": "cancelled_by",
     statuses.CANCELLED_WITH_CALL: "cancelled_with_call",
@@ -146,6 +147,15 @@ class Reason(msgspec.Struct, frozen=True):
     def warning(self) -> str:
         """The warning, which is the whole reason, or follows a cache hit or an operator's note."""
         return self.text.partition(statuses.WARNING_PREFIX)[2]
+
+    @property
+    def warnings(self) -> list[str]:
+        """The parts of `warning`. A cached step can have several."""
+        return self.warning.split(f"; {statuses.WARNING_PREFIX}") if self.warning else []
+
+    @property
+    def before_warning(self) -> str:
+        return self.text.partition(f"; {statuses.WARNING_PREFIX}")[0]
 
     @property
     def outage(self) -> Reason | None:

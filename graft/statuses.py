@@ -91,6 +91,7 @@ POOL_WAIT: Final = "waits for pool"  # prefix
 QUEUE_PAUSED: Final = "its queue is paused: "  # followed by the queue
 SUPERSEDED: Final = "a later one took its place"  # prefix
 SKIPPED_ITSELF: Final = "the step skipped itself"  # prefix
+NOT_CACHED: Final = "not cached: "  # followed by the cause
 CACHE_MISS: Final = "ran because "  # followed by a change that only the worker can see
 BY: Final = "by "  # followed by the user who acted; a verb such as "cancelled" may precede it
 UPGRADE_PREFIX: Final = "upgraded "  # followed by the user and the change

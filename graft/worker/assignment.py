@@ -27,8 +27,10 @@ if TYPE_CHECKING:
     from graft.expressions import ProgramCache
 
 MAX_DEPENDENCY_BYTES: Final = 512 << 10  # of a cached result, encoded
+MAX_SOURCE_CHARS: Final = 1000
 MAX_MISSING_FILES_CHARS: Final = 1000
 MAX_FOOTPRINT_BYTES: Final = 64 << 10
+CONNECTED: Final = ("connected:", b"")  # among the dependencies of a command that has connected to a server
 
 _ANY_FUNCTION: Final = Node(FUNCTION_NAME, PythonAction("", role="flow"))
 
@@ -45,7 +47,8 @@ class CacheHit(msgspec.Struct, frozen=True):
     has_dependents: bool = False  # a later step may rely on the files that this one writes
     key_digest: int = 0  # to report in the outcome
     is_final: bool = False  # No step follows this one. Only the workers of release 0.5 read this.
-    later_nodes: tuple[str, ...] | None = None  # the root nodes that may add files to its outputs, if they are known
+    later_nodes: tuple[str, ...] | None = None  # the root nodes that may change its outputs, if they are known
+    is_superseded: bool = False  # It is `CONNECTED`, and the step has since stored another result for the same inputs.
 
 
 CacheLookup = Callable[[KeyParts, Callable[[CacheHit | None], None]], None]
@@ -137,6 +140,11 @@ class Assignment(msgspec.Struct, frozen=True, eq=False):
         offer = self.offer
         assert offer is not None, "the attempt has no offer"
         return replace(self, key=offer.key, path=offer.path, attempt=offer.attempt, node=_ANY_FUNCTION, offer=None)
+
+    @property
+    def root_node(self) -> str:
+        """The name of the outermost node that has the step."""
+        return self.path.partition("/")[0].partition("[")[0]
 
     @property
     def is_restart(self) -> bool:

@@ -68,12 +68,12 @@ _DENIED = re.compile(
 
 
 class Observation(Protocol):
-    """The part of `graft.worker.cache.observed_commands.CommandDependencies` that running a command needs."""
+    """The part of `graft.worker.cache.observed_commands.CommandObservation` that running a command needs."""
 
     is_tracing: bool
 
     @property
-    def roots(self) -> tuple[str, ...]: ...
+    def traced_roots(self) -> tuple[str, ...]: ...
 
     async def receive(self, journal: bytes) -> str: ...
 

@@ -29,7 +29,6 @@ from graft.worker.assignment import Assignment, Outcome, Settle
 from graft.worker.attempt import RunningAttempt
 from graft.worker.cache.digests import trust_digests_of
 from graft.worker.cache.footprint_recorder import FootprintRecorder, has_footprint
-from graft.worker.cache.lookup import run_cached
 from graft.worker.failures import AttemptLost, StepDeferred, StepFailure, StepSkipped, UnstorableResult
 from graft.worker.files.file_clock import file_clock_ns
 from graft.worker.files.step_periods import record_period
@@ -236,6 +235,8 @@ class Worker:
                 # A cache key covers the current files, so it does not describe an earlier version of the code.
                 may_reuse = assignment.node.cache is not None and is_real and not (is_pinned and is_edited())
                 if may_reuse:
+                    from graft.worker.cache.lookup import run_cached  # Flows without a cache start faster.
+
                     outcome = await run_cached(attempt, self._execute, self._process.load_function)
                 else:
                     outcome = await self._execute(attempt)

@@ -15,7 +15,13 @@ each_version = pytest.mark.parametrize("version", range(1, max(app_wire.VERSION,
 
 # The records are shared with a member's own hosts, and only those need these additions. Raising the version for them
 # would make a new worker refuse the previous release's server.
-UNUSED_BY_APPS = ("MissingFile", ":fails_if_missing ", "Outcome field missing_files ", "CacheHit field later_nodes ")
+UNUSED_BY_APPS = (
+    "MissingFile",
+    ":fails_if_missing ",
+    "Outcome field missing_files ",
+    "CacheHit field later_nodes ",
+    "CacheHit field is_superseded ",
+)
 
 
 def frozen_lines(version):

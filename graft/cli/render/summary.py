@@ -76,13 +76,18 @@ def skipped_target_warnings(view: RunView) -> Iterator[str]:
 
 
 def _step_warnings(view: RunView) -> list[str]:
-    """Return the distinct warnings of a run's steps, each with the first step that has it."""
-    paths: dict[str, str] = {}
+    """Return the distinct warnings of a run's steps, each with the first step that has it, and any other nodes."""
+    paths: dict[str, dict[str, str]] = {}
     for step in walk_steps(view.steps):
         reason = parse_reason(step.reason)
-        if step.status == "succeeded" and reason.kind in ("warning", "cached") and reason.warning:
-            paths.setdefault(reason.warning, step.path)
-    warnings = [plain_text(f"{path}: {text}") for text, path in paths.items()]
+        if step.status == "succeeded" and reason.kind in ("warning", "cached", "cache_miss", "not_cached"):
+            for text in reason.warnings:
+                paths.setdefault(text, {}).setdefault(step.node, step.path)
+    warnings = []
+    for text, by_node in paths.items():
+        first, *others = by_node.values()
+        also = f" (also {join_names(others)})" if others else ""
+        warnings.append(plain_text(f"{first}: {text}{also}"))
     if len(warnings) > MAX_NAMED:
         warnings[MAX_NAMED:] = [f"{len(warnings) - MAX_NAMED} more are in the logs"]
     return warnings

@@ -148,10 +148,11 @@ class LookupRunner:
     ) -> None:
         def lend_files(hit: CacheHit | None) -> None:
             if hit is not None:
+                lookup.parts = parts
                 self._files.borrow(hit.value)
             respond(hit)
 
-        lookup.parts = parts
+        lookup.parts = lookup.parts or parts  # A step may try several keys, and the first is the likeliest.
         recall(parts, lend_files)
 
     async def _would_restore(self, assignment: Assignment, outcome: Outcome) -> bool:

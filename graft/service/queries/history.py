@@ -499,7 +499,7 @@ class RunReader:
         reason = parse_reason(step.reason)
         files = file_dependencies(cached, run, path, reason)
         if reason.kind == "cache_miss":  # Only the worker sees a missing output file.
-            return evolve(result, why_ran=f"it {step.reason}", dependencies=files)
+            return evolve(result, why_ran=f"it {reason.before_warning}", dependencies=files)
         context = MissContext(self._view, self._paths, self._values, key, node)
         return evolve(result, why_ran=explain_cache_miss(cached, run, path, context), dependencies=files)
 

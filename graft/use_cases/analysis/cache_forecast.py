@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice
@@ -173,20 +174,24 @@ def _changed_files(
     """Return what has happened to the inputs and the outputs of an earlier step that differ now. This blocks."""
     read: dict[str, str] = {}
     written: dict[str, str] = {}
+    directory = None  # whose listing has changed
     listed = {use.path(base) for use in footprint if use.kind != "listing"}
     with suppress(OSError, ValueError):
         if same_key is not None:
             paths = changed_paths(same_key.dependencies, str(base), AbandonFlag(), outputs=False)
             read |= {path.removeprefix(f"{base}/"): CHANGED for path in islice(paths, 1)}
+            directory = next((name for name in read if os.path.isdir(base / name)), None)
         for use in footprint:
             if use.kind == "write":
                 if content_digest(use.path(base), AbandonFlag()) != use.digest:
                     written[use.name] = CHANGED
-            elif same_key is not None:  # An equal key vouches for the inputs.
+            elif same_key is not None and directory is None:  # An equal key vouches for the inputs.
                 continue
             elif use.kind == "listing":
                 new = (file for file in use.reference(base).files() if file not in listed)
                 read |= {file.removeprefix(f"{base}/"): APPEARED for file in islice(new, MAX_NEW_FILES)}
             elif use.kind in READ_KINDS and (digest := content_digest(use.path(base), AbandonFlag())) != use.digest:
                 read[use.name] = DISAPPEARED if digest == MISSING else CHANGED
+    if directory is not None:
+        read = {name: event for name, event in read.items() if event != CHANGED} or {directory: CHANGED}
     return read, written

@@ -8,7 +8,7 @@ step through a journal file.
 An audit hook cannot be removed, and slows every call of `id()`. So it is installed only once a flow needs it.
 
 Native code that opens a file by itself is invisible to the hook, so the libraries that are known for it are watched in
-another way (see `graft.worker.cache.native_opens`). A subprocess is represented by its command line.
+another way (see `graft.worker.cache.native_opens`). Of a subprocess, only the command line is known.
 SQLite reports what it attaches and modifies to an authorizer callback.
 """
 
@@ -17,6 +17,7 @@ from __future__ import annotations
 import functools
 import marshal
 import os
+import re
 import stat
 import sys
 import threading
@@ -31,7 +32,7 @@ from urllib.parse import unquote, urlsplit
 from attrs import define
 
 from graft.async_flows import current as current_flow
-from graft.platform.files import MACHINE_DIRECTORIES, is_system_path
+from graft.platform.files import is_machine_path, is_system_path
 from graft.usercode.source_tracking import is_project_code
 from graft.utilities.file_stamps import regular_file_stamp, write_stamp
 from graft.worker.cache import native_opens
@@ -41,20 +42,18 @@ from graft.worker.cache.file_references import (
     FileReference,
     with_write_ahead_log,
 )
+from graft.worker.cache.rules import State
 from graft.worker.python.current_step import calling_step
 from graft.worker.python.import_hooks import when_imported
 
-Kind = Literal["read", "list", "probe", "link", "tree", "use", "database", "update", "write", "append", "mkdir"]
+Kind = Literal[
+    "read", "list", "probe", "link", "tree", "use", "database", "update", "write", "append", "mkdir", "private", "spawn"
+]
 """A `probe` is a call of `stat` or the like, and a `link` is one that inspects a symbolic link itself.
 
 A `tree` is a directory that a library probed without listing it or writing to it, so native code may have read it.
 A `use` is by a subprocess, which may read or write the file. An `update` modifies the rows of a `database`.
-"""
-
-State = tuple[int, ...] | frozenset[str] | bytes | None
-"""The names in a listing, the target of a link, the time of access to a tree, or else the metadata of a file.
-
-Metadata is empty unless the file is regular, and None if it is missing.
+A `private` directory is made with the mode 0700. A `spawn` starts a program, and has the flow's directory as its path.
 """
 
 Accesses = dict[tuple[Kind, str], State]
@@ -75,6 +74,7 @@ _WRAPPERS: Final = frozenset(
 )
 """Graft's modules that wrap the functions which users call."""
 _IGNORED: Final = ("graft.", "graft_dsl.", "importlib.metadata", "importlib_metadata", "linecache")
+_LIBRARY: Final = re.compile(r"/(?:site|dist)-packages/(\w+)(?:/__init__)?\.py$")
 _IMPORT_FUNCTIONS: Final = frozenset({"_find_spec", "get_code"})
 _SUPERSEDED_BY: Final[dict[Kind, tuple[Kind, ...]]] = {
     "read": ("write",),
@@ -119,6 +119,7 @@ class Observer:
     def __init__(self, roots: tuple[str, ...], journal: str, pid: int) -> None:
         self.roots, self.journal, self.pid = roots, journal, pid
         self.accesses: Accesses = {}
+        self.libraries: set[str] = set()  # the installed top-level modules that it was the first to import
         self.is_outdated = False  # the modules that it uses have been unloaded
         self.before_access: Callable[[], None] = lambda: None
         self._link_targets: tuple[str, ...] = ()  # of the project's links that the step resolved; each ends in "/"
@@ -135,7 +136,7 @@ class Observer:
         is_inside = f"{path}/".startswith(watched) or name.startswith(self.roots)
         if not is_inside and os.path.isabs(name) and not _may_be_outside_data(kind, path):
             return
-        if _is_excluded(path, self.roots):
+        if is_excluded(path, self.roots):
             return
         if kind in ("probe", "tree") and any(root.startswith(os.path.join(path, "")) for root in self.roots):
             return
@@ -172,7 +173,7 @@ class Observer:
         if self._recording is None:
             self.is_native = True
             self._recording = native_opens.start_recording(
-                self.roots, lambda path: _is_excluded(os.path.join(path, "x"), self.roots)
+                self.roots, lambda path: is_excluded(os.path.join(path, "x"), self.roots)
             )
 
     def stop_recording(self, *, is_import: bool = False) -> None:
@@ -258,15 +259,15 @@ def has_tree_changed(directory: str, state: State) -> bool:
 
 def _may_be_outside_data(kind: Kind, path: str) -> bool:
     """Return whether an access outside the project counts. A `tree` does not, since libraries probe all of `/tmp`."""
-    return kind != "tree" and not f"{path}/".startswith(MACHINE_DIRECTORIES)
+    return kind != "tree" and not is_machine_path(path)
 
 
 def is_outside_data(path: str, roots: tuple[str, ...]) -> bool:
     """Return whether a file outside the project counts."""
-    return _may_be_outside_data("read", path) and not _is_excluded(path, roots)
+    return _may_be_outside_data("read", path) and not is_excluded(path, roots)
 
 
-def _is_excluded(path: str, roots: tuple[str, ...]) -> bool:
+def is_excluded(path: str, roots: tuple[str, ...]) -> bool:
     """Return whether a path belongs to the system, the user's settings, an installed package or a tool."""
     is_tool = f"{path}/" not in roots and _is_in_tool_directory(os.path.dirname(path), roots)
     return is_tool or is_foreign(path, roots)
@@ -365,6 +366,17 @@ def _on_open(frame: FrameType, name: Any, _mode: object, flags: int) -> None:
         _record(frame, "append" if flags & os.O_WRONLY else "read", name)
 
 
+def _on_truncate(frame: FrameType, file: Any, length: int) -> None:
+    if length == 0:
+        _record(frame, "write", _readlink(f"/proc/self/fd/{file}") if isinstance(file, int) else file)
+
+
+def _on_mkdir(frame: FrameType, name: Any, mode: int, _directory: object) -> None:
+    _record(frame, "mkdir", name)
+    if mode == stat.S_IRWXU:
+        _record(frame, "private", name)
+
+
 def _on_list(frame: FrameType, name: Any) -> None:
     if not isinstance(name, int):
         native_opens.expect_listing(os.fsdecode(name or "."))
@@ -397,7 +409,20 @@ def _on_database(frame: FrameType, database: Any, kind: Kind = "database") -> No
         _record(frame, kind, name)
 
 
+def _on_spawn(start: FrameType, *_: object) -> None:
+    """Record the start of a program, unless a library only examines the machine with it, as many do on import."""
+    for frame in _stack(start):
+        module = frame.f_globals.get("__name__")
+        if frame.f_code.co_filename in modules or module == "__main__" or module in _CALLERS:
+            break
+        if frame.f_code.co_name == "<module>" or module in ("platform", "ctypes.util", "uuid"):
+            return
+    for observer in _observers():
+        _record(start, "spawn", observer.roots[0])
+
+
 def _on_command(frame: FrameType, _program: object, arguments: Any, directory: Any, _variables: object) -> None:
+    _on_spawn(frame)
     if not current_journals() or _caller(frame) is None:
         return
     from graft.plan.actions import ExecAction
@@ -415,7 +440,13 @@ def _on_command(frame: FrameType, _program: object, arguments: Any, directory: A
 def _on_execute(frame: FrameType, code: Any) -> None:
     global _package_directories
     file = code.co_filename
-    if code.co_name != "<module>" or not is_project_module(file):
+    if code.co_name != "<module>":
+        return
+    if not is_project_module(file):
+        # Reading the source finds all other imports, but not one by a computed name.
+        if (library := _LIBRARY.search(file)) and _caller(frame):
+            for observer in _observers():
+                observer.libraries.add(library[1])
         return
     for observer in _observers():
         file = os.path.abspath(file)
@@ -443,7 +474,10 @@ _HANDLERS: Final[dict[str, Callable[..., None]]] = {
     "open": _on_open,
     "os.listdir": _on_list,
     "os.scandir": _on_scan,
-    "os.mkdir": lambda frame, name, *_: _record(frame, "mkdir", name),
+    "os.mkdir": _on_mkdir,
+    "os.truncate": _on_truncate,
+    "os.exec": _on_spawn,
+    "os.posix_spawn": _on_spawn,
     "os.rename": lambda frame, _source, target, *_: _record(frame, "write", target),
     "sqlite3.connect": _on_database,
     "subprocess.Popen": _on_command,

@@ -135,6 +135,11 @@ def with_write_ahead_log(file: str) -> list[str]:
     return [file, log] if os.path.isfile(log) and os.path.getsize(log) else [file]
 
 
+def is_data_directory(path: str) -> bool:
+    """Return whether Graft keeps its state in a directory."""
+    return all(os.access(f"{path}/{marker}", os.F_OK) for marker in DATA_MARKERS)
+
+
 def role_of(name: str) -> Role:
     """Guess the role of a path from the name of its option, variable or parameter."""
     return "output" if _OUTPUT_NAME.fullmatch(name) else "unknown"

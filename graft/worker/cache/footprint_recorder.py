@@ -18,6 +18,7 @@ from functools import lru_cache, partial
 from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
+from urllib.parse import unquote_to_bytes
 
 import msgspec
 import trio
@@ -43,11 +44,13 @@ from graft.worker.cache.footprints import (
     encode_footprint,
     tree_digest,
 )
+from graft.worker.cache.local_store import LocalStore
 from graft.worker.cache.removals import KnownFiles
 from graft.worker.cache.values import digest_of
 from graft.worker.files.access import AbandonFlag, in_thread
 from graft.worker.files.file_clock import file_clock_ns
 from graft.worker.files.file_systems import MAX_INLINE_FILES
+from graft.worker.files.step_periods import is_recording_periods
 from graft.worker.files.write_ledger import REMOVALS_DIRECTORY, WriteLedger, short_digest
 from graft.worker.inputs import field_values
 from graft.worker.python.process_state import copy_environment
@@ -145,7 +148,7 @@ class FootprintRecorder:
         locks = attempt.resources.output_locks
         self._known = _known_files(workspace.ledger, workspace.since_ns, assignment.token >> 32, locks)
         self._mark: int | None = None  # set if the step is checked for removing the run's files
-        self._has_removed = False
+        self._removed: list[str] = []
         self._present: set[str] = set()  # the existing files that the footprint covers
         self._limit = MAX_LISTED_FILES if "[" in assignment.path else MAX_HASHED_FILES
         self._abandoned = AbandonFlag()
@@ -309,13 +312,17 @@ class FootprintRecorder:
             uses = self._uses(outcome)
         else:
             await self._guarded(collect)
-        if self._has_removed:
-            await self._guarded(in_thread, self._prune_ledger, self._abandoned)
+        if self._removed:
+            await self._guarded(in_thread, self._note_removals, self._abandoned)
         data = b"" if uses is None else encode_footprint(dict.fromkeys(uses))
         return data if len(data) <= MAX_FOOTPRINT_BYTES else b""
 
-    def _prune_ledger(self) -> None:
-        """Expire the copies of earlier runs' removals."""
+    def _note_removals(self) -> None:
+        """Tell the cached steps of the next run that these removals are the flow's own, and expire older ones."""
+        if is_recording_periods(self._assignment):
+            store = LocalStore(self._assignment.workspace)
+            for file in self._removed:
+                store.write(("removed", os.path.realpath(file)), self._assignment.root_node)
         ledger = WriteLedger(self._attempt.resources.output_locks.directory(), self._assignment)
         if ledger.needs_pruning():
             ledger.prune()
@@ -361,10 +368,13 @@ class FootprintRecorder:
         named = observed if self._command is None else {use.encoded_name for use in uses}
         uses = [use for use in uses if use.kind not in ("read", "write") or use.encoded_name not in observed]
         for use in self.observed:
+            if use.kind == "observed" and use.name.startswith("appended:"):
+                log = normalize(self._base / os.fsdecode(unquote_to_bytes(use.name.removeprefix("appended:"))))
+                self._present.add(log)
             if use.kind != "read" or use.encoded_name not in scripts:
                 uses.append(replace(use, is_named=use.encoded_name in named))
         removed = [] if self._mark is None else self._known.removed_by(self._assignment.path, self._mark)
-        self._has_removed = bool(removed)
+        self._removed = removed
         # A failed step is not assumed to have removed a source that it does not name.
         removals = (replace(use, is_guess=outcome.status == "failed") for use in self._as_removed(removed))
         uses = [*self._without_secrets(uses), *removals]

@@ -45,6 +45,17 @@ def target_modules(target: str, base: Path) -> list[Path]:
     return with_imports([source, *packages], roots, _NEVER_FROM_A_FLOW)
 
 
+def imported_libraries(target: str, base: Path, modules: Sequence[Path]) -> set[str]:
+    """Return the other top-level modules that a Python step imports, given its `target_modules`. Raises OSError."""
+    header = read_header(target, base) if is_by_value(target) else None
+    names = [target.partition(":")[0]] if header is None else list(header.modules)
+    for file in modules:
+        if file.suffix == ".py":
+            names += _parse(read_file(file))[0]
+    top_level = {name.partition(".")[0] for name in names} - _NEVER_FROM_A_FLOW
+    return {name for name in top_level if name.isidentifier() and not any(module_files(name, [base]))}
+
+
 def _by_value_modules(target: str, base: Path) -> list[Path]:
     """Return the project modules that a by-value task imports. Its own code is identified by its target."""
     if (header := read_header(target, base)) is None:

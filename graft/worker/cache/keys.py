@@ -9,12 +9,11 @@ its files after it ran, and is reused while its outputs are intact. That is vali
 from __future__ import annotations
 
 import os
-import re
-from collections.abc import Iterable, Set
+from collections.abc import Iterable, Iterator, Mapping, Set
 from copy import copy
-from functools import cache, partial
+from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Literal
 
 from graft.ids import KeyParts
 from graft.plan import Tree
@@ -34,8 +33,9 @@ from graft.worker.cache.function_inputs import (
     paths_in,
     typed_arguments,
 )
+from graft.worker.cache.inherited_variables import without_incidental
 from graft.worker.cache.values import digest_of, expression_part, input_values
-from graft.worker.cache.variable_reads import target_variables
+from graft.worker.cache.variable_reads import CREDENTIAL_VARIABLES, MACHINE_VARIABLES, target_variables
 from graft.worker.files.access import AbandonFlag, in_thread
 from graft.worker.inputs import field_values
 
@@ -43,9 +43,12 @@ if TYPE_CHECKING:
     from graft.usercode import PythonFunction
     from graft.worker.attempt import RunningAttempt
 
-_MACHINE_VARIABLES: Final = re.compile(r"GRAFT_.*|PATH|HOME|USER|HOSTNAME|TMPDIR|(?:OLD)?PWD")
-_CREDENTIAL_VARIABLES: Final = re.compile(r".*(?:TOKEN|SECRET|PASSW|CREDENTIAL).*|.*(?:KEY|PASS)")
-"""Inherited variables that stay out of keys, because tokens rotate. That is a guess, so a hit names them."""
+Coverage = Literal["files", "names", "guesses"]
+"""How much of a command's text is in its key. The less a trace can tell, the more the text has to.
+
+`files` has only the single files that it names. `names` adds its directories and patterns, and `guesses` adds the
+patterns in which a wildcard stands for a computed value.
+"""
 
 Contents = dict[FileReference, dict[str, str]]
 """The digests of the files that each reference matches."""
@@ -93,8 +96,11 @@ class CacheKey:
         self.rewritten: list[str] = []  # the outputs that `find_changed_input` has found to differ
         self.suspected_credentials: set[str] = set()  # the inherited variables that it leaves out by their names
         self._earlier_contents: Contents = {}
-        self._is_observed = False
-        self._logs: Set[str] = frozenset()
+        self.coverage: Coverage = "guesses"
+        self.logs: Set[str] = frozenset()  # the named files that a traced command only appends to, which it omits
+        step_variables = self._fields.get("env")
+        self._step_variables = step_variables if isinstance(step_variables, dict) else {}
+        self.variables = self.relevant_variables(os.environ)  # before a function can change them
         self._function_digests: dict[str, str] = {}
         self._scratch = os.fsdecode(attempt.assignment.workspace.scratch)
         self._reads_scratch = bool(self._scratch and function and may_read_context(function, "scratch"))
@@ -114,19 +120,31 @@ class CacheKey:
 
         self.contents = await in_thread(read, abandoned)
 
-    def observe(self, logs: Set[str]) -> None:
-        """Leave out what observing a command replaces: the guessed patterns, and the files that it only appends to."""
-        self._is_observed = True
-        self._logs = logs
+    def relevant_variables(self, environment: Mapping[str, str]) -> dict[str, str]:
+        """Return the variables that the step inherits from an environment, as far as its result may be tied to them."""
+        if INPUTS not in self._key:
+            return {}
+        secrets = {secret.ref for secret in self._attempt.assignment.secrets.values()}
+        return without_incidental(environment, secrets | self._step_variables.keys())
 
-    def stop_observing(self) -> None:
-        self._is_observed = False
+    def variable(self, name: str) -> str:
+        """Return the value that the step gets for a variable."""
+        return str(self._step_variables.get(name, os.environ.get(name, "")))
 
-    async def refresh(self) -> None:
-        """Hash the files again after the step ran. Raises OSError."""
-        abandoned = AbandonFlag()
+    def input_text(self) -> str:
+        """Return a text that has all the strings among the step's inputs."""
+        return ascii((self._inputs, self._fields, self.variables))
+
+    def refresh(self, abandoned: AbandonFlag) -> None:
+        """Hash the files again after the step ran. It blocks. Raises OSError."""
         self._earlier_contents = self.contents
-        self.contents = await in_thread(partial(self._hash, abandoned), abandoned) if self.contents else {}
+        self.contents = self._hash(abandoned) if self.contents else {}
+
+    def written_files(self) -> Iterator[str]:
+        """Yield the files that the step names as outputs, and that `refresh` has found changed."""
+        for reference, before in self._earlier_contents.items():
+            if reference.role == "output" or (reference.role == "unknown" and not (before or reference.pattern)):
+                yield from (file for file, digest in self.contents[reference].items() if before.get(file) != digest)
 
     def find_changed_input(self, overwritten: Set[str] = frozenset()) -> str | None:
         """Return an input that `refresh` has found changed. The step was seen to replace the `overwritten` files."""
@@ -148,13 +166,40 @@ class CacheKey:
         return None
 
     def _covered(self, contents: Contents) -> Contents:
-        if not self._is_observed:
+        if self.coverage == "guesses":
             return contents
-        return {
-            reference: {file: digest for file, digest in files.items() if file not in self._logs}
-            for reference, files in contents.items()
-            if not reference.is_guess
-        }
+        covered: Contents = {}
+        for reference, files in contents.items():
+            covered[reference] = {}
+            if self._covers(reference, files):
+                covered[reference] = {file: digest for file, digest in files.items() if file not in self.logs}
+        return covered
+
+    def _covers(self, reference: FileReference, files: Mapping[str, str]) -> bool:
+        if reference.is_guess:
+            return False
+        is_declared = FILES + reference.pattern in self._references
+        return self.coverage != "files" or is_declared or str(reference.path) in files
+
+    def paths_beyond_files(self) -> Iterator[str]:
+        """Yield the directories and patterns that a command names, and the files in them."""
+        for reference, files in self.contents.items():
+            is_several = reference.pattern or (reference.includes_directories and str(reference.path) not in files)
+            if is_several and not reference.is_guess:
+                yield str(reference.path / reference.pattern)
+                yield from files
+
+    def consumes_named_files(self, rewritten: Set[str], removed: Set[str]) -> bool:
+        """Return whether a command has changed what one of its patterns matched, or taken files from a directory.
+
+        It then does something else the next time, as `mv inbox/* done` does. In contrast, a build tool rewrites the
+        files in its directory with no such effect.
+        """
+        for reference, files in self._earlier_contents.items():
+            consumed = rewritten if reference.pattern else rewritten & removed
+            if reference.role != "output" and not reference.is_guess and not consumed.isdisjoint(files):
+                return True
+        return False
 
     @property
     def empty_patterns(self) -> list[str]:
@@ -167,9 +212,9 @@ class CacheKey:
         return set(map(os.path.realpath, self._files(self._references)))
 
     def named_files(self) -> dict[str, Role]:
-        """Return the files that a command names literally, or that a `file:` part matches, with their roles."""
-        literal = ((reference.role, files) for reference, files in self.contents.items() if not reference.is_guess)
-        return {file: role for role, files in literal for file in files}
+        """Return the roles of the files that it covers for certain, and of the `logs`."""
+        covered = ((item.role, files) for item, files in self.contents.items() if self._covers(item, files))
+        return {file: role for role, files in covered for file in files}
 
     def uncovered_paths(self, arguments: dict[str, Any]) -> list[Path]:
         """Return the paths in a function's decoded arguments that `inputs` missed, such as those in a data frame."""
@@ -186,14 +231,10 @@ class CacheKey:
     def parts(self) -> KeyParts:
         return (*map(self._part, self._key), *self._added)
 
-    @property
-    def unobserved_parts(self) -> KeyParts | None:
-        """The parts under which a result is stored if its command is not observed, or None if they must be `parts`."""
-        if not (self._logs or any(files for reference, files in self.contents.items() if reference.is_guess)):
-            return None
-        unobserved = copy(self)
-        unobserved.stop_observing()
-        return unobserved.parts
+    def parts_with(self, coverage: Coverage) -> KeyParts:
+        other = copy(self)
+        other.coverage = coverage
+        return other.parts
 
     def _part(self, part: str | Tree) -> tuple[str, bytes]:
         if isinstance(part, tuple):
@@ -256,9 +297,9 @@ class CacheKey:
 
     def _add_variables(self, names: set[str]) -> None:
         secrets = {secret.ref for secret in self._attempt.assignment.secrets.values()}
-        names = {name for name in names - secrets if name in os.environ and not _MACHINE_VARIABLES.fullmatch(name)}
+        names = {name for name in names - secrets if name in os.environ and not MACHINE_VARIABLES.fullmatch(name)}
         if INPUTS in self._key:
-            self.suspected_credentials = set(filter(_CREDENTIAL_VARIABLES.fullmatch, names))
+            self.suspected_credentials = set(filter(CREDENTIAL_VARIABLES.fullmatch, names))
         if inherited := {name: ascii(os.environ.get(name)) for name in sorted(names - self.suspected_credentials)}:
             self._inputs["inherited"] = inherited
 

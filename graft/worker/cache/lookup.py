@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Awaitable, Callable, Iterator
-from functools import lru_cache
-from itertools import count
-from typing import TYPE_CHECKING, Final, cast
+from collections.abc import Awaitable, Callable, Iterable
+from functools import lru_cache, partial
+from typing import TYPE_CHECKING
 from urllib.parse import unquote
 
 import msgspec
@@ -17,32 +16,30 @@ from msgspec.structs import replace
 from graft.ids import KeyParts
 from graft.plan.actions import PythonAction
 from graft.plan.artifacts import files_in, is_stored
-from graft.plan.records import CODE, FILES
+from graft.plan.records import CODE
 from graft.plan.types import problems
-from graft.statuses import CACHE_MISS, WARNING_PREFIX
-from graft.worker.assignment import CacheHit, Outcome
+from graft.statuses import CACHE_MISS, NOT_CACHED, WARNING_PREFIX
+from graft.usercode.path_prediction import may_return_paths
+from graft.worker.assignment import MAX_SOURCE_CHARS, CacheHit, Outcome
+from graft.worker.cache.caveats import MASKED_MARKER, Caveats
+from graft.worker.cache.dependencies import as_file_uses
+from graft.worker.cache.earlier_outputs import EarlierOutputs
+from graft.worker.cache.file_references import FileReference
+from graft.worker.cache.footprints import UNSTABLE
+from graft.worker.cache.function_inputs import returned_paths
+from graft.worker.cache.keys import CacheKey, Uncacheable
+from graft.worker.cache.observation import DECLARE_OUTPUT, Observation
+from graft.worker.cache.observed_commands import CommandObservation
+from graft.worker.cache.observed_functions import FunctionObservation
+from graft.worker.cache.output_files import declared_files, list_other_files, put_outputs_in_place
+from graft.worker.cache.rules import Record
 from graft.worker.cache.values import MAX_NAME
 from graft.worker.failures import StepFailure
 from graft.worker.files.access import AbandonFlag, in_thread
-from graft.worker.files.write_ledger import writer_of
-from graft.worker.secrets import MASKED
 
 if TYPE_CHECKING:
     from graft.usercode import PythonFunction
     from graft.worker.attempt import RunningAttempt
-    from graft.worker.cache.dependencies import Dependencies
-    from graft.worker.cache.keys import CacheKey
-    from graft.worker.cache.observed_commands import CommandDependencies
-
-UNSEEN_OPENS: Final = "the cache may miss changes to files that DuckDB, Polars or PyArrow open"
-_MASKED_MARKER: Final = ("masked:", b"")  # among the dependencies of a redacted result, so that each hit warns too
-DECLARE_OUTPUT: Final = 'if the step only writes it, declare it with `output = "file"` or `"files"`, and `output_path`'
-LIST_FILES: Final = "list them in its key as `file:PATTERN`"
-IGNORED_CHANGE: Final = (
-    "has changed, but the cache ignores that, because the command updates it in place; "
-    "if the result depends on it, put a version or a date in the key, or remove `cache`"
-)
-LIST_OTHER_FILES: Final = 'list its inputs in its key, as in `key = ["inputs", "code", "file:data/*.csv"]`'
 
 
 async def run_cached(
@@ -51,184 +48,224 @@ async def run_cached(
     load_function: Callable[[RunningAttempt, PythonAction], PythonFunction],
 ) -> Outcome:
     """Return the cached result for the attempt's key, or run the attempt and have its result cached."""
-    from graft.usercode.path_prediction import may_return_paths
-    from graft.worker.cache.dependencies import NATIVE_UNSEEN, as_file_uses
-    from graft.worker.cache.keys import CacheKey, Uncacheable  # flows without a cache start faster
-    from graft.worker.cache.output_files import list_other_files, put_outputs_in_place
-
+    assignment = attempt.assignment
+    environment = _environment_of_run(assignment.run_id, assignment.run_started_ms, assignment.token >> 32)
     # The signature of a Python step's function tells which arguments are paths.
-    action = attempt.assignment.node.action
+    action = assignment.node.action
     function = load_function(attempt, action) if isinstance(action, PythonAction) else None
-    key = CacheKey(attempt, function, attempt.resources.code.cache_key_parts(attempt.assignment.node))
+    key = CacheKey(attempt, function, attempt.resources.code.cache_key_parts(assignment.node))
     try:
         await key.read()
-        dependencies = _dependencies(attempt, key, function)
+        step = _CachedStep(attempt, key, function, environment)
     except OSError as error:
         attempt.log.note(f"cache bypassed: {_describe(error)}")
         return await run(attempt)
     if empty := key.empty_patterns:
         return _not_cached(attempt, await run(attempt), f"no file matches `{'`, `'.join(empty)}`")
-    command = _command_of(attempt)
-    cached = await _find_result(attempt, key)
-    checks, needs_checks = _type_checks(attempt, function)
-    if checks and (cached is None or needs_checks(cached.value)):
-        cached = await _look_up(attempt, (*key.parts, *checks))
-    changed_output = None
-    if (
-        cached is not None
-        and await _is_still_valid(attempt, cached.value)
-        and await _paths_are_intact(function, cached)
-        and (dependencies is None or await dependencies.are_current(cached))
-        and (changed_output := await put_outputs_in_place(attempt, key, cached)) is None
-    ):
+
+    cached = await step.find_result()
+    if cached is not None and await step.prepare_reuse(cached):
+        return await step.reuse(cached)
+    await step.prepare_run(cached)
+    return await step.store(await run(attempt))
+
+
+@lru_cache(maxsize=64)
+def _environment_of_run(run_id: str, started_ms: int, generation: int) -> dict[str, str]:
+    """Return the environment at a run's first cached step. Libraries add to it, but not when their steps hit."""
+    return dict(os.environ)
+
+
+class _CachedStep:
+    """The phases of a cached attempt. Construction raises OSError."""
+
+    def __init__(
+        self, attempt: RunningAttempt, key: CacheKey, function: PythonFunction | None, environment: dict[str, str]
+    ) -> None:
+        self._attempt = attempt
+        self._key = key
+        self._parts = key.parts  # those under which a result was found
+        self._function = function
+        self._abandoned = AbandonFlag()
+        self._checks, self._needs_checks = _type_checks(attempt, function)
+        self._cause: str | None = None  # of the miss, if the member cannot tell it from the two entries
+        self._warnings: list[str] = []  # of a hit
+
+        # A key without `code` covers only what it lists.
+        self._observation: Observation | None = None
+        self._command: CommandObservation | None = None
+        cache = attempt.assignment.node.cache
+        if key.command is not None:
+            attempt.observation = self._observation = self._command = CommandObservation(attempt, key, self._abandoned)
+        elif function and attempt.python_step and cache and CODE in cache.key:
+            self._observation = FunctionObservation(attempt, key, self._abandoned, attempt.python_step, function)
+
+        self._caveats = Caveats(attempt, key, self._observation, environment)
+        self._earlier = EarlierOutputs(attempt, self._parts, self._abandoned)
+        settings = attempt.resources.settings
+        self._is_delegate = settings.is_isolated or settings.is_job  # Another process has done the lookup.
+        self._shares_directory = attempt.assignment.workspace.is_shared and not self._is_delegate
+
+    # A hit
+
+    async def find_result(self) -> CacheHit | None:
+        """Return the latest result for the key."""
+        if self._command is None:
+            cached = await _look_up(self._attempt, self._parts)
+            if self._checks and (cached is None or self._needs_checks(cached.value)):
+                self._parts += self._checks
+                return await _look_up(self._attempt, self._parts)
+            return cached
+        latest = None
+        for parts, coverage in self._command.keys().items():
+            cached = await _look_up(self._attempt, parts)
+            if cached is None or not self._command.accepts(cached, coverage):
+                continue
+            if latest is None or cached.created_at > latest.created_at:
+                latest = cached
+                self._parts = parts
+        return latest
+
+    async def prepare_reuse(self, cached: CacheHit) -> bool:
+        """Check a result, and put its files in place. Return False if the step has to run instead."""
+        if not (await _is_still_valid(self._attempt, cached.value) and await _paths_are_intact(self._function, cached)):
+            return False
+        self._cause = await in_thread(partial(self._check_record, cached), self._abandoned)
+        if self._cause is None:
+            earlier = self._earlier if self._shares_directory else None
+            self._cause = await put_outputs_in_place(self._attempt, self._key, cached, earlier)
+        return self._cause is None
+
+    def _check_record(self, cached: CacheHit) -> str | None:
+        """Return the cause of a miss, or None. By-products are restored last, when no input can cause one."""
+        observation = self._observation
+        ignored_changes = []
+        if observation is not None:
+            if not observation.are_inputs_current(cached):
+                return observation.cause
+            obstacle = next(iter(observation.changed_outputs), None)
+            if self._shares_directory:
+                obstacle = self._earlier.restore_by_products(self._parts, cached, observation.changed_outputs)
+            if obstacle is not None:
+                return f"{observation.show(obstacle)[:MAX_NAME]} was missing or had changed"
+            ignored_changes = self._earlier.ignored_changes(cached)
+        self._warnings = list(self._caveats.of_hit(self._parts, cached, ignored_changes))
+        return None
+
+    async def reuse(self, cached: CacheHit) -> Outcome:
+        attempt = self._attempt
         # The key may be that of another run's file.
         if attempt.claim is None and attempt.assignment.may_read_shared_results():
             await attempt.files.claim_inputs()
         if attempt.footprint is not None:
-            attempt.footprint.take_from_cache(key.contents, key.command, function)
+            attempt.footprint.take_from_cache(self._key.contents, self._key.command, self._function)
             attempt.footprint.observed = tuple(as_file_uses(cached.dependencies))
-        attempt.files.returns_paths = function is not None and may_return_paths(function)
+        attempt.files.returns_paths = self._function is not None and may_return_paths(self._function)
         await attempt.record_result(cached.value)
-        source = cached.source
-        if _MASKED_MARKER in cached.dependencies:
-            source += f"; {WARNING_PREFIX}the result {MASKED}"
-        if (NATIVE_UNSEEN, b"") in cached.dependencies and not _lists_files(attempt):
-            source += f"; {WARNING_PREFIX}{UNSEEN_OPENS}; {LIST_FILES}"
-        if command is not None and command.ignored_change and not _lists_files(attempt):
-            name = command.ignored_change[:MAX_NAME].encode(errors="replace").decode()
-            source += f"; {WARNING_PREFIX}{name} {IGNORED_CHANGE}"
-        if key.suspected_credentials and _is_first(attempt, warning := _credentials_warning(key.suspected_credentials)):
-            source += f"; {WARNING_PREFIX}{warning}"
-        if warning := _oversized_warning(attempt, key):
-            source += f"; {WARNING_PREFIX}{warning}"
+        source = self._with_warnings(cached.source, [await self._overwritten_edits(), *self._warnings])
         return Outcome("succeeded", cached.value, source=source, key_digest=cached.key_digest)
-    if command is not None:
-        await command.start()
-    outcome = await run(attempt)
-    if outcome.status != "succeeded" or outcome.state is not None:  # state updates are not cached
-        return outcome
-    if attempt.python_step is not None and not attempt.python_step.is_called:
-        return _with_miss_reason(outcome, dependencies)  # a dedicated process computed the key from what it observed
-    attempt.suspend_timeout()  # the step has finished, however long its outputs take to hash
-    try:
-        outcome = replace(outcome, dependencies=await _record(attempt, key, dependencies))
-    except (OSError, Uncacheable) as error:
-        return _not_cached(attempt, outcome, _describe(error) if isinstance(error, OSError) else str(error))
-    outcome = _with_miss_reason(outcome, dependencies)
-    # The key covers the outputs too. If the cache has the key that they now give, nothing else caused the miss.
-    if key.rewritten and attempt.assignment.workspace.is_shared and await _look_up(attempt, key.parts) is not None:
-        changed_output = f"{key.rewritten[0][:MAX_NAME]} was missing or had changed"
-    elif command is not None and command.changed_output:
-        changed_output = f"{command.changed_output[:MAX_NAME]} was missing or had changed"
-    reason = "" if changed_output is None else f"{CACHE_MISS}{changed_output}"
-    if dependencies is not None and dependencies.new_file:
-        reason = f"{CACHE_MISS}{dependencies.new_file[:MAX_NAME]} had appeared"
-    if reason and not attempt.warning:
-        outcome = replace(outcome, source=attempt.redact(reason.encode(errors="replace").decode()))
-    if others := await list_other_files(attempt, outcome.value):
-        outcome = replace(outcome, dependencies=(*outcome.dependencies, *others))
-    if attempt.has_masked_value:
-        outcome = replace(outcome, dependencies=(*outcome.dependencies, _MASKED_MARKER))
-    return replace(outcome, cache_key=(*key.parts, *checks) if needs_checks(outcome.value or b"null") else key.parts)
+
+    # A miss
+
+    async def prepare_run(self, cached: CacheHit | None) -> None:
+        def prepare() -> None:
+            if self._command is not None:
+                self._command.start()
+                self._caveats.note_start()
+            if self._shares_directory:
+                self._earlier.preserve(cached)
+
+        if not self._attempt.assignment.is_preview:
+            self._attempt.suspend_timeout()
+            await in_thread(prepare, self._abandoned)
+            self._attempt.start_timeout()
+
+    async def store(self, outcome: Outcome) -> Outcome:
+        """Add the key and the dependencies to the outcome of a step that has run."""
+        attempt = self._attempt
+        if outcome.status != "succeeded" or outcome.state is not None:  # State updates are not cached.
+            return outcome
+        attempt.suspend_timeout()  # The step has finished, however long its outputs take to hash.
+        # A dedicated process has already computed the key from what it observed.
+        if attempt.python_step is None or attempt.python_step.is_called:
+            try:
+                outcome = await self._with_entry(outcome)
+            except OSError as error:
+                outcome = _not_cached(attempt, outcome, _describe(error))
+            except Uncacheable as error:
+                outcome = _not_cached(attempt, outcome, str(error))
+        if self._observation is not None:
+            outcome = replace(outcome, dependencies=self._observation.with_miss_reason(outcome.dependencies))
+        if not self._is_delegate:
+            await in_thread(partial(self._note_result, outcome), self._abandoned)
+
+        source = outcome.source
+        if self._cause and outcome.cache_key and not source:
+            source = CACHE_MISS + self._cause
+        # Every run will miss for the same reason. Only a command can declare its files.
+        if self._command is not None and outcome.cache_key and self._earlier.unrestorable:
+            name = self._command.show(min(self._earlier.unrestorable))[:MAX_NAME]
+            source = f"{CACHE_MISS}another step had removed {name}; for a hit, {DECLARE_OUTPUT}"
+        return replace(outcome, source=self._with_warnings(source, [await self._overwritten_edits(), attempt.warning]))
+
+    async def _with_entry(self, outcome: Outcome) -> Outcome:
+        """Raises Uncacheable or OSError."""
+        attempt = self._attempt
+        key = self._key
+        result = outcome.value or b"null"
+        dependencies, warnings = await in_thread(partial(self._record, result), self._abandoned)
+        for warning in warnings:
+            attempt.warn(_printable(warning))
+        # The key covers the outputs too. If the cache has the key that they now give, nothing else caused the miss.
+        if key.rewritten and self._shares_directory and await _look_up(attempt, key.parts) is not None:
+            self._cause = f"{key.rewritten[0][:MAX_NAME]} was missing or had changed"
+        dependencies += await list_other_files(attempt, result)
+        if attempt.has_masked_value:
+            dependencies += (MASKED_MARKER,)
+        parts = (*key.parts, *self._checks) if self._needs_checks(result) else key.parts
+        return replace(outcome, cache_key=parts, dependencies=dependencies)
+
+    def _record(self, result: bytes) -> tuple[KeyParts, list[str]]:
+        """Refresh the key, and return the dependencies and the warnings. It blocks. Raises Uncacheable or OSError."""
+        command = self._command
+        dependencies: KeyParts = ()
+        if self._observation is None:
+            self._key.refresh(self._abandoned)
+        else:
+            dependencies = self._observation.finish(result)
+        if (footprint := self._attempt.footprint) is not None:
+            footprint.observed = tuple(as_file_uses(dependencies))
+        if unstable := [name for name, digest in dependencies if digest == UNSTABLE]:
+            raise Uncacheable(f"{unquote(unstable[0].partition(':')[2])} changed while the step ran")
+        changed = self._key.find_changed_input(frozenset() if command is None else command.overwritten)
+        if changed is not None:
+            may_be_output = command is not None and command.may_only_write(changed)
+            hint = f"; if the step only writes it, {DECLARE_OUTPUT}" if may_be_output else ""
+            raise Uncacheable(f"{changed} changed while the step ran{hint}")
+        return dependencies, list(self._caveats.of_miss())
+
+    def _note_result(self, outcome: Outcome) -> None:
+        if outcome.cache_key:
+            self._caveats.note_result(outcome.cache_key, outcome.dependencies)
+        if self._shares_directory:
+            record = self._observation.record if self._observation else Record()
+            declared = declared_files(self._attempt, outcome.value)
+            self._earlier.note_run(outcome, record, self._key.written_files(), declared)
+
+    async def _overwritten_edits(self) -> str:
+        if not self._earlier.has_edits:
+            return ""
+        return await in_thread(self._earlier.describe_overwritten_edits, self._abandoned)
+
+    def _with_warnings(self, source: str, warnings: Iterable[str]) -> str:
+        parts = [source, *(WARNING_PREFIX + warning for warning in warnings if warning)]
+        text = "; ".join(filter(None, parts))
+        return text and self._attempt.redact(_printable(text))[:MAX_SOURCE_CHARS]
 
 
-def _dependencies(attempt: RunningAttempt, key: CacheKey, function: PythonFunction | None) -> Dependencies | None:
-    """Return the observed dependencies of a step. A key without `code` covers only what it lists. Raises OSError."""
-    from graft.worker.cache.dependencies import FunctionDependencies
-
-    if key.command is not None:
-        from graft.worker.cache.observed_commands import CommandDependencies
-
-        attempt.observation = command = CommandDependencies(attempt, key)
-        return command
-    cache = attempt.assignment.node.cache
-    if function and attempt.python_step and cache and CODE in cache.key:
-        return FunctionDependencies(attempt.python_step, function, attempt.assignment.workspace)
-    return None
-
-
-def _command_of(attempt: RunningAttempt) -> CommandDependencies | None:
-    return cast("CommandDependencies | None", attempt.observation)
-
-
-async def _find_result(attempt: RunningAttempt, key: CacheKey) -> CacheHit | None:
-    """Return the latest result for a key. That of an unobserved command is stored under the guessed files too."""
-    from graft.worker.cache.dependencies import SEEN
-
-    cached = await _look_up(attempt, key.parts)
-    if attempt.observation is None or (unobserved_parts := key.unobserved_parts) is None:
-        return cached
-    unobserved = await _look_up(attempt, unobserved_parts)
-    results = [cached] if cached is not None and SEEN in cached.dependencies else []
-    results += filter(None, [unobserved])
-    return max(results, key=lambda result: result.created_at, default=None)
-
-
-async def _record(attempt: RunningAttempt, key: CacheKey, dependencies: Dependencies | None) -> KeyParts:
-    """Return the dependencies of a step that has just run, and refresh its key. Raises Uncacheable or OSError."""
-    from graft.worker.cache.dependencies import FunctionDependencies, as_file_uses
-    from graft.worker.cache.footprints import UNSTABLE
-    from graft.worker.cache.keys import Uncacheable
-
-    function = dependencies if isinstance(dependencies, FunctionDependencies) else None
-    command = _command_of(attempt)
-    if function is not None and (problem := function.stop_recording()) and not _lists_files(attempt):
-        attempt.warn(f"{UNSEEN_OPENS}, because {problem}; {LIST_FILES}")
-    await key.refresh()
-    record = () if command is None else await command.record()
-    changed = key.find_changed_input(frozenset() if command is None else command.overwritten)
-    if changed is None and function is not None:
-        record = await function.record(key, attempt.files.staged)
-    if attempt.footprint is not None:
-        attempt.footprint.observed = tuple(as_file_uses(record))
-    if unstable := [name for name, digest in record if digest == UNSTABLE]:
-        raise Uncacheable(f"{unquote(unstable[0].partition(':')[2])} changed while the step ran")
-    if changed is not None:
-        hint = f"; {DECLARE_OUTPUT}" if attempt.assignment.node.kind in ("run", "exec") else ""
-        raise Uncacheable(f"{changed} changed while the step ran{hint}")
-    if warning := _oversized_warning(attempt, key):
-        attempt.warn(warning)
-    if command is not None and command.gap and not _lists_files(attempt) and _is_first(attempt, command.gap):
-        attempt.warn(f"{command.gap}; {LIST_OTHER_FILES}")
-    return record
-
-
-def _credentials_warning(names: set[str]) -> str:
-    return (
-        f"the cache key leaves out {', '.join(f'${name}' for name in sorted(names))}, which may hold a credential; "
-        "if the result depends on it, pass it as a param, and otherwise declare it as a secret"
-    )
-
-
-def _oversized_warning(attempt: RunningAttempt, key: CacheKey) -> str:
-    """Return the warning for a named directory that the key leaves out, if one is due."""
-    path = next((item.path / item.pattern for item in key.contents if item.is_oversized), None)
-    if path is None or _lists_files(attempt) or not _is_first(attempt, str(path)):
-        return ""
-    text = f"the cache may miss changes in {path}, which is too large or has unreadable files; {LIST_OTHER_FILES}"
-    return attempt.redact(text.encode(errors="replace").decode())
-
-
-def _is_first(attempt: RunningAttempt, warning: str) -> bool:
-    """Return whether no other item of the same map has given a warning."""
-    assignment = attempt.assignment
-    return next(_occurrences(assignment.run_id, assignment.workspace.scratch, writer_of(assignment), warning)) == 0
-
-
-@lru_cache(maxsize=1024)
-def _occurrences(run_id: str, scratch: bytes, node: str, warning: str) -> Iterator[int]:
-    return count()
-
-
-def _lists_files(attempt: RunningAttempt) -> bool:
-    cache = attempt.assignment.node.cache
-    return cache is not None and any(isinstance(part, str) and part.startswith(FILES) for part in cache.key)
-
-
-def _with_miss_reason(outcome: Outcome, dependencies: Dependencies | None) -> Outcome:
-    return (
-        replace(outcome, dependencies=dependencies.with_miss_reason(outcome.dependencies)) if dependencies else outcome
-    )
+def _printable(text: str) -> str:
+    """Replace the bytes of file names that are not UTF-8."""
+    return text.encode(errors="replace").decode()
 
 
 def _type_checks(attempt: RunningAttempt, function: PythonFunction | None) -> tuple[KeyParts, Callable[[bytes], bool]]:
@@ -260,16 +297,13 @@ def _describe(error: OSError) -> str:
 
 def _not_cached(attempt: RunningAttempt, outcome: Outcome, reason: str) -> Outcome:
     """Report the reason in the step's log, and next to its status."""
-    message = attempt.redact(f"not cached: {reason}".encode(errors="replace").decode())
+    message = attempt.redact(_printable(NOT_CACHED + reason))
     attempt.log.note(message)
     return replace(outcome, source=message) if outcome.status == "succeeded" else outcome
 
 
 async def _paths_are_intact(function: PythonFunction | None, cached: CacheHit) -> bool:
     """Return whether each `Path` in a cached result still exists, and has not been written since."""
-    from graft.worker.cache.file_references import FileReference
-    from graft.worker.cache.function_inputs import returned_paths
-
     paths = [] if function is None else returned_paths(function, msgspec.json.decode(cached.value))
 
     def check() -> bool:

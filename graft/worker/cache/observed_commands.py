@@ -1,21 +1,7 @@
-"""The dependencies of a cached command, from the journal of its tracer (`graft.worker.processes.tracer`).
+"""The observation of a cached command, from the journal of its tracer (`graft.worker.processes.tracer`).
 
-They form the same record as those of a function (`graft.worker.cache.dependencies`). But a tracer sees every write, so
-a file that has changed without one was changed by another process.
-
-===============================================  ===============================================================
-the command                                      the result is valid while
-===============================================  ===============================================================
-reads or checks a file                           it has the same content, or is still missing
-lists a directory                                it has the same names, apart from the command's own files
-writes a file, even after reading it             it is as the command left it
-reads a file and removes it                      it is still missing
-only appends to a file                           always
-updates an existing file in place                it exists. The steps that share a database must not rerun each
-                                                 other, so the record is incomplete here.
-===============================================  ===============================================================
-
-If a command cannot be observed, it *falls back*: its key covers the files that it names, and its record is empty.
+The key covers what the command's text names, as far as the trace cannot replace that (`Coverage`). Which of the keys
+applies is known only once the command has run, so a lookup tries them all.
 """
 
 from __future__ import annotations
@@ -36,18 +22,19 @@ import msgspec
 from graft.ids import KeyParts
 from graft.plan.codec import encode_action
 from graft.platform import file_tracing
-from graft.worker.assignment import MAX_DEPENDENCY_BYTES, CacheHit
-from graft.worker.cache.accesses import State, is_foreign, is_outside_data, state_of
-from graft.worker.cache.dependencies import SEEN, Dependencies, digest_state, is_modified, parse_dependency
-from graft.worker.cache.file_references import DATA_MARKERS, normalize
-from graft.worker.cache.footprints import UNSTABLE
-from graft.worker.cache.keys import CacheKey
+from graft.platform.files import is_system_path
+from graft.worker.assignment import CONNECTED, CacheHit
+from graft.worker.cache.accesses import is_foreign, is_outside_data, state_of
+from graft.worker.cache.dependencies import GAP, SEEN
+from graft.worker.cache.file_references import is_data_directory, normalize
+from graft.worker.cache.installed import METADATA_SUFFIXES, SITE_PATH
+from graft.worker.cache.keys import CacheKey, Coverage
+from graft.worker.cache.observation import AccessesByPath, Observation
 from graft.worker.cache.retained_reads import project_roots
-from graft.worker.cache.values import digest_of
-from graft.worker.files.access import in_thread
+from graft.worker.cache.rules import Entry, State, is_newer
+from graft.worker.files.access import AbandonFlag, in_thread
 from graft.worker.files.output_locks import machine_directory
 from graft.worker.files.write_ledger import COMMANDS_DIRECTORY, short_digest, writer_of
-from graft.worker.processes.tracer import TOO_MANY_FILES
 
 if TYPE_CHECKING:
     from graft.worker.attempt import RunningAttempt
@@ -55,10 +42,7 @@ if TYPE_CHECKING:
 VARIABLE: Final = "GRAFT_OBSERVE"
 DEBUGGERS: Final = frozenset({"gdb", "lldb", "ltrace", "rr", "strace"})
 _TURNED_OFF: Final = ("unobserved:", b"")  # Such a result is not reused once observation is turned on.
-_WRITES: Final = frozenset({"write", "patch", "append", "mkdir"})
-
-_Entry = tuple[str, str, State]
-"""The kind of a dependency, its path, and the state that it must keep."""
+COMPLETE: Final = ("complete:", b"")  # The record has taken the place of the key's directories and patterns.
 
 
 class _Lessons(msgspec.Struct):
@@ -67,46 +51,47 @@ class _Lessons(msgspec.Struct):
     Attributes:
         interference: Why it had to be started again unobserved.
         logs: The files that it names but only appends to, relative to the flow's directory. Its key omits them.
+        inputs: The files that it had read before the interference, likewise. They still count without a tracer.
     """
 
     interference: str = ""
     logs: frozenset[bytes] = frozenset()
+    inputs: frozenset[bytes] = frozenset()
 
 
-class CommandDependencies(Dependencies):
-    """The observation of one attempt of a command whose key has `code`. The key has been read."""
-
-    def __init__(self, attempt: RunningAttempt, key: CacheKey) -> None:
+class CommandObservation(Observation):
+    def __init__(self, attempt: RunningAttempt, key: CacheKey, abandoned: AbandonFlag) -> None:
         assignment = attempt.assignment
-        super().__init__(assignment.workspace)
-        self._attempt = attempt
-        self._key = key
-        self._is_off = (
-            not (assignment.node.cache and assignment.node.cache.observe) or os.environ.get(VARIABLE) == "off"
-        )
+        super().__init__(attempt, key, abandoned)
+        self.is_off = not (assignment.node.cache and assignment.node.cache.observe) or os.environ.get(VARIABLE) == "off"
         self._lessons = _Lessons()
-        self._obstacle = ""  # why the command falls back
+        self._obstacle = ""  # why the trace is missing or incomplete
         self._accesses = defaultdict[str, dict[str, State]](dict)  # by path and kind, in order
-        self._updated: list[str] = []
+        self._programs: set[str] = set()
+        self._has_connected = False
         self.overwritten: set[str] = set()  # the files of its key that it has written without reading them
-        self.ignored_change = ""  # a file that the cached command updated in place, if that has changed since
         self.is_tracing = False
         with suppress(OSError, msgspec.DecodeError):
             self._lessons = msgspec.msgpack.decode(self._lessons_file().read_bytes(), type=_Lessons)
             self._lessons_file().touch()
-        key.observe({normalize(assignment.base / os.fsdecode(name)) for name in self._lessons.logs})
+        key.logs = {normalize(assignment.base / os.fsdecode(name)) for name in self._lessons.logs}
 
     @cached_property
     def roots(self) -> tuple[str, ...]:
         assignment = self._attempt.assignment
         return _roots_in_run(assignment.run_id, assignment.base, bool(assignment.workspace.bundle))
 
-    async def start(self) -> None:
+    @cached_property
+    def traced_roots(self) -> tuple[str, ...]:
+        """The directories that count even if they are among the system's. The first use blocks."""
+        scratch = [os.fsdecode(self._workspace.scratch + b"/")] if self._workspace.scratch else []
+        return (*self.roots, *scratch, *_linked_repository(self.roots[0]))
+
+    def start(self) -> None:
         """Decide whether to trace the command, which is about to run."""
-        obstacle = "" if self._is_off else await in_thread(self._find_obstacle, self._abandoned)
-        self.is_tracing = True
-        if self._is_off or obstacle:
-            self._fall_back(obstacle)
+        if not self.is_off:
+            self._obstacle = self._find_obstacle()
+            self.is_tracing = not self._obstacle
 
     def _find_obstacle(self) -> str:
         attempt = self._attempt
@@ -118,7 +103,7 @@ class CommandDependencies(Dependencies):
             return "that needs cluster version 12"
         if obstacle := file_tracing.find_obstacle() or self._lessons.interference:
             return obstacle
-        directory = self.roots[0]
+        directory = self.traced_roots[0]
         for name in sorted(self._key.command.programs if self._key.command else ()):
             if os.path.basename(name) in DEBUGGERS:
                 return f"it runs {name}"
@@ -142,17 +127,24 @@ class CommandDependencies(Dependencies):
 
     # Lookup
 
-    async def are_current(self, cached: CacheHit) -> bool:
-        """Return whether a cached result is still valid. One without a record is, as far as its key can tell."""
-        if SEEN in cached.dependencies:
-            if updated := [entry for entry in cached.dependencies if entry[0].startswith("updated:")]:
-                self.ignored_change = await in_thread(lambda: self._find_ignored_change(updated), self._abandoned)
-            return await self._compare(cached)
-        return self._is_off or _TURNED_OFF not in cached.dependencies
+    def keys(self) -> dict[KeyParts, Coverage]:
+        """Return the keys under which a result may be stored, each with the widest coverage that gives it."""
+        coverages: tuple[Coverage, ...] = ("files", "names", "guesses")
+        return {self._key.parts_with(coverage): coverage for coverage in coverages}
 
-    def _find_ignored_change(self, updated: list[tuple[str, bytes]]) -> str:
-        paths = ((parse_dependency(name, self.roots[0])[1], digest) for name, digest in updated)
-        return next((self._show(path) for path, digest in paths if _version_digest(path) != digest), "")
+    def accepts(self, cached: CacheHit, coverage: Coverage) -> bool:
+        """Return whether a result's record makes up for what a key leaves out.
+
+        A narrow key equals the wide key of a time when the named directories were empty, so finding it proves nothing.
+        """
+        if coverage == "files":
+            return COMPLETE in cached.dependencies
+        return coverage == "guesses" or not has_gap(cached)
+
+    def are_inputs_current(self, cached: CacheHit) -> bool:
+        if _TURNED_OFF in cached.dependencies:
+            return self.is_off
+        return self._compare(cached)
 
     # The journal
 
@@ -170,6 +162,8 @@ class CommandDependencies(Dependencies):
                 path = os.fsdecode(name)
                 if not path:
                     notes[kind] = state
+                elif kind == "execute":
+                    self._programs.add(path)
                 elif kind != "import":
                     self._accesses[path].setdefault(kind, state)
                 searches[path] += (kind == "search") - (kind == "import")
@@ -178,144 +172,153 @@ class CommandDependencies(Dependencies):
                 self._accesses[path].setdefault("list", names)
         interference = notes.get("restart", "")
         if interference:
-            self._learn(_Lessons(interference.encode(errors="replace").decode()))
+            used = (path for path, kinds in self._accesses.items() if kinds.keys() <= {"read", "probe"})
+            inputs = frozenset(os.fsencode(self.show(path)) for path in used if self._is_project_file(path))
+            self._learn(_Lessons(interference.encode(errors="replace").decode(), inputs=inputs))
+        self._has_connected = "connect" in notes
+        self._obstacle = interference or notes.get("blind") or self._find_nested_graft()
         if "traced" not in notes:
-            self._fall_back("this system does not allow tracing")
-        elif obstacle := interference or notes.get("blind") or self._find_nested_graft():
-            self._fall_back(obstacle)
+            self._obstacle = "this system does not allow tracing"
+        self.is_tracing = "traced" in notes and not interference
         return interference
 
     def _find_nested_graft(self) -> str:
         """Detect the use of a data directory, whose owner may run steps in processes that are not traced."""
         for path, kinds in self._accesses.items():
-            if os.path.basename(path) == "lock" and "use" in kinds and _is_data_directory(os.path.dirname(path)):
+            if os.path.basename(path) == "lock" and "use" in kinds and is_data_directory(os.path.dirname(path)):
                 return "it runs Graft"
         return ""
 
-    def _fall_back(self, obstacle: str) -> None:
-        self._obstacle = obstacle
-        self.is_tracing = False
-        self._key.stop_observing()
-
     # The record
 
-    async def record(self) -> KeyParts:
-        """Return the dependencies of the command that has just run. Its key has been refreshed. Raises OSError."""
-        if self.is_tracing:
-            return await in_thread(self._record, self._abandoned)
-        return (_TURNED_OFF,) if self._is_off and self._attempt.assignment.may_hint else ()
+    def finish(self, result: bytes) -> KeyParts:
+        self._key.refresh(self._abandoned)
+        self.record.gaps = [self._obstacle] if self._obstacle else []
+        if not self._attempt.assignment.may_hint:
+            return ()
+        if self.is_off:
+            return (_TURNED_OFF,)
+        if self._attempt.resources.settings.is_job:  # Its result is looked up on a member, which has other programs.
+            return (GAP,)
+        return self._encode_trace(result)
 
-    @property
-    def gap(self) -> str:
-        """A description of the files whose changes the cache may miss, or ""."""
-        if self._obstacle:
-            return f"the command was not observed, because {self._obstacle}, so the cache sees only the files it names"
-        if self._updated:
-            return f"the command updates {self._show(min(self._updated))} in place, so the cache ignores changes to it"
-        return ""
+    def may_only_write(self, name: str) -> bool:
+        """Return whether the trace leaves it open if a file that has changed is a mere output."""
+        kinds = self._accesses.get(os.path.join(self.roots[0], name), {})
+        return "read" not in kinds and bool(self._obstacle or self.is_off or self._has_connected or "use" in kinds)
 
-    def _record(self) -> KeyParts:
+    def _encode_trace(self, result: bytes) -> KeyParts:
+        if not self.is_tracing:
+            self._recall_inputs()
+        accesses = self._counted_accesses()
+        self._derive(accesses, result, self._obstacle, is_traced=True)
+        record = self.record
+        if self._obstacle:  # The write that explains a change may be among the accesses that were missed.
+            record.entries = [_as_output(entry) if entry.kind == "changed" else entry for entry in record.entries]
+        self._key.coverage = self._choose_coverage()
+
         roles = self._key.named_files()
         named = {os.path.realpath(file): file for file in roles}
         inputs = {path for path, file in named.items() if roles[file] != "output"}
+        outputs = {*map(os.path.realpath, self._key.result_files()), *(named.keys() - inputs)}
+        self.overwritten = {named[path] for path in record.replaced & named.keys()}
+        if not self._obstacle:
+            logs = record.paths("appended") & named.keys()
+            # A named file that is only appended to may be the command's product rather than a log.
+            record.entries += (Entry("exists", path, ()) for path in logs)
+            self._key.logs = {named[path] for path in logs}
+            base = self._attempt.assignment.base
+            self._learn(_Lessons(logs=frozenset(os.fsencode(os.path.relpath(file, base)) for file in self._key.logs)))
+
+        parts = self._encode(inputs, outputs) | self._environment_entries(accesses, inputs)
+        if record.gaps:  # Encoding may have added one.
+            self._key.coverage = "guesses"
+        markers = {SEEN: not record.gaps, COMPLETE: self._key.coverage == "files", CONNECTED: self._has_connected}
+        return self._with_markers(parts, *(marker for marker, applies in markers.items() if applies))
+
+    def _recall_inputs(self) -> None:
+        """Replace the trace of an abandoned start with its inputs. Only their content counts."""
+        self._accesses.clear()
+        for name in self._lessons.inputs:
+            path = normalize(os.path.join(self.roots[0], os.fsdecode(name)))
+            state = state_of("read", path)
+            if state and not is_newer(state, self._started_ns):
+                self._accesses[path]["read"] = state
+        self._programs = set(self._key.command.programs if self._key.command else ())
+
+    def _choose_coverage(self) -> Coverage:
+        if self._obstacle:
+            return "guesses"
+        # A daemon can read the directories that it is told about.
+        if self._has_connected or self._key.consumes_named_files(self.record.rewritten, self.record.removed):
+            return "names"
+        is_data = cache(is_data_directory)
+        paths = set(map(os.path.realpath, self._key.paths_beyond_files()))
+        for path in paths:
+            # A new run lacks its private files, and the record would often let that pass.
+            is_private_output = path in self.record.own and self._workspace.is_private(path)
+            if is_private_output or not (self._counts(path, is_data) or is_system_path(path)):
+                return "names"
+        # Where the guess was right, the key is the better place: it keeps a result for each version of the files.
+        files = set(filter(os.path.isfile, paths))
+        are_listed = set(map(os.path.dirname, files)) <= self.record.paths("names")
+        return "names" if files and are_listed and files <= self.record.paths("file") else "files"
+
+    def _environment_entries(self, accesses: AccessesByPath, named: set[str]) -> dict[str, bytes]:
+        # Python only checks a module's source if it has the bytecode.
+        sources = {
+            path
+            for path, kinds in accesses.items()
+            if kinds.get("read") or (path.endswith(".py") and kinds.get("probe"))
+        }
+        if self._obstacle:
+            sources |= named
+        variables, optional = self._search_sources(sources - self.record.replaced)
+        installed = {
+            path: any(state is not None for state in kinds.values())
+            for path, kinds in self._accesses.items()
+            if "-packages" in path
+        }
+        return variables | self._software().of_command(self._programs, installed, optional)
+
+    def _counted_accesses(self) -> AccessesByPath:
         staged = tuple(os.path.join(os.path.realpath(path.parent), "") for path in self._attempt.files.staged)
-        is_data = cache(_is_data_directory)
-        accesses = {
+        is_data = cache(is_data_directory)
+        environments = tuple(
+            path.removesuffix("pyvenv.cfg")
+            for path, kinds in self._accesses.items()
+            if path.endswith("/pyvenv.cfg") and kinds.get("read")
+        )
+        return {
             path: kinds
             for path, kinds in self._accesses.items()
-            if not f"{path}/".startswith(staged) and self._counts(path, is_data)
+            if not f"{path}/".startswith(staged)
+            and self._counts(path, is_data)
+            and not (_is_package_search(path, environments) and "write" not in kinds)
         }
-        # The key or the result already covers these as outputs.
-        outputs = {*map(os.path.realpath, self._key.result_files()), *(named.keys() - inputs)}
-        own = {path for path, kinds in accesses.items() if _WRITES.intersection(kinds)}
-        entries = [entry for path, kinds in accesses.items() for entry in self._entries(path, kinds)]
-        logs = {path for path in named if accesses.get(path, {}).keys() - {"probe"} == {"append"}}
-        # A named file that is only appended to may be the command's product rather than a log.
-        entries += (("exists", path, ()) for path in logs)
-        own |= {path for kind, path, _ in entries if kind in ("output", "own")}
-        listed = {path for kind, path, _ in entries if kind == "names"}
-        parents = {os.path.dirname(path) for kind, path, state in entries if kind == "file" and state is not None}
-        parts = {}
-        for kind, path, state in entries:
-            in_scratch = self._workspace.in_scratch(f"{path}/")
-            if kind == "own" or (kind == "output" and (path in outputs or in_scratch)):
-                if os.path.dirname(path) in listed:
-                    parts[self._name("own", path)] = b""
-            elif kind == "updated":
-                parts[self._name(kind, path)] = _version_digest(path)
-            elif kind == "changed":
-                parts[self._name("file", path)] = UNSTABLE
-            elif kind == "file" and path in inputs:
-                continue  # The key covers it as an input.
-            elif state is None and self._attempt.redact(path) != path:
-                continue  # It may have been a password.
-            elif not (kind == "exists" and path in parents):
-                parts[self._name(kind, path)] = digest_state(kind, path, state, own, self._abandoned)
-                if kind == "file" and is_modified(state, state_of("read", path)):
-                    parts[self._name(kind, path)] = UNSTABLE
-        record = (*sorted(parts.items()), SEEN)
-        if len(msgspec.msgpack.encode(record)) > MAX_DEPENDENCY_BYTES * 0.9:  # Others add a few entries.
-            self._fall_back(TOO_MANY_FILES)
-            return ()
-        base = self._attempt.assignment.base
-        self._learn(_Lessons(logs=frozenset(os.fsencode(os.path.relpath(named[path], base)) for path in logs)))
-        self._key.observe({named[path] for path in logs})
-        self.overwritten = {file for path, file in named.items() if _is_replaced(accesses.get(path, {}))}
-        return record
 
     def _counts(self, path: str, is_data: Callable[[str], bool]) -> bool:
         if self._workspace.in_scratch(f"{path}/"):
             return True
-        root = next((root for root in self.roots if f"{path}/".startswith(root)), None)
+        if "/node-compile-cache/" in f"{path}/":  # Like `__pycache__`, it only mirrors the sources.
+            return False
+        root = next((root for root in self.traced_roots if f"{path}/".startswith(root)), None)
         if root is None:
-            return is_outside_data(path, self.roots) and not self.roots[0].startswith(os.path.join(path, ""))
+            is_above = self.roots[0].startswith(os.path.join(path, ""))
+            if is_above or SITE_PATH.fullmatch(path) or is_data(path):
+                return False
+            # Unlike other tool directories, a repository is data, so it counts wherever its work tree does.
+            before, repository, _ = path.partition("/.git/")
+            return is_outside_data(before + repository.rstrip("/"), self.roots)
         directory = path
         while len(directory) > len(root) and not is_data(directory):
             directory = os.path.dirname(directory)
-        return len(directory) <= len(root) and not is_foreign(path, self.roots)
+        return len(directory) <= len(root) and not is_foreign(path, self.traced_roots)
 
-    def _entries(self, path: str, kinds: dict[str, State]) -> Iterator[_Entry]:
-        """Yield the dependencies for the accesses to one path. `own` marks a name that a listing ignores."""
-        now = state_of("read", path)
-        if "list" in kinds and ("write" not in kinds or path in self._read_directories):
-            # A directory that the command removes or replaces is listed only to empty it.
-            yield "names", path, kinds["list"]
-        if "link" in kinds and "write" not in kinds:
-            yield "link", path, kinds["link"]
-        states = [state for kind, state in kinds.items() if kind not in ("list", "link")]
-        if not states:
-            return
-        before = states[0]
-        is_read = _is_read(kinds)
-        is_written = bool(_WRITES.intersection(kinds)) or ("use" in kinds and is_modified(before, now))
-        if not is_written:
-            if is_modified(before, now) and "touch" not in kinds:
-                yield "changed", path, None
-            else:
-                yield "exists" if now == () else "file", path, now
-        elif now is None:
-            if is_read and before is not None:
-                yield "file", path, None
-        elif now == () and not os.path.islink(path):
-            yield "own", path, now
-        elif "write" in kinds or _is_replaced(kinds) or (is_read and before is None):
-            yield "output", path, now
-        else:
-            yield "own", path, now
-            if is_read and is_modified(before, now):
-                self._updated.append(path)
-                yield "exists", path, now
-                yield "updated", path, now
-            elif is_read:
-                yield "file", path, now
 
-    @cached_property
-    def _read_directories(self) -> set[str]:
-        """The directories that had a file which the command has read before writing it."""
-        files = (path for path, kinds in self._accesses.items() if _is_read(kinds) and kinds.get("read"))
-        return {
-            str(parent) for directory in set(map(os.path.dirname, files)) for parent in Path(directory, "x").parents
-        }
+def has_gap(cached: CacheHit) -> bool:
+    """Return whether a result's step may have used files that were not seen. An old entry has no record at all."""
+    return GAP in cached.dependencies or SEEN not in cached.dependencies
 
 
 @lru_cache(maxsize=64)
@@ -323,19 +326,25 @@ def _roots_in_run(run_id: str, base: Path, is_bundled: bool) -> tuple[str, ...]:
     return project_roots(base, str(base), is_bundled)
 
 
-def _is_read(kinds: dict[str, State]) -> bool:
-    """Return whether a file's earlier content may have been read."""
-    return next((kind for kind in kinds if kind in ("read", "use", "write")), "write") != "write"
+def _as_output(entry: Entry) -> Entry:
+    return Entry("output", entry.path, state_of("read", entry.path))
 
 
-def _is_replaced(kinds: dict[str, State]) -> bool:
-    return ("write" in kinds or "patch" in kinds) and not _is_read(kinds)
+def _is_package_search(path: str, environments: tuple[str, ...]) -> bool:
+    """Return whether Python uses a path only to find the packages of a virtual environment. Their versions count."""
+    if not path.startswith(environments):
+        return False
+    if match := SITE_PATH.fullmatch(path):
+        return match["top"] is None or match["top"].endswith(METADATA_SUFFIXES)
+    return path.removesuffix("bin") in environments
 
 
-def _version_digest(path: str) -> bytes:
-    """Return a digest of a database's metadata, since hashing it would cost too much for a warning."""
-    return digest_of(state_of("database", path))
-
-
-def _is_data_directory(path: str) -> bool:
-    return all(os.access(f"{path}/{marker}", os.F_OK) for marker in DATA_MARKERS)
+def _linked_repository(directory: str) -> Iterator[str]:
+    """Yield the Git directory of the worktree or submodule that has `directory`, if any."""
+    for top in Path(directory, "x").parents:
+        with suppress(OSError, ValueError):
+            repository = top / (top / ".git").read_text().removeprefix("gitdir:").strip()
+            if repository.parent.name == "worktrees":
+                repository = repository.parents[1]
+            yield os.path.join(os.path.realpath(repository), "")
+            return

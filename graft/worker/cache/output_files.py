@@ -34,6 +34,7 @@ from graft.worker.files.write_ledger import WriteLedger, short_digest
 if TYPE_CHECKING:
     from graft.worker.assignment import CacheHit
     from graft.worker.attempt import RunningAttempt
+    from graft.worker.cache.earlier_outputs import EarlierOutputs
     from graft.worker.cache.keys import CacheKey
 
 MAX_OTHER_FILES: Final = 2000  # With more, as for a result of an earlier release, timestamps tell which are new.
@@ -43,12 +44,13 @@ _Records = dict[str, dict[str, Any]]
 """The stored files of a result, by their locations."""
 
 
-async def put_outputs_in_place(attempt: RunningAttempt, key: CacheKey, cached: CacheHit) -> str | None:
+async def put_outputs_in_place(
+    attempt: RunningAttempt, key: CacheKey, cached: CacheHit, earlier: EarlierOutputs | None
+) -> str | None:
     """Make the files at `output_path` match a cached result. If the step has to run instead, return why."""
     if getattr(attempt.assignment.node.action, "output", "") not in ("file", "files"):
         return None
-    files = files_in(msgspec.json.decode(cached.value))
-    records = {_location(attempt, record): record for record in files}
+    records = declared_files(attempt, cached.value)
     abandoned = AbandonFlag()
     access = attempt.resources.file_systems.access
     pattern = _own_pattern(attempt)
@@ -62,7 +64,7 @@ async def put_outputs_in_place(attempt: RunningAttempt, key: CacheKey, cached: C
     if reason := await check_additions():
         return reason
     differing = await access(records, lambda: _differing(records, abandoned))
-    if differing and (obstacle := await _restore_if_safe(attempt, key, differing)) is not None:
+    if differing and (obstacle := await _restore_if_safe(attempt, key, differing, earlier)) is not None:
         return f"{obstacle[:MAX_NAME]} was missing or had changed"
     # Another run may have added a file while this one waited for the lock.
     if differing and (reason := await check_additions()):
@@ -79,7 +81,7 @@ async def list_other_files(attempt: RunningAttempt, value: bytes | None) -> KeyP
     if pattern is None:
         return ()
     start_recording_periods(attempt.assignment)
-    records = {_location(attempt, record): record for record in files_in(msgspec.json.decode(value or b"null"))}
+    records = declared_files(attempt, value)
     others = await in_thread(lambda: _other_files(pattern, records), AbandonFlag())
     if len(others) > MAX_OTHER_FILES:
         return ()
@@ -121,7 +123,9 @@ def _find_added_file(attempt: RunningAttempt, pattern: OutputPath, records: _Rec
     return None
 
 
-async def _restore_if_safe(attempt: RunningAttempt, key: CacheKey, records: _Records) -> str | None:
+async def _restore_if_safe(
+    attempt: RunningAttempt, key: CacheKey, records: _Records, earlier: EarlierOutputs | None
+) -> str | None:
     """Restore the files that differ. Return the name of one for which the step has to run."""
     abandoned = AbandonFlag()
     access = attempt.resources.file_systems.access
@@ -130,13 +134,21 @@ async def _restore_if_safe(attempt: RunningAttempt, key: CacheKey, records: _Rec
         blocked = (record for file, record in records.items() if not _may_restore(attempt, key, file, record))
         return next((record["path"] for record in blocked), None)
 
+    def restore() -> str | None:
+        if earlier is not None:
+            earlier.preserve_declared(records.keys())
+        obstacle = _restore(attempt, records)
+        if earlier is not None and obstacle is None:
+            earlier.note_outputs(map(os.path.realpath, records))
+        return obstacle
+
     obstacle = await access(records, find_obstacle)
     if obstacle is not None or attempt.assignment.is_preview:
         return obstacle
     await attempt.files.claim_outputs()
     attempt.set_waiting(True)
     try:
-        obstacle = await in_thread(lambda: find_obstacle() or _restore(attempt, records), abandoned)
+        obstacle = await in_thread(lambda: find_obstacle() or restore(), abandoned)
     finally:
         attempt.set_waiting(False)
     if obstacle is not None:
@@ -144,8 +156,12 @@ async def _restore_if_safe(attempt: RunningAttempt, key: CacheKey, records: _Rec
     return obstacle
 
 
-def _location(attempt: RunningAttempt, record: dict[str, Any]) -> str:
-    return normalize(attempt.files.locate(record["path"]))
+def declared_files(attempt: RunningAttempt, value: bytes | None) -> _Records:
+    """Return the files at `output_path` that are in a result."""
+    if getattr(attempt.assignment.node.action, "output", "") not in ("file", "files"):
+        return {}
+    files = files_in(msgspec.json.decode(value or b"null"))
+    return {normalize(attempt.files.locate(record["path"])): record for record in files}
 
 
 def _differing(records: _Records, abandoned: AbandonFlag) -> _Records:

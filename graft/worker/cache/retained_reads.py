@@ -262,7 +262,7 @@ def _examine() -> None:
 def _merge(target: Accesses, accesses: Accesses) -> None:
     """Add the inputs among `accesses`. The earliest state of each is kept, so that a change since then shows."""
     for (kind, path), state in accesses.copy().items():
-        if kind in ("read", "list", "probe", "link", "tree", "use", "database"):
+        if kind in ("read", "list", "probe", "link", "tree", "use", "database", "spawn"):
             target.setdefault((kind, path), state)
 
 

@@ -14,13 +14,20 @@ from graft.worker.cache.file_references import FileReference
 from graft.worker.files.access import AbandonFlag
 
 MAX_SOURCE_BYTES: Final = 1024 * 1024
-_READ: Final = re.compile(r"""(?:environ|getenv|\benv|\bENV)(?:\.get|\.fetch)?[\[({.]\s*\\?["']?([A-Za-z_]\w*)""")
+MACHINE_VARIABLES: Final = re.compile(r"GRAFT_.*|PATH|HOME|USER|HOSTNAME|TMPDIR|(?:OLD)?PWD")
+CREDENTIAL_VARIABLES: Final = re.compile(r".*(?:TOKEN|SECRET|PASSW|CREDENTIAL).*|.*(?:KEY|PASS)")
+"""Inherited variables that stay out of keys, because tokens rotate. That is a guess, so a hit names them."""
+LITERAL_READ: Final = re.compile(
+    r"""(?:environ|getenv|\benv|\bENV)(?:\.get|\.fetch)?[\[({.]\s*\\?["']?([A-Za-z_]\w*)"""
+)
 
 
 def variables_read(references: Iterable[FileReference], inline_code: str = "") -> set[str]:
     """Return the names in `os.environ["X"]`, `getenv("X")`, `process.env.X` and the like. Blocks. Raises OSError."""
     files = (file for reference in references if reference.role == "code" for file in reference.files())
-    return set(_READ.findall(inline_code)).union(*(_scan(file, DIGESTS.digest(file, AbandonFlag())) for file in files))
+    return set(LITERAL_READ.findall(inline_code)).union(
+        *(_scan(file, DIGESTS.digest(file, AbandonFlag())) for file in files)
+    )
 
 
 def target_variables(target: str, base: Path, modules: Iterable[Path]) -> set[str]:
@@ -32,4 +39,4 @@ def target_variables(target: str, base: Path, modules: Iterable[Path]) -> set[st
 @lru_cache(maxsize=1024)
 def _scan(file: str, _digest: str) -> list[str]:
     with Path(file).open("rb") as source:
-        return _READ.findall(source.read(MAX_SOURCE_BYTES).decode(errors="replace"))
+        return LITERAL_READ.findall(source.read(MAX_SOURCE_BYTES).decode(errors="replace"))

@@ -50,6 +50,7 @@ from graft.worker.assignment import (
     MAX_DEPENDENCY_BYTES,
     MAX_FOOTPRINT_BYTES,
     MAX_MISSING_FILES_CHARS,
+    MAX_SOURCE_CHARS,
     Assignment,
     CacheHit,
     CacheLookup,
@@ -67,7 +68,6 @@ MAX_ERROR_BYTES = 256 * 1024  # a larger error loses its causes
 FRAME_MARGIN = MAX_ADDED_BYTES + 4 * 1024 * 1024  # allowed in a host's frame on top of the result
 MAX_MILLISECONDS = 1 << 53
 MAX_KEY_BYTES = 64 * 1024
-MAX_SOURCE_CHARS = 1000
 
 
 class ProtocolError(ValueError):

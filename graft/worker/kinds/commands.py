@@ -300,6 +300,7 @@ async def stop_process(attempt: RunningAttempt, process: SupervisedProcess) -> N
 
 async def _start(attempt: RunningAttempt, command: PreparedCommand, on_output: OutputCallback) -> SupervisedProcess:
     """Spawn the program. Raises StepFailure or Shortage."""
+    observation = attempt.observation
     argv, cwd = command.argv, command.cwd
     if await attempt.resources.file_systems.may_hang(_accessed_directories(cwd, argv[0], command.path)):
         argv, cwd = [*CHDIR_WRAPPER, cwd, *argv], "/"
@@ -315,7 +316,7 @@ async def _start(attempt: RunningAttempt, command: PreparedCommand, on_output: O
                     added=command.added,
                     on_output=on_output,
                     heartbeat=attempt.heartbeat is not None,
-                    roots=attempt.observation.roots if attempt.observation and attempt.observation.is_tracing else (),
+                    roots=observation.traced_roots if observation and observation.is_tracing else (),
                     grace_seconds=attempt.resources.grace_seconds,
                 )
         except SpawnFailed as error:

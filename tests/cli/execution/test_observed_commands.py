@@ -11,12 +11,12 @@ from pathlib import Path
 import pytest
 
 from graft.platform import file_tracing
-from graft.worker.cache import observed_commands
 
 pytestmark = pytest.mark.skipif(bool(file_tracing.find_obstacle()), reason=file_tracing.find_obstacle())
 
 HIDDEN = 'eval "$(cat hidden)"'  # No parser can tell what this command does.
 UNOBSERVED = "the command was not observed, because"
+PARTLY_OBSERVED = "the command was observed only in part, because"
 
 
 @pytest.fixture
@@ -264,21 +264,6 @@ def test_only_a_command_has_the_key_observe(graft, write):
     assert "`observe` applies only to commands" in graft("check", "flow.toml").err
 
 
-@pytest.mark.parametrize("key", ['"inputs", "code"', '"inputs", "code", "file:eu"'])
-def test_a_command_with_too_many_files_falls_back_to_those_that_it_names(step, write, monkeypatch, key):
-    run = step("cat $(echo eu)/sales; " + HIDDEN, hidden="cat other", cache=f'{{ ttl = "1d", key = [{key}] }}')
-    write("other", "")
-    write("eu/sales", "1")
-    run()
-    monkeypatch.setattr(observed_commands, "MAX_DEPENDENCY_BYTES", 10)
-    for text in ("2", "3"):
-        write("eu/sales", text)
-        assert run() == (text, False)
-        assert (f"{UNOBSERVED} it uses too many files" in run.messages) == ("file:" not in key)
-        assert run() == (text, True)
-        assert "warning" not in run.messages
-
-
 def test_a_map_says_once_that_it_falls_back(graft, write, monkeypatch):
     monkeypatch.setattr(file_tracing, "find_obstacle", lambda: "this is a Mac")
     write("flow.toml", "nodes.a = { for_each = [1, 2, 3], exec = ['echo', '${ item }'], cache = '1d' }")
@@ -286,10 +271,10 @@ def test_a_map_says_once_that_it_falls_back(graft, write, monkeypatch):
     assert graft("logs", "r").out.count(f"{UNOBSERVED} this is a Mac") == 1
 
 
-def test_io_uring_falls_back(step):
+def test_io_uring_is_a_gap(step):
     run = step(python="import ctypes\nctypes.CDLL(None).syscall(425, 0, 0)")
     run()
-    assert f"{UNOBSERVED} it uses io_uring" in run.messages
+    assert f"{PARTLY_OBSERVED} it uses io_uring" in run.messages
 
 
 def test_a_command_that_traces_starts_again_unobserved_only_once(step, write):
@@ -324,11 +309,11 @@ def test_a_setuid_program_gets_its_user(step, command, starts):
 
 
 @pytest.mark.slow
-def test_a_nested_graft_falls_back(step, write):
+def test_a_nested_graft_is_a_gap(step, write):
     write("inner.toml", "nodes.a = { run = 'echo inner', cache = '1d' }")
     run = step(hidden=f"echo start >> starts; {sys.executable} -m graft run inner.toml -q")
     run()
-    assert f"{UNOBSERVED} it runs Graft" in run.messages
+    assert f"{PARTLY_OBSERVED} it runs Graft" in run.messages
     assert Path("starts").read_text() == "start\n"
 
 

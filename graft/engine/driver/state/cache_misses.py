@@ -50,13 +50,16 @@ class MissContext:
 
     def footprint_of(self, result: CachedResult) -> Footprint:
         """Return the footprint of the step that stored a result, or nothing if that is gone."""
+        return self.footprint_at(result.run, result.path, key_digest(result.parts, result.dependencies))
+
+    def footprint_at(self, run_id: str, path: str, digest: int | None = None) -> Footprint:
         from graft.worker.cache.footprints import decode_footprint
 
-        run = self.view.run_no(result.run)
-        key = None if run is None else self.paths.find(run, result.path)
+        run = self.view.run_no(run_id)
+        key = None if run is None else self.paths.find(run, path)
         step = None if key is None else self.view.step(*key)
         # A retry may have run the step again since, and a new run may have the id of a removed one.
-        if step is None or step.key_digest != key_digest(result.parts, result.dependencies):
+        if step is None or digest not in (None, step.key_digest):
             return ()
         return decode_footprint(step.footprint) or ()
 
@@ -85,6 +88,10 @@ def explain_cache_miss(results: Sequence[CachedResult], run: Run, path: str, con
         return RAN_BECAUSE + EXPIRED
     if current.replaces:
         dependency, earlier_run, earlier_path = current.replaces
+        if context is not None and dependency.startswith("names:"):
+            changes = _file_changes(context.footprint_at(earlier_run, earlier_path), context.footprint_of(current))
+            if files := {name: event for name, event in changes.items() if event != CHANGED}:
+                return RAN_BECAUSE + describe_files(files, earlier_run, earlier_path)
         return RAN_BECAUSE + describe_dependency(dependency, earlier_run, earlier_path, context)
     earlier = (result for result in results if result is not current and result.created_at <= current.created_at)
     if "[" in path:  # The other items of this run are no earlier version of it.

@@ -32,11 +32,11 @@ from graft.ids import KeyParts, StepKey
 from graft.namespaces import belongs_to, unqualified
 from graft.plan import Node
 from graft.plan.quantities import DURATION_UNITS
-from graft.plan.records import DEFAULT_PARTS
+from graft.plan.records import CODE, DEFAULT_PARTS, FILES
 from graft.reasons import Reason
 from graft.statuses import CACHED
 from graft.utilities.caches import LruCache
-from graft.worker.assignment import CacheHit, CacheLookup
+from graft.worker.assignment import CONNECTED, CacheHit, CacheLookup
 from graft.worker.cache.values import digest_of
 from graft.worker.inputs import names_read
 
@@ -168,7 +168,7 @@ def cache_lookup(
         return lambda _parts, take: take(None)
     run, name = state.run_of(step), state.name_of(step)
     needs = needed.of(key, node)
-    later = needed.later_nodes(key, path) if getattr(node.action, "output", "") == "files" else None
+    later = needed.later_nodes(key, path)
     has_dependents = needed.has_dependents(key)
     return partial(_look_up, view, state, run, name, path, needs, has_dependents, needed.is_final(key), later)
 
@@ -194,10 +194,28 @@ def _look_up(
         return
     files = tuple(entry for entry in cached.dependencies if not entry[0].startswith(NEEDS))
     value = view.get("values", value_key_of(key)) if cached.dependencies == (*needs, *files) else None
+    if value is None:
+        take(None)
+        return
     age = _format_age(state.meta.wall - cached.created_at)
     source = f"{CACHED}{unqualified(cached.run)}/{cached.path}, {age} old"
     created_at, digest = cached.created_at + state.meta.clock_offset, key_digest(parts, cached.dependencies)
-    take(None if value is None else CacheHit(value, source, created_at, files, has_dependents, digest, is_final, later))
+    is_superseded = CONNECTED in files and _is_superseded(view, cached)
+    take(CacheHit(value, source, created_at, files, has_dependents, digest, is_final, later, is_superseded))
+
+
+def _is_superseded(view: StateView, cached: CachedResult) -> bool:
+    """Return whether a later result of the node differs from this one only in its code or its files."""
+
+    def inputs_of(result: CachedResult) -> list[bytes]:
+        return [digest for name, digest in result.parts if name != CODE and not name.startswith(FILES)]
+
+    inputs = inputs_of(cached)
+    prefix = node_prefix(cached.node)
+    rows = islice(view.pages("meta", prefix, prefix + b"\xff" * (KEY_BYTES + 1)), MAX_COMPARED)
+    # Searching the rows is much faster than decoding them.
+    others = (decode_result(data) for _, data in rows if not inputs or inputs[0] in data)
+    return any(other.created_at > cached.created_at and inputs_of(other) == inputs for other in others)
 
 
 def _format_age(milliseconds: int) -> str:

@@ -1,0 +1,314 @@
+"""The files that a cached step wrote in an earlier run, and that have changed since. Everything here blocks.
+
+Such a file is copied before the step or its hit overwrites it. If no step has changed it, the user is told where.
+
+One that a later step of the flow changes is a *by-product*, and would make the step miss in every run. Ignoring it is
+not safe: the later step may run, and must find the file as this one leaves it. So a hit restores it. But only running
+the step shows what it does when it meets the later step's version. It may keep that, as `test -e db || create db` does.
+So a file is restored only after the step has once run again because of it, and has written it again.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Mapping, Set
+from contextlib import suppress
+from functools import cached_property
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from graft.formatting import join_names
+from graft.ids import KeyParts
+from graft.plan.records import INPUTS
+from graft.worker.cache.accesses import is_excluded, state_of
+from graft.worker.cache.dependencies import digest_state, paths_of
+from graft.worker.cache.footprints import MISSING, content_digest
+from graft.worker.cache.local_store import Copies, LocalStore, replace_with_copy
+from graft.worker.cache.rules import Record, State, is_modified
+from graft.worker.cache.values import digest_of
+from graft.worker.files.access import AbandonFlag
+from graft.worker.files.step_periods import periods_of, start_recording_periods
+from graft.worker.files.write_ledger import writer_of
+
+if TYPE_CHECKING:
+    from graft.worker.assignment import CacheHit, Outcome
+    from graft.worker.attempt import RunningAttempt
+
+_REPLACED: Final = "/replaced"  # among a run's ledger entries: the changed files that its cached steps have reset
+
+
+class _Output(msgspec.Struct, array_like=True):
+    """A file as the step has last left it, under any key."""
+
+    digest: bytes
+    stamp: tuple[int, ...] = ()
+    is_by_product: bool = False
+
+
+class _Rewrite(msgspec.Struct, array_like=True):
+    """What the step of one cache entry has done to a by-product."""
+
+    before: bytes | None  # None if it has replaced an existing file without reading it
+    after: bytes
+
+
+class EarlierOutputs:
+    """The earlier outputs of one attempt in a directory that runs share. `parts` is its key before it runs."""
+
+    def __init__(self, attempt: RunningAttempt, parts: KeyParts, abandoned: AbandonFlag) -> None:
+        assignment = self._assignment = attempt.assignment
+        self._attempt = attempt
+        self._store = LocalStore(assignment.workspace)
+        self._abandoned = abandoned
+        self._node = (str(assignment.base), writer_of(assignment))
+        self._subjects: list[tuple[object, ...]] = [("outputs", *self._node, assignment.path)]
+        if "[" in assignment.path:  # An item may move within its map.
+            self._subjects.append(("outputs", *self._node, dict(parts).get(INPUTS)))
+        self._changed: dict[str, tuple[State, bytes]] = {}  # as they were before this attempt
+        self._edits: dict[str, str] = {}  # says where the copy of each is
+        self._by_products: set[str] = set()  # those that have caused the miss
+        self._removed_by_steps: set[str] = set()
+        self.unrestorable: set[str] = (
+            set()
+        )  # those of them that the step has written again, and that no hit can restore
+
+    @property
+    def has_edits(self) -> bool:
+        return bool(self._edits)
+
+    @cached_property
+    def _base(self) -> str:
+        return os.path.realpath(self._assignment.base)
+
+    @cached_property
+    def _outputs(self) -> dict[str, _Output]:
+        notes = (self._store.read(subject, dict[bytes, _Output]) or {} for subject in self._subjects)
+        return {os.fsdecode(name): output for note in notes for name, output in note.items()}
+
+    @cached_property
+    def _extended(self) -> set[str]:
+        """The files that the step has last appended to or updated."""
+        return set(map(os.fsdecode, self._store.read(("extended", *self._subjects[0]), list[bytes]) or ()))
+
+    # Who has changed a file?
+
+    @cached_property
+    def _replaced_in_run(self) -> set[str]:
+        with suppress(OSError):
+            return set(os.fsdecode(Path(self._assignment.workspace.ledger + _REPLACED).read_bytes()).split("\0"))
+        return set()
+
+    def _periods(self, nodes: tuple[str, ...] | None, *, only_cached: bool = False) -> list[range]:
+        return list(periods_of(self._assignment, self._attempt.resources.output_locks, nodes, only_cached=only_cached))
+
+    def _changed_by_later_steps(self, files: Iterable[str], cached: CacheHit) -> set[str]:
+        """Return the files that were last changed or removed by a step that follows this one."""
+        # The later calls of an async flow are not known in advance.
+        nodes = None if self._assignment.is_awaited else cached.later_nodes or ()
+        periods = self._periods(nodes)
+        return {file for file in files if _changed_during(file, periods) or self._remover(file) in (nodes or ())}
+
+    def _remover(self, file: str) -> str | None:
+        """Return the node that has removed a file (see `FootprintRecorder`)."""
+        return None if os.path.lexists(file) else self._store.read(("removed", file), str)
+
+    def ignored_changes(self, cached: CacheHit) -> list[str]:
+        """Return the files that a command has updated in place, and that have changed since.
+
+        Cached steps that take turns with a database have not changed what the first one found in it.
+        """
+        updated = paths_of(cached.dependencies, self._base, "updated")
+        changed = [
+            file for file in updated if digest_state("updated", file, (), set(), self._abandoned) != updated[file]
+        ]
+        periods = self._periods(cached.later_nodes or (), only_cached=True) if changed else []
+        return [file for file in changed if file not in self._by_products and not _changed_during(file, periods)]
+
+    # A hit
+
+    def restore_by_products(self, parts: KeyParts, cached: CacheHit, changed_outputs: Iterable[str]) -> str | None:
+        """Leave the files as running the step would. If that is in doubt, return one for which it has to run."""
+        extended = paths_of(cached.dependencies, self._base, "appended", "updated")
+        lost = {file for file in extended if file in self._replaced_in_run or self._remover(file)}
+        changed = lost.union(changed_outputs)
+        if changed:
+            self._by_products = self._changed_by_later_steps(changed, cached) | (changed & self._replaced_in_run)
+            if others := changed - self._by_products:
+                self._by_products.clear()
+                return min(others)
+            self._find_changes(dict.fromkeys(changed, _Output(b"")))
+            if (obstacle := self._restore(parts, cached, sorted(changed))) is not None:
+                return obstacle
+        if not self._assignment.is_preview:
+            for directory in paths_of(cached.dependencies, self._base, "directory"):
+                with suppress(OSError):
+                    os.makedirs(directory, exist_ok=True)
+            start_recording_periods(self._assignment)
+        return None
+
+    def _restore(self, parts: KeyParts, cached: CacheHit, files: list[str]) -> str | None:
+        subject = self._entry_subject(parts, cached.dependencies)
+        note = self._store.read(subject, dict[bytes, _Rewrite]) or {}
+        rewrites = {os.fsdecode(name): rewrite for name, rewrite in note.items()}
+        for file in files:
+            if file not in rewrites or not self._can_repeat(file, rewrites[file]):
+                return file
+        if self._assignment.is_preview:
+            return None
+        for file in files:
+            try:
+                state, digest = self._changed[file]
+                if state:  # The user may have edited it while a later step ran.
+                    self._store.keep("by-products", file, digest)
+                os.makedirs(os.path.dirname(file), exist_ok=True)
+                replace_with_copy(Path(file), self._store.copy_of("by-products", file, rewrites[file].after))
+            except OSError:
+                return file
+        self._store.trim("by-products")
+        self._note_replaced(files)
+        return None
+
+    def _can_repeat(self, file: str, rewrite: _Rewrite) -> bool:
+        state, digest = self._changed[file]
+        is_same_case = bool(state) if rewrite.before is None else digest == rewrite.before
+        copy = self._store.copy_of("by-products", file, rewrite.after)
+        return is_same_case and not os.path.islink(file) and self._digest(str(copy)) == rewrite.after
+
+    # Before files are overwritten
+
+    def preserve(self, cached: CacheHit | None) -> None:
+        """Copy the changed outputs of a step that is about to run."""
+        recorded = paths_of(cached.dependencies, self._base, "output") if cached else {}
+        outputs = {file: _Output(digest) for file, digest in recorded.items() if digest and not self._outputs}
+        self._find_changes(outputs | self._outputs)
+        self._keep_changed(self._changed)
+        self._removed_by_steps = set(filter(self._remover, self._changed))
+        self._find_changes(dict.fromkeys(self._replaced_in_run & self._extended, _Output(b"")))
+        start_recording_periods(self._assignment)
+
+    def preserve_declared(self, files: Set[str]) -> None:
+        """Copy the changed ones among the files at `output_path`, which a hit is about to restore."""
+        files = set(map(os.path.realpath, files))
+        self._find_changes({file: self._outputs.get(file, _Output(b"")) for file in files})
+        self._keep_changed(files & self._changed.keys())
+
+    def _find_changes(self, outputs: Mapping[str, _Output]) -> None:
+        for file, output in outputs.items():
+            state = state_of("read", file)
+            if file in self._changed or (output.stamp and state == output.stamp):
+                continue
+            if (digest := self._digest(file)) != output.digest:
+                self._changed[file] = (state, digest)
+
+    def _keep_changed(self, files: Iterable[str]) -> None:
+        roots = (f"{self._base}/",)
+        existing = [file for file in files if self._changed[file][0] and not is_excluded(file, roots)]
+        if not existing:
+            return
+        periods = self._periods(None)
+        for file in existing:
+            is_edit = not (file in self._replaced_in_run or _changed_during(file, periods))
+            copies: Copies = "edits" if is_edit else "by-products"
+            try:
+                fate = f"a copy is in {self._show(str(self._store.keep(copies, file, self._changed[file][1])))}"
+            except OSError as error:
+                fate = f"it could not be copied: {error.strerror}"
+            self._attempt.log.note(f"{self._show(file)} has changed since the step wrote it; {fate}")
+            if is_edit:
+                self._edits[file] = fate
+        self._store.trim("edits")
+        self._store.trim("by-products")
+
+    # Afterwards
+
+    def describe_overwritten_edits(self) -> str:
+        """Return a warning if any of the user's edits is gone from its file."""
+        files = sorted(file for file in self._edits if self._digest(file) != self._changed[file][1])
+        if len(files) > 1:
+            names = join_names(list(map(self._show, files)))
+            return f"{names} had been edited, and were overwritten; the step's log says where their copies are"
+        return f"{self._show(files[0])} had been edited, and was overwritten; {self._edits[files[0]]}" if files else ""
+
+    def note_outputs(self, files: Iterable[str]) -> None:
+        """Note the files that the step or its hit has just written."""
+        files = {file for file in files if not self._assignment.workspace.in_scratch(file)}
+        if not files:
+            return
+        outputs = self._outputs
+        for file in files:
+            state = state_of("read", file)
+            if isinstance(state, tuple) and state:
+                is_by_product = file in self._by_products or (file in outputs and outputs[file].is_by_product)
+                outputs[file] = _Output(self._digest(file), state, is_by_product)
+        note = {os.fsencode(file): outputs[file] for file in outputs if file in files or os.path.exists(file)}
+        for subject in self._subjects:
+            self._store.write(subject, note)
+        self._note_replaced(files & self._changed.keys())
+
+    def note_run(self, outcome: Outcome, record: Record, named: Iterable[str], declared: Iterable[str]) -> None:
+        """Note the outputs of a step that has run. Its key covers the `named` ones, and its result the `declared`."""
+        recorded = {file for file, digest in paths_of(outcome.dependencies, self._base, "output").items() if digest}
+        extended = set(paths_of(outcome.dependencies, self._base, "appended", "updated"))
+        named = set(map(os.path.realpath, named))
+        declared = set(map(os.path.realpath, declared))
+        known = {file for file, output in self._outputs.items() if output.is_by_product}
+        by_products = (self._by_products | known | self._replaced_in_run) & (recorded | extended)
+        kept = self._keep_rewrites(outcome, record, by_products & self._changed.keys())
+        self.unrestorable = (self._removed_by_steps & (by_products | (named - recorded))) - kept - declared
+
+        if extended != self._extended:
+            self._store.write(("extended", *self._subjects[0]), list(map(os.fsencode, extended)))
+        for file in extended:
+            self._outputs.pop(file, None)  # The step creates it only if it is missing.
+            self._store.delete(("removed", file))
+        # A formatter rewrites the user's own files, which are meant to be edited.
+        sources = record.rewritten - self._outputs.keys()
+        self.note_outputs((record.paths("output") | recorded | named | declared) - sources - extended)
+
+    def _keep_rewrites(self, outcome: Outcome, record: Record, by_products: Iterable[str]) -> set[str]:
+        """Copy the by-products that the step has written again, and return them."""
+        if record.removed:  # A hit does not repeat a removal, so a later step could find its own leftovers.
+            return set()
+        rewrites = {}
+        for file in by_products:
+            state, before = self._changed[file]
+            if is_modified(state, state_of("read", file)) and os.path.isfile(file) and not os.path.islink(file):
+                rewrite = _Rewrite(None if state and file in record.replaced else before, self._digest(file))
+                with suppress(OSError):
+                    self._store.keep("by-products", file, rewrite.after)
+                    rewrites[os.fsencode(file)] = rewrite
+        if rewrites:
+            self._store.write(self._entry_subject(outcome.cache_key, outcome.dependencies), rewrites)
+            self._store.trim("by-products")
+        return set(map(os.fsdecode, rewrites))
+
+    def _note_replaced(self, files: Iterable[str]) -> None:
+        """Tell the run's later steps that their own changes to some files are gone."""
+        for file in files:
+            if self._changed[file][1] == MISSING:
+                self._store.delete(("removed", file))
+            with suppress(OSError):
+                os.makedirs(self._assignment.workspace.ledger, exist_ok=True)
+                with open(self._assignment.workspace.ledger + _REPLACED, "ab") as journal:
+                    journal.write(os.fsencode(f"{file}\0"))
+
+    def _entry_subject(self, parts: KeyParts, dependencies: KeyParts) -> tuple[object, ...]:
+        return "rewrites", *self._node, digest_of((parts, dependencies))
+
+    def _digest(self, file: str) -> bytes:
+        try:
+            return content_digest(file, self._abandoned)
+        except OSError:
+            return os.urandom(len(MISSING))  # An unreadable file equals no other.
+
+    def _show(self, file: str) -> str:
+        return file.removeprefix(f"{self._base}/").encode(errors="replace").decode()
+
+
+def _changed_during(file: str, periods: Iterable[range]) -> bool:
+    with suppress(OSError):
+        changed_ns = os.lstat(file).st_ctime_ns
+        return any(changed_ns in period for period in periods)
+    return False

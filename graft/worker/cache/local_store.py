@@ -1,0 +1,113 @@
+"""The directory `DATA/cache`, with what the cache knows about this machine's files and environment.
+
+None of it is replicated, because it would mean nothing on another member. Losing it costs a miss or a warning, but no
+wrong result, so only the copies of the user's edits are synced. Everything here blocks.
+
+=============  ====================================================================================
+`notes/`       small records, each named by a digest of its subject
+`edits/`       copies of outputs that were edited by hand, and then overwritten
+`by-products/` copies of outputs that steps of one flow overwrite or remove in turn
+=============  ====================================================================================
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import shutil
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, Literal, TypeVar
+
+import msgspec
+
+from graft.platform.disks import sync_file
+from graft.platform.files import sync_directory
+from graft.worker.cache.values import digest_of
+from graft.worker.workspace import Workspace
+
+MAX_COPY_BYTES: Final = 64 << 20
+MAX_DIRECTORY_BYTES: Final = 512 << 20  # Beyond this, its oldest files are removed.
+TRIM_NOTES_SECONDS: Final = 24 * 3600
+
+Copies = Literal["edits", "by-products"]
+T = TypeVar("T")
+
+
+class LocalStore:
+    """The store next to a run's scratch directory. It stays empty if there is none, or the step may not write there."""
+
+    def __init__(self, workspace: Workspace) -> None:
+        data = os.path.dirname(os.path.dirname(os.fsdecode(workspace.scratch)))
+        self._root = f"{data or os.devnull}/cache"
+
+    def read(self, subject: tuple[object, ...], note_type: type[T]) -> T | None:
+        with suppress(OSError, msgspec.DecodeError), open(self._note(subject), "rb") as file:
+            return msgspec.msgpack.decode(file.read(), type=note_type)
+        return None
+
+    def write(self, subject: tuple[object, ...], note: object) -> None:
+        path = self._note(subject)
+        unfinished = f"{path}.{os.urandom(4).hex()}"
+        with suppress(OSError):
+            self._prepare_notes()
+            with open(unfinished, "wb") as file:
+                file.write(msgspec.msgpack.encode(note))
+            os.replace(unfinished, path)
+
+    def delete(self, subject: tuple[object, ...]) -> None:
+        with suppress(OSError):
+            os.unlink(self._note(subject))
+
+    def _note(self, subject: tuple[object, ...]) -> str:
+        return f"{self._root}/notes/{digest_of(ascii(subject)).hex()}"
+
+    def _prepare_notes(self) -> None:
+        stamp = f"{self._root}/notes/trimmed"
+        with suppress(FileNotFoundError):
+            if time.time() - os.stat(stamp).st_mtime < TRIM_NOTES_SECONDS:
+                return
+        self._create("notes")
+        Path(stamp).touch()
+        self.trim("notes")
+
+    def _create(self, directory: str) -> None:
+        Path(self._root).mkdir(0o700, exist_ok=True)
+        Path(self._root, directory).mkdir(exist_ok=True)
+
+    def copy_of(self, copies: Copies, file: str, digest: bytes) -> Path:
+        """Return the location for a version of a file. The name keeps its end, by which the user can recognize it."""
+        return Path(self._root, copies, f"{digest.hex()[:12]}-{os.path.basename(file)[-50:]}")
+
+    def keep(self, copies: Copies, file: str, digest: bytes) -> Path:
+        """Copy a file, and return where. Call `trim` afterwards. Raises OSError."""
+        if os.path.getsize(file) > MAX_COPY_BYTES:
+            raise OSError(errno.EFBIG, f"it has more than {MAX_COPY_BYTES >> 20} MiB")
+        self._create(copies)
+        copy = self.copy_of(copies, file, digest)
+        replace_with_copy(copy, Path(file))
+        if copies == "edits":
+            with copy.open("rb") as opened:
+                sync_file(opened.fileno())
+            sync_directory(copy.parent)
+        return copy
+
+    def trim(self, directory: Copies | Literal["notes"]) -> None:
+        with suppress(OSError), os.scandir(f"{self._root}/{directory}") as entries:
+            size = 0
+            for entry in sorted(entries, key=lambda entry: -entry.stat().st_mtime_ns):
+                size += entry.stat().st_blocks * 512
+                if size > MAX_DIRECTORY_BYTES:
+                    os.unlink(entry)
+
+
+def replace_with_copy(target: Path, source: Path) -> None:
+    """Replace a file atomically. Raises OSError."""
+    unfinished = target.with_name(f".graft-{os.urandom(8).hex()}")
+    try:
+        unfinished.touch(0o600)
+        shutil.copy(source, unfinished)
+        unfinished.replace(target)
+    finally:
+        unfinished.unlink(missing_ok=True)

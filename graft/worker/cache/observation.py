@@ -1,0 +1,307 @@
+"""The path from an observer's accesses to stored dependencies, and their check. Commands and functions share it."""
+
+from __future__ import annotations
+
+import os
+import re
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Iterable, Iterator, Mapping, Set
+from contextlib import suppress
+from itertools import chain, islice
+from typing import TYPE_CHECKING, Final
+from urllib.parse import quote
+
+import msgspec
+
+from graft.ids import KeyParts
+from graft.plan.codec import encode_action
+from graft.worker.assignment import MAX_DEPENDENCY_BYTES, CacheHit
+from graft.worker.cache.accesses import has_tree_changed, is_excluded, state_of
+from graft.worker.cache.dependencies import (
+    GAP,
+    NAME_BYTES,
+    SCRATCH_PREFIX,
+    UNCHECKED_KINDS,
+    changed_entries,
+    compare_names,
+    digest_matches,
+    digest_state,
+    own_paths,
+    parse_dependency,
+)
+from graft.worker.cache.folding import ENTRY_BYTES, fold_entries
+from graft.worker.cache.footprints import UNSTABLE
+from graft.worker.cache.inherited_variables import changed_variables, names_in, read_source, variable_entries
+from graft.worker.cache.installed import Software, optional_imports
+from graft.worker.cache.keys import CacheKey
+from graft.worker.cache.rules import Entry, PathUse, Record, Report, State, derive_record, is_modified
+from graft.worker.files.access import AbandonFlag
+from graft.worker.processes.tracer import TOO_MANY_FILES
+
+if TYPE_CHECKING:
+    from graft.worker.attempt import RunningAttempt
+
+MAX_FILE_ENTRY_BYTES: Final = MAX_DEPENDENCY_BYTES * 3 // 4  # The rest is for variables, software and markers.
+MAX_CHANGED_OUTPUTS: Final = 1000  # that a hit may restore
+MAX_SEARCHED_BYTES: Final = 64 << 10  # of a file, for the name of a temporary directory
+DECLARE_OUTPUT: Final = 'declare it with `output = "file"` or `"files"`, and `output_path`'
+_TOOL_CACHE: Final = re.compile(r".*?/(?:\.(?:pytest|mypy|ruff)_cache|node_modules/\.(?:cache|vite|vite-temp))(?=/|$)")
+
+AccessesByPath = Mapping[str, Mapping[str, State]]
+
+
+class Observation(ABC):
+    """The dependencies of one attempt whose key has `code`. The key has been read. The methods block."""
+
+    def __init__(self, attempt: RunningAttempt, key: CacheKey, abandoned: AbandonFlag) -> None:
+        self._attempt = attempt
+        self._key = key
+        self._workspace = attempt.assignment.workspace
+        self._abandoned = abandoned
+        self._started_ns = time.time_ns()
+        self._changed = ""  # the dependency that invalidated the cached result
+        self.cause = ""  # describes that, if the member cannot tell it from the two records
+        self.changed_outputs: list[str] = []  # the files that the cached step wrote, if nothing else has changed
+        self.is_off = False  # The user has turned observation off.
+        self.is_tracing = True
+        self.record = Record()  # once the step has run
+
+    @property
+    @abstractmethod
+    def roots(self) -> tuple[str, ...]:
+        """The project's directories, as in an `Observer`. The first use may block."""
+
+    @abstractmethod
+    def are_inputs_current(self, cached: CacheHit) -> bool:
+        """Return whether a cached result is still valid, apart from its `changed_outputs`."""
+
+    @abstractmethod
+    def finish(self, result: bytes) -> KeyParts:
+        """Refresh the key of the step that has just run, and return its dependencies. Raises Uncacheable or OSError."""
+
+    def show(self, path: str) -> str:
+        """Return a path as a record names it."""
+        if not f"{path}/".startswith(self.roots):
+            return path
+        if path.startswith(self.roots[0]):
+            return path.removeprefix(self.roots[0]) or os.curdir
+        return os.path.relpath(path, self.roots[0])
+
+    # Lookup
+
+    def with_miss_reason(self, dependencies: KeyParts) -> KeyParts:
+        """Add the dependency that caused the cache miss to those of the new result, unless it is among them."""
+        if not (dependencies and self._changed) or self._changed in dict(dependencies):
+            return dependencies
+        extended = (*dependencies, (self._changed, b""))
+        return extended if len(msgspec.msgpack.encode(extended)) <= MAX_DEPENDENCY_BYTES else dependencies
+
+    def _compare(self, cached: CacheHit) -> bool:
+        if not any(digest for _, digest in cached.dependencies):
+            return True
+        try:
+            return self._are_unchanged(cached)
+        except (OSError, ValueError):
+            return False
+
+    def _are_unchanged(self, cached: CacheHit) -> bool:
+        entries = cached.dependencies
+        base = self.roots[0]
+        if variable := next(changed_variables(entries, self._key.variables), ""):
+            self._changed = variable
+            self.cause = f"{variable.partition(':')[2]} had changed"
+            return False
+        # A fresh copy of the flow's directory never has the outputs, so there they count only if a step needs them.
+        needs_outputs = cached.has_dependents or self._workspace.is_shared
+        files = changed_entries(entries, base, self._abandoned, outputs=needs_outputs)
+        changes = chain(files, self._scratch_changes(cached), self._software().changes(entries))
+        outputs = []
+        for name in islice(changes, MAX_CHANGED_OUTPUTS + 1):
+            self._changed = name
+            kind, path = parse_dependency(name, base)
+            if kind == "names":
+                new = set(compare_names(path, dict(entries)[name], own_paths(entries, base))) - {path}
+                new = new.difference(*self._key.contents.values())  # The footprints have these.
+                self.cause = f"{self.show(min(new))} had appeared" if new else ""
+            elif kind == f"{SCRATCH_PREFIX}output":
+                self.cause = f"later steps may need the scratch file {self.show(path)}; for a hit, {DECLARE_OUTPUT}"
+            if kind != "output":
+                return False
+            outputs.append(path)
+        self.changed_outputs = outputs
+        return len(outputs) <= MAX_CHANGED_OUTPUTS
+
+    def _scratch_changes(self, cached: CacheHit) -> Iterator[str]:
+        private = tuple(
+            (name.removeprefix(SCRATCH_PREFIX), digest)
+            for name, digest in cached.dependencies
+            # A command always finds the directory itself, although it is created only when the first one starts.
+            if name.startswith(SCRATCH_PREFIX) and name != f"{SCRATCH_PREFIX}exists:."
+        )
+        scratch = os.fsdecode(self._workspace.scratch)
+        for name in changed_entries(private, scratch, self._abandoned, outputs=cached.has_dependents):
+            yield SCRATCH_PREFIX + name
+
+    def _software(self) -> Software:
+        return Software(self._key.variable("PATH") or os.defpath, self.roots[0], self._abandoned)
+
+    # Recording
+
+    def _derive(self, accesses: AccessesByPath, result: bytes, *gaps: str, is_traced: bool) -> None:
+        """Add what the rules need to know about the files now, and apply the rules."""
+        uses = {path: _inspect(path, kinds) for path, kinds in accesses.items()}
+        written = (path for path, kinds in accesses.items() if "write" in kinds)
+        caches = {match[0] for match in map(_TOOL_CACHE.match, written) if match}
+        report = Report(
+            uses,
+            is_traced,
+            self._started_ns,
+            tuple(filter(None, gaps)),
+            temporary=self._find_temporary(uses, result),
+            tool_caches={directory for directory in caches if not self._holds_project(directory)},
+        )
+        self.record = derive_record(report)
+
+    def _holds_project(self, directory: str) -> bool:
+        places = (*self.roots, os.fsdecode(self._workspace.scratch))
+        return any(place.startswith(f"{directory}/") for place in places)
+
+    def _find_temporary(self, uses: Mapping[str, PathUse], result: bytes) -> set[str]:
+        """Return the directories that the step made as `mkdtemp` does, unless another step can know their names."""
+        created = [path for path, use in uses.items() if use.kinds.get("private", ()) is None]
+        if not created:
+            return set()
+        shared = filter(None, ["/tmp", "/var/tmp", self._key.variable("TMPDIR")])
+        parents = tuple(os.path.join(os.path.realpath(directory), "") for directory in shared)
+        temporary = {
+            path
+            for path in created
+            if path.startswith(parents) and not path.startswith(self.roots) and not self._workspace.in_scratch(path)
+        }
+        remaining = [path for path in temporary if uses[path].now is not None]
+        for text in self._texts(uses, result) if remaining else ():
+            temporary -= {path for path in remaining if os.fsencode(os.path.basename(path)) in text}
+        return temporary
+
+    def _texts(self, uses: Mapping[str, PathUse], result: bytes) -> Iterator[bytes]:
+        """Yield the texts from which a step may have taken a name, or in which it may have passed one on."""
+        yield result
+        yield encode_action(self._attempt.assignment.node.action)
+        yield self._key.input_text().encode()
+        for path, use in uses.items():
+            with suppress(OSError):
+                if use.is_link and self._is_project_file(path):
+                    yield os.readlink(os.fsencode(path))
+                elif use.now and (self._is_project_file(path) or self._workspace.in_scratch(path)):
+                    with open(path, "rb") as file:
+                        yield file.read(MAX_SEARCHED_BYTES)
+
+    def _is_project_file(self, path: str) -> bool:
+        return path.startswith(self.roots) and not is_excluded(path, self.roots)
+
+    def _search_sources(self, files: Iterable[str]) -> tuple[dict[str, bytes], set[str]]:
+        """Return the entries for the variables that the project's `files` name, and the optional imports in those."""
+        names: set[str] = set()
+        imports: set[str] = set()
+        for path in filter(self._is_project_file, files):
+            source = read_source(path, self.show(path))
+            names |= names_in(source)
+            if path.endswith(".py"):
+                imports |= optional_imports(source)
+        return dict(variable_entries(names, self._key.variables)), imports
+
+    def _encode(self, inputs: Set[str], outputs: Set[str]) -> dict[str, bytes]:
+        """Return the digests of the record's files. The key or the result already covers `inputs` and `outputs`."""
+        entries = {self._name(entry): entry for entry in self._entries_to_store(inputs, outputs)}
+        if changed := [entry for entry in entries.values() if entry.kind == "changed"]:
+            # Such a record is not cached, but it becomes the step's footprint.
+            entries = {name: entry for name, entry in entries.items() if entry.kind != "changed"}
+        sizes = {name: len(name) + _digest_bytes(entry) for name, entry in entries.items()}
+        groups = fold_entries(sizes, MAX_FILE_ENTRY_BYTES)
+        # A lookup knows only those of the step's own files that have an entry to themselves.
+        folded = {entries[name].path for name in entries.keys() - groups.keys()} & self.record.own
+        own = self.record.own - folded
+        stored_own = {entry.path for entry in entries.values() if entry.kind in ("own", "output")} - folded
+        parts = {}
+        size = 0
+        for name, members in sorted(groups.items(), key=lambda group: group[0].count("/")):
+            size += sizes.get(name, len(name) + ENTRY_BYTES)
+            if size > MAX_FILE_ENTRY_BYTES:
+                self.record.gaps.append(TOO_MANY_FILES)
+                break
+            if name in entries:
+                parts[name] = self._digest(entries[name], own, folded)
+            elif entries[members[0]].kind not in UNCHECKED_KINDS:
+                parts[name] = self._digest_pattern(name, stored_own)
+            # Only now is it certain that the digest is that of what the step has read.
+            changed += (entries[member] for member in members if self._has_moved_on(entries[member], member != name))
+        parts |= {self._name(entry._replace(kind="file")): UNSTABLE for entry in changed}
+        return parts
+
+    def _entries_to_store(self, inputs: Set[str], outputs: Set[str]) -> Iterator[Entry]:
+        listed = self.record.paths("list", "names")
+        for entry in self.record.entries:
+            kind, path, state = entry
+            in_scratch = self._workspace.in_scratch(f"{path}/")
+            if kind == "own" or (kind == "output" and path in outputs):
+                if os.path.dirname(path) in listed:
+                    yield Entry("own", path, state)
+            elif kind in ("appended", "directory"):
+                if self._workspace.is_shared and not in_scratch:
+                    yield entry
+            elif kind == "file" and path in inputs:
+                continue
+            elif kind != "changed" and state is None and self._attempt.redact(path) != path:
+                continue  # It may have been a password.
+            else:
+                yield entry
+
+    def _digest(self, entry: Entry, own: Set[str], folded: Set[str]) -> bytes:
+        kind, path, state = entry
+        if kind in UNCHECKED_KINDS:
+            return b""
+        if folded and isinstance(state, frozenset) and isinstance(now := state_of(kind, path), frozenset):
+            state ^= {name for name in state ^ now if os.path.join(path, name) in folded}
+        return digest_state(kind, path, state, own, self._abandoned)
+
+    def _digest_pattern(self, name: str, own: Set[str]) -> bytes:
+        base = os.fsdecode(self._workspace.scratch) if name.startswith(SCRATCH_PREFIX) else self.roots[0]
+        return digest_matches(name.removeprefix(SCRATCH_PREFIX), base, own, self._abandoned)
+
+    def _has_moved_on(self, entry: Entry, is_folded: bool) -> bool:
+        """Return whether an input whose digest was taken after the step no longer has the state that the step saw."""
+        kind, path, state = entry
+        if kind == "file":
+            return is_modified(state, state_of("read", path))
+        if kind == "sqlite":
+            return state != state_of("database", path)
+        if is_folded and isinstance(state, frozenset) and isinstance(now := state_of(kind, path), frozenset):
+            return any(os.path.join(path, name) not in self.record.own for name in (state ^ now) - {"__pycache__"})
+        return is_folded and kind == "link" and state != state_of(kind, path)
+
+    def _with_markers(self, parts: Mapping[str, bytes], *markers: tuple[str, bytes]) -> KeyParts:
+        gaps = [GAP] if self.record.gaps else []
+        return (*sorted(parts.items()), *markers, *gaps)
+
+    def _name(self, entry: Entry) -> str:
+        if self._workspace.in_scratch(f"{entry.path}/"):
+            name = os.path.relpath(os.fsencode(entry.path), self._workspace.scratch)
+            return f"{SCRATCH_PREFIX}{entry.kind}:{quote(name)}"
+        return f"{entry.kind}:{quote(os.fsencode(self.show(entry.path)))}"
+
+
+def _inspect(path: str, kinds: Mapping[str, State]) -> PathUse:
+    has_changed_within = False
+    if "database" in kinds:
+        has_changed_within = state_of("database", path) != kinds["database"]
+    elif "tree" in kinds:
+        has_changed_within = has_tree_changed(path, kinds["tree"])
+    may_be_link = not kinds.keys() <= {"read", "probe", "list"}
+    return PathUse(kinds, state_of("read", path), may_be_link and os.path.islink(path), has_changed_within)
+
+
+def _digest_bytes(entry: Entry) -> int:
+    if entry.kind == "names" and isinstance(entry.state, frozenset):
+        return ENTRY_BYTES + NAME_BYTES * len(entry.state)
+    return ENTRY_BYTES
