@@ -1,0 +1,114 @@
+"""The day that every project goes through, and the comparison of each run with that of its twin.
+
+Graft's plain output is parsed, because `--json` omits the reasons for misses, and a warning counts if a user sees it.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+from collections.abc import Iterator
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+
+from tests.field.project import Action, Project
+from tests.field.workspace import Result, ScenarioError, Workspace
+
+ACTIONS = ("edit-data", "edit-code", "revert", "switch-branch", "change-variable", "upgrade-package", "fail", "retry")
+RERUN_AFTER = ("switch-branch", "upgrade-package", "retry")
+UNCHANGED = Action(affects=[])
+STEP_END = re.compile(r"^ *[\d.]+s  (\w+) +(succeeded|failed)\b(.*)", re.MULTILINE)
+WARNING = re.compile(r"^ *(?:[\d.]+s  .*?)?\b(?:warning|hint|note): (.*)", re.MULTILINE)
+
+
+@dataclass
+class Tally:
+    """The counts and findings of a day. Each finding starts with the name of its run."""
+
+    runs: int = 0
+    noisy_runs: int = 0
+    expected_hits: int = 0
+    wrong_results: list[str] = field(default_factory=list)
+    needless_misses: list[str] = field(default_factory=list)
+    needless_warnings: list[str] = field(default_factory=list)
+    useful_warnings: list[str] = field(default_factory=list)
+
+    def compare(self, run: str, actual: Result, expected: Result) -> None:
+        self.runs += 1
+        differences = [
+            f"{name} {getattr(actual, name)!r}, but without Graft {value!r}"
+            for name, value in asdict(expected).items()
+            if getattr(actual, name) != value
+        ]
+        if differences:
+            self.wrong_results.append(f"{run}: {'; '.join(differences)}")
+
+    def count_misses(self, run: str, action: Action, stderr: str) -> None:
+        for step, _, detail in STEP_END.findall(stderr):
+            if step in action.affects:
+                continue
+            self.expected_hits += 1
+            if "taken from" not in detail:
+                self.needless_misses.append(f"{run}: {step}: {_find_reason(step, stderr)}")
+
+    def count_warnings(self, run: str, action: Action, stderr: str) -> None:
+        is_noisy = False
+        for warning in dict.fromkeys(WARNING.findall(stderr)):
+            if any(re.search(pattern, warning) for pattern in action.useful_warnings):
+                self.useful_warnings.append(f"{run}: {warning}")
+            else:
+                self.needless_warnings.append(f"{run}: {warning}")
+                is_noisy = True
+        self.noisy_runs += is_noisy
+
+
+def plan_day(project: Project) -> Iterator[tuple[str, Action]]:
+    """Yield the name of each run, and the action that precedes it."""
+    yield "first", Action(affects=list(project.commands))
+    yield "rerun", UNCHANGED
+    for name in ACTIONS:
+        yield name, project.actions[name]
+        if name in RERUN_AFTER and not project.is_slow:
+            yield f"rerun-after-{name}", UNCHANGED
+
+
+def run_day(workspace: Workspace, graft: Path, tally: Tally) -> None:
+    """Run the day with the command `graft`, and add the findings to `tally`."""
+    expected = None
+    has_failed = False
+    for run, action in plan_day(workspace.project):
+        workspace.log(f"===== {run}")
+        workspace.apply(action)
+        # If a stale result hid the failure, there is nothing to retry.
+        arguments = "retry fail" if run == "retry" and has_failed else f"run flow.toml --id {run}"
+        # Graft goes first, so that it meets the tools' shared caches as cold as a user would.
+        process = workspace.shell(f"{shlex.quote(str(graft))} {arguments}", workspace.directory)
+        has_failed = process.returncode != 0
+        steps = STEP_END.findall(process.stderr)
+        if not steps:
+            raise ScenarioError(f"{run}: Graft reported no step")
+        failed_steps = [step for step, status, _ in steps if status == "failed"]
+        outputs = json.loads(process.stdout or "{}")
+        actual = Result(process.returncode, failed_steps, outputs, workspace.inspect(workspace.directory))
+        if action is not UNCHANGED:
+            expected = _run_twin(workspace, run, previous=expected)
+        tally.compare(run, actual, expected)
+        tally.count_misses(run, action, process.stderr)
+        tally.count_warnings(run, action, process.stderr)
+
+
+def _run_twin(workspace: Workspace, run: str, previous: Result | None) -> Result:
+    result = workspace.run_twin()
+    if bool(result.exit_status) != (run == "fail"):
+        raise ScenarioError(f"{run}: the exit status without Graft is {result.exit_status}")
+    if result == previous:
+        raise ScenarioError(f"{run}: the action changes no result, so it cannot reveal a stale one")
+    return result
+
+
+def _find_reason(step: str, stderr: str) -> str:
+    """Return why a step ran, from the summary, and why it was not stored, from the step's own line."""
+    reasons = re.findall(rf"^  {step} (ran because .*)", stderr, re.MULTILINE)
+    reasons += re.findall(rf"s  {step} +(?:succeeded|failed) in [^:\n]*: (.*)", stderr)
+    return "; ".join(dict.fromkeys(reasons)) or "no reason given"
