@@ -48,6 +48,7 @@ STAGES = [
         (*PRODUCT, "tests/compatibility", "tests/cli/conftest.py", "tests/support/forking"),
         SERVERS,
     ),
+    Stage("field", f"{PYTHON} -m tests.field --jobs 2", (*PRODUCT, "tests/field")),
     Stage("sim-raft", f"{PYTHON} -m graft.sim --seeds 0:300 --quiet --budget 60 {SWEEP}", PRODUCT),
     Stage("sim-engine", f"{PYTHON} -m graft.sim --engine --seeds 0:500 --quiet --budget 60 {SWEEP}", PRODUCT),
     Stage(
