@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shlex
 import subprocess
+import time
 from dataclasses import dataclass
 from pathlib import Path
 from string import Template
@@ -50,10 +51,13 @@ class Workspace:
         self.twin = root / "twin" / "project"
         self.env = {name: value for name, value in os.environ.items() if not name.startswith(RUNNER_PREFIXES)}
         self.env |= ENVIRONMENT | {"PATH": search_path(project), "PACKAGES": str(root / "packages")}
+        # pytest scans and prunes the temporary directories of its earlier runs, including those of unrelated suites.
+        self.env["TMPDIR"] = str(root / "tmp")
 
     def create(self) -> None:
         """Create both copies as git repositories with the branches `main` and `feature`."""
         self.root.mkdir(parents=True)
+        (self.root / "tmp").mkdir()
         self._export(self.project.env)
         self._prepare(self.project.install, self.root)
         for directory in (self.directory, self.twin):
@@ -82,7 +86,7 @@ class Workspace:
         return process.stdout + process.stderr
 
     def shell(self, command: str, directory: Path, *, check: bool = False) -> subprocess.CompletedProcess[str]:
-        self.log(f"{directory.relative_to(self.root)}$ {command}")
+        self.log(f"{time.strftime('%X')} {directory.relative_to(self.root)}$ {command}")
         process = subprocess.run(
             ["bash", "-eo", "pipefail", "-c", command],
             cwd=directory,
