@@ -1,4 +1,4 @@
-"""The runs and cache entries of 0.5.0, which have no footprints, give no stale result."""
+"""The runs and cache entries of earlier releases are reused, and give no stale result."""
 
 import json
 import subprocess
@@ -40,3 +40,25 @@ def test_old_entries_are_restored_and_old_runs_are_checked_by_timestamps(sixth, 
     assert (tmp_path / "calls").read_text() == "run\nrun\n"
     (tmp_path / "app.src").write_text("new")
     assert json.loads(run(graft_command(), "retry", "failed")) == {"packed": "debug new"}
+
+
+CACHED = """
+nodes.directory = { run = "ls data", cache = "1d" }
+nodes.pattern = { run = "cat data/* $(echo data)/a > all", cache = "1d", needs = ["directory"] }
+nodes.function = { python = "steps:read", cache = "1d" }
+nodes.unobserved = { run = "true || gdb", cache = "1d" }
+"""
+
+
+@pytest.mark.slow
+def test_entries_of_the_previous_release_hit(previous, tmp_path):
+    (tmp_path / "flow.toml").write_text(CACHED)
+    (tmp_path / "steps.py").write_text("import pathlib\ndef read(): return pathlib.Path('data/a').read_text()")
+    (tmp_path / "data").mkdir()
+    (tmp_path / "data/a").touch()
+    for program in (previous, graft_command()):
+        result = subprocess.run(
+            [*program, "run", "flow.toml"], cwd=tmp_path, capture_output=True, text=True, check=True
+        )
+    assert result.stderr.count("taken from") == 4
+    assert "warning: unobserved: the cache has not seen all the files" in result.stderr

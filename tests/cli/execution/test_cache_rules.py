@@ -1,0 +1,181 @@
+"""The table of `docs/internals/cache.md`. Each row runs the same code as a function and as a command."""
+
+import json
+import os
+import sqlite3
+import sys
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from graft.platform import file_tracing
+
+pytestmark = pytest.mark.skipif(bool(file_tracing.find_obstacle()), reason=file_tracing.find_obstacle())
+
+INSERT = "db = sqlite3.connect('db'); db.execute('insert into t values (1)'); db.commit(); db.close()"
+QUERY = "db = sqlite3.connect('db'); db.execute('select * from t'); db.close()"
+OTHER_INSERT = f'{sys.executable} -S -c "import sqlite3; {INSERT}"'
+OPEN = "out = os.open('data/x', os.O_WRONLY)"
+
+# The step's code, a change after its first run, and the fate of its second. A pair is for a function and a command.
+ROWS = {
+    "read": ("x.read_text()", "echo new > data/x", "miss"),
+    "read, touched": ("x.read_text()", "touch data/x data/y", "hit"),
+    "check": ("x.stat()", "echo new > data/x", "miss"),
+    "check missing": ("os.path.exists('y')", "touch y", "miss"),
+    "list": ("os.listdir('data')", "touch data/y", "miss"),
+    "list, edited": ("os.listdir('data')", "echo new > data/x", "hit"),
+    "list and write": ("os.listdir('data'); Path('data/y').write_text('')", "", "hit"),
+    "link": ("os.readlink('link')", "ln -sfn other link", "miss"),
+    "write": ("x.write_text('a')", "", "hit"),
+    "write, deleted": ("x.write_text('a')", "rm data/x", "miss"),
+    "append": ("log = x.open('a'); log.write('a'); log.close()", "echo b >> data/x", "hit"),
+    "truncate": (f"{OPEN}; os.ftruncate(out, 0); os.close(out)", "echo b > data/x", "miss"),
+    "truncate, read": (f"{OPEN}; os.ftruncate(out, 0); os.close(out); x.read_text()", "echo b > data/x", "miss"),
+    "walk": ("list(os.walk('.'))", "mkdir .graft/new", "hit"),
+    "temporary": ("Path(tempfile.mkdtemp(), 'a').write_text('')", 'rm -r "$TMPDIR"/tmp*', "hit"),
+    "temporary, returned": (
+        "made = tempfile.mkdtemp(); Path(made, 'a').write_text(''); return made",
+        'rm -r "$TMPDIR"/tmp*',
+        "miss",
+    ),
+    "private, fixed name": (
+        "made = Path(tempfile.gettempdir(), 'mine'); made.mkdir(0o700); (made / 'a').write_text('')",
+        'rm -r "$TMPDIR"/mine',
+        "miss",
+    ),
+    "query": (QUERY, OTHER_INSERT, "miss"),
+    "update a database": (INSERT, OTHER_INSERT, ("miss", "warning")),
+    "rewrite": ("x.write_text(x.read_text() + 'a')", "", ("miss", "hit")),
+    "consume": ("x.exists() and (x.read_text(), x.unlink())", "", ("miss", "hit")),
+    "patch": (f"{OPEN}; os.write(out, b'a'); os.close(out)", "echo b > data/x", ("hit", "miss")),
+    "tool directory": ("Path('.git/HEAD').read_text()", "echo new > .git/HEAD", ("hit", "miss")),
+    "program": ("os.system('eval \"$(cat hidden)\"')", "echo new > data/x", ("warning", "miss")),
+    "program and read": ("os.system('true'); x.read_text()", "echo new > data/x", "miss"),
+}
+
+
+@pytest.fixture(params=["function", "command"])
+def kind(request):
+    return request.param
+
+
+@pytest.fixture
+def define(graft, write, kind, monkeypatch, tmp_path_factory):
+    """Return a function that defines the flow's only step, and returns a function that runs it."""
+    monkeypatch.setenv("TMPDIR", str(tmp_path_factory.mktemp("temporary")))
+
+    def define(code):
+        imports = "import os, sqlite3, tempfile\nfrom pathlib import Path\n"
+        write("row.py", f"{imports}def step():\n    x = Path('data/x'); {code}\n")
+        command = json.dumps([sys.executable, "-S", "-c", "print(__import__('row').step())"])
+        action = "python = 'row:step'" if kind == "function" else f"exec = {command}"
+        write("flow.toml", f"nodes.a = {{ {action}, cache = '1d' }}")
+        return run
+
+    def run():
+        result = graft("run", "flow.toml")
+        assert result.code == 0, result.err
+        run.messages = " ".join(result.err.split())
+        if "taken from" not in result.err:
+            return "miss"
+        return "warning" if "warning" in result.err else "hit"
+
+    return define
+
+
+@pytest.mark.parametrize("row", ROWS)
+def test_row(define, write, kind, row):
+    code, change, fate = ROWS[row]
+    write("data/x", "old")
+    write(".git/HEAD", "old")
+    write("hidden", "cat data/x")
+    os.symlink("data", "link")
+    with closing(sqlite3.connect("db")) as db:
+        db.execute("create table t (x)")
+    run = define(code)
+    run()
+    assert os.system(change) == 0
+    assert run() == (fate if isinstance(fate, str) else fate[kind == "command"]), run.messages
+
+
+def test_a_variable_counts_if_a_source_names_it(define, write, monkeypatch):
+    write("settings.yml", "url: ${API_URL}\njob: $CI_JOB_ID $API_TOKEN")
+    write("data/rows.json", '["REGION"]')
+    run = define("Path('settings.yml').read_text(); Path('data/rows.json').read_text()")
+    run()
+    for value in ("staging", "production"):
+        monkeypatch.setenv("API_URL", value)
+        assert run() == "miss"
+        assert "ran because $API_URL had changed" in run.messages
+    monkeypatch.setenv("CI_JOB_ID", "2")
+    monkeypatch.setenv("API_TOKEN", "rotated")
+    assert run() == "hit"
+    monkeypatch.setenv("REGION", "somewhere")
+    assert run() == "warning"
+    assert "another value of $REGION;" in run.messages
+    monkeypatch.delenv("API_URL")
+    assert run() == "miss"
+    notes = b"".join(note.read_bytes() for note in Path(".graft/cache/notes").iterdir())
+    assert b"REGION" in notes
+    assert b"somewhere" not in notes
+    assert b"API_TOKEN" not in notes
+
+
+def test_the_version_of_an_imported_package_counts(define, monkeypatch, tmp_path_factory):
+    site = tmp_path_factory.mktemp("environment") / "site-packages"
+    (site / "the_solver-1.0.dist-info").mkdir(parents=True)
+    (site / "the_solver-1.0.dist-info/RECORD").write_text("solver.py,,")
+    (site / "solver.py").touch()
+    monkeypatch.syspath_prepend(site)
+    monkeypatch.setenv("PYTHONPATH", str(site))
+    run = define("import solver")
+    run()
+    (site / "unrelated-1.0.dist-info").mkdir()
+    (site / "unrelated.py").touch()
+    assert run() == "hit"
+    (site / "the_solver-1.0.dist-info").rename(site / "the_solver-2.0.dist-info")
+    assert run() == "miss"
+    sys.modules.pop("solver", None)
+
+
+@pytest.mark.parametrize("layout", ["images/{}.jpg", "images/{}/image.jpg"])
+def test_a_large_record_is_folded(define, write, monkeypatch, layout):
+    monkeypatch.setattr("graft.worker.cache.observation.MAX_FILE_ENTRY_BYTES", 1500)
+    for number in range(60):
+        write(layout.format(number), "")
+    write("data/x", "old")
+    run = define("x.read_text(); [file.read_text() for file in Path('images').rglob('*.jpg')]")
+    run()
+    assert run() == "hit"
+    for name in ("data/x", layout.format(7), layout.format(60)):
+        write(name, "new")
+        assert run() == "miss"
+    assert run() == "hit"
+
+
+@pytest.mark.release
+def test_a_record_holds_100_000_files(define, write):
+    os.mkdir("images")
+    for _ in range(100_000):
+        (image := Path("images", os.urandom(16).hex())).touch()
+    run = define("[Path('images', name).read_bytes() for name in os.listdir('images')]")
+    run()
+    assert run() == "hit"
+    image.write_text("new")
+    assert run() == "miss"
+
+
+@pytest.mark.parametrize("edits_code", [False, True])
+def test_an_edited_output_is_copied_before_a_rerun(define, write, edits_code):
+    run = define("Path('draft').write_text('by machine')")
+    run()
+    write("draft", "by hand")
+    if edits_code:
+        define("Path('draft').write_text('by another machine')")
+    assert run() == "miss"
+    (copy,) = Path(".graft/cache/edits").iterdir()
+    assert copy.read_text() == "by hand"
+    assert f"draft had been edited, and was overwritten; a copy is in {copy}" in run.messages
+    assert run() == "hit"

@@ -1,0 +1,279 @@
+"""Cached commands that behave as real tools do. `tests/field` has the tools themselves."""
+
+import json
+import os
+import re
+import shutil
+import socket
+import subprocess
+import sys
+import venv
+from pathlib import Path
+
+import pytest
+
+from graft.platform import file_tracing
+from graft.worker.cache.accesses import is_outside_data
+
+pytestmark = pytest.mark.skipif(bool(file_tracing.find_obstacle()), reason=file_tracing.find_obstacle())
+
+PYTHON = f"{sys.executable} -S"
+
+
+@pytest.fixture
+def chain(graft, write):
+    """Return a function that defines a chain of steps, whose files no parser can find unless they are `named`."""
+
+    def define(*, uncached=(), named=(), options="cache = '1d'", **scripts):
+        flow = ""
+        needs = []
+        for name, script in scripts.items():
+            write(f"{name}.txt", script)
+            command = json.dumps(script if name in named else f'eval "$(cat {name}.txt)"')
+            flow += f"[nodes.{name}]\nrun = {command}\nneeds = {needs}\n{'' if name in uncached else options}\n"
+            needs = [name]
+        write("flow.toml", flow + "[outputs]\n" + "".join(f"{name} = '${{ {name}.out }}'\n" for name in scripts))
+        return run
+
+    def run(*options, code=0):
+        """Return the steps that were hits."""
+        result = graft("run", "flow.toml", *options)
+        assert result.code == code, result.err
+        run.messages = " ".join(result.err.split())
+        run.warnings = re.findall(r"(?m)^  warning: (.*)", result.err)
+        run.outputs = json.loads(result.out or "{}")
+        return set(re.findall(r"taken from [^/]+/(\w+),", result.err))
+
+    return define
+
+
+# Gaps
+
+
+def test_an_incomplete_trace_counts_and_its_hits_warn_in_one_line(chain, write):
+    script = f"{PYTHON} -c 'import ctypes; ctypes.CDLL(None).syscall(425, 0, 0)'; cat data"
+    run = chain(a=script, b=script)
+    write("data", "old")
+    run()
+    assert run() == {"a", "b"}
+    (warning,) = run.warnings
+    assert "has not seen all the files" in warning
+    write("data", "new")
+    run()
+    assert run.outputs == {"a": "new", "b": "new"}
+
+
+@pytest.mark.parametrize(
+    ("remedy", "warnings"), [("", 1), (", observe = false", 0), (", key = ['code', 'file:a.txt']", 0)]
+)
+def test_the_hit_of_an_untraced_command_warns_until_that_is_dealt_with(chain, remedy, warnings):
+    run = chain(a="true || gdb", named="a", options=f"cache = {{ ttl = '1d'{remedy} }}")
+    run()
+    assert run() == {"a"}
+    assert len(run.warnings) == warnings
+
+
+def test_what_a_command_read_before_its_restart_keeps_counting(chain, write):
+    run = chain(a=f"cat data; {PYTHON} -c 'import ctypes; ctypes.CDLL(None).ptrace(0, 0, 0, 0)'")
+    for text in "123":
+        write("data", text)
+        run()
+        assert run.outputs == {"a": text}
+
+
+@pytest.mark.parametrize("experiment", ["true", "false"])
+def test_a_hit_warns_if_a_server_has_since_seen_another_version(chain, experiment):
+    connect = f"""{PYTHON} -c 'import socket; socket.socket(socket.AF_UNIX).connect("db")'"""
+    with socket.socket(socket.AF_UNIX) as server:
+        server.bind("db")
+        server.listen()
+        run = chain(load=connect)
+        run()
+        assert (run(), run.warnings) == ({"load"}, [])
+        chain(load=f"{connect}; {experiment}")(code=int(experiment == "false"))
+        assert chain(load=connect)() == {"load"}
+        assert "--from load" in run.messages
+        run("--from", "load")
+        assert (run(), run.warnings) == ({"load"}, [])
+
+
+# Software
+
+
+def test_the_program_that_path_selects_counts_by_its_content(chain, monkeypatch, tmp_path_factory):
+    run = chain(a="tool")
+    for version, hits in [("1", set()), ("1", {"a"}), ("2", set())]:
+        tool = tmp_path_factory.mktemp("bin") / "tool"
+        tool.write_text(f"#!/bin/sh\necho {version}")
+        tool.chmod(0o755)
+        monkeypatch.setenv("PATH", str(tool.parent), prepend=":")
+        assert (run(), run.outputs) == (hits, {"a": version})
+
+
+def install(environment, name, version):
+    if not (environment / "pyvenv.cfg").exists():
+        venv.create(environment, symlinks=True)
+    (site,) = environment.glob("lib/*/site-packages")
+    (site / f"{name}-{version}.dist-info").mkdir()
+    (site / f"{name}-{version}.dist-info/METADATA").write_text(f"Name: {name}")
+    (site / f"{name}.py").write_text(f"print({version})")
+
+
+def test_environments_with_equal_versions_share_entries(chain, monkeypatch, tmp_path_factory):
+    run = chain(a="python -m solver")
+    for version, hits in [("1", set()), ("1", {"a"}), ("2", set())]:
+        install(environment := tmp_path_factory.mktemp("environment"), "solver", version)
+        monkeypatch.setenv("PATH", str(environment / "bin"), prepend=":")
+        assert (run(), run.outputs) == (hits, {"a": version})
+
+
+@pytest.mark.parametrize(
+    ("source", "hits"),
+    [
+        ("import solver", {"a"}),
+        ("try:\n    import other\nexcept ImportError: pass", set()),
+        ("import importlib.metadata as m\nprint([found.name for found in m.distributions()])", set()),
+    ],
+)
+def test_a_new_package_in_the_project_counts_only_if_it_was_sought(chain, write, source, hits):
+    install(Path(".venv"), "solver", 1)
+    write("main.py", source)
+    run = chain(a=".venv/bin/python main.py")
+    run()
+    install(Path(".venv"), "other", 1)
+    assert run() == hits
+
+
+# Places
+
+
+def test_the_repository_of_a_worktree_counts(chain, tmp_path, tmp_path_factory):
+    commit = "git -c user.name=a -c user.email=a@example.com commit -q --allow-empty -m"
+    script = f"git init -q && {commit} first && git worktree add -q --detach {tmp_path}"
+    subprocess.run(script, shell=True, cwd=tmp_path_factory.mktemp("main"), check=True)
+    run = chain(a="git log -1 --format=%s")
+    run()
+    assert run() == {"a"}
+    subprocess.run(f"{commit} second", shell=True, check=True)
+    assert (run(), run.outputs) == (set(), {"a": "second"})
+
+
+def test_a_removable_disk_counts():
+    assert is_outside_data("/run/media/user/disk/data.csv", ("/project/",))
+    assert not is_outside_data("/run/secrets/token", ("/project/",))
+
+
+@pytest.mark.slow
+def test_suites_with_temporary_directories_hit_on_their_second_run(chain, write, monkeypatch, tmp_path_factory):
+    monkeypatch.setenv("TMPDIR", str(tmp_path_factory.mktemp("temporary")))
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    for name in "ab":
+        write(f"{name}/test_{name}.py", "def test(tmp_path): (tmp_path / 'x').write_text('')")
+    run = chain(**{name: f"{sys.executable} -m pytest -q {name}" for name in "ab"})
+    run()
+    assert run() == {"a", "b"}
+
+
+def test_a_named_directory_counts_only_as_far_as_it_is_used(chain, write):
+    write("docs/index", "old")
+    write("tool", 'mkdir -p "$2"; date +%N | cat - "$1/index" > "$2/index"')
+    run = chain(a="sh tool docs docs/_build", named="a")
+    run()
+    write("docs/unused", "")
+    assert run() == {"a"}
+    write("docs/index", "new")
+    assert [run(), run()] == [set(), {"a"}]
+
+
+def test_a_named_directory_counts_where_the_trace_does_not(chain, monkeypatch, tmp_path_factory):
+    monkeypatch.setenv("HOME", str(home := tmp_path_factory.mktemp("home")))
+    (home / ".rates").mkdir()
+    run = chain(a="ls ~/.rates", named="a")
+    run()
+    (home / ".rates/new").touch()
+    assert (run(), run.outputs) == (set(), {"a": "new"})
+
+
+@pytest.mark.parametrize("command", ["sed -i s/^/x/ inbox/*", "find inbox -type f -exec mv {} done ';'"])
+def test_a_command_that_consumes_named_files_is_not_cached_and_gets_no_hint(chain, write, command):
+    write("inbox/a", "1")
+    run = chain(a=command, named="a")
+    run()
+    assert "not cached: inbox/a changed" in run.messages
+    assert "declare" not in run.messages
+
+
+# By-products
+
+EXTRACT = "mkdir -p work/empty; cp source work/raw; echo row >> work/rows"
+
+
+def test_steps_that_share_a_status_file_hit(chain):
+    run = chain(seed="echo 1 > product; date +%N > status", models="echo models > status")
+    run()
+    assert (run(), run.warnings) == (set(), [])
+    for _ in range(2):
+        assert (run(), run.warnings) == ({"seed", "models"}, [])
+        assert Path("status").read_text() == "models\n"
+    for name in ("product", "status"):
+        os.unlink(name)
+        assert "seed" not in run()
+
+
+def test_a_step_that_runs_finds_the_files_of_an_earlier_hit(chain, write):
+    write("source", "old")
+    run = chain(extract=EXTRACT, report="cat work/raw", clean="rm -r work", uncached=["clean"])
+    run()
+    run()
+    assert run() == {"extract", "report"}
+    write("report.txt", "cat work/raw work/rows; ls work/empty")
+    assert (run(), run.outputs["report"]) == ({"extract"}, "oldrow")
+    write("source", "new")
+    assert (run(), run.outputs["report"]) == (set(), "newrow")
+    assert (run(), run.warnings) == ({"extract", "report"}, [])
+    shutil.rmtree(".graft/cache/by-products")
+    assert "extract" not in run()
+
+
+def test_a_line_that_a_cached_step_appends_is_neither_lost_nor_repeated(chain):
+    run = chain(head="echo head > table", rows="echo row >> table")
+    for _ in range(4):
+        hits = run()
+        assert Path("table").read_text() == "head\nrow\n"
+    assert hits == {"head", "rows"}
+
+
+def test_a_file_that_a_step_only_initializes_is_not_reset(chain):
+    run = chain(
+        init="test -d db || { mkdir db; : > db/rows; }", load="echo >> db/rows; wc -l < db/rows", uncached=["load"]
+    )
+    for count in "1234":
+        run()
+        assert run.outputs["load"] == count
+
+
+def test_a_miss_that_would_recur_names_the_declaration_that_ends_it(chain):
+    steps = {"extract": "echo 1 > raw", "clean": "rm raw", "named": ["extract"], "uncached": ["clean"]}
+    run = chain(**steps)
+    run()
+    assert run() == set()
+    assert 'had removed raw; for a hit, declare it with `output = "file"`' in run.messages
+    chain(**steps, options="cache = '1d'\noutput = 'file'\noutput_path = 'raw'")()
+    assert run() == {"extract"}
+
+
+def test_a_hit_does_not_deprive_a_later_step_of_a_scratch_file(chain):
+    run = chain(a="echo 1 > $GRAFT_SCRATCH/x", b="cat $GRAFT_SCRATCH/x", uncached="b")
+    run()
+    assert (run(), run.outputs["b"]) == (set(), "1")
+
+
+@pytest.mark.parametrize(("limit", "fate"), [(100, "a copy is in .graft/cache/edits/"), (1, "could not be copied")])
+def test_an_edited_output_is_copied_before_a_hit_restores_it(chain, write, monkeypatch, limit, fate):
+    run = chain(a="echo 1 > draft", named="a", options="cache = '1d'\noutput = 'file'\noutput_path = 'draft'")
+    run()
+    monkeypatch.setattr("graft.worker.cache.local_store.MAX_COPY_BYTES", limit)
+    write("draft", "by hand")
+    assert run() == {"a"}
+    assert fate in run.messages
+    assert [copy.read_text() for copy in Path().glob(".graft/cache/edits/*")] == ["by hand"] * (limit > 1)
