@@ -10,10 +10,13 @@ import re
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.reuse.flows import Flow, Step, Task
+from tests.reuse.flows import VARIABLE, Flow, Step, Task
 
 Files = dict[str, str]
-"""The contents of files, by name. A directory counts as one file: the concatenation of its files, if it has any."""
+"""The contents of files, by name. A directory counts as one file: the concatenation of its files, if it has any.
+
+The inherited variable is among them too, if it is set.
+"""
 
 Plan = dict[Step, str]
 """The version of each step's definition."""
@@ -38,7 +41,8 @@ class Result:
 
 def read_files(directory: Path) -> Files:
     """Return the files of the project in `directory`, and its sources outside."""
-    files = {file.name: file.read_text() for file in directory.iterdir() if file.is_file()}
+    paths = [*directory.iterdir(), *directory.glob("work/*")]
+    files = {str(file.relative_to(directory)): file.read_text() for file in paths if file.is_file()}
     for file in sorted([*directory.glob("*.d/*"), *directory.parent.glob("outside/*.d/*")]):
         files[file.parent.name] = files.get(file.parent.name, "") + file.read_text()
     return files
@@ -115,8 +119,19 @@ def execute(flow: Flow, plan: Plan, mode: str, task: Task, results: dict[Task, R
     if step.reads_state:
         parents |= {updater: results[updater] for updater in flow.updaters if updater in results}
         inputs.append(state_notes(flow, results))
+    if step.reads_variable:
+        # It is not `seen`, because a changed variable makes no step stale. It only rules out a cache hit.
+        inputs.append(files.get(VARIABLE, "unset"))
+    sharing = step.sharing
+    if sharing and sharing.reads:
+        inputs.append(as_text(files.get(sharing.file)))
 
     value = f"{version}{task.item}({','.join(inputs)})"
+    if sharing and sharing.write:
+        kept = files.get(sharing.file, "") if sharing.write == ">>" else ""
+        left[sharing.file] = f"{kept}{value}\n"
+    if sharing and sharing.removes:
+        left[sharing.file] = None
     if step.output:
         left[task.output_file] = output_content(step, value)
     if step.cleanup:

@@ -16,6 +16,9 @@ STRUCTURES = ("map", "gather", "group", "subflow", "state", "condition", "keep_g
 THEMES = ("", "unnamed files", "input directories", "output directories", "cleanup step", "approval", "overlap")
 OPENERS = ("sh", "py", "pl", "awk")
 ITEMS = ("a", "b")
+VARIABLE = "FLAVOR"
+# The themes in which steps share a by-product, with its path.
+BY_PRODUCTS = {"status file": "status.log", "work directory": "work/rows.log"}
 
 
 @dataclass(frozen=True)
@@ -55,6 +58,22 @@ class Cleanup:
         return [task.output_file for task in self.source.tasks]
 
 
+@dataclass(frozen=True)
+class Sharing:
+    """What a step does to the by-product `file`, in this order."""
+
+    file: str
+    is_named: bool
+    reads: bool = False
+    write: str = ""  # ">" or ">>"
+    removes: bool = False  # the file's directory
+
+    @property
+    def is_restorable(self) -> bool:
+        """Whether the cache promises hits. It does not for a named file, or one that is both an input and an output."""
+        return not self.is_named and not (self.reads and self.write)
+
+
 @dataclass(eq=False)
 class Step:
     """A command or a function, whose value spells out everything that went into it."""
@@ -68,6 +87,9 @@ class Step:
     source_directory: str = ""  # "inside" or "outside" the project, if the source is a directory
     opener: str = ""  # the language of the script that opens its files, which the step then does not name
     reads_param: bool = False
+    reads_variable: bool = False  # an inherited one, which only a file that it reads names
+    blinds_tracer: bool = False
+    sharing: Sharing | None = None
     output: str = ""  # "redirected" for `>`, "declared" for `output = "file"`, or "directory" for `output = "files"`
     cleanup: Cleanup | None = field(default=None, repr=False)
     links: list[Link] = field(default_factory=list, repr=False)
@@ -93,8 +115,13 @@ class Step:
         return self.output in ("declared", "directory")
 
     @property
-    def has_unnamed_files(self) -> bool:
-        return bool(self.opener) or any(link.kind == "listed" for link in self.links)
+    def has_unnamed_inputs(self) -> bool:
+        return bool(self.opener) or self.reads_variable or any(link.kind == "listed" for link in self.links)
+
+    @property
+    def has_gap(self) -> bool:
+        """Whether the cache cannot see all that it does. Every function starts a program, the probe."""
+        return self.effect == "cached" and (self.blinds_tracer or self.language == "python")
 
     @property
     def code_file(self) -> str:
@@ -199,12 +226,16 @@ class Flow:
         return closure
 
 
-def generate_flow(rng: Random) -> Flow:
-    theme = rng.choice(["", *THEMES])
+def generate_flow(rng: Random, theme: str = "") -> Flow:
+    """Return a flow with one of `THEMES`, unless `theme` is `variable`, `gap` or one of `BY_PRODUCTS`."""
+    theme = theme or rng.choice(["", *THEMES])
     structures = rng.sample(STRUCTURES, rng.choice([0, 1] if theme else [0, 1, 1, 2]))
     if theme in ("cleanup step", "approval", "overlap"):
         # These add plain dependencies, which a skipped step would not satisfy, and decide who reads the first file.
         structures = [name for name in structures if name not in ("condition", "cleanup")]
+    if theme in BY_PRODUCTS:
+        # The steps must take turns with the file.
+        structures = [name for name in structures if name in ("group", "subflow")]
     steps = [Step(number) for number in range(1, rng.randint(3, 6) + 1)]
     flow = Flow(steps, fail_fast="keep_going" not in structures, theme=theme)
     _choose_structure(rng, steps, structures)
@@ -234,6 +265,8 @@ def generate_flow(rng: Random) -> Flow:
         _add_cleanup_step(rng, flow)
     if flow.has_gate:
         _add_gate(flow)
+    if theme in BY_PRODUCTS:
+        _add_by_product(rng, flow)
     return flow
 
 
@@ -271,12 +304,18 @@ def _choose_behaviour(rng: Random, steps: list[Step]) -> None:
 def _choose_files(rng: Random, steps: list[Step], theme: str) -> None:
     """Give the steps the kinds of files that the theme is about."""
     first = steps[0]
-    if theme == "unnamed files":
+    if theme in ("unnamed files", "gap"):
         first.effect = "cached"
         # Graft promises nothing about the unnamed files of other steps.
         for step in steps:
             if step.effect == "cached":
                 step.opener = rng.choice(OPENERS)
+                step.blinds_tracer = theme == "gap" and step.language != "python"
+    elif theme == "variable":
+        first.effect = "cached"
+        reader = rng.choice([step for step in steps if step.effect == "cached"])
+        for step in steps:
+            step.reads_variable = step is reader or rng.random() < 0.2
     elif theme == "input directories":
         location = rng.choice(["inside", "outside", "outside"])
         for step in steps:
@@ -369,6 +408,27 @@ def _add_cleanup_step(rng: Random, flow: Flow) -> None:
     cleaners[0].cleanup = cleanup
     if not set(reader.tasks) <= flow.with_ancestors(cleaners[0].tasks):
         cleaners[0].links.append(Link(reader, "order"))
+
+
+def _add_by_product(rng: Random, flow: Flow) -> None:
+    """Let the first step write a file that later ones read, replace or extend. The last may remove its directory."""
+    file = BY_PRODUCTS[flow.theme]
+    is_named = rng.random() < 0.2
+    first, *others, last = flow.steps
+    first.effect = "cached"
+    first.sharing = Sharing(file, is_named, write=">")
+    for step in others:
+        step.effect = rng.choice(["cached", "cached", "cached", "ordinary"])
+        reads, write = rng.choice([(True, ""), (True, ""), (False, ">"), (False, ">"), (False, ">>"), (True, ">")])
+        step.sharing = Sharing(file, is_named, reads, write)
+    last.effect = "ordinary"
+    if flow.theme == "work directory":
+        last.sharing = Sharing(file, is_named, reads=True, removes=True)
+    else:
+        last.sharing = Sharing(file, is_named, reads=True, write=rng.choice(["", ">", ">>"]))
+    for previous, step in pairwise(flow.steps):
+        if all(link.source is not previous for link in step.links):
+            step.links.append(Link(previous, "order"))
 
 
 def _add_gate(flow: Flow) -> None:

@@ -16,6 +16,7 @@ from pathlib import Path
 
 from graft.cli import main
 from tests.reuse.clean_runs import Files, read_files
+from tests.reuse.flows import VARIABLE
 from tests.reuse.histories import Command, Fault
 from tests.support.forking import SCRIPT, start_forked
 from tests.support.processes import marked
@@ -90,7 +91,7 @@ class Project:
     def run_command(self, command: Command) -> Observation:
         calls = self._probe_directory / "calls"
         calls.write_text("")
-        files_before = read_files(self._directory)
+        files_before = read_files(self._directory) | command.variables
         if command.fault:
             self._arm(command.fault)
         result = self._release() if command.verb == "release" else self._run_graft(command)
@@ -102,7 +103,7 @@ class Project:
             stderr=result.stderr,
             calls=[tuple(line.split()) for line in calls.read_text().splitlines()],
             files_before=files_before,
-            files_after=read_files(self._directory),
+            files_after=read_files(self._directory) | command.variables,
             steps=self._read_steps(command.run_id),
         )
 
@@ -112,7 +113,9 @@ class Project:
 
     def _run_graft(self, command: Command) -> subprocess.CompletedProcess:
         kind = command.fault.kind if command.fault else ""
-        inherited = {name: value for name, value in os.environ.items() if name not in ("CI", "GITHUB_ACTIONS")}
+        inherited = {
+            name: value for name, value in os.environ.items() if name not in ("CI", "GITHUB_ACTIONS", VARIABLE)
+        }
         path = f"{self._probe_directory}{os.pathsep}{os.environ['PATH']}"
         environment = inherited | {"PATH": path, "COLUMNS": "1000", "NO_COLOR": "1"} | command.variables
         pipes = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}

@@ -9,11 +9,12 @@ from __future__ import annotations
 from dataclasses import dataclass
 from random import Random
 
-from tests.reuse.flows import Flow, Step
+from tests.reuse.flows import BY_PRODUCTS, VARIABLE, Flow, Step
 
 EPISODES = 3
 REUSES = ("cache", "up-to", "retry", "retry-from", "resume", "from", "only", "upgrade")
 DISTURBANCES = ("source", "code", "definition", "param", "detour", "delete", "overwrite", "touch")
+THEME_REUSES = {"output directories": "cache", "cleanup step": "retry", "variable": "cache", "gap": "cache"}
 EDIT_STYLES = ("in place", "renamed", "linked", "during a run")
 
 
@@ -39,6 +40,7 @@ class Command:
     is_stale_a_variable: bool = False
     display: str = ""  # "-q" or "--json"
     fault: Fault | None = None
+    setting: str = ""  # the value of the inherited variable, if it is set
 
     @property
     def arguments(self) -> list[str]:
@@ -56,7 +58,10 @@ class Command:
 
     @property
     def variables(self) -> dict[str, str]:
-        return {"GRAFT_STALE": self.stale} if self.stale and self.is_stale_a_variable else {}
+        variables = {VARIABLE: self.setting} if self.setting else {}
+        if self.stale and self.is_stale_a_variable:
+            variables["GRAFT_STALE"] = self.stale
+        return variables
 
 
 @dataclass(frozen=True)
@@ -70,12 +75,14 @@ class History:
 def generate_history(rng: Random, flow: Flow) -> History:
     writer = _HistoryWriter(rng, flow)
     reuses = rng.choices(REUSES, weights=[2, 1, 3, 2, 2, 2, 2, 2], k=2)
-    reuses[0] = {"output directories": "cache", "cleanup step": "retry"}.get(flow.theme, reuses[0])
+    reuses[0] = THEME_REUSES.get(flow.theme, reuses[0])
     for _ in range(EPISODES):
         if flow.theme == "approval":
             writer.add_approval()
         elif flow.theme == "overlap":
             writer.add_overlap()
+        elif flow.theme in BY_PRODUCTS:
+            writer.add_reruns()
         else:
             writer.add_episode(rng.choice(reuses))
     return History(writer.actions, writer.edit_style)
@@ -88,6 +95,7 @@ class _HistoryWriter:
         self._rng = rng
         self._flow = flow
         self._mode = "x"
+        self._setting = ""
         self._run_count = 0
         self._edited: set[str] = set()  # the files and steps that are at their second version
         self._outputs = [task.output_file for task in flow.tasks if task.output_file]
@@ -99,6 +107,12 @@ class _HistoryWriter:
         has_outputs = bool(self._outputs)
         weights = [5, 3 * bool(self._code_files), 1, 3, 2, 2 * has_outputs, 2 * has_outputs, 1]
         self._disturbances = rng.choices(DISTURBANCES, weights, k=2)
+        if flow.theme == "variable":
+            self._disturbances = ["variable", "variable", self._disturbances[0]]
+        elif flow.theme == "gap":
+            self._disturbances[0] = "source"
+        elif flow.theme in BY_PRODUCTS:
+            self._disturbances += ["definition", "by-product"]
 
     def add_episode(self, reuse: str) -> None:
         rng = self._rng
@@ -147,9 +161,20 @@ class _HistoryWriter:
         self._mode = self._rng.choice(["x", "y", "y"])
         self._run(self._rng.choice(["", "--up-to"]), self._flow.nodes[0])
         self._mode = "x"
-        display = next(action.display for action in self.actions if getattr(action, "run_id", "") == run_id)
-        self.actions.append(Command("release", run_id, display=display))
+        self.actions.append(Command("release", run_id, display=self._start_of(run_id).display))
         self._continue("retry", run_id)
+
+    def add_reruns(self) -> None:
+        """Add equal runs, from which the cache learns the by-products, and then a disturbed one that may end early."""
+        rng = self._rng
+        for _ in range(rng.choice([1, 2, 2] if self._run_count else [2, 3])):
+            self._run()
+        self._disturb()
+        ending = rng.choice(["", "", "--up-to", "fail"])
+        if ending == "fail":
+            self._run(fault=self._fault("fail"))
+        else:
+            self._run(ending, rng.choice(self._flow.nodes))
 
     def _approve(self, run_id: str, fault: Fault | None = None) -> None:
         stale = self._rng.choice(["", "", "rerun", "fail"])
@@ -174,7 +199,8 @@ class _HistoryWriter:
         if fault is None and not option and self.edit_style == "during a run" and not self._flow.has_gate:
             fault = self._late_edit()
         display = self._choose_display()
-        self.actions.append(Command("run", run_id, self._mode, option, node, display=display, fault=fault))
+        command = Command("run", run_id, self._mode, option, node, display=display, fault=fault, setting=self._setting)
+        self.actions.append(command)
         return run_id
 
     def _continue(self, verb: str, run_id: str, node: str = "", fault: Fault | None = None) -> None:
@@ -188,8 +214,13 @@ class _HistoryWriter:
             is_stale_a_variable=self._rng.random() < 0.3,
             display=self._choose_display(),
             fault=fault,
+            # Graft refuses to continue a run with another value.
+            setting=self._start_of(run_id).setting,
         )
         self.actions.append(command)
+
+    def _start_of(self, run_id: str) -> Command:
+        return next(action for action in self.actions if isinstance(action, Command) and action.run_id == run_id)
 
     def _choose_display(self) -> str:
         return self._rng.choice(["", "-q", "--json"])
@@ -236,6 +267,11 @@ class _HistoryWriter:
             if rng.random() < 0.7:
                 self._run()
             self.actions.append(self._source_edit(source))
+        elif kind == "variable":
+            self._setting = rng.choice([value for value in ("", "sweet", "sour") if value != self._setting])
+        elif kind == "by-product":
+            file = BY_PRODUCTS[self._flow.theme]
+            self.actions.append(rng.choice([f"rm -f {file}", f"mkdir -p $(dirname {file}); echo junk > {file}"]))
         elif kind == "delete":
             self.actions.append(f"rm -rf {rng.choice(self._outputs)}")
         elif kind == "overwrite":

@@ -12,7 +12,9 @@ from dataclasses import dataclass
 from graft.engine.possible_effects import NOT_UNDONE, UNRESOLVED
 from graft.statuses import NOT_SELECTED
 from tests.reuse import model
+from tests.reuse.caveats import Caveats, is_caveat
 from tests.reuse.clean_runs import (
+    Files,
     Result,
     as_text,
     clean_run,
@@ -22,7 +24,7 @@ from tests.reuse.clean_runs import (
     read_plan,
     state_notes,
 )
-from tests.reuse.flows import ITEMS, Flow, Task
+from tests.reuse.flows import BY_PRODUCTS, ITEMS, Flow, Task
 from tests.reuse.harness import UNCERTAIN, WAITING, Observation
 from tests.reuse.histories import Command
 from tests.reuse.model import Run
@@ -84,6 +86,9 @@ class Oracle:
         self._runs: dict[str, Run] = {}
         self._cache = {task: set() for task in flow.tasks}  # the lineages of the results that the cache must have
         self._writes: list[tuple[str, str, str | None]] = []  # the run, the file and its content, in order
+        self._caveats = Caveats(flow)
+        self._last_run: tuple[str, Files] | None = None  # the param and the files after a whole, successful run
+        self._equal_runs = 0  # how many such runs directly precede the current one, without a change since
 
     def is_applicable(self, command: Command) -> bool:
         """Return whether the run is in the state that the history assumes. It may have been refused, for example."""
@@ -114,14 +119,23 @@ class Oracle:
         lines = observation.stderr.partition(f"approved {command.run_id}")[0].splitlines()
         # The notice about a step that may have taken effect says nothing about stale results.
         lines = [line for line in lines if UNRESOLVED not in line and NOT_UNDONE not in line]
-        warnings = [Message.parse(line) for line in lines if line.lstrip().startswith("warning:")]
+        lines = [line for line in lines if line.lstrip().startswith("warning:")]
+        warnings = [Message.parse(line) for line in lines if not is_caveat(line)]
 
         _check_exit_code(flow, command, observation, staleness, finished)
         self._check_reruns(command, observation, run, staleness, finished)
+        if flow.theme in BY_PRODUCTS:
+            self._check_by_product(command, observation, run)
         for warning in warnings:
             _check_warning(warning, staleness, finished)
+        self._caveats.note_command(observation)
+        for line in filter(is_caveat, lines):
+            if not self._caveats.is_justified(line, Message.parse(line).paths):
+                raise Violation("needless warning", line)
         if observation.exit_code == 0:
             _check_outputs(flow, command, observation, run)
+            if self._caveats.lacks_gap_warning(observation, finished & run.results.keys(), run):
+                raise Violation("silent gap", "a cached step was observed only in part")
             for task, files in _find_culprits(flow, command, run, observation):
                 self._check_culprit(command, staleness, warnings, task, files)
                 if command.stale == "fail" and self._is_overwritten(command, observation, files):
@@ -171,18 +185,39 @@ class Oracle:
                 continue
             if result.is_cache_hit and task.step.effect != "cached":
                 raise Violation("wrong result", f"{task.path} succeeded without running")
-            if count and task.step.effect == "cached":
+            if count and task.step.effect == "cached" and not task.step.sharing:
                 is_intact = all(observation.files_before.get(file) == text for file, text in result.left.items())
                 if uses_cache and is_intact and result.lineage in self._cache[task]:
                     raise Violation("needless rerun", f"{task.path} missed the cache")
-                # Unnamed files are not part of the key, so a result for other contents replaces the entry.
-                if task.step.has_unnamed_files:
+                # Unnamed inputs are not part of the key, so a result for other contents replaces the entry.
+                if task.step.has_unnamed_inputs:
                     self._cache[task].clear()
                 # The key of a step that follows a reused one may lack that step's key. Its entry replaces the other.
                 if run.reused:
                     self._cache[task].discard(result.lineage)
                 else:
                     self._cache[task].add(result.lineage)
+
+    def _check_by_product(self, command: Command, observation: Observation, run: Run) -> None:
+        """Check that hits leave the shared file as the steps would, and that it costs only one further miss."""
+        file = BY_PRODUCTS[self._flow.theme]
+        expected = observation.files_before.get(file)
+        for task in filter(run.results.__contains__, self._flow.tasks):
+            expected = run.results[task].left.get(file, expected)
+        if observation.files_after.get(file) != expected:
+            raise Violation(
+                "wrong result", f"expected {file} to be {expected}, got {observation.files_after.get(file)}"
+            )
+
+        is_repeated = self._last_run == (command.mode, observation.files_before)
+        self._equal_runs = self._equal_runs + 1 if is_repeated else 0
+        is_whole = observation.exit_code == 0 and not command.option and not command.fault
+        self._last_run = (command.mode, observation.files_after) if is_whole else None
+        if self._equal_runs < 2 or not all(step.sharing.is_restorable for step in self._flow.steps[:-1]):
+            return
+        for task, result in run.results.items():
+            if task.step.effect == "cached" and not result.is_cache_hit:
+                raise Violation("needless rerun", f"{task.path} missed the cache in the third equal run")
 
     def _check_culprit(
         self, command: Command, staleness: Staleness, warnings: list[Message], task: Task, files: set[str]

@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from tests.reuse.flows import ITEMS, Cleanup, Flow, Link, Step, Task
+from tests.reuse.flows import BY_PRODUCTS, ITEMS, VARIABLE, Cleanup, Flow, Link, Sharing, Step, Task
 
 EFFECT_KEYS = {
     "ordinary": {},
@@ -27,6 +27,8 @@ OPENERS = {
     "pl": ("perl", "open(my $file, '<', join('.', @ARGV)) or die; print <$file>;"),
     "awk": ("awk -f", 'BEGIN { if ((getline line < (ARGV[1] "." ARGV[2])) < 0) exit 1; print line }'),
 }
+# This calls io_uring_setup with arguments that the tracer cannot vouch for. It fails, so the trace lacks nothing.
+BLIND_TRACER = "perl -e 'syscall(425, 0, 0)'"
 GATES = {"approval": {"wait": "approval", "ask": "Continue?"}, "overlap": {"run": "probe run gate"}}
 
 
@@ -44,6 +46,11 @@ def render_project(flow: Flow, directory: Path) -> dict[str, str]:
             files[f"open.{step.opener}"] = OPENERS[step.opener][1] + "\n"
     if flow.theme == "cleanup step":
         files["tidy.sh"] = 'for stem in "$@"; do rm -f "$stem.txt"; done\n'
+    if flow.theme == "variable":
+        files["settings.sh"] = f'echo "${{{VARIABLE}-unset}}"\n'
+        files["settings.cfg"] = VARIABLE + "\n"
+    if flow.theme in BY_PRODUCTS:
+        files["shared.name"] = BY_PRODUCTS[flow.theme] + "\n"
     for task in flow.tasks:
         if task.source_file:
             files[f"{task.source_path}/1" if task.step.source_directory else task.source_path] = "A\n"
@@ -173,6 +180,8 @@ def _text(link: Link, scope: str) -> str:
 def _render_command(step: Step) -> str:
     part = "$PART" if step.is_map else ""
     lines = [f'probe run "{step.name}{part}"']
+    if step.blinds_tracer:
+        lines.append(BLIND_TRACER)
     inputs = ["$CODE"] if step.code_file else []
     if step.source:
         lines.append(f"source=$({_render_printing(step, [Task(step, part).source_path])})")
@@ -187,7 +196,15 @@ def _render_command(step: Step) -> str:
             inputs.append(f"${link.source.name}")
     if step.reads_state:
         inputs.append("$NOTES")
+    if step.reads_variable:
+        lines.append("setting=$(cat settings.sh | sh)")
+        inputs.append("$setting")
+    if step.sharing and step.sharing.reads:
+        lines.append(f"shared=$(cat {_shared_word(step.sharing)} | paste -sd+)")
+        inputs.append("$shared")
     lines.append(f'value="$VERSION{part}({",".join(inputs)})"')
+    if step.sharing:
+        lines += _render_sharing(step.sharing)
     output = Task(step, part).output_file
     if step.output == "directory":
         lines += [f"rm -rf {output}", f"mkdir {output}", f'echo "$value" > {output}/1']
@@ -200,6 +217,20 @@ def _render_command(step: Step) -> str:
         lines.append("""printf '{"notes": "%s"}' "$value" > "$GRAFT_STATE\"""")
     lines.append('echo "$value"')
     return "\n".join(lines) + "\n"
+
+
+def _shared_word(sharing: Sharing) -> str:
+    return sharing.file if sharing.is_named else '"$(cat shared.name)"'
+
+
+def _render_sharing(sharing: Sharing) -> list[str]:
+    word = _shared_word(sharing)
+    lines = []
+    if sharing.write:
+        lines += [f'mkdir -p "$(dirname {word})"', f'echo "$value" {sharing.write} {word}']
+    if sharing.removes:
+        lines.append(f'rm -r "$(dirname {word})"')
+    return lines
 
 
 def _render_printing(step: Step, files: list[str]) -> str:
@@ -259,9 +290,13 @@ def _render_module(step: Step) -> str:
             inputs.append(f"read({name})" if is_list else f"read([{name}])")
     if step.reads_state:
         inputs.append("notes")
+    if step.reads_variable:
+        inputs.append("os.environ.get(read(['settings.cfg']), 'unset')")
+    if step.sharing and step.sharing.reads:
+        inputs.append("'+'.join(shared.read_text().split())")
     lines = [
         'CODE="A"',
-        "import subprocess",
+        "import os, shutil, subprocess",
         "from pathlib import Path",
         "from graft import NodeResult",
         "def read(files):",
@@ -271,8 +306,16 @@ def _render_module(step: Step) -> str:
         "    return '+'.join(path.read_text().strip() for path in paths)",
         f"def compute({', '.join(_arguments(step, ''))}):",
         f"    subprocess.run(['probe', 'run', '{step.name}' + part], check=True)",
-        f"    value = version + part + '(' + ','.join([{', '.join(inputs)}]) + ')'",
     ]
+    if step.sharing:
+        lines.append("    shared = Path(read(['shared.name']))")
+    lines.append(f"    value = version + part + '(' + ','.join([{', '.join(inputs)}]) + ')'")
+    if step.sharing and step.sharing.write:
+        mode = {">": "w", ">>": "a"}[step.sharing.write]
+        lines.append("    shared.parent.mkdir(exist_ok=True)")
+        lines.append(f"    with shared.open('{mode}') as file: print(value, file=file)")
+    if step.sharing and step.sharing.removes:
+        lines.append("    shutil.rmtree(shared.parent)")
     if step.output:
         lines.append("    Path(out).write_text(value + '\\n')")
     lines.append("    return NodeResult(value, state={'notes': value})" if step.updates_state else "    return value")
