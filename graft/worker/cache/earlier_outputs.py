@@ -70,9 +70,9 @@ class EarlierOutputs:
         self._edits: dict[str, str] = {}  # says where the copy of each is
         self._by_products: set[str] = set()  # those that have caused the miss
         self._removed_by_steps: set[str] = set()
-        self.unrestorable: set[str] = (
-            set()
-        )  # those of them that the step has written again, and that no hit can restore
+        self._lost: set[str] = set()  # see `_find_lost`
+        # The removed files that the step has written again, and that no hit can restore.
+        self.unrestorable: set[str] = set()
 
     @property
     def has_edits(self) -> bool:
@@ -114,6 +114,10 @@ class EarlierOutputs:
         """Return the node that has removed a file (see `FootprintRecorder`)."""
         return None if os.path.lexists(file) else self._store.read(("removed", file), str)
 
+    def _find_lost(self, extended: Iterable[str]) -> set[str]:
+        """Return the files that have lost the step's additions, because a step has reset or removed them."""
+        return {file for file in extended if file in self._replaced_in_run or self._remover(file)}
+
     def ignored_changes(self, cached: CacheHit) -> list[str]:
         """Return the files that a command has updated in place, and that have changed since.
 
@@ -131,8 +135,7 @@ class EarlierOutputs:
     def restore_by_products(self, parts: KeyParts, cached: CacheHit, changed_outputs: Iterable[str]) -> str | None:
         """Leave the files as running the step would. If that is in doubt, return one for which it has to run."""
         extended = paths_of(cached.dependencies, self._base, "appended", "updated")
-        lost = {file for file in extended if file in self._replaced_in_run or self._remover(file)}
-        changed = lost.union(changed_outputs)
+        changed = self._find_lost(extended).union(changed_outputs)
         if changed:
             self._by_products = self._changed_by_later_steps(changed, cached) | (changed & self._replaced_in_run)
             if others := changed - self._by_products:
@@ -185,7 +188,8 @@ class EarlierOutputs:
         self._find_changes(outputs | self._outputs)
         self._keep_changed(self._changed)
         self._removed_by_steps = set(filter(self._remover, self._changed))
-        self._find_changes(dict.fromkeys(self._replaced_in_run & self._extended, _Output(b"")))
+        self._lost = self._find_lost(self._extended)
+        self._find_changes(dict.fromkeys(self._lost, _Output(b"")))
         start_recording_periods(self._assignment)
 
     def preserve_declared(self, files: Set[str]) -> None:
@@ -254,7 +258,7 @@ class EarlierOutputs:
         named = set(map(os.path.realpath, named))
         declared = set(map(os.path.realpath, declared))
         known = {file for file, output in self._outputs.items() if output.is_by_product}
-        by_products = (self._by_products | known | self._replaced_in_run) & (recorded | extended)
+        by_products = (self._by_products | known | self._lost | self._replaced_in_run) & (recorded | extended)
         kept = self._keep_rewrites(outcome, record, by_products & self._changed.keys())
         self.unrestorable = (self._removed_by_steps & (by_products | (named - recorded))) - kept - declared
 

@@ -187,8 +187,14 @@ def _package_digest(sites: list[_Site], name: str) -> bytes:
         return digest_of(ascii(sorted(name for name, text in points.items() if _PLUGIN_GROUP.search(text))))
     for site in sites:
         if name in site.metadata:
-            return digest_of(ascii(site.metadata[name].partition("-")[2]))
+            return digest_of(ascii(site.metadata[name].partition("-")[2] + _origin(site, name)))
     return digest_of(any(name in site.modules for site in sites))
+
+
+def _origin(site: _Site, name: str) -> str:
+    """Return the remote URL and commit from which a distribution was installed, since those can share a version."""
+    origin = _read(site.directory, site.metadata[name], "direct_url.json")
+    return "" if '"file:' in origin else origin
 
 
 def _loaded_digest(name: str, current: bytes) -> bytes:

@@ -97,6 +97,7 @@ class CacheKey:
         self.suspected_credentials: set[str] = set()  # the inherited variables that it leaves out by their names
         self._earlier_contents: Contents = {}
         self.coverage: Coverage = "guesses"
+        self.covers_environment = True  # Otherwise, the record has the versions of the packages that were used.
         self.logs: Set[str] = frozenset()  # the named files that a traced command only appends to, which it omits
         step_variables = self._fields.get("env")
         self._step_variables = step_variables if isinstance(step_variables, dict) else {}
@@ -231,9 +232,10 @@ class CacheKey:
     def parts(self) -> KeyParts:
         return (*map(self._part, self._key), *self._added)
 
-    def parts_with(self, coverage: Coverage) -> KeyParts:
+    def parts_with(self, coverage: Coverage, *, covers_environment: bool) -> KeyParts:
         other = copy(self)
         other.coverage = coverage
+        other.covers_environment = covers_environment
         return other.parts
 
     def _part(self, part: str | Tree) -> tuple[str, bytes]:
@@ -254,7 +256,8 @@ class CacheKey:
             if file not in declared
         ]
         if part == CODE:
-            entries += filter(None, [self._attempt.assignment.workspace.packages])
+            if self.covers_environment and (packages := self._attempt.assignment.workspace.packages):
+                entries.append(packages)
             return part, digest_of([encode_action(self._action).decode(), *entries])
         return part, digest_of(dict(sorted(self._inputs.items())) | ({"files": entries} if entries else {}))
 

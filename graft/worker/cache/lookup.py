@@ -117,9 +117,9 @@ class _CachedStep:
                 return await _look_up(self._attempt, self._parts)
             return cached
         latest = None
-        for parts, coverage in self._command.keys().items():
+        for parts, markers in self._command.keys().items():
             cached = await _look_up(self._attempt, parts)
-            if cached is None or not self._command.accepts(cached, coverage):
+            if cached is None or not all(marker in cached.dependencies for marker in markers):
                 continue
             if latest is None or cached.created_at > latest.created_at:
                 latest = cached

@@ -43,6 +43,7 @@ VARIABLE: Final = "GRAFT_OBSERVE"
 DEBUGGERS: Final = frozenset({"gdb", "lldb", "ltrace", "rr", "strace"})
 _TURNED_OFF: Final = ("unobserved:", b"")  # Such a result is not reused once observation is turned on.
 COMPLETE: Final = ("complete:", b"")  # The record has taken the place of the key's directories and patterns.
+_VERSIONS: Final = ("versions:", b"")  # It has taken the place of the key's digest of the flow's Python environment.
 
 
 class _Lessons(msgspec.Struct):
@@ -127,19 +128,23 @@ class CommandObservation(Observation):
 
     # Lookup
 
-    def keys(self) -> dict[KeyParts, Coverage]:
-        """Return the keys under which a result may be stored, each with the widest coverage that gives it."""
-        coverages: tuple[Coverage, ...] = ("files", "names", "guesses")
-        return {self._key.parts_with(coverage): coverage for coverage in coverages}
+    def keys(self) -> dict[KeyParts, KeyParts]:
+        """Return the keys under which a result may be stored, each with the markers that its record must have.
 
-    def accepts(self, cached: CacheHit, coverage: Coverage) -> bool:
-        """Return whether a result's record makes up for what a key leaves out.
-
-        A narrow key equals the wide key of a time when the named directories were empty, so finding it proves nothing.
+        They show that the record makes up for what the key leaves out. Finding a narrow key proves nothing by itself,
+        since it equals the wide key of a time when the named directories were empty, or there was no environment.
         """
-        if coverage == "files":
-            return COMPLETE in cached.dependencies
-        return coverage == "guesses" or not has_gap(cached)
+        parts_with = self._key.parts_with
+        keys: dict[KeyParts, KeyParts] = {}
+        # Of equal keys, the last one stays. That is the widest, which demands the least of a record.
+        if self._workspace.packages:
+            keys[parts_with("files", covers_environment=False)] = (COMPLETE, _VERSIONS)
+            keys[parts_with("names", covers_environment=False)] = (_VERSIONS,)
+        else:
+            keys[parts_with("files", covers_environment=True)] = (COMPLETE,)
+        keys[parts_with("names", covers_environment=True)] = (SEEN,)
+        keys[parts_with("guesses", covers_environment=True)] = ()
+        return keys
 
     def are_inputs_current(self, cached: CacheHit) -> bool:
         if _TURNED_OFF in cached.dependencies:
@@ -233,7 +238,13 @@ class CommandObservation(Observation):
         parts = self._encode(inputs, outputs) | self._environment_entries(accesses, inputs)
         if record.gaps:  # Encoding may have added one.
             self._key.coverage = "guesses"
-        markers = {SEEN: not record.gaps, COMPLETE: self._key.coverage == "files", CONNECTED: self._has_connected}
+        self._key.covers_environment = bool(record.gaps)
+        markers = {
+            SEEN: not record.gaps,
+            _VERSIONS: not record.gaps,
+            COMPLETE: self._key.coverage == "files",
+            CONNECTED: self._has_connected,
+        }
         return self._with_markers(parts, *(marker for marker, applies in markers.items() if applies))
 
     def _recall_inputs(self) -> None:

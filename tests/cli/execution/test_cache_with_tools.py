@@ -127,6 +127,17 @@ def test_environments_with_equal_versions_share_entries(chain, monkeypatch, tmp_
         assert (run(), run.outputs) == (hits, {"a": version})
 
 
+def test_another_commit_of_an_installed_package_counts(chain, monkeypatch, tmp_path_factory):
+    install(environment := tmp_path_factory.mktemp("environment"), "solver", 1)
+    monkeypatch.setenv("PATH", str(environment / "bin"), prepend=":")
+    (metadata,) = environment.glob("lib/*/site-packages/*.dist-info")
+    run = chain(a="python -m solver")
+    for commit, hits in [("a", set()), ("a", {"a"}), ("b", set())]:
+        origin = {"url": "https://example.com/solver.git", "vcs_info": {"vcs": "git", "commit_id": commit}}
+        (metadata / "direct_url.json").write_text(json.dumps(origin))
+        assert run() == hits
+
+
 @pytest.mark.parametrize(
     ("source", "hits"),
     [
