@@ -48,6 +48,7 @@ def render_project(flow: Flow, directory: Path) -> dict[str, str]:
         files["tidy.sh"] = 'for stem in "$@"; do rm -f "$stem.txt"; done\n'
     if flow.theme == "variable":
         files["settings.sh"] = f'echo "${{{VARIABLE}-unset}}"\n'
+        files["settings.name"] = "settings.sh\n"  # The key would cover the variable of a script that is named.
         files["settings.cfg"] = VARIABLE + "\n"
     if flow.theme in BY_PRODUCTS:
         files["shared.name"] = BY_PRODUCTS[flow.theme] + "\n"
@@ -197,7 +198,7 @@ def _render_command(step: Step) -> str:
     if step.reads_state:
         inputs.append("$NOTES")
     if step.reads_variable:
-        lines.append("setting=$(cat settings.sh | sh)")
+        lines.append('setting=$(sh "$(cat settings.name)")')
         inputs.append("$setting")
     if step.sharing and step.sharing.reads:
         lines.append(f"shared=$(cat {_shared_word(step.sharing)} | paste -sd+)")

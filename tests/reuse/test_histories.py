@@ -8,14 +8,18 @@ import pytest
 from tests.reuse.seeds import check_seed
 from tests.support.matrices import release_unless
 
-# Each of these finds a fault that Graft has had. A change to a generator needs a new choice.
+# Each of these finds a fault that Graft has had, or that one of the cache's rules prevents.
+# A change to a generator needs a new choice.
 CI_SEEDS = {
+    1: "a hit ignores a variable that only an unnamed script reads",
     7: "a retry repeats finished steps because `finally` has removed a temporary file",
     8: "--from misses a change in a directory outside the project",
+    18: "a hit ignores an edit to a file that an incomplete trace has seen",
     22: "an upgrade keeps a cached command whose script has opened an edited file",
     23: "a cache hit leaves another run's file in its output directory",
     40: "a step reads a directory that a concurrent run has overwritten",
     44: "an approval does not warn of an overwritten file",
+    59: "a hit leaves a later step's version of a status file",
 }
 
 
