@@ -41,6 +41,7 @@ if TYPE_CHECKING:
 
 VARIABLE: Final = "GRAFT_OBSERVE"
 DEBUGGERS: Final = frozenset({"gdb", "lldb", "ltrace", "rr", "strace"})
+_NINJA_STATE: Final = ("/.ninja_log", "/.ninja_deps")
 _TURNED_OFF: Final = ("unobserved:", b"")  # Such a result is not reused once observation is turned on.
 COMPLETE: Final = ("complete:", b"")  # The record has taken the place of the key's directories and patterns.
 _VERSIONS: Final = ("versions:", b"")  # It has taken the place of the key's digest of the flow's Python environment.
@@ -300,10 +301,13 @@ class CommandObservation(Observation):
             for path, kinds in self._accesses.items()
             if path.endswith("/pyvenv.cfg") and kinds.get("read")
         )
+        # Without its state, Ninja builds the same files, only more slowly. CMake and each build rewrite that.
+        bookkeeping = _NINJA_STATE if "ninja" in map(os.path.basename, self._programs) else ()
         return {
             path: kinds
             for path, kinds in self._accesses.items()
             if not f"{path}/".startswith(staged)
+            and not path.endswith(bookkeeping)
             and self._counts(path, is_data)
             and not (_is_package_search(path, environments) and "write" not in kinds)
         }
