@@ -120,6 +120,7 @@ class Observer:
         self.roots, self.journal, self.pid = roots, journal, pid
         self.accesses: Accesses = {}
         self.libraries: set[str] = set()  # the installed top-level modules that it was the first to import
+        self.programs: set[str] = set()  # those on the command lines that it has started
         self.is_outdated = False  # the modules that it uses have been unloaded
         self.before_access: Callable[[], None] = lambda: None
         self._link_targets: tuple[str, ...] = ()  # of the project's links that the step resolved; each ends in "/"
@@ -430,6 +431,8 @@ def _on_command(frame: FrameType, _program: object, arguments: Any, directory: A
 
     fields = {"argv": list(map(os.fsdecode, arguments))}
     command = CommandFiles(ExecAction(("list",)), fields, Path(os.fsdecode(directory or ".")).absolute(), os.environ)
+    for observer in _observers():
+        observer.programs.update(command.programs)
     for reference in command.references:
         for name in reference.directories():
             _record(frame, "list", name)

@@ -77,8 +77,8 @@ class LocalStore:
         Path(self._root, directory).mkdir(exist_ok=True)
 
     def copy_of(self, copies: Copies, file: str, digest: bytes) -> Path:
-        """Return the location for a version of a file. The name keeps its end, by which the user can recognize it."""
-        return Path(self._root, copies, f"{digest.hex()[:12]}-{os.path.basename(file)[-50:]}")
+        """Return the location for a version of a file. The digest comes last, so that `*.csv` does not match a copy."""
+        return Path(self._root, copies, f"{os.path.basename(file)[-50:]}.{digest.hex()[:12]}")
 
     def keep(self, copies: Copies, file: str, digest: bytes) -> Path:
         """Copy a file, and return where. Call `trim` afterwards. Raises OSError."""

@@ -92,7 +92,9 @@ class FunctionObservation(Observation):
         files = {entry.path for entry in self.record.entries if entry.kind == "file" and entry.state}
         variables, _ = self._search_sources(files.union(map(str, self._key.modules)))
         libraries = imported_libraries(self._function.target, self._attempt.assignment.base, self._key.modules)
-        return variables | self._software().of_function(libraries | self._observer.libraries)
+        software = self._software()
+        programs = software.of_command(self._observer.programs, {}, set())
+        return variables | programs | software.of_function(libraries | self._observer.libraries)
 
     def _collect_accesses(self) -> AccessesByPath:
         accesses = defaultdict[str, dict[str, State]](dict)

@@ -147,7 +147,7 @@ def _traced_content(use: PathUse) -> Iterator[tuple[str, State]]:
         else:
             yield "exists" if use.now == () else "file", use.now
     elif use.now is None:
-        if use.is_read and use.before is not None:  # The step has consumed it, and would consume another.
+        if use.before is not None:  # The step has removed it, and would remove another.
             yield "file", None
     elif use.now == () and not use.is_link:
         yield "own", use.now

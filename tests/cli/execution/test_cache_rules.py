@@ -49,6 +49,7 @@ ROWS = {
     "update a database": (INSERT, OTHER_INSERT, ("miss", "warning")),
     "rewrite": ("x.write_text(x.read_text() + 'a')", "", ("miss", "hit")),
     "consume": ("x.exists() and (x.read_text(), x.unlink())", "", ("miss", "hit")),
+    "remove": ("x.unlink()", "echo new > data/x", ("hit", "miss")),
     "patch": (f"{OPEN}; os.write(out, b'a'); os.close(out)", "echo b > data/x", ("hit", "miss")),
     "tool directory": ("Path('.git/HEAD').read_text()", "echo new > .git/HEAD", ("hit", "miss")),
     "program": ("os.system('eval \"$(cat hidden)\"')", "echo new > data/x", ("warning", "miss")),
@@ -140,6 +141,16 @@ def test_the_version_of_an_imported_package_counts(define, monkeypatch, tmp_path
     sys.modules.pop("solver", None)
 
 
+def test_the_program_that_path_selects_counts(define, monkeypatch, tmp_path_factory):
+    run = define("__import__('subprocess').run('tool')")
+    for version, is_miss in [("1", True), ("1", False), ("2", True)]:
+        tool = tmp_path_factory.mktemp("bin") / "tool"
+        tool.write_text(f"#!/bin/sh\necho {version}")
+        tool.chmod(0o755)
+        monkeypatch.setenv("PATH", str(tool.parent), prepend=":")
+        assert (run() == "miss") == is_miss
+
+
 @pytest.mark.parametrize("layout", ["images/{}.jpg", "images/{}/image.jpg"])
 def test_a_large_record_is_folded(define, write, monkeypatch, layout):
     monkeypatch.setattr("graft.worker.cache.observation.MAX_FILE_ENTRY_BYTES", 1500)
@@ -177,5 +188,6 @@ def test_an_edited_output_is_copied_before_a_rerun(define, write, edits_code):
     assert run() == "miss"
     (copy,) = Path(".graft/cache/edits").iterdir()
     assert copy.read_text() == "by hand"
+    assert not copy.name.endswith("draft")
     assert f"draft had been edited, and was overwritten; a copy is in {copy}" in run.messages
     assert run() == "hit"
