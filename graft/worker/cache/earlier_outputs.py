@@ -11,6 +11,7 @@ So a file is restored only after the step has once run again because of it, and 
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Iterable, Mapping, Set
 from contextlib import suppress
 from functools import cached_property
@@ -37,6 +38,14 @@ if TYPE_CHECKING:
     from graft.worker.attempt import RunningAttempt
 
 _REPLACED: Final = "/replaced"  # among a run's ledger entries: the changed files that its cached steps have reset
+_TAIL_BYTES: Final = 1024
+
+
+class _Tail(msgspec.Struct, array_like=True):
+    """The end of a file when the step had appended to it. Further additions leave those bytes in place."""
+
+    size: int
+    digest: bytes
 
 
 class _Output(msgspec.Struct, array_like=True):
@@ -116,7 +125,16 @@ class EarlierOutputs:
 
     def _find_lost(self, extended: Iterable[str]) -> set[str]:
         """Return the files that have lost the step's additions, because a step has reset or removed them."""
-        return {file for file in extended if file in self._replaced_in_run or self._remover(file)}
+        return {file for file in extended if file in self._replaced_in_run or self._remover(file) or self._is_cut(file)}
+
+    def _is_cut(self, file: str) -> bool:
+        """Return whether an uncached step, or one of an earlier run, has reset a file that this one appends to."""
+        tail = self._store.read(self._tail_subject(file), _Tail)
+        if tail is None or _read_tail(file, tail.size) == tail:
+            return False
+        # The user may rotate a log. The steps before a run's first cached one have no periods.
+        this_run = range(self._assignment.run_started_ms * 1_000_000, time.time_ns())
+        return _changed_during(file, [this_run, *self._periods(None)])
 
     def ignored_changes(self, cached: CacheHit) -> list[str]:
         """Return the files that a command has updated in place, and that have changed since.
@@ -135,9 +153,10 @@ class EarlierOutputs:
     def restore_by_products(self, parts: KeyParts, cached: CacheHit, changed_outputs: Iterable[str]) -> str | None:
         """Leave the files as running the step would. If that is in doubt, return one for which it has to run."""
         extended = paths_of(cached.dependencies, self._base, "appended", "updated")
-        changed = self._find_lost(extended).union(changed_outputs)
+        lost = self._find_lost(extended)
+        changed = lost.union(changed_outputs)
         if changed:
-            self._by_products = self._changed_by_later_steps(changed, cached) | (changed & self._replaced_in_run)
+            self._by_products = self._changed_by_later_steps(changed, cached) | (changed & self._replaced_in_run) | lost
             if others := changed - self._by_products:
                 self._by_products.clear()
                 return min(others)
@@ -213,7 +232,7 @@ class EarlierOutputs:
             return
         periods = self._periods(None)
         for file in existing:
-            is_edit = not (file in self._replaced_in_run or _changed_during(file, periods))
+            is_edit = not (file in self._by_products or file in self._replaced_in_run or _changed_during(file, periods))
             copies: Copies = "edits" if is_edit else "by-products"
             try:
                 fate = f"a copy is in {self._show(str(self._store.keep(copies, file, self._changed[file][1])))}"
@@ -264,6 +283,7 @@ class EarlierOutputs:
 
         if extended != self._extended:
             self._store.write(("extended", *self._subjects[0]), list(map(os.fsencode, extended)))
+        self._note_tails(paths_of(outcome.dependencies, self._base, "appended"))
         for file in extended:
             self._outputs.pop(file, None)  # The step creates it only if it is missing.
             self._store.delete(("removed", file))
@@ -288,6 +308,13 @@ class EarlierOutputs:
             self._store.trim("by-products")
         return set(map(os.fsdecode, rewrites))
 
+    def _note_tails(self, files: Iterable[str]) -> None:
+        for file in files:
+            # A file outside the project is a log, which must cost no miss if it is rotated during a run.
+            if file.startswith(f"{self._base}/"):
+                with suppress(OSError):
+                    self._store.write(self._tail_subject(file), _read_tail(file, os.path.getsize(file)))
+
     def _note_replaced(self, files: Iterable[str]) -> None:
         """Tell the run's later steps that their own changes to some files are gone."""
         for file in files:
@@ -297,6 +324,9 @@ class EarlierOutputs:
                 os.makedirs(self._assignment.workspace.ledger, exist_ok=True)
                 with open(self._assignment.workspace.ledger + _REPLACED, "ab") as journal:
                     journal.write(os.fsencode(f"{file}\0"))
+
+    def _tail_subject(self, file: str) -> tuple[object, ...]:
+        return "tail", *self._subjects[0], file
 
     def _entry_subject(self, parts: KeyParts, dependencies: KeyParts) -> tuple[object, ...]:
         return "rewrites", *self._node, digest_of((parts, dependencies))
@@ -309,6 +339,16 @@ class EarlierOutputs:
 
     def _show(self, file: str) -> str:
         return file.removeprefix(f"{self._base}/").encode(errors="replace").decode()
+
+
+def _read_tail(file: str, size: int) -> _Tail | None:
+    """Return the end of a regular file's first `size` bytes, or None if it cannot be read."""
+    with suppress(OSError):
+        if os.path.isfile(file):
+            with open(file, "rb") as opened:
+                start = opened.seek(max(size - _TAIL_BYTES, 0))
+                return _Tail(size, digest_of(opened.read(size - start).hex()))
+    return None
 
 
 def _changed_during(file: str, periods: Iterable[range]) -> bool:

@@ -254,6 +254,24 @@ def test_a_line_that_a_cached_step_appends_is_neither_lost_nor_repeated(chain):
     assert hits == {"head", "rows"}
 
 
+@pytest.mark.parametrize("uncached", [["head"], []])
+def test_an_appended_line_survives_a_reset_by_an_uncached_step_or_a_partial_run(chain, uncached):
+    run = chain(head="echo head > table", rows="echo row >> table", uncached=uncached)
+    for _ in range(4):
+        run("--up-to", "head")
+        hits = run()
+        assert (Path("table").read_text(), run.warnings) == ("head\nrow\n", [])
+    assert "rows" in hits
+
+
+def test_a_log_that_the_user_rotates_costs_no_miss(chain, write):
+    run = chain(a="echo row >> log")
+    write("log", "")
+    run()
+    write("log", "")
+    assert run() == {"a"}
+
+
 def test_a_file_that_a_step_only_initializes_is_not_reset(chain):
     run = chain(
         init="test -d db || { mkdir db; : > db/rows; }", load="echo >> db/rows; wc -l < db/rows", uncached=["load"]
