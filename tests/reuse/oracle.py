@@ -213,7 +213,9 @@ class Oracle:
         self._equal_runs = self._equal_runs + 1 if is_repeated else 0
         is_whole = observation.exit_code == 0 and not command.option and not command.fault
         self._last_run = (command.mode, observation.files_after) if is_whole else None
-        if self._equal_runs < 2 or not all(step.sharing.is_restorable for step in self._flow.steps[:-1]):
+        # In a run that leaves out the step that has changed the file, it is a product, which must be rebuilt.
+        is_settled = self._equal_runs >= 2 and not command.option
+        if not is_settled or not all(step.sharing.is_restorable for step in self._flow.steps[:-1]):
             return
         for task, result in run.results.items():
             if task.step.effect == "cached" and not result.is_cache_hit:
