@@ -11,6 +11,7 @@ So a file is restored only after the step has once run again because of it, and 
 from __future__ import annotations
 
 import os
+import stat
 import time
 from collections.abc import Iterable, Mapping, Set
 from contextlib import suppress
@@ -30,6 +31,7 @@ from graft.worker.cache.local_store import Copies, LocalStore, replace_with_copy
 from graft.worker.cache.rules import Record, State, is_modified
 from graft.worker.cache.values import digest_of
 from graft.worker.files.access import AbandonFlag
+from graft.worker.files.file_clock import file_clock_ns, wait_for_file_clock
 from graft.worker.files.step_periods import periods_of, start_recording_periods
 from graft.worker.files.write_ledger import writer_of
 
@@ -61,6 +63,8 @@ class _Rewrite(msgspec.Struct, array_like=True):
 
     before: bytes | None  # None if it has replaced an existing file without reading it
     after: bytes
+    mtime_ns: int
+    is_dated: bool  # The step has given it an earlier time, as `tar` does.
 
 
 class EarlierOutputs:
@@ -71,6 +75,7 @@ class EarlierOutputs:
         self._attempt = attempt
         self._store = LocalStore(assignment.workspace)
         self._abandoned = abandoned
+        self._started_ns = file_clock_ns(time.time_ns())
         self._node = (str(assignment.base), writer_of(assignment))
         self._subjects: list[tuple[object, ...]] = [("outputs", *self._node, assignment.path)]
         if "[" in assignment.path:  # An item may move within its map.
@@ -78,9 +83,9 @@ class EarlierOutputs:
         self._changed: dict[str, tuple[State, bytes]] = {}  # as they were before this attempt
         self._edits: dict[str, str] = {}  # says where the copy of each is
         self._by_products: set[str] = set()  # those that have caused the miss
-        self._removed_by_steps: set[str] = set()
         self._lost: set[str] = set()  # see `_find_lost`
-        # The removed files that the step has written again, and that no hit can restore.
+        self._changed_by_steps: set[str] = set()  # or removed
+        # Those that the step has written again, and that a hit restores only if they are declared.
         self.unrestorable: set[str] = set()
 
     @property
@@ -100,6 +105,10 @@ class EarlierOutputs:
     def _extended(self) -> set[str]:
         """The files that the step has last appended to or updated."""
         return set(map(os.fsdecode, self._store.read(("extended", *self._subjects[0]), list[bytes]) or ()))
+
+    @cached_property
+    def _modes(self) -> dict[bytes, int]:
+        return self._store.read(("modes", *self._subjects[0]), dict[bytes, int]) or {}
 
     # Who has changed a file?
 
@@ -166,7 +175,7 @@ class EarlierOutputs:
         if not self._assignment.is_preview:
             for directory in paths_of(cached.dependencies, self._base, "directory"):
                 with suppress(OSError):
-                    os.makedirs(directory, exist_ok=True)
+                    self._make_directory(directory)
             start_recording_periods(self._assignment)
         return None
 
@@ -179,18 +188,34 @@ class EarlierOutputs:
                 return file
         if self._assignment.is_preview:
             return None
+        # A later step such as `make` may compare the files' times, so their order is that in which the step left them.
+        now_ns = time.time_ns()
+        times = sorted({rewrites[file].mtime_ns for file in files})
+        new_times = {mtime_ns: now_ns + rank for rank, mtime_ns in enumerate(times)}
         for file in files:
+            rewrite = rewrites[file]
+            mtime_ns = rewrite.mtime_ns if rewrite.is_dated else new_times[rewrite.mtime_ns]
             try:
                 state, digest = self._changed[file]
                 if state:  # The user may have edited it while a later step ran.
                     self._store.keep("by-products", file, digest)
-                os.makedirs(os.path.dirname(file), exist_ok=True)
-                replace_with_copy(Path(file), self._store.copy_of("by-products", file, rewrites[file].after))
+                self._make_directory(os.path.dirname(file))
+                replace_with_copy(Path(file), self._store.copy_of("by-products", file, rewrite.after))
+                os.utime(file, ns=(mtime_ns, mtime_ns))
             except OSError:
                 return file
+        wait_for_file_clock(now_ns + len(times))  # What the next step writes must be newer.
         self._store.trim("by-products")
         self._note_replaced(files)
         return None
+
+    def _make_directory(self, directory: str) -> None:
+        if os.path.isdir(directory):
+            return
+        self._make_directory(os.path.dirname(directory))
+        os.makedirs(directory, exist_ok=True)
+        if (mode := self._modes.get(os.fsencode(directory))) is not None:
+            os.chmod(directory, mode)
 
     def _can_repeat(self, file: str, rewrite: _Rewrite) -> bool:
         state, digest = self._changed[file]
@@ -206,7 +231,7 @@ class EarlierOutputs:
         outputs = {file: _Output(digest) for file, digest in recorded.items() if digest and not self._outputs}
         self._find_changes(outputs | self._outputs)
         self._keep_changed(self._changed)
-        self._removed_by_steps = set(filter(self._remover, self._changed))
+        self._changed_by_steps.update(filter(self._remover, self._changed))
         self._lost = self._find_lost(self._extended)
         self._find_changes(dict.fromkeys(self._lost, _Output(b"")))
         start_recording_periods(self._assignment)
@@ -241,6 +266,8 @@ class EarlierOutputs:
             self._attempt.log.note(f"{self._show(file)} has changed since the step wrote it; {fate}")
             if is_edit:
                 self._edits[file] = fate
+            else:
+                self._changed_by_steps.add(file)
         self._store.trim("edits")
         self._store.trim("by-products")
 
@@ -279,7 +306,10 @@ class EarlierOutputs:
         known = {file for file, output in self._outputs.items() if output.is_by_product}
         by_products = (self._by_products | known | self._lost | self._replaced_in_run) & (recorded | extended)
         kept = self._keep_rewrites(outcome, record, by_products & self._changed.keys())
-        self.unrestorable = (self._removed_by_steps & (by_products | (named - recorded))) - kept - declared
+        unrestorable = (self._changed_by_steps & (by_products | (named - recorded))) - kept - declared
+        if not any(map(os.path.islink, unrestorable)):  # A result cannot hold a link.
+            self.unrestorable = unrestorable
+        self._note_modes(record)
 
         if extended != self._extended:
             self._store.write(("extended", *self._subjects[0]), list(map(os.fsencode, extended)))
@@ -299,14 +329,26 @@ class EarlierOutputs:
         for file in by_products:
             state, before = self._changed[file]
             if is_modified(state, state_of("read", file)) and os.path.isfile(file) and not os.path.islink(file):
-                rewrite = _Rewrite(None if state and file in record.replaced else before, self._digest(file))
+                precondition = None if state and file in record.replaced else before
                 with suppress(OSError):
+                    mtime_ns = os.stat(file).st_mtime_ns
+                    rewrite = _Rewrite(precondition, self._digest(file), mtime_ns, mtime_ns < self._started_ns)
                     self._store.keep("by-products", file, rewrite.after)
                     rewrites[os.fsencode(file)] = rewrite
         if rewrites:
             self._store.write(self._entry_subject(outcome.cache_key, outcome.dependencies), rewrites)
             self._store.trim("by-products")
         return set(map(os.fsdecode, rewrites))
+
+    def _note_modes(self, record: Record) -> None:
+        """Note the modes of the step's directories, for a hit that has to create them."""
+        modes = {}
+        for entry in record.entries:
+            if entry.kind == "own" and entry.state == ():
+                with suppress(OSError):
+                    modes[os.fsencode(entry.path)] = stat.S_IMODE(os.stat(entry.path).st_mode)
+        if modes:
+            self._store.write(("modes", *self._subjects[0]), self._modes | modes)
 
     def _note_tails(self, files: Iterable[str]) -> None:
         for file in files:

@@ -246,6 +246,15 @@ def test_a_step_that_runs_finds_the_files_of_an_earlier_hit(chain, write):
     assert "extract" not in run()
 
 
+def test_restored_by_products_have_their_times_and_modes(chain):
+    extract = "mkdir -m 700 work; touch -d @1000 work/old; echo > work/z; sleep 0.05; echo > work/a"
+    report = "stat -c %a work; stat -c %Y work/old; ls -t work"
+    run = chain(extract=extract, report=report, clean="rm -r work", uncached=["report", "clean"])
+    run()
+    run()
+    assert (run(), run.outputs["report"].split()) == ({"extract"}, ["700", "1000", "a", "z", "old"])
+
+
 def test_a_line_that_a_cached_step_appends_is_neither_lost_nor_repeated(chain):
     run = chain(head="echo head > table", rows="echo row >> table")
     for _ in range(4):
@@ -281,12 +290,20 @@ def test_a_file_that_a_step_only_initializes_is_not_reset(chain):
         assert run.outputs["load"] == count
 
 
-def test_a_miss_that_would_recur_names_the_declaration_that_ends_it(chain):
-    steps = {"extract": "echo 1 > raw", "clean": "rm raw", "named": ["extract"], "uncached": ["clean"]}
+def test_a_removed_link_gets_no_hint_since_no_result_can_hold_it(chain):
+    run = chain(extract="ln -s extract.txt link", clean="rm link", uncached=["clean"])
+    run()
+    assert run() == set()
+    assert "declare" not in run.messages
+
+
+@pytest.mark.parametrize("clean", ["rm raw", "echo 2 > raw"])
+def test_a_miss_that_would_recur_names_the_declaration_that_ends_it(chain, clean):
+    steps = {"extract": "echo 1 > raw", "clean": clean, "named": ["extract"], "uncached": ["clean"]}
     run = chain(**steps)
     run()
     assert run() == set()
-    assert 'had removed raw; for a hit, declare it with `output = "file"`' in run.messages
+    assert 'had changed or removed raw; for a hit, declare it with `output = "file"`' in run.messages
     chain(**steps, options="cache = '1d'\noutput = 'file'\noutput_path = 'raw'")()
     assert run() == {"extract"}
 
