@@ -180,7 +180,7 @@ class FlowDecl:
     timeout_ms: int | None = None
     hosts: Literal["private", "shared"] | None = None  # None if not declared
     hold_alias: bool = True
-    carry_files: bool = True
+    carry_files: bool | None = None  # None if not declared
     missing_files: Literal["warn", "fail"] = "warn"
     fail_fast: bool = True
     targets: tuple[str, ...] = ()  # as written; empty if all nodes run
@@ -210,8 +210,11 @@ class FlowDecl:
     @property
     def host_sharing(self) -> Literal["private", "shared"]:
         """The `hosts` of the flow's runs. An async flow waits without a host, so it should not need a private one."""
-        is_async = any(node.keys.get("async_flow") for node in self.root.nodes.values())
-        return self.hosts or ("shared" if is_async else "private")
+        return self.hosts or ("shared" if self.is_async else "private")
+
+    @property
+    def is_async(self) -> bool:
+        return any(node.keys.get("async_flow") for node in self.root.nodes.values())
 
     def blocks(self) -> list[BlockDecl]:
         """Return the root block and all group blocks, parents first."""

@@ -129,7 +129,7 @@ class StepView:
         rounds: For a loop, the number of finished iterations.
         left_out: In a brief view, the number of successful items or calls omitted from `children`.
         cost: The cost of its own finished attempts.
-        placement: Why its latest attempt got its member, or "" if no region, price or placement rule was involved.
+        placement: Why its latest attempt got its member, or "" if no region, price, rule or file was involved.
         call: For a step that an async flow called, the call.
         other_run: The id of the run that the step has started, messaged or waited for, if any.
         parks_run: True if it is parked because the code cannot continue it (see `RunSummary.is_parked`).
@@ -312,6 +312,7 @@ class RunView(RunSummary):
         templates: The plans of the calls among its steps.
         left_out: In a brief view, the number of successful calls omitted from `steps`.
         file_warnings: The first few steps that have used a file which stayed on another member, each in a sentence.
+        stays: The members that its steps prefer because of their files, each with the reason.
         contested_signal: The first signal that several of its sub-flows have waited for at once, if there is one.
         exception: The stored form of the exception that an async flow has raised, if that is the run's `error`.
         notices: The problems that keep it in the inbox until it is dismissed, such as a possible effect of a step.
@@ -340,6 +341,7 @@ class RunView(RunSummary):
     notices: tuple[str, ...] = ()
     failure_warning: str = field(default="", kw_only=True)
     file_warnings: tuple[str, ...] = field(default=(), kw_only=True)
+    stays: tuple[str, ...] = field(default=(), kw_only=True)
 
     @property
     def warnings(self) -> tuple[str, ...]:

@@ -35,19 +35,33 @@ from graft.plan.start_context import StoredContext
 
 VERSION: Final = 1  # of the encoding
 
-CLUSTER_VERSION: Final = 16
+CLUSTER_VERSION: Final = 17
 """The latest cluster version that this release supports (`graft.raft.membership.versions`)."""
 
 OUTCOMES_SINCE: Final = {"skipped": 2, "deferred": 4}
 """The cluster version that introduced each outcome. Older releases treat it as a failure."""
 
-RULES: Final = 13
+RULES: Final = 14
 """The latest version of the replay rules. A registration activates it, so older logs replay unchanged.
 
 `graft.engine.replay_rules` lists what each version changes.
 """
 
-_RULES_SINCE: Final = {0: 2, 3: FAIR_RULES, 5: 4, 6: 5, 7: 6, 8: 7, 11: 8, 12: 9, 13: 10, 14: 11, 15: 12, 16: RULES}
+_RULES_SINCE: Final = {
+    0: 2,
+    3: FAIR_RULES,
+    5: 4,
+    6: 5,
+    7: 6,
+    8: 7,
+    11: 8,
+    12: 9,
+    13: 10,
+    14: 11,
+    15: 12,
+    16: 13,
+    17: RULES,
+}
 """The rules that each cluster version introduced."""
 
 
@@ -1016,9 +1030,10 @@ class AddLogChunks(Command):
 
 
 class RecordFiles(Command):
-    """Append an attempt's `entry` to its run's journal of changed files, whose contents have `size` bytes.
+    """Append an attempt's `entry` to its run's journal of changed files, whose current contents grow by `size`.
 
     A `warning` says that the attempt has used a file which it did not get. See `graft.dispatch.carried_files`.
+    `holds` says why later steps should stay on its member. Any of the `writers`, which ran there too, may be the cause.
     """
 
     tag = 165
@@ -1028,6 +1043,9 @@ class RecordFiles(Command):
     entry: bytes = b""
     size: int = 0
     warning: str = ""
+    holds: Annotated[str, Since(17)] = ""
+    is_database: Annotated[bool, Since(17)] = False
+    writers: Annotated[tuple[tuple[int, int, int], ...], Since(17)] = ()
 
 
 class ClaimBlobs(Command):

@@ -159,7 +159,7 @@ from graft.engine.registries import (
 from graft.engine.registries.cache import Row
 from graft.engine.registries.deployments import NO_PLAN
 from graft.engine.replay_rules import FAIR_RULES, KEY_CHOICE_RULES
-from graft.engine.scheduler import admission, coalescing, pools, queue_timeout, ranking
+from graft.engine.scheduler import admission, coalescing, pools, queue_timeout, ranking, staying
 from graft.engine.scheduler.placement import explain_queued
 from graft.engine.scheduler.wait_index import PARKED, QUESTIONS, SLEEPS
 from graft.engine.state import HASH_KEY, REFILL_TIMER, Section, State
@@ -411,6 +411,8 @@ class Engine:
 
     def _fire_step(self, step: Step, when: int, wall: bool) -> None:
         s = self.state
+        if not wall and step.stays_until == when:  # Another of its timers may be due at the same time.
+            staying.expire(s, step)
         if wall:
             if step.wake == when:
                 steps.follow_clock(s, step)

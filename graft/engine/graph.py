@@ -7,7 +7,7 @@ from typing import Any, Final, Literal, NamedTuple
 
 from attrs import evolve, field, frozen
 
-from graft.engine.records import NONE, Binding, Member, Rules, Scope, Spread
+from graft.engine.records import NONE, Binding, Constraint, Member, Rules, Scope, Spread, Stay
 from graft.namespaces import namespace_of, qualify
 from graft.plan import Block, Concurrency, Node, Plan, Tree, decode, plan_hash
 from graft.plan.actions import ValueAction, evaluated_fields
@@ -60,6 +60,12 @@ class Requirements(NamedTuple):
     def spreads(self) -> tuple[Spread, ...]:
         return self.affinity.spreads if self.affinity else ()
 
+    @property
+    def stays_on(self) -> str:
+        """The member with the run's files, if the step waits for that, or else an empty string."""
+        constraints = self.affinity.constraints if self.affinity else ()
+        return next((rule.value for rule in constraints if rule.kind == "stay"), "")
+
     def admits(self, member: Member) -> bool:
         """Return whether a member meets the affinity rules other than spreads."""
         return not self.affinity or self.affinity.admits(member)
@@ -80,6 +86,14 @@ class QueueLine(NamedTuple):
         """Return this line with a step's affinity rules."""
         required, preferred = (rules if any(rules) else None for rules in binding[:2])
         return QueueLine(self.requirements._replace(affinity=required or ()), self.uses, preferred)
+
+    def staying(self, stay: Stay) -> QueueLine:
+        """Return this line for a step that waits for the member with its run's files, or no longer does."""
+        if not stay.until:
+            return self._replace(preferred=Rules((Constraint("same_as", stay.member, ""),)))
+        rules = self.requirements.affinity or Rules()
+        rules = rules._replace(constraints=(*rules.constraints, Constraint("stay", stay.member, "")))
+        return self._replace(requirements=self.requirements._replace(affinity=rules))
 
 
 @frozen

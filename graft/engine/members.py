@@ -19,7 +19,7 @@ from graft.engine.commands import (
     SetStandbys,
 )
 from graft.engine.records import Member
-from graft.engine.replay_rules import FAIR_RULES, WHOLE_RELEASE_RULES
+from graft.engine.replay_rules import FAIR_RULES, STAYING_RULES, WHOLE_RELEASE_RULES
 from graft.engine.scheduler import fairness, pools
 from graft.engine.state import State
 from graft.plan import ErrorRecord
@@ -54,6 +54,8 @@ def register(s: State, command: RegisterMember) -> str | None:
             fairness.enable(s)
         if previous_rules < WHOLE_RELEASE_RULES <= command.rules:
             s.rebuild_queue()
+        if previous_rules < STAYING_RULES <= command.rules:
+            s.meta.first_staying_run = s.meta.next_run
     dispatch.members_changed(s)
     return None
 

@@ -144,13 +144,15 @@ class Located(Protocol):
 
 
 class Constraint(NamedTuple):
-    """A member or zone to use or avoid. `unknown` admits no member."""
+    """A member or zone to use or avoid. `unknown` admits no member, and `stay` admits all (see `Stay`)."""
 
-    kind: Literal["same_as", "apart_from", "zone", "unknown"]
+    kind: Literal["same_as", "apart_from", "zone", "unknown", "stay"]
     value: str
     anchor: str
 
     def admits(self, member: Located) -> bool:
+        if self.kind == "stay":
+            return True
         if self.kind == "zone":
             return member.zone == self.value
         return self.kind != "unknown" and (member.id == self.value) == (self.kind == "same_as")
@@ -186,10 +188,14 @@ class Rules(NamedTuple):
     def admits(self, member: Located) -> bool:
         return all(constraint.admits(member) for constraint in self.constraints)
 
+    @property
+    def has_constraints(self) -> bool:
+        """True if the flow itself restricts the members."""
+        return any(rule.kind != "stay" for rule in self.constraints)
+
     def describe(self) -> str:
-        return ", and ".join(
-            [rule.describe() for rule in self.constraints] + [rule.describe() for rule in self.spreads]
-        )
+        declared = [rule.describe() for rule in self.constraints if rule.kind != "stay"]
+        return ", and ".join(declared + [rule.describe() for rule in self.spreads])
 
 
 class Binding(NamedTuple):
@@ -206,6 +212,25 @@ class Binding(NamedTuple):
     def describe(self) -> str:
         parts = (("requires", self.required), ("prefers", self.preferred))
         return "; ".join(f"affinity {verb} {rules.describe()}" for verb, rules in parts if any(rules))
+
+
+class Holder(NamedTuple):
+    """A member with files that cannot follow its run (`graft.engine.scheduler.staying`)."""
+
+    # The step of the scope that has left them, or that contains their writer. NONE if the scope's steps form no graph.
+    ordinal: int
+    member: str
+    is_database: bool
+    reason: str  # for display
+    since: int  # engine time
+
+
+class Stay(NamedTuple):
+    """A step's preference for a `Holder`. It waits for that until the engine time `until`, which is 0 afterwards."""
+
+    member: str
+    reason: str
+    until: int
 
 
 class Choice(NamedTuple):
@@ -414,6 +439,7 @@ class Run(Record):
     file_warnings: tuple[str, ...] = ()
     # Until this time (Unix ms) its start may be resent, which would create it again if retention had removed it.
     kept_until: int = 0
+    warned_steps: tuple[tuple[int, int], ...] = ()  # under `STAYING_RULES`: the subject of each of `file_warnings`
 
     def has_left_unread(self, id: str) -> bool:
         """Return whether the run has finished without reading or passing on the message with this id."""
@@ -586,6 +612,7 @@ class Scope(Record):
     abandoned: tuple[int, ...] = ()  # the calls of this history's rejected messages (`graft.engine.operations.parking`)
     deferred_failure: str = ""  # the reason with which it is going to fail (`graft.engine.deferred_failures`)
     blocked: tuple[int, ...] = ()  # the sorted ordinals of the nodes that are downstream of such a failure
+    holders: tuple[Holder, ...] = ()  # the latest first
 
     def is_call(self, ordinal: int) -> bool:
         """Return whether an ordinal is that of a step that the scope's async flow has called."""
@@ -732,9 +759,15 @@ class Step(Record):
     failed_wall: int = 0  # while `is_unchecked`: the wall time of the failure, from which `check_delay` counts
     requeued_wall: int = 0  # in an app: when it was last queued after an attempt (Unix ms)
     is_undone: bool = False  # It was undone in an earlier generation, whose undo steps a retry has deleted.
+    stay: Stay | None = None  # as chosen when it was last queued
 
     def key(self) -> bytes:
         return step_key(self.run, self.scope, self.ordinal)
+
+    @property
+    def stays_until(self) -> int:
+        """The engine time until which it waits for the member that has its run's files, or 0."""
+        return 0 if self.stay is None or self.status in FINAL else self.stay.until
 
     @property
     def queued_at(self) -> int:
@@ -943,6 +976,7 @@ class Meta(Record):
     free_keys: tuple[str, ...] = ()  # see `graft.engine.scheduler.concurrency.defer_admissions`
     early_cutoff: int = 0  # the latest `Run.ended_wall` among the runs that were removed early
     traffic_chain: str = ""  # the audit chain that takes the records of `TRAFFIC`, once a leader has declared it
+    first_staying_run: int = 0  # `next_run` when `STAYING_RULES` took effect, or 0 until then
 
     def key(self) -> bytes:
         return b"engine"

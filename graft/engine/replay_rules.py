@@ -320,3 +320,8 @@ of a sub-flow had which name, and never gives a flow the result of a cancelled c
 
 WINNING_RETURN_RULES: Final = 13
 """A call that the function cancels just before it returns is undone."""
+
+# Version 14
+
+STAYING_RULES: Final = 14
+"""The steps of a new run prefer the member that has files which cannot follow it."""

@@ -476,7 +476,9 @@ class State:
             if self.meta.rules < WHOLE_RELEASE_RULES:
                 return QueueLine(Requirements(requirements.kind), line.uses)
             return QueueLine(requirements, line.uses)
-        return line if step.affinity is None else line.bound_to(step.affinity)
+        if step.affinity is not None:
+            line = line.bound_to(step.affinity)
+        return line if step.stay is None else line.staying(step.stay)
 
     def retry_of(self, step: Step) -> Retry | None:
         """Return the node's retry policy, or else the cluster default, which does not apply to `once` steps."""
@@ -946,6 +948,8 @@ class State:
             self.set_timer(step.due, *key)
         if step.deadline:
             self.set_timer(step.deadline, *key)
+        if step.stays_until:
+            self.set_timer(step.stays_until, *key)
         if step.grace_until:
             self.set_timer(step.grace_until, *key)
         if step.wake:

@@ -120,7 +120,7 @@ from graft.engine.retries import (
     may_retry,
     precedes_effect,
 )
-from graft.engine.scheduler import affinity, fairness, pools, queue_timeout, ranking
+from graft.engine.scheduler import affinity, fairness, pools, queue_timeout, ranking, staying
 from graft.engine.scheduler.slot_ledger import TOTAL
 from graft.engine.scheduler.wait_index import SLEEPS
 from graft.engine.state import State
@@ -285,7 +285,7 @@ def create_items(s: State, scope: Scope, ordinals: range) -> None:
         return
     is_simple = first.status == "queued" and not (first.due or first.concurrency_key or s.run_of(scope).paused)
     is_simple = is_simple and not suspects.may_have_run(s, first)
-    is_simple = is_simple and first.affinity is None
+    is_simple = is_simple and first.affinity is None and first.stay is None
     line, rank, clock = s.line_of(first), s.rank_of(first), s.meta.clock
     for ordinal in ordinals[1:]:
         step = create(s, scope, ordinal)
@@ -457,6 +457,7 @@ def _join_queue(s: State, step: Step) -> None:
     if step.release and s.meta.rules >= QUEUE_FIGURE_RULES and not is_function(s.node_of(step)):
         step.requeued_wall = s.meta.clock
     affinity.bind(s, step)
+    staying.bind(s, step)
     s.enter_queue(step)
     if s.meta.failovers and suspects.may_have_run(s, step):
         hold_suspect(s, step)
@@ -505,6 +506,8 @@ def start(s: State, step: Step, member: str, line: QueueLine) -> None:
     step.due = 0
     step.attempt += 1
     step.is_unchecked = False
+    if step.stay is not None:
+        step.stay = step.stay._replace(until=0)
     reset_stream(s, step)
     step.token += 1
     aliases.record_attempt(s, s.run_of(step))

@@ -89,6 +89,7 @@ ADDED_FIELDS: dict[type[Any], dict[str, int]] = {
         "all_blocks": 15,
         "carry_files": 16,
         "missing_files": 16,
+        "always_carries_files": 17,
     },
 }
 """Fields added to format 1, with the cluster version that introduced each. Kinds and join rules have `since`."""

@@ -324,6 +324,8 @@ class Plan:
     all_blocks: tuple[Block, ...] = ()
     carry_files: bool = True  # whether the files that steps leave follow a run to other members
     missing_files: Literal["warn", "fail"] = "warn"  # for a step that uses one which has not followed
+    # An async flow, or one with shared hosts, has declared `carry_files`. Otherwise only the names of its files follow.
+    always_carries_files: bool = False
 
     @property
     def stored_name(self) -> str:

@@ -281,7 +281,10 @@ TOP_LEVEL_KEYS: dict[str, KeySpec] = {
     "hosts": KeySpec(
         OneOf(("private", "shared"), "private"), "whether bundled runs share processes and one read-only code directory"
     ),
-    "carry_files": KeySpec(Bool(), "whether the files that steps leave follow a run to other members (default: true)"),
+    "carry_files": KeySpec(
+        Bool(),
+        "whether the files that steps leave follow a run to other members (default: in a DAG with private hosts)",
+    ),
     "missing_files": KeySpec(
         OneOf(("warn", "fail"), "warn"), "what happens to a step that uses a file which has stayed on another member"
     ),

@@ -113,6 +113,7 @@ RENDERED_FIELDS: Final = OMITTED | {
     "is_queued",
     "failure_warning",
     "file_warnings",
+    "stays",
 }
 """Run fields that are rendered separately, and so are omitted from the generic list."""
 HASH_DIGITS: Final = 12  # digits of the bundle hash to show
@@ -139,6 +140,8 @@ def head_lines(view: RunView, *, unicode: bool) -> Iterator[list[Span]]:
         yield [(f"  {display_reason(view.reason)}", "yellow")]
     for warning in view.warnings:
         yield [(f"  warning: {warning}", "yellow")]
+    for stay in view.stays:
+        yield [(f"  {stay}", "dim")]
     for name, text in format_params(view.plan, view.params):
         yield [(f"  {name} = {text}", "dim")]
     if view.paused == MANUAL:

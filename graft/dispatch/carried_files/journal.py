@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import os
 import zlib
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, Literal, NamedTuple
 
 import msgspec
 
-from graft.worker.workspace import MissingFile
+from graft.engine.scheduler.staying import Lineage
 
 MAX_CHANGES: Final = 5000  # in one entry
 
@@ -22,6 +22,7 @@ TOO_MANY: Final = f"is part of a change of more than {MAX_CHANGES} files, which 
 CREDENTIAL: Final = "may hold a credential or a secret, so members do not share it"
 TOOL: Final = "is an environment or a cache, which members do not share"
 TURNED_OFF: Final = "stays on its member, because of `carry_files = false`"
+NOT_TURNED_ON: Final = "stays on its member, because the flow does not set `carry_files`"
 NOT_STORED: Final = "could not be stored for the other members"
 UNREACHABLE: Final = "is on no reachable member"
 NOT_WRITTEN: Final = "could not be written on this member"
@@ -41,6 +42,7 @@ class Change(msgspec.Struct, array_like=True):
         offset: Of a file's content in the entry's pack.
         target: Of a link. One that led into the writer's copy is a null byte followed by a path of the journal.
         problem: Why only its name is recorded, or "".
+        replaces: The other versions that steps before the writer have left, and that it supersedes like `before`.
     """
 
     path: bytes
@@ -53,6 +55,20 @@ class Change(msgspec.Struct, array_like=True):
     offset: int = 0
     target: bytes = b""
     problem: str = ""
+    is_database: bool = False
+    replaces: tuple[bytes, ...] = ()
+
+    @property
+    def is_mere_cache(self) -> bool:
+        """True for a directory that its tool fills again, as `.pytest_cache`. Cargo's `target` is tagged as one too."""
+        return self.problem == TOOL and self.path.endswith((b"cache", b"/.graft"))
+
+
+class Writer(msgspec.Struct, frozen=True, array_like=True):
+    """A step that may have made the changes of an entry. A scan cannot tell those that overlap on one member apart."""
+
+    path: str
+    lineage: Lineage
 
 
 class Entry(msgspec.Struct, frozen=True):
@@ -60,7 +76,8 @@ class Entry(msgspec.Struct, frozen=True):
 
     It is stored as JSON, in which the blob collector finds `pack`, the reference to the contents of its files.
     `follows_loss` says that they may be those of an attempt that has replaced a lost one. `has_paths` says that a
-    step's result has an absolute path into the member's copy.
+    step's result has an absolute path into the member's copy. `is_success` says that the first of the `writers` has
+    succeeded. A run from before `STAYING_RULES` records neither those nor the `member`.
     """
 
     scope: int
@@ -70,6 +87,9 @@ class Entry(msgspec.Struct, frozen=True):
     pack: dict[str, Any] | None = None
     follows_loss: bool = False
     has_paths: bool = False
+    member: str = ""
+    writers: tuple[Writer, ...] = ()
+    is_success: bool = False
 
     @property
     def changes(self) -> list[Change]:
@@ -78,6 +98,24 @@ class Entry(msgspec.Struct, frozen=True):
 
 def compress(changes: list[Change]) -> bytes:
     return zlib.compress(msgspec.msgpack.encode(changes), 1)
+
+
+def withhold_directories(changes: Sequence[Change], problem: str) -> None:
+    """Keep back each new directory whose contents do not follow. Without them, it could pass for a finished one."""
+    directories = {change.path for change in changes if change.kind == "directory"}
+    withheld: set[bytes] = set()
+    for change in changes:
+        if change.problem:
+            withheld.update(directories.intersection(_parents(change.path)))
+    for change in changes:
+        is_inside = change.path in withheld or not withheld.isdisjoint(_parents(change.path))
+        if is_inside and change.kind in ("directory", "link"):
+            change.problem = problem
+
+
+def _parents(path: bytes) -> Iterator[bytes]:
+    while path := os.path.dirname(path):
+        yield path
 
 
 def summarize(paths: Iterable[bytes], limit: int) -> set[bytes]:
@@ -90,100 +128,189 @@ def summarize(paths: Iterable[bytes], limit: int) -> set[bytes]:
 
 
 class Pending(NamedTuple):
-    """The latest change of a path, with the hash of its pack and the `runs_on` of its step."""
+    """A change, with the hash of its pack and the other facts of its `Entry` that concern a copy."""
 
     change: Change
     pack: str
     runs_on: tuple[tuple[str, str], ...]
+    member: str = ""
+    writers: tuple[Writer, ...] = ()
+    is_success: bool = False
+
+
+def changes_of(entry: Entry) -> list[Pending]:
+    pack = "" if entry.pack is None else entry.pack["sha256"]
+    facts = (pack, entry.runs_on, entry.member, entry.writers, entry.is_success)
+    return [Pending(change, *facts) for change in entry.changes]
+
+
+class Reader(NamedTuple):
+    """The step for which a copy is updated. `follows` tells whether the flow runs it after another step."""
+
+    runs_on: tuple[tuple[str, str], ...]
+    follows: Callable[[Writer], bool]
+    is_job: bool = False
+    is_pinned: bool = False  # It asks for the member of an earlier step.
+
+    def comes_after(self, pending: Pending) -> bool:
+        return not pending.writers or any(map(self.follows, pending.writers))
 
 
 class CopyState:
-    """The journal's state in one copy of a run's directories. `cursor` counts the entries read so far."""
+    """The journal's state in one copy of a run's directories. `cursor` counts the entries read so far.
 
-    def __init__(self, bundle: str) -> None:
+    A version of a path is a *tip* until a change supersedes it, by being made to it or by a step that follows its
+    writer. Several tips are a conflict. A copy then keeps its own member's version, and others take the latest.
+    """
+
+    def __init__(self, bundle: str, member: str) -> None:
         self.cursor = 0
         self.bundled: set[bytes] = set()  # the paths of the bundle's files
         self.has_paths = False  # see `Entry`
         self._bundle = bundle
-        self._heads: dict[bytes, Change] = {}  # the latest in the journal
-        self._present: dict[bytes, Change] = {}  # the latest on the disk
-        self._pending: dict[bytes, Pending] = {}  # the heads that are not on the disk
+        self._member = member
+        self._heads: dict[bytes, Pending] = {}  # the latest in the journal
+        self._present: dict[bytes, Pending] = {}  # the latest on the disk
+        self._pending: dict[bytes, Pending] = {}  # those that belong on the disk, and are not there
+        self._unread: set[bytes] = set()  # the paths whose present version was recorded here, beyond the cursor
         self._failures: dict[bytes, str] = {}  # why the latest try to apply a pending change failed
-        self._conflicts: set[bytes] = set()
+        self._tips: dict[bytes, list[Pending]] = {}
+        self._conflicts: set[bytes] = set()  # the paths with several tips
+        self._creators: dict[bytes, tuple[Writer, ...]] = {}  # of the paths that the bundle does not have
         self._redone_ns: dict[bytes, int] = {}  # when the successor of a lost attempt last wrote in each directory
+
+    # The journal
 
     def read(self, entry: Entry) -> None:
         self.cursor += 1
         self.has_paths |= entry.has_paths
-        pack = "" if entry.pack is None else entry.pack["sha256"]
-        for change in entry.changes:
+        for pending in changes_of(entry):
+            change = pending.change
             path = change.path
             if entry.bundle != self._bundle and path in self.bundled:
                 continue  # An upgrade has brought another version.
             if entry.follows_loss:
                 directory = os.path.dirname(path)
                 self._redone_ns[directory] = max(change.mtime_ns, self._redone_ns.get(directory, 0))
-            head = self._heads.get(path)
-            if change.kind != "file":
-                self._conflicts.discard(path)
-            elif head is not None and head.kind == "file" and head.version not in (change.before, change.version):
-                self._conflicts.add(path)
-            self._heads[path] = change
-            self._pending[path] = Pending(change, pack, entry.runs_on)
-            self._failures.pop(path, None)
-            present = self._present.get(path)
-            if present is not None and (present.version, present.mtime_ns) == (change.version, change.mtime_ns):
-                self.note_present([change])
+            if path not in self.bundled:
+                self._creators.setdefault(path, entry.writers)
+            self._heads[path] = pending
+            rivals = self._add_tip(pending)
+            if self._is_present(change):
+                self._unread.discard(path)
+                self.note_present([pending])
+            elif path not in self._unread and not any(map(self._is_own_file, rivals)):
+                self._pending[path] = pending
+                self._failures.pop(path, None)
 
-    def due(self, runs_on: tuple[tuple[str, str], ...]) -> list[Pending]:
+    def _add_tip(self, pending: Pending) -> list[Pending]:
+        """Make a change a tip of its path, and return the others that remain."""
+        change = pending.change
+        superseded = (change.before, *change.replaces)
+        rivals = [tip for tip in self._tips.get(change.path, ()) if tip.change.version not in superseded]
+        if pending.member:
+            rivals = [tip for tip in rivals if tip.member != pending.member]
+        else:  # An older run has a conflict only between different contents.
+            rivals = [tip for tip in rivals if change.kind == "file" and tip.change.version != change.version]
+        self._tips[change.path] = [*rivals, pending]
+        if rivals:
+            self._conflicts.add(change.path)
+        else:
+            self._conflicts.discard(change.path)
+        return rivals
+
+    def _is_present(self, change: Change) -> bool:
+        present = self._present.get(change.path)
+        if present is None:
+            return False
+        return (present.change.version, present.change.mtime_ns) == (change.version, change.mtime_ns)
+
+    def _is_own_file(self, pending: Pending) -> bool:
+        return pending.member == self._member and pending.change.kind in ("file", "link")
+
+    # The disk
+
+    def due(self, reader: Reader) -> list[Pending]:
         """Return the changes to apply before a step, with each directory ahead of its contents."""
         due = (
             pending
-            for pending in self._pending.values()
-            if pending.runs_on == runs_on or pending.change.kind in ("directory", "deleted")
+            for pending in self._wanted(reader)
+            if pending.runs_on == reader.runs_on or pending.change.kind in ("directory", "deleted")
+            if not (pending.change.problem and pending.change.path in self._failures)  # Trying again is pointless.
         )
-        return sorted(due, key=lambda pending: pending.change.path)
+        return [] if reader.is_job else sorted(due, key=lambda pending: pending.change.path)
 
-    def note_present(self, changes: Iterable[Change]) -> None:
-        """Note that the disk has these changes, because they were applied or made here."""
-        for change in changes:
-            self._present[change.path] = change
-            self._pending.pop(change.path, None)
-            self._failures.pop(change.path, None)
+    def _wanted(self, reader: Reader) -> Iterator[Pending]:
+        """Yield the pending changes, except that a pinned step keeps what its member has written."""
+        for path, pending in self._pending.items():
+            is_kept = reader.is_pinned and path in self._present and self._is_own_file(self._present[path])
+            if not is_kept or reader.comes_after(pending):
+                yield pending
+
+    def note_present(self, changes: Iterable[Pending]) -> None:
+        """Note that the disk has these changes."""
+        for pending in changes:
+            path = pending.change.path
+            self._present[path] = pending
+            self._pending.pop(path, None)
+            self._failures.pop(path, None)
 
     def note_failures(self, failures: Mapping[bytes, str]) -> None:
         self._failures |= failures
-
-    def is_settled(self, pending: Pending) -> bool:
-        """Return whether trying a change again is pointless."""
-        return bool(pending.change.problem) and pending.change.path in self._failures
 
     def is_superseded(self, path: bytes, changed_ns: int) -> bool:
         """Return whether the journal lacks a file that a lost attempt left, and a successor has written beside it."""
         if changed_ns >= self._redone_ns.get(os.path.dirname(path), 0):
             return False
         if path in self._heads or path in self.bundled:
-            return path not in self.bundled and self._heads[path].kind == "deleted"
-        while path := os.path.dirname(path):
-            if path in self._heads and self._heads[path].kind == "opaque":
-                return False
-        return True
+            return path not in self.bundled and self._heads[path].change.kind == "deleted"
+        return not any(self._heads[parent].change.kind == "opaque" for parent in self._heads.keys() & _parents(path))
 
-    def version_of(self, path: bytes) -> bytes:
-        return self._present[path].version if path in self._present else b""
+    def created_by(self, is_among: Callable[[Writer], bool]) -> list[bytes]:
+        """Return the paths on the disk that only some steps can have created, with each directory first."""
+        created = (path for path, writers in self._creators.items() if writers and all(map(is_among, writers)))
+        return sorted(path for path in created if path in self._present)
 
-    def missing(self, *, is_job: bool) -> Iterator[MissingFile]:
-        """Yield the files that a step would not find as the earlier steps have left them."""
-        yield from (MissingFile(path, CONFLICT) for path in sorted(self._conflicts))
-        # A job may work in a fresh copy of the bundle.
-        changes = self._heads.values() if is_job else (pending.change for pending in self._pending.values())
+    # Recording
+
+    def relate(self, changes: Iterable[Change], writer: Reader) -> None:
+        """Fill in the versions that new changes of this copy supersede."""
         for change in changes:
-            if change.kind not in ("directory", "deleted") or change.path in self._failures:
-                reason = self._failures.get(change.path) or change.problem or OTHER_PLACE
-                yield MissingFile(
-                    change.path,
-                    reason,
-                    change.mtime_ns,
-                    change.problem == TOOL,
-                    change.problem not in (TOOL, CREDENTIAL),
-                )
+            if change.path in self._present:
+                change.before = self._present[change.path].change.version
+            others = [tip for tip in self._tips.get(change.path, ()) if tip.change.version != change.before]
+            change.replaces = tuple(tip.change.version for tip in others if tip.writers and writer.comes_after(tip))
+
+    def stored_bytes(self, paths: Iterable[bytes]) -> int:
+        """Return the size that the present versions of some paths take in their packs."""
+        changes = (self._present[path].change for path in paths if path in self._present)
+        return sum(change.size for change in changes if change.kind == "file" and not change.problem)
+
+    def note_recorded(self, entry: Entry) -> None:
+        """Note an entry that this copy has appended. The changes that precede it must no longer be applied."""
+        changes = changes_of(entry)
+        self.note_present(changes)
+        self._unread.update(pending.change.path for pending in changes)
+
+    # What a step lacks
+
+    def conflicts(self, reader: Reader) -> Iterator[Sequence[Pending]]:
+        """Yield the tips of each file of which a step does not get the version that an earlier one has left."""
+        for path in sorted(self._conflicts):
+            current = self._pending.get(path) or self._present.get(path)
+            version = current and current.change.version
+            tips = [tip for tip in self._tips[path] if tip.change.kind == "file"]
+            followed = [tip.change for tip in tips if reader.comes_after(tip)]
+            # Two members that insert the same row have equal databases, each of which lacks a row.
+            is_split_database = sum(change.is_database for change in followed) > 1
+            if is_split_database or any(change.version != version for change in followed):
+                yield tips
+
+    def unavailable(self, reader: Reader) -> Iterator[tuple[Pending, str]]:
+        """Yield the changes that a step does not get, each with the reason."""
+        # A job may work in a fresh copy of the bundle.
+        for pending in self._heads.values() if reader.is_job else self._wanted(reader):
+            change = pending.change
+            is_structure = change.kind in ("directory", "deleted")
+            if not is_structure or (change.path in self._failures and not change.problem):
+                yield pending, self._failures.get(change.path) or change.problem or OTHER_PLACE

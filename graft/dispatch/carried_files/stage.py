@@ -9,12 +9,11 @@ import re
 import stat
 import tempfile
 import time
-from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 import msgspec
@@ -23,8 +22,8 @@ from msgspec.structs import replace
 
 from graft.api.bundles import split_base
 from graft.dispatch.blobs import FileReplicas, input_hashes
-from graft.dispatch.carried_files import journal
-from graft.dispatch.carried_files.journal import Change, CopyState, Entry
+from graft.dispatch.carried_files import journal, shortfalls
+from graft.dispatch.carried_files.journal import Change, CopyState, Entry, Pending, Reader, Writer
 from graft.dispatch.carried_files.trees import CHUNK_BYTES, Scan, TooManyFiles, Tree, as_bundled
 from graft.dispatch.run_directories import RunPaths
 from graft.dispatch.stages import Attempt, Stage, Wait
@@ -33,11 +32,12 @@ from graft.engine.commands import RecordFiles
 from graft.engine.driver.host import Host
 from graft.engine.records import FILE_CHANGES, Run, series_key
 from graft.engine.registries import carried_files, quotas
+from graft.engine.scheduler import staying
 from graft.errors import GraftError, Rejected, StorageError
 from graft.ids import StepKey
 from graft.namespaces import namespace_of
 from graft.plan import ErrorRecord, Plan
-from graft.plan.artifacts import SCRATCH_VARIABLE, stored_file
+from graft.plan.artifacts import SCRATCH_VARIABLE, files_in, stored_file
 from graft.plan.calls import is_async, is_function
 from graft.platform.files import read_file
 from graft.storage.directory import BUNDLES
@@ -46,10 +46,9 @@ from graft.worker.files.file_clock import file_clock_ns
 from graft.worker.hosts.environment import host_environment
 from graft.worker.logs.redaction import Redactor
 from graft.worker.secrets import MAX_SECRET_BYTES
-from graft.worker.workspace import SCRATCH, MissingFile
+from graft.worker.workspace import SCRATCH
 
 INLINE_FILES: Final = 64  # A copy with no more paths is scanned without a thread.
-MAX_MISSING: Final = 1000  # Beyond this, an attempt is told about directories instead of their files.
 SPOOLED_BYTES: Final = 8 << 20
 FETCH_SECONDS: Final = 10.0
 STORE_SECONDS: Final = 120.0  # After this, as in an outage of a bucket, only names are recorded.
@@ -59,22 +58,33 @@ FOREIGN_PATH: Final = "an absolute path into the run's directory on another memb
 log = logging.getLogger("graft.maintenance")
 
 
+class _Start(NamedTuple):
+    """An attempt whose changes are unrecorded."""
+
+    since_ns: int
+    writer: Writer
+    # What the journal shows it to lack: the files with their remedy, and the conflicts.
+    lack: str = ""
+    remedy: str = ""
+    conflicts: str = ""
+
+
 class _Copy:
     """One member's copy of a run's directories. Scans and updates take turns, under `lock`."""
 
-    def __init__(self, tree: Tree, owner: int, bundle: str, unpacked_ns: int) -> None:
+    def __init__(self, tree: Tree, owner: int, bundle: str, unpacked_ns: int, member: str) -> None:
         self.tree = tree
         self.owner = owner
         self.bundle = bundle
         self.unpacked_ns = unpacked_ns
-        self.state = CopyState(bundle)
+        self.state = CopyState(bundle, member)
         self.lock = trio.Lock()
         self.known: Scan = {}  # the paths as the bundle or the journal has them
         self.is_scanned = False  # `known` has the bundle's files
         # A lost attempt leaves changes that would compete with those of its successor on another member.
         self.may_have_leftovers = False
         self.leftovers: Scan = {}
-        self.started: dict[tuple[StepKey, int], int] = {}  # when each attempt began whose changes are unrecorded
+        self.started: dict[tuple[StepKey, int], _Start] = {}
         self.hidden: set[str] = set()  # the values of the run's secret params
         self.scans = 0  # how many have begun
         self.recorded_scan = 0  # the number of the latest whose changes are in the journal
@@ -82,7 +92,7 @@ class _Copy:
     @property
     def busy_since_ns(self) -> int:
         """The earliest time at which a running attempt can have changed a file."""
-        return min(self.started.values(), default=time.time_ns())
+        return min((start.since_ns for start in self.started.values()), default=time.time_ns())
 
 
 class CarriedFiles(Stage):
@@ -109,50 +119,117 @@ class CarriedFiles(Stage):
         run = self._journal_run(assignment)
         if run is None:
             return None
+        reader = self._reader(assignment, run)
         if isinstance(attempt.awaited, _Copy):
             copy = attempt.awaited
             attempt.awaited = None
         else:
             copy = self._copy_of(assignment, run)
+            is_behind = self._next_entry(copy, assignment) or copy.state.due(reader)
             if (
                 not copy.is_scanned
                 or copy.may_have_leftovers
-                or self._next_entry(copy, assignment)
-                or self._due(copy, assignment)
+                or is_behind
+                or _must_start_over(copy, assignment, reader)
             ):
-                return Wait(partial(self._catch_up, copy, attempt))
+                return Wait(partial(self._catch_up, copy, attempt, run))
+
         identity = (assignment.key, assignment.token)
         is_strict = self._plan_of(run).missing_files == "fail"
+        conflicts = list(copy.state.conflicts(reader))
+        unavailable = list(copy.state.unavailable(reader))
+        if is_strict and (problem := self._find_fatal_problem(copy, assignment, conflicts)):
+            return Outcome("failed", error=ErrorRecord("expression", problem, "", assignment.path, assignment.attempt))
         if copy.state.has_paths and _has_foreign_path(assignment):
-            if is_strict:
-                error = ErrorRecord(
-                    "expression", f"the step uses {FOREIGN_PATH}", "", assignment.path, assignment.attempt
-                )
-                return Outcome("failed", error=error)
             self._foreign.add(identity)
+
         self._attempts[identity] = copy
-        copy.started.setdefault(identity, file_clock_ns(time.time_ns()))
         copy.hidden |= assignment.hidden
+        start = _Start(file_clock_ns(time.time_ns()), self._writer(assignment, run))
+        if (conflicts or unavailable) and self._is_told_by_journal(assignment, run):
+            start = self._with_shortfalls(start, assignment, run, reader, conflicts, unavailable)
+        copy.started.setdefault(identity, start)
         if assignment.token != 1:  # A repeated attempt may build on them.
             copy.leftovers = {}
-        if missing := _limited(list(copy.state.missing(is_job=assignment.job is not None))):
+        if missing := shortfalls.list_missing(conflicts, unavailable):
             workspace = replace(assignment.workspace, missing=missing, fails_if_missing=is_strict)
             attempt.assignment = replace(assignment, workspace=workspace)
         return None
 
+    def _find_fatal_problem(self, copy: _Copy, assignment: Assignment, conflicts: Sequence[Sequence[Pending]]) -> str:
+        """Return why a step cannot start under `missing_files = "fail"`, whichever files it names, or ""."""
+        if copy.state.has_paths and _has_foreign_path(assignment):
+            return f"the step uses {FOREIGN_PATH}"
+        databases = [tips for tips in conflicts if any(tip.writers and tip.change.is_database for tip in tips)]
+        return shortfalls.describe_conflicts(databases) if databases and staying.may_use_files(assignment.node) else ""
+
+    def _is_told_by_journal(self, assignment: Assignment, run: Run) -> bool:
+        # A job may share its member's directory, which only the job itself can tell.
+        return self._has_staying_rules(run) and staying.may_use_files(assignment.node) and assignment.job is None
+
+    def _with_shortfalls(
+        self,
+        start: _Start,
+        assignment: Assignment,
+        run: Run,
+        reader: Reader,
+        conflicts: Sequence[Sequence[Pending]],
+        unavailable: shortfalls.Unavailable,
+    ) -> _Start:
+        """Add the warnings about what the steps before this one have left, and it does not get."""
+        step = self._host.engine.state.steps.get(assignment.key)
+        # A step may rely on a directory that it found on that member, although an unrelated step has created it.
+        has_left = step is not None and step.stay is not None and step.stay.member != self._host.member
+        results = tuple(input_hashes(assignment, _names_of_files))
+
+        def is_lacking(pending: Pending) -> bool:
+            change = pending.change
+            is_own = [writer.path for writer in pending.writers] == [assignment.path]
+            if is_own or change.is_mere_cache or os.fsdecode(change.path).endswith(results):
+                return False
+            return has_left or reader.comes_after(pending)
+
+        if lacking := [(pending, reason) for pending, reason in unavailable if is_lacking(pending)]:
+            lack, writer = shortfalls.describe_lack(lacking, reader)
+            is_partial = not _reason_to_withhold(self._plan_of(run)) and lacking[0][0].runs_on == reader.runs_on
+            start = start._replace(lack=lack, remedy=shortfalls.describe_remedy(run.id, writer, is_partial=is_partial))
+        if conflicts:
+            start = start._replace(conflicts=shortfalls.describe_conflicts(conflicts))
+        return start
+
     def _journal_run(self, assignment: Assignment) -> Run | None:
         """Return the run whose directories an attempt uses, or None if they do not follow it."""
         host = self._host
-        if host.driver.version < RecordFiles.since_version or assignment.workspace.is_read_only:
-            return None
         run = host.engine.state.runs.get(assignment.key[0])
-        if run is None or is_function(assignment.node) or assignment.trial_base is not None:
+        if host.driver.version < RecordFiles.since_version or run is None:
+            return None
+        if is_function(assignment.node) or assignment.trial_base is not None:
             return None
         run = (run.caller and self._workspaces.directories.find_run(run.caller)) or run
         if not run.file_changes and len(host.engine.state.members) < 2:
             return None
-        plan = self._plan_of(run)
-        return None if is_async(plan.root) or plan.hosts == "shared" else run
+        if self._has_staying_rules(run):
+            return run
+        return None if assignment.workspace.is_read_only or _lacks_default_carrying(self._plan_of(run)) else run
+
+    def _has_staying_rules(self, run: Run) -> bool:
+        return carried_files.has_staying_rules(self._host.engine.state, run)
+
+    def _writer(self, assignment: Assignment, run: Run) -> Writer:
+        """Return a step's place in the flow. A hook has none, and comes after all steps."""
+        state = self._host.engine.state
+        step = state.steps.get(assignment.key)
+        return Writer(assignment.path, staying.lineage_of(state, step) if step and step.run == run.no else ())
+
+    def _reader(self, assignment: Assignment, run: Run) -> Reader:
+        # A lineage is taken when it is needed, because the scopes of a step that has finished may be gone.
+        @cache
+        def follows(writer: Writer) -> bool:
+            later = self._writer(assignment, run).lineage
+            return staying.follows(self._host.engine.state, run.no, later, writer.lineage)
+
+        is_pinned = any(rule.kind == "same_as" for rule in assignment.node.affinity)
+        return Reader(assignment.node.runs_on, follows, assignment.job is not None, is_pinned)
 
     def _plan_of(self, run: Run) -> Plan:
         return self._host.values.plan(run.no).plan
@@ -160,15 +237,17 @@ class CarriedFiles(Stage):
     def _copy_of(self, assignment: Assignment, run: Run) -> _Copy:
         workspace = assignment.workspace
         paths = self._workspaces.directories.paths_of(assignment.key[0])
-        bundle = (split_base(run.base) or ("", ""))[0] if workspace.bundle else ""
+        bundle = (split_base(run.base) or ("", ""))[0] if workspace.bundle and not workspace.is_read_only else ""
+        unpacked_ns = workspace.since_ns if bundle else 0
         copy = self._copies.get(paths)
-        if copy is None or (copy.bundle, copy.unpacked_ns) != (bundle, workspace.since_ns):
+        if copy is None or (copy.bundle, copy.unpacked_ns) != (bundle, unpacked_ns):
             roots = {f"${SCRATCH_VARIABLE}".encode(): workspace.scratch} | ({b".": workspace.bundle} if bundle else {})
             owner = (os.geteuid(), os.getegid())
             with suppress(OSError):
                 status = os.stat(self._workspaces.owner_of(assignment.run_id))
                 owner = (status.st_uid, status.st_gid)
-            copy = self._copies[paths] = _Copy(Tree(roots, owner), owner[0], bundle, workspace.since_ns)
+            copy = self._copies[paths] = _Copy(Tree(roots, owner), owner[0], bundle, unpacked_ns, self._host.member)
+            copy.is_scanned = not (bundle or run.file_changes)  # A scratch directory starts empty.
         return copy
 
     def _next_entry(self, copy: _Copy, assignment: Assignment) -> Entry | None:
@@ -187,13 +266,9 @@ class CarriedFiles(Stage):
         is_sibling = (run.no, entry.scope) == assignment.key[:2]
         return None if is_sibling and not copy.may_have_leftovers else entry
 
-    def _due(self, copy: _Copy, assignment: Assignment) -> list[journal.Pending]:
-        due = [] if assignment.job is not None else copy.state.due(assignment.node.runs_on)
-        return [pending for pending in due if not copy.state.is_settled(pending)]
-
-    async def _catch_up(self, copy: _Copy, attempt: Attempt) -> Outcome | None:
+    async def _catch_up(self, copy: _Copy, attempt: Attempt, run: Run) -> Outcome | None:
         assignment = attempt.assignment
-        run = self._journal_run(assignment)
+        reader = self._reader(assignment, run)
         try:
             async with copy.lock:
                 if not copy.is_scanned:
@@ -202,13 +277,15 @@ class CarriedFiles(Stage):
                     copy.known = as_bundled(found, files, copy.unpacked_ns)
                     copy.state.bundled = {b"./" + os.fsencode(file.path) for file in files}
                     # Without a journal, they may be from before the cluster had a second member.
-                    copy.may_have_leftovers = found != copy.known and run is not None and run.file_changes > 0
+                    copy.may_have_leftovers = found != copy.known and run.file_changes > 0
                     copy.is_scanned = True
                 while entry := self._next_entry(copy, assignment):
                     copy.state.read(entry)
                     await trio.lowlevel.checkpoint()
-                if due := self._due(copy, assignment):
+                if due := copy.state.due(reader):
                     await self._apply(copy, due, assignment)
+                if _must_start_over(copy, assignment, reader):
+                    await self._remove_earlier_work(copy, assignment, run)
                 if copy.may_have_leftovers:
                     await _find_leftovers(copy)
                 await self._remove_superseded(copy)
@@ -219,7 +296,7 @@ class CarriedFiles(Stage):
         attempt.awaited = copy
         return None
 
-    async def _apply(self, copy: _Copy, due: Sequence[journal.Pending], assignment: Assignment) -> None:
+    async def _apply(self, copy: _Copy, due: Sequence[Pending], assignment: Assignment) -> None:
         packs = {pending.pack for pending in due if pending.change.size and not pending.change.problem} - {""}
         await self._files.prefetch(packs)
         with trio.move_on_after(FETCH_SECONDS), suppress(StorageError):
@@ -229,7 +306,7 @@ class CarriedFiles(Stage):
         signatures, failures = await trio.to_thread.run_sync(
             copy.tree.apply, due, copy.known, busy_since_ns, self._blobs
         )
-        copy.state.note_present(pending.change for pending in due if pending.change.path in signatures)
+        copy.state.note_present(pending for pending in due if pending.change.path in signatures)
         copy.state.note_failures(failures)
         for path, signature in signatures.items():
             copy.known.pop(path, None)
@@ -239,10 +316,27 @@ class CarriedFiles(Stage):
         paths = self._workspaces.directories.paths_of(assignment.key[0])
         paths.changed.update(os.fsdecode(path[2:]) for path in signatures if path.startswith(b"./"))
 
+    async def _remove_earlier_work(self, copy: _Copy, assignment: Assignment, run: Run) -> None:
+        """Remove the files that a step, and those after it, have created before a retry.
+
+        They stay in `known`, so the next scan records the deletion of those that the step does not create again.
+        """
+        own = self._writer(assignment, run)
+        if not own.lineage:
+            return
+
+        @cache
+        def runs_again(writer: Writer) -> bool:
+            state = self._host.engine.state
+            return writer.path == own.path or staying.follows(state, run.no, writer.lineage, own.lineage)
+
+        deletions = [Pending(Change(path, "deleted"), "", ()) for path in copy.state.created_by(runs_again)]
+        await trio.to_thread.run_sync(copy.tree.apply, deletions, copy.known, copy.busy_since_ns, self._blobs)
+
     async def _remove_superseded(self, copy: _Copy) -> None:
         """Remove what a lost attempt has added, such as a temporary file, once its successor has run elsewhere."""
         deletions = [
-            journal.Pending(Change(path, "deleted"), "", ())
+            Pending(Change(path, "deleted"), "", ())
             for path, signature in copy.leftovers.items()
             if path not in copy.known and copy.state.is_superseded(path, signature.ctime_ns)
         ]
@@ -265,22 +359,45 @@ class CarriedFiles(Stage):
         copy.may_have_leftovers |= outcome.status == "lost" or not self._is_current(assignment)
         # No step follows a hook.
         is_wanted = outcome.status not in ("lost", "deferred") and run is not None and not run.caller
-        if outcome.missing_files or _reveals_path(copy, assignment, outcome) or (is_wanted and not _is_unchanged(copy)):
-            return Wait(partial(self._conclude, copy, copy.scans if is_wanted else -1, assignment, outcome), math.inf)
+        warnings = self._new_warnings(copy, assignment, outcome)
+        if warnings or _reveals_path(copy, assignment, outcome) or (is_wanted and not _is_unchanged(copy)):
+            scans = copy.scans if is_wanted else -1
+            return Wait(partial(self._conclude, copy, scans, assignment, outcome, warnings), math.inf)
         del copy.started[assignment.key, assignment.token]
-        return outcome
+        return replace(outcome, missing_files="") if outcome.missing_files else outcome
 
-    async def _conclude(self, copy: _Copy, scans: int, assignment: Assignment, outcome: Outcome) -> Outcome:
-        """Record an attempt's warning and its changes, unless a scan with a number above `scans` has recorded those."""
+    def _new_warnings(self, copy: _Copy, assignment: Assignment, outcome: Outcome) -> list[str]:
+        """Return the warnings of an attempt that its run does not have yet."""
+        start = copy.started[assignment.key, assignment.token]
+        run = self._host.engine.state.runs.get(assignment.key[0])
+        if run is None or not (outcome.missing_files or start.lack or start.conflicts):
+            return []
+        if not self._has_staying_rules(run):
+            return [f"{assignment.path} uses {outcome.missing_files}"]
+        node = shortfalls.node_of(assignment.path)
+        # The files that a step is known to use say more than all those that it lacks.
+        if outcome.missing_files:
+            texts = ["; ".join(filter(None, [f"{node} uses {outcome.missing_files}", start.remedy]))]
+        else:
+            texts = [start.lack and f"{node} ran without {start.lack}; {start.remedy}", start.conflicts]
+        if any(text.startswith((f"{node} uses ", f"{node} ran without ")) for text in run.file_warnings):
+            del texts[0]
+        redacted = map(Redactor(copy.hidden).text, filter(None, texts))
+        return [text for text in redacted if text not in run.file_warnings]
+
+    async def _conclude(
+        self, copy: _Copy, scans: int, assignment: Assignment, outcome: Outcome, warnings: Sequence[str]
+    ) -> Outcome:
+        """Record an attempt's warnings and changes, unless a scan with a number above `scans` has recorded those."""
         try:
-            if outcome.missing_files:
-                await self._submit(assignment, warning=f"{assignment.path} uses {outcome.missing_files}")
+            for warning in warnings:
+                await self._submit(assignment, warning=warning)
             async with copy.lock:
                 if _reveals_path(copy, assignment, outcome):
                     entry = Entry(assignment.key[1], (), copy.bundle, journal.compress([]), has_paths=True)
                     copy.state.has_paths = await self._submit(assignment, entry=msgspec.json.encode(entry))
                 if copy.recorded_scan <= scans and self._is_current(assignment):
-                    await self._record(copy, assignment)
+                    await self._record(copy, assignment, is_success=outcome.status == "succeeded")
         except OSError as error:
             text = f"the files of {assignment.path} may be missing on other members: {error}"
             log.warning("%s: %s", assignment.run_id, text)
@@ -290,33 +407,60 @@ class CarriedFiles(Stage):
             del copy.started[assignment.key, assignment.token]
         return replace(outcome, missing_files="")
 
-    async def _record(self, copy: _Copy, assignment: Assignment) -> None:
+    async def _record(self, copy: _Copy, assignment: Assignment, *, is_success: bool) -> None:
         copy.scans += 1
-        run = self._host.engine.state.runs[assignment.key[0]]
+        state = self._host.engine.state
+        run = state.runs[assignment.key[0]]
         namespace = namespace_of(run.id)
         plan = self._plan_of(run)
-        is_full = quotas.check_storage(self._host.engine.state, namespace) is not None
+        is_staying = self._has_staying_rules(run)
+        is_full = quotas.check_storage(state, namespace) is not None
         budget = 0 if is_full else self._max_bytes - run.carried_bytes
         secrets = partial(self._secrets_of, plan, namespace, copy.owner, set(copy.hidden))
-        found, changes, pack = await trio.to_thread.run_sync(self._snapshot, copy, plan, budget, secrets)
+        snapshot = partial(self._snapshot, copy, plan, budget, secrets, reuses_space=is_staying and not is_full)
+        found, changes, pack = await trio.to_thread.run_sync(snapshot)
         if pack is not None and not await self._store(namespace, pack):
             pack = None
             _mark_files(changes, journal.NOT_STORED)
-        for change in changes:
-            change.before = copy.state.version_of(change.path)
+        if is_staying and (problem := _reason_to_withhold(plan)):
+            journal.withhold_directories(changes, problem)
         if changes:
-            steps = self._host.engine.state.steps
-            follows_loss = any(steps[key].lost for key, _ in copy.started if key in steps)
-            compressed = journal.compress(changes)
-            entry = Entry(assignment.key[1], assignment.node.runs_on, copy.bundle, compressed, pack, follows_loss)
-            if not await self._submit(assignment, entry=msgspec.json.encode(entry), size=pack["size"] if pack else 0):
+            copy.state.relate(changes, self._reader(assignment, run))
+            entry = self._entry(copy, assignment, run, changes, pack, is_success=is_success)
+            size = pack["size"] if pack else 0
+            hold = {}
+            if is_staying:
+                size -= copy.state.stored_bytes(change.path for change in changes)
+                hold = _hold(copy, assignment, changes) if plan.carry_files else {}
+            if not await self._submit(assignment, entry=msgspec.json.encode(entry), size=size, **hold):
                 return
-        copy.state.note_present(changes)
+            copy.state.note_recorded(entry)
         copy.known = found
         copy.recorded_scan = copy.scans
 
+    def _entry(
+        self,
+        copy: _Copy,
+        assignment: Assignment,
+        run: Run,
+        changes: list[Change],
+        pack: dict[str, Any] | None,
+        *,
+        is_success: bool,
+    ) -> Entry:
+        steps = self._host.engine.state.steps
+        follows_loss = any(steps[key].lost for key, _ in copy.started if key in steps)
+        compressed = journal.compress(changes)
+        entry = Entry(assignment.key[1], assignment.node.runs_on, copy.bundle, compressed, pack, follows_loss)
+        if not self._has_staying_rules(run):
+            return entry
+        # This step's lineage is taken anew, since the calls that an async flow has made meanwhile do not follow it.
+        others = (start.writer for (key, _), start in copy.started.items() if key != assignment.key)
+        writers = (self._writer(assignment, run), *others)
+        return replace(entry, member=self._host.member, writers=writers, is_success=is_success)
+
     def _snapshot(
-        self, copy: _Copy, plan: Plan, budget: int, secrets: partial[Redactor]
+        self, copy: _Copy, plan: Plan, budget: int, secrets: partial[Redactor], *, reuses_space: bool
     ) -> tuple[Scan, list[Change], dict[str, Any] | None]:
         """Scan a copy, and store the changed files as one blob. This blocks. Raises OSError."""
         found = copy.tree.scan()
@@ -326,9 +470,12 @@ class CarriedFiles(Stage):
                 found |= {path: copy.known[path]} if path in copy.known else {}
         changes = copy.tree.describe(copy.known, found)
         files = [change for change in changes if change.kind == "file"]
-        if not (files and plan.carry_files):
-            _mark_files(files, journal.TURNED_OFF)
+        problem = _reason_to_withhold(plan)
+        if problem or not files:
+            _mark_files(files, problem)
             return found, changes, None
+        if reuses_space:
+            budget += copy.state.stored_bytes(change.path for change in changes)
         try:
             with tempfile.SpooledTemporaryFile(SPOOLED_BYTES) as pack:
                 copy.tree.pack(files, pack, budget, secrets())
@@ -348,11 +495,11 @@ class CarriedFiles(Stage):
             return True
         return False
 
-    async def _submit(self, assignment: Assignment, *, entry: bytes = b"", size: int = 0, warning: str = "") -> bool:
+    async def _submit(self, assignment: Assignment, **fields: Any) -> bool:
         """Submit a `RecordFiles`, and return whether it has certainly taken effect."""
         while self._is_current(assignment):
             with suppress(Rejected, StorageError):
-                command = RecordFiles(assignment.key, assignment.token, entry, size, warning, **self._host.stamp())
+                command = RecordFiles(assignment.key, assignment.token, **fields, **self._host.stamp())
                 await self._host.submitter.request(command)
                 return self._is_current(assignment)
             await trio.sleep(RETRY_SECONDS)
@@ -413,8 +560,41 @@ def _mark_files(changes: Sequence[Change], problem: str) -> None:
             change.problem = change.problem or problem
 
 
-def _limited(missing: list[MissingFile]) -> tuple[MissingFile, ...]:
-    if len(missing) <= MAX_MISSING:
-        return tuple(missing)
-    reason = Counter(file.reason for file in missing).most_common(1)[0][0]
-    return tuple(MissingFile(path, reason) for path in journal.summarize((file.path for file in missing), MAX_MISSING))
+def _lacks_default_carrying(plan: Plan) -> bool:
+    """Return whether a flow is of a kind that has many short runs, which must not pay for storing their files."""
+    return is_async(plan.root) or plan.hosts == "shared"
+
+
+def _reason_to_withhold(plan: Plan) -> str:
+    """Return why only the names of a flow's files are recorded, or ""."""
+    if not plan.carry_files:
+        return journal.TURNED_OFF
+    return journal.NOT_TURNED_ON if _lacks_default_carrying(plan) and not plan.always_carries_files else ""
+
+
+def _hold(copy: _Copy, assignment: Assignment, changes: Sequence[Change]) -> dict[str, Any]:
+    """Return the fields of a `RecordFiles` that keep the run on this member, if some changes call for that."""
+    reason = shortfalls.describe_hold(changes, assignment.path)
+    if not reason:
+        return {}
+    return {
+        "holds": Redactor(copy.hidden).text(reason),
+        "is_database": any(change.is_database for change in changes),
+        "writers": tuple(key for key, _ in copy.started),
+    }
+
+
+def _must_start_over(copy: _Copy, assignment: Assignment, reader: Reader) -> bool:
+    """Return whether a step that had succeeded runs again where only a part of its files is.
+
+    It would not recreate the rest: `git clone` refuses a directory that has files, and `make` trusts its stamp.
+    """
+    return any(
+        pending.is_success and pending.writers[0].path == assignment.path and not pending.change.is_mere_cache
+        for pending, _ in (() if reader.is_job else copy.state.unavailable(reader))
+    )
+
+
+def _names_of_files(data: bytes) -> list[str]:
+    """Return the ends of the journal's paths for the files that a step receives as results."""
+    return ["/" + os.path.basename(file["path"]) for file in files_in(msgspec.json.decode(data))]

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 import stat
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
@@ -31,6 +32,10 @@ from graft.worker.logs.redaction import Redactor
 CHUNK_BYTES: Final = 1 << 20
 OVERLAP_BYTES: Final = 16 << 10  # The longest line of a secret that is found across two chunks.
 VERSION_BYTES: Final = 12
+# The headers of SQLite's database and write-ahead log, and of DuckDB's database, which starts with a checksum.
+DATABASE_HEADER: Final = re.compile(rb"SQLite format 3\0|\x37\x7f\x06[\x82\x83]|.{8}DUCK", re.DOTALL)
+HEADER_BYTES: Final = 16
+MIN_DATABASE_BYTES: Final = 512  # the smallest page
 
 _DIRECTORY_FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 _TOOL_NAMES: Final = frozenset(map(os.fsencode, TOOL_DIRECTORIES))
@@ -122,6 +127,7 @@ class Tree:
                 change.version = _digest(change.target)
             else:
                 change.version = _digest(repr(signature).encode())
+                change.is_database = signature.size >= MIN_DATABASE_BYTES and self._is_database(path)
             changes.append(change)
         return changes
 
@@ -130,6 +136,11 @@ class Tree:
         version = os.urandom(VERSION_BYTES)
         summary = journal.summarize(paths, journal.MAX_CHANGES)
         return [Change(path, "opaque", version, problem=journal.TOO_MANY) for path in summary]
+
+    def _is_database(self, path: bytes) -> bool:
+        with _ignoring_steps(), self._open_file(path) as file:
+            return DATABASE_HEADER.match(file.read(HEADER_BYTES)) is not None
+        return False
 
     def _read_link(self, path: bytes) -> bytes:
         target = b""
@@ -206,20 +217,22 @@ class Tree:
         signatures: dict[bytes, Signature | None] = {}
         failures: dict[bytes, str] = {}
         deletions = [pending for pending in reversed(due) if pending.change.kind == "deleted"]
-        for change, pack, _ in (*deletions, *(pending for pending in due if pending.change.kind != "deleted")):
+        for pending in (*deletions, *(pending for pending in due if pending.change.kind != "deleted")):
+            change = pending.change
             path = change.path
             directory, _, name = path.rpartition(b"/")
             if change.problem:
                 failures[path] = change.problem
+            creates = change.kind != "deleted" and not change.problem
             try:
-                with self._open_directory(directory or path, creates=change.kind != "deleted") as parent:
+                with self._open_directory(directory or path, creates=creates) as parent:
                     current = _signature(name, parent) if directory else None
                     if current is not None and _is_in_place(change, current):
                         signatures[path] = TOOL if change.kind == "opaque" else current
                     elif current and current != known.get(path) and current.ctime_ns >= busy_since_ns:
                         failures[path] = journal.CONFLICT
                     elif not change.problem:
-                        self._write(change, pack, parent, current, blobs)
+                        self._write(change, pending.pack, parent, current, blobs)
                         signatures[path] = _signature(name, parent)
             except StorageError:
                 failures[path] = journal.UNREACHABLE
@@ -227,7 +240,7 @@ class Tree:
                 if change.kind == "deleted" and error.errno in (errno.ENOENT, errno.ENOTDIR, errno.ELOOP):
                     signatures[path] = None
                 else:
-                    failures[path] = journal.NOT_WRITTEN
+                    failures.setdefault(path, journal.NOT_WRITTEN)
         return signatures, {path: reason for path, reason in failures.items() if path not in signatures}
 
     def _write(self, change: Change, pack: str, parent: int, current: Signature | None, blobs: BlobStore) -> None:

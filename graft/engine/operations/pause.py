@@ -5,6 +5,7 @@ from __future__ import annotations
 from graft.engine import jobs, scopes, steps, suspects
 from graft.engine.operations import answers
 from graft.engine.records import NONE, Run, Step, close_pause
+from graft.engine.scheduler import staying
 from graft.engine.state import State
 from graft.statuses import FINAL
 
@@ -47,6 +48,8 @@ def _resume(s: State, step: Step, shift: int) -> None:
     if step.deadline:
         step.deadline += shift
         s.set_timer(step.deadline, *key)
+    if step.stays_until:
+        staying.postpone(s, step, step.stays_until + shift)
     if step.wake:
         s.set_wake(step.wake, *key)
     if step.status == "queued":

@@ -13,7 +13,7 @@ from graft.engine import scopes
 from graft.engine.graph import BlockGraph
 from graft.engine.limits import carry_over_limits
 from graft.engine.records import NONE, Scope, Step
-from graft.engine.scheduler import affinity
+from graft.engine.scheduler import affinity, staying
 from graft.engine.state import State
 from graft.plan import Node
 from graft.plan.migration import shape
@@ -116,6 +116,7 @@ def _enter_line(s: State, step: Step) -> None:
         s.keys.freed[step.concurrency_key] = None  # the limit may have been raised
     if step.status == "queued" or s.is_stranded(step):
         affinity.bind(s, step)
+        staying.bind(s, step)
     if step.status == "queued":
         s.enter_queue(step)
     elif s.is_stranded(step):

@@ -19,7 +19,7 @@ from graft.engine.operations.plan_change import NO_CHANGE, ChangedNodes, incompa
 from graft.engine.operations.review import pause_suspect_saga
 from graft.engine.operations.rewind import Cause, Rewind, is_cleanup, is_result_held, rewind
 from graft.engine.records import NONE, OUT, UNDO, ClosedSignal, Run, Scope, Step, run_key, value_key
-from graft.engine.registries import aliases
+from graft.engine.registries import aliases, carried_files
 from graft.engine.replay_rules import (
     CALL_KEY_RULES,
     GENERATION_PAUSE_RULES,
@@ -408,6 +408,7 @@ def reset_step(s: State, step: Step, rerun: RerunSet, *, is_undone: bool = False
     items.count_plain(s, s.scope_of(step), step, -1)
     scopes.set_tolerated(s, step, is_tolerated=False)
     interaction.reset_stream(s, step)
+    carried_files.forget_warnings(s, step)
     calls.set_kept(s, s.scope_of(step), step.ordinal, is_kept=False)
     child = s.scopes.get((step.run, step.child))
     retained = (

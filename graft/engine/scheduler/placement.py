@@ -107,6 +107,8 @@ class Placement:
             return Eligibility((), is_placeable=True, reason=describe_pause(pause))
         min_version = 0 if config is None else config.min_version
         choice = self._choices.get(requirements) or choose(requirements, members.values(), min_version)
+        if requirements.affinity and requirements.stays_on in choice.members:
+            return Eligibility((requirements.stays_on,), is_placeable=True)
         if not (requirements.spreads and choice.members):
             return choice
         # Members that are down count too, or an outage would silently put two replicas in one zone.
@@ -156,7 +158,7 @@ def choose(requirements: Requirements, members: Collection[Member], min_version:
     lacks = {member.id: unmet_requirements(member, requirements, min_version) for member in live}
     if live and (release := split_slot_kind(requirements.kind)) is not None:
         return _choose_relays(requirements, release, live, lacks)
-    if requirements.affinity and requirements.affinity.constraints and live:
+    if requirements.affinity and requirements.affinity.has_constraints and live:
         lacks = {member.id: lacks[member.id] for member in live if requirements.admits(member)}
         if all(lacks.values()):
             reason = UNPLACEABLE + _describe_constraints(requirements.affinity, members, lacks)
@@ -353,7 +355,11 @@ def explain_queued(
             return f"{reason}; abandoned threads occupy {abandoned} of their slots: see `graft status`"
         return reason
     if not free:
-        rules = f" (affinity requires {requirements.affinity.describe()})" if requirements.affinity else ""
+        rules = ""
+        if requirements.stays_on in choice.members:
+            rules = ", which has the run's files"
+        elif requirements.affinity and (described := requirements.affinity.describe()):
+            rules = f" (affinity requires {described})"
         return f"no slot for {kind} steps is free on {_list_members(choice.members)}{rules}"
     if needs and not ledger.machines.with_capacity(free, needs):
         if reserved := [member for member in free if ledger.machines.has_capacity(member, needs)]:

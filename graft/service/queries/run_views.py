@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Container, Generator, Iterable, Iterator, Mapping, Sequence
 from heapq import merge
-from itertools import islice
+from itertools import islice, starmap
 from typing import Any, Final
 
 import msgspec
@@ -81,12 +81,23 @@ MAX_ITERATIONS: Final = 1000  # only the latest iterations of a loop are read
 
 def describe_placement(step: Step) -> str:
     """Describe a step's latest placement, or return "" if none was recorded or it has needed another since."""
+    if step.stay is not None and (step.status == "queued" or step.ran_on == step.stay.member):
+        return _describe_stay(step.stay.member, step.stay.reason)
     if step.choice is None or step.status == "queued" or State.is_stranded(step):
         return ""
     if step.error is not None and step.error.type == UNPLACEABLE_ERROR:
         return ""
     rules = step.affinity.describe() if step.affinity else ""
     return _describe_choice(step.choice) + (f" ({rules})" if rules else "")
+
+
+def _describe_holders(root: Scope) -> tuple[str, ...]:
+    latest = {holder.member: holder.reason for holder in reversed(root.holders)}
+    return tuple(starmap(_describe_stay, latest.items()))
+
+
+def _describe_stay(member: str, reason: str) -> str:
+    return f"the run stays on {member}, because {reason}"
 
 
 def _describe_choice(choice: Choice) -> str:
@@ -414,6 +425,7 @@ class TreeBuilder:
             unread_signals=tuple(answer.to for answer in unread if addressee(answer) is None),
             contested_signal=run.contested_signal,
             file_warnings=run.file_warnings,
+            stays=_describe_holders(self.scopes[0]) if self.scopes else (),
             notices=tuple(describe_notice(self._paths, run, notice) for notice in run.notices),
             failure_warning=failure_warning(self._view, self._paths, run),
             templates=tuple(Template(key, plan) for key, plan in self._templates.items()),

@@ -173,7 +173,8 @@ def shared_disk_notes(plan: Plan, simulation: Simulation, covered: FlowCoverage)
     """Describe the files that steps may pass by name, which only a real cluster has to move between its members."""
     if not covered.left_files or simulation.members == 1:
         return
-    if plan.carry_files and plan.hosts != "shared" and not (simulation.app or is_async(plan.root)):
+    is_default = plan.carry_files and plan.hosts != "shared" and not is_async(plan.root)
+    if (is_default or plan.always_carries_files) and not simulation.app:
         outcome = "most files follow the run, but not credentials, environments or conflicting changes"
     else:
         outcome = "files stay on their member in this flow, so pass those that a step needs as results"

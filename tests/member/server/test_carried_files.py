@@ -6,9 +6,11 @@ from textwrap import dedent
 from types import SimpleNamespace
 
 import pytest
+import trio
 
 from graft.dispatch.carried_files import journal
 from graft.storage.blobs import BlobDirectory
+from graft.use_cases.flows.loading import compile_flow
 from graft_dsl import compile_file
 from tests.member.server.harness import Field
 from tests.support.waiting import until
@@ -31,6 +33,11 @@ def cluster(tmp_path):
             location = {"bundle" if is_bundled else "base": directory}
             return await client.wait(await client.start(compile_file(directory / "flow.toml").plan, params, **location))
 
+        async def run_python(text):
+            (directory / "flow.py").write_text(dedent(text))
+            compiled = await trio.to_thread.run_sync(compile_flow, str(directory / "flow.py"))
+            return await client.wait(await client.start(compiled.plan, bundle=directory))
+
         async def exchange(write, read, head="", reader="", params=None):
             """Run two commands on different members."""
             nodes = f"nodes.write.run = '''{write}'''\nnodes.read = {{ {READER}, run = '''{read}''' {reader} }}"
@@ -39,7 +46,7 @@ def cluster(tmp_path):
         async with field.together("abc", **{"engine.lease": "30s"} | settings) as members, field.client() as client:
             await until(lambda: all(len(process.member.host.engine.state.members) == 3 for process in members.values()))
             await until(lambda: all(process.has_joined for process in members.values()))
-            yield SimpleNamespace(run=run, exchange=exchange, client=client, directory=directory)
+            yield SimpleNamespace(run=run, run_python=run_python, exchange=exchange, client=client, directory=directory)
 
     return serve
 
@@ -54,7 +61,7 @@ async def test_files_follow_a_run(cluster, tmp_path):
         gather = """
             [nodes.build]
             for_each = ["a", "b", "c"]
-            run = 'mkdir -p out; echo "$PART" > "out/$PART.txt"; echo "$PART" > scrap'
+            run = 'mkdir -p out; echo "$PART" > "out/$PART.txt"'
             env.PART = "${ item }"
             affinity.spread = "members"
             [nodes.gather]
@@ -93,7 +100,9 @@ async def test_files_follow_a_run(cluster, tmp_path):
         assert view.warnings[0].startswith("read uses an absolute path into the run's directory on another member")
 
         # Items that run one at a time build on each other.
-        ledger = gather.replace("> scrap", ">> ledger").replace("cat out/*.txt", "cat ledger")
+        ledger = gather.replace("mkdir -p out;", 'echo "$PART" >> ledger; mkdir -p out;').replace(
+            "cat out/*.txt", "cat ledger"
+        )
         view = await flows.run(ledger.replace("env.PART", "max_parallel = 1\nenv.PART"))
         assert (read_by(view), view.warnings) == ("a b c", ())
         view = await flows.run(ledger)
@@ -132,7 +141,10 @@ async def test_a_step_is_told_about_files_that_do_not_follow(cluster, tmp_path, 
         write = write.replace("hunter2-name", "hunter''2-name").replace("param-hunter2", "param-hunter''2")
         params = {"key": "param-hunter2"}
         view = await flows.exchange(write, "cat small", secrets, params=params)
-        assert (read_by(view), view.warnings) == ("small", ())
+        (warning,) = view.warnings
+        assert read_by(view) == "small"
+        assert warning.startswith("read ran without ")
+        assert all(name in warning for name in ("write has left", f"graft retry {view.run_id} --from write"))
         reasons = {"large": journal.TOO_LARGE, "env/bin/tool": journal.TOOL}
         for name, reason in (reasons | dict.fromkeys((".env", "copied", "leaked"), journal.CREDENTIAL)).items():
             view = await flows.exchange(write, f"cat {name}", secrets, params=params)
@@ -157,6 +169,133 @@ async def test_a_step_is_told_about_files_that_do_not_follow(cluster, tmp_path, 
         (flows.directory / "sizes.py").write_text("import os\ndef exists(name='large'): return os.path.exists(name)")
         view = await flows.run(f"nodes.write.run = '''{write}'''\nnodes.read = {{ {READER}, python = 'sizes:exists' }}")
         assert view.warnings[0].startswith("read uses large")
+
+
+CLONE = """
+    nodes.clone.run = "test ! -e src && mkdir src && cd src && mkdir .git && echo v1 > .git/tag && touch main.c"
+    [nodes.package]
+    needs = ["clone"]
+    for_each = [1, 2, 3, 4]
+    run = "cat src/.git/tag || true"
+    %s
+    [outputs]
+    read = "${ join(package.out, ' ') }"
+"""
+SQL = """import sqlite3, sys
+with sqlite3.connect("sales", timeout=60) as db:
+    print(db.execute(sys.argv[1]).fetchall())
+"""
+LOADS = """
+    %s
+    nodes.create.run = "python3 sql.py 'create table t (x)'"
+    nodes.load = { needs = ["create"], for_each = [1, 2, 3], run = "python3 sql.py 'insert into t values (1)'" %s }
+    nodes.count = { needs = ["load"], run = "python3 sql.py 'select count(*) from t'" }
+    outputs.read = "${ count.out }"
+"""
+
+
+async def test_a_run_stays_where_its_files_are(cluster, tmp_path):
+    async with cluster() as flows:
+        view = await flows.run(CLONE % "")
+        assert (read_by(view), view.warnings) == ("v1 v1 v1 v1", ())
+        (stay,) = view.stays
+        assert stay.startswith(f"the run stays on {view.steps[0].member}, because clone has left src/.git, which")
+        # The copy of a successful run is gone, and the clone would refuse the part of its files that has followed.
+        await flows.client.retry(view.run_id, "clone")
+        assert read_by(await flows.client.wait(view.run_id)) == "v1 v1 v1 v1"
+
+        view = await flows.run(CLONE % 'affinity.apart_from = ["clone"]')
+        (warning,) = view.warnings
+        assert warning.startswith("package uses src/.git")
+        view = await flows.exchange("mkdir .pytest_cache; touch .pytest_cache/CACHEDIR.TAG", "true")
+        assert (view.stays, view.warnings) == ((), ())
+
+        (flows.directory / "sql.py").write_text(SQL)
+        view = await flows.run(LOADS % ("", ""))
+        assert (read_by(view), view.warnings) == ("[(3,)]", ())
+        spread = ', affinity.spread = "members"'
+        view = await flows.run(LOADS % ("", spread))
+        assert view.warnings[0].startswith("load changed sales differently on several members")
+        view = await flows.run(LOADS % ('missing_files = "fail"', spread))
+        assert view.error.title.startswith("load changed sales differently")
+
+        view = await flows.exchange("mkdir -p empty data/sub; touch data/a", "echo */", "carry_files = false")
+        assert (read_by(view), view.stays) == ("empty/", ())
+        assert "because of `carry_files = false`" in view.warnings[0]
+
+
+@pytest.mark.parametrize("order", ["", "; until test -e $TOP/$(($ITEM - 1)); do sleep 0.05; done"])
+async def test_a_member_keeps_its_own_version_of_a_file(cluster, tmp_path, order):
+    (tmp_path / "0").touch()
+    async with cluster() as flows:
+        (flows.directory / "ship").write_text("cat app.bin")
+        view = await flows.run(f"""
+            [nodes.target]
+            for_each = [1, 2, 3]
+            [nodes.target.nodes.start]
+            affinity.spread = "members"
+            env = {{ ITEM = "${{ item }}", TOP = "{tmp_path}" }}
+            run = 'true{order}'
+            [nodes.target.nodes.build]
+            needs = ["start"]
+            affinity = "start"
+            env.ITEM = "${{ item }}"
+            run = 'echo "$ITEM" > app.bin'
+            [nodes.target.nodes.test]
+            needs = ["build"]
+            affinity = "start"
+            env.ITEM = "${{ item }}"
+            run = 'cd {tmp_path}; touch "$ITEM"; until test -e 1 -a -e 2 -a -e 3; do sleep 0.05; done'
+            [nodes.target.nodes.ship]
+            needs = ["test"]
+            affinity = "start"
+            run = 'eval "$(cat ship)"'
+            [outputs]
+            read = "${{ join([target.ship for target in target.out], ' ') }}"
+        """)
+        assert (read_by(view), view.warnings) == ("1 2 3", ())
+
+
+async def test_superseded_versions_do_not_count_towards_the_limit(cluster):
+    async with cluster(**{"engine.max_carried_size": "1KiB"}) as flows:
+        view = await flows.run(f"""
+            nodes.first.run = "head -c 700 /dev/zero > x"
+            nodes.write = {{ needs = ["first"], run = "head -c 800 /dev/zero > x" }}
+            nodes.read = {{ {READER}, run = "wc -c < x" }}
+            outputs.read = "${{ read.out }}"
+        """)
+        assert (read_by(view), view.warnings) == ("800", ())
+
+
+PARTS = """
+    from graft import Context, flow, task
+
+    @task
+    def write(ctx: Context, number: int) -> None:
+        (ctx.scratch / f"part-{number}").touch()
+
+    @task
+    def gather(ctx: Context) -> int:
+        return len(list(ctx.scratch.iterdir()))
+
+    @flow%s
+    async def parts() -> int:
+        %s
+        await write.map([1, 2, 3, 4, 5, 6])
+        return await gather()
+"""
+
+
+async def test_the_tasks_of_an_async_flow_stay_with_their_scratch_files(cluster):
+    async with cluster() as flows:
+        view = await flows.run_python(PARTS % ("", "await write(0)"))
+        assert (view.outputs, view.warnings) == ({"result": 7}, ())
+        view = await flows.run_python(PARTS % ("", ""))
+        (warning,) = view.warnings
+        assert warning.startswith("gather ran without $GRAFT_SCRATCH/part-"), warning
+        print(warning)
+        view = await flows.run_python(PARTS % ("(carry_files=True)", ""))
+        assert (view.outputs, view.warnings) == ({"result": 6}, ())
 
 
 @pytest.mark.release
