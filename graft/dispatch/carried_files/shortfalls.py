@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import os
 import re
 import shlex
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from graft.dispatch.carried_files import journal
-from graft.dispatch.carried_files.journal import Change, Pending, Reader
+from graft.service.carried_files import journal
+from graft.service.carried_files.journal import Change, Pending, Reader
 from graft.formatting import join_names
 from graft.worker.workspace import MissingFile
 
@@ -30,21 +29,21 @@ def describe_hold(changes: Sequence[Change], writer: str) -> str:
     """Return why later steps should stay on the member that has made some changes, or ""."""
     for change in changes:
         if change.is_database:
-            return f"{node_of(writer)} has changed the database {_show(change)}"
+            return f"{node_of(writer)} has changed the database {change.name}"
     for change in changes:
         if change.problem and change.kind != "directory" and not change.is_mere_cache:
-            return f"{node_of(writer)} has left {_show(change)}, which {change.problem}"
+            return f"{node_of(writer)} has left {change.name}, which {change.problem}"
     return ""
 
 
 def describe_lack(lacking: Unavailable, reader: Reader) -> tuple[str, str]:
-    """Return what a step lacks, and the step that has written the first of those files."""
-    first, reason = lacking[0]
+    """Return what a step lacks, and the earliest writer of those files, from which a retry has to start."""
+    first, reason = min(lacking, key=lambda item: [writer.lineage for writer in item[0].writers])
     writers = [writer for writer in first.writers if reader.follows(writer)] or first.writers
-    names = join_names([_show(pending.change) for pending, _ in lacking])
+    names = join_names([pending.change.name for pending, _ in lacking])
     # The items of one map may have left files on several members, so all of them have to run again.
     writer = writers[0].path.partition("[")[0]
-    return f"{names} ({writer} has left {_show(first.change)} on {first.member}, and it {reason})", writer
+    return f"{names} ({writer} has left {first.change.name} on {first.member}, and it {reason})", writer
 
 
 def describe_remedy(run_id: str, writer: str, *, is_partial: bool) -> str:
@@ -56,7 +55,7 @@ def describe_remedy(run_id: str, writer: str, *, is_partial: bool) -> str:
 
 def describe_conflicts(conflicts: Sequence[Sequence[Pending]]) -> str:
     """Describe the files of which a step gets only one member's version. The text does not depend on the step."""
-    names = join_names([_show(tips[0].change) for tips in conflicts])
+    names = join_names([tips[0].change.name for tips in conflicts])
     writers = sorted({node_of(tip.writers[0].path) for tips in conflicts for tip in tips})
     return (
         f"{join_names(writers)} changed {names} differently on several members, so later steps see only one version; "
@@ -76,7 +75,3 @@ def list_missing(conflicts: Iterable[Sequence[Pending]], unavailable: Unavailabl
         return tuple(missing)
     reason = Counter(file.reason for file in missing).most_common(1)[0][0]
     return tuple(MissingFile(path, reason) for path in journal.summarize((file.path for file in missing), MAX_MISSING))
-
-
-def _show(change: Change) -> str:
-    return os.fsdecode(change.path).removeprefix("./").encode(errors="replace").decode()
