@@ -270,6 +270,13 @@ def crashes(session: nox.Session) -> None:
 
 
 @nox.session
+def power_cuts(session: nox.Session) -> None:
+    """Cut the power of a QEMU guest, with this tree or `-- COMMIT`; see tests/power_cuts/__main__.py for its needs."""
+    session.install("uv")
+    session.run("python", "-m", "tests.power_cuts", *session.posargs)
+
+
+@nox.session
 def fuzz(session: nox.Session) -> None:
     """Run each fuzz target for a minute (or `-- plan --minutes 10`). Corpora are stored in .fuzz/."""
     _sync(session, "--extra=test", "--group=fuzz")

@@ -196,6 +196,7 @@ def make_environment(home: Path, fork: bool = True) -> dict[str, str]:
         "PATH": os.pathsep.join(dict.fromkeys(map(str, directories))),
         FORK_VARIABLE: str(int(fork)),
         "GRAFT_IMPORT_SECONDS": str(TIMEOUT_SECONDS),
+        "GRAFT_STORAGE__SYNC_STEPS": "false",  # A step would flush the files of all concurrent tests.
         "HOME": str(home),
         "NO_COLOR": "1",
         "COLUMNS": "100",

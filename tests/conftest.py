@@ -27,6 +27,8 @@ if str(ROOT) not in sys.path:
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 # A stalled machine can exceed the five seconds that a flow function gets.
 os.environ["GRAFT_IMPORT_SECONDS"] = "120"
+# Each step would otherwise flush the files of all concurrent tests. See tests/dispatch/test_step_sync.py.
+os.environ["GRAFT_STORAGE__SYNC_STEPS"] = "false"
 # A shell makes its background jobs ignore SIGINT, and the processes that tests interrupt would inherit that.
 if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -316,6 +316,12 @@ class StorageSettings:
         check=is_blob_location,
         kw_only=True,
     )
+    sync_steps: bool = setting(
+        True,
+        "Sync [the files of a step](../concepts/execution-model.md#files) before recording its result. Turn it off "
+        "if other programs keep the disk busy.",
+        kw_only=True,
+    )
     retain_snapshots: int = setting(
         1,
         "Number of snapshot files to retain after use. A leader exports one when a member is far behind.",

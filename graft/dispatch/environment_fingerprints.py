@@ -17,6 +17,7 @@ from typing import Final
 import msgspec
 
 from graft.ids import HOOK_MARK
+from graft.platform.disks import sync_file
 from graft.platform.files import sync_directory
 from graft.storage.failures import translate
 from graft.usercode.environments import ENV_FILE_VARIABLE
@@ -77,6 +78,7 @@ class FingerprintFiles:
         self._directory = data.absolute() / ENVIRONMENTS
         # The previous owner may have left files that it had not synced.
         self._has_unsynced = True
+        self._unsynced_files: set[Path] = set()
 
     def _path(self, run_id: str) -> Path:
         return self._directory / blake2b(root_run_id(run_id).encode(), digest_size=16).hexdigest()
@@ -96,20 +98,38 @@ class FingerprintFiles:
             return Fingerprint(b"", {})
 
     def write(self, run_id: str, fingerprint: Fingerprint, *, sync: bool = True) -> None:
-        """Store a fingerprint. Only the file's existence has to survive a power loss. Raises StorageError.
+        """Store a fingerprint. Raises StorageError.
 
         Without `sync`, it is synced by the next call of that method, or before a removal.
         """
         path = self._path(run_id)
-        is_new = not path.exists()
+        data = msgspec.msgpack.encode(fingerprint)
         try:
-            self._directory.mkdir(mode=0o700, exist_ok=True)
-            path.write_bytes(msgspec.msgpack.encode(fingerprint))
-            self._has_unsynced |= is_new
+            if not self._directory.exists():
+                self._directory.mkdir(mode=0o700, exist_ok=True)
+                sync_directory(self._directory.parent)
+            if path.exists():  # A power loss must leave one of the versions, and other runs may share the file.
+                unfinished = self._directory / ".new"
+                unfinished.write_bytes(data)
+                _sync_content(unfinished)
+                unfinished.replace(path)
+            else:
+                path.write_bytes(data)
+                self._unsynced_files.add(path)
+            self._has_unsynced = True
         except OSError as error:
             raise translate(error, self._directory.parent) from error
         if sync:
             self.sync()
+
+    def share(self, starter: str, run_id: str) -> bool:
+        """Give a new run its starter's file, whose content needs no second sync. Return False if that is impossible."""
+        try:
+            os.link(self._path(starter), self._path(run_id))
+        except OSError:
+            return False
+        self._has_unsynced = True
+        return True
 
     def sync(self) -> None:
         """Make all new fingerprints durable. Raises StorageError."""
@@ -127,5 +147,14 @@ class FingerprintFiles:
 
     def _sync(self) -> None:
         if self._has_unsynced:
+            for path in self._unsynced_files:
+                with suppress(FileNotFoundError):
+                    _sync_content(path)
+            self._unsynced_files.clear()
             sync_directory(self._directory)
             self._has_unsynced = False
+
+
+def _sync_content(path: Path) -> None:
+    with open(path, "rb", buffering=0) as file:
+        sync_file(file.fileno())

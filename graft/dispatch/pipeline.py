@@ -15,7 +15,8 @@ stage                 what it does                                     why it is
 `PythonEnvironments`  selects the interpreter, and with it the worker  last: a build runs code as the namespace's user
 ====================  ===============================================  =================================================
 
-The worker is this process (under `graft run`), the host pool, or an external executor.
+The worker is this process (under `graft run`), the host pool, or an external executor. An outcome that has
+passed all stages waits until the step's files are on disk (`graft.dispatch.step_sync`).
 
 The attempts of apps run in no local process. They pass only `Tracing`, `BlobClaims` and `Replication`, and then
 `AppWorkers` sends them to an attached worker.
@@ -38,6 +39,7 @@ from graft.dispatch.jobs.settings import JobSettings
 from graft.dispatch.python_environments import PythonEnvironments
 from graft.dispatch.run_environments import RunEnvironments
 from graft.dispatch.stages import Attempt, Pipeline, Stage
+from graft.dispatch.step_sync import StepSync
 from graft.dispatch.workspaces import Workspaces
 from graft.engine.driver.host import Host
 from graft.worker import Assignment, HostedWorker, open_worker
@@ -66,6 +68,7 @@ async def open_pipeline(
     files: FileReplicas | None = None,
     max_carried_bytes: int | None = None,
     traceparent: Callable[[Assignment], str] | None = None,
+    sync_steps: bool = False,
 ) -> AsyncIterator[tuple[Pipeline, RunEnvironments | None, AppWorkers]]:
     """Open the pipeline of a member with the data directory `data`. Its background tasks run in `nursery`.
 
@@ -88,7 +91,7 @@ async def open_pipeline(
         tracing = None if traceparent is None else Tracing(traceparent)
         claims = BlobClaims(host, nursery) if has_files else None
         replication = None if files is None else Replication(files, nursery)
-        workspaces = Workspaces(host, settings.directory, nursery, fetch, owner_of) if has_files else None
+        workspaces = Workspaces(host, settings.directory, nursery, fetch, owner_of, sync_steps) if has_files else None
         carried = None
         if workspaces is not None and files is not None and max_carried_bytes is not None:
             from graft.dispatch.carried_files.stage import CarriedFiles
@@ -107,7 +110,8 @@ async def open_pipeline(
         apps = AppWorkers(host, nursery)
         app_stages = (tracing, claims, replication, apps)
         others = (hosts, jobs, apps) if worker else (jobs, apps)
+        sync = StepSync(host, nursery) if sync_steps else None
         pipeline = Pipeline(
-            list(filter(None, stages)), worker or hosts, nursery, others, list(filter(None, app_stages))
+            list(filter(None, stages)), worker or hosts, nursery, others, list(filter(None, app_stages)), sync
         )
         yield pipeline, environments, apps

@@ -35,6 +35,7 @@ from graft.engine.driver.host import Host
 from graft.engine.driver.observer import MemberObserver
 from graft.engine.records import Run
 from graft.ids import StepKey
+from graft.platform.file_sync import sync_file_system
 from graft.platform.files import rename_directory
 from graft.security.keys.file_keys import file_key
 from graft.statuses import FINAL
@@ -60,6 +61,7 @@ class RunPaths:
     bundles: str
     since_ns: int = 0  # the run's start on the file clock; 0 until its first attempt in this process
     unpacked: dict[str, int] = Factory(dict)  # bundle -> time when unpacking finished
+    boots: dict[str, str] = Factory(dict)  # bundle -> the boot in its copy's name
     changed: set[str] = Factory(set)  # the bundled files that the run has changed, and that need no further warning
     writers: set[tuple[StepKey, int]] = Factory(set)  # the attempts that may be changing its copy of a bundle
     checked_at: float = -math.inf  # when that copy was last checked for changes, on Trio's clock
@@ -215,6 +217,8 @@ class RunDirectories(MemberObserver):
                 try:
                     if not os.access(directory, os.F_OK) and os.access(archive, os.F_OK):
                         await trio.to_thread.run_sync(extract_archive, directory, archive, self._key, paths.scratch)
+                        # The archive is about to be removed.
+                        await trio.to_thread.run_sync(sync_file_system, os.path.dirname(directory))
                 except OSError as error:
                     raise translate(error, Path(directory).parent) from error
                 self._discard(archive)

@@ -16,7 +16,7 @@ started by a flow, as a flow object     what its starter had then: it gets a cop
 started by a flow, by a deployed name   the server's environment
 ======================================  ==========================================================
 
-A started run's copy of its starter's fingerprint is not synced. An owner that finds it missing copies it again, and the
+A started run's link to its starter's fingerprint is not synced. An owner that finds it missing links it again, and the
 directory is synced before any fingerprint is removed.
 """
 
@@ -182,10 +182,9 @@ class RunEnvironments(Stage, MemberObserver):
             self._orphans.add(run.id)
         elif (environment := self._deployed_environment(starter)) is not None:
             self._inherited[run.id] = environment
-        if fingerprint is not None:
+        if fingerprint is not None and not self._fingerprints.share(starter, run.id):
             try:
-                # It can be copied from the starter again after a power loss.
-                self._fingerprints.write(run.id, fingerprint, sync=False)
+                self._fingerprints.write(run.id, fingerprint)
             except StorageError as error:
                 log.warning("the environment of run %s was not recorded: %s", run.id, error.message)
 

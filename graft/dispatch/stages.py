@@ -16,6 +16,7 @@ from typing import NamedTuple, Protocol
 import trio
 from attrs import Factory, define
 
+from graft.dispatch.step_sync import StepSync
 from graft.engine.driver.host import AttemptRunner
 from graft.ids import StepKey
 from graft.plan import ErrorRecord
@@ -37,6 +38,7 @@ class Attempt:
     directory: bytes = b""  # the working directory of a local run that continues in the server's environment
     warning: str = ""  # why the Python environment that the flow declares is not used
     awaited: object = None  # what a stage has waited for, and uses when it sees the attempt again
+    started: Assignment | None = None  # as a worker has received it
     received: list[Assignment] = Factory(list)  # by each stage that it has entered
 
     def outcome_lost(self, title: str, type: str = "shortage") -> Outcome:
@@ -75,7 +77,7 @@ class Destination(Protocol):
 class Pipeline:
     """An `AttemptRunner` that passes attempts through `stages` to `worker`, unless a stage selects one of `others`.
 
-    The attempts of apps pass through `app_stages` instead.
+    The attempts of apps pass through `app_stages` instead. Outcomes wait for `sync` last, if there is one.
     """
 
     def __init__(
@@ -85,7 +87,9 @@ class Pipeline:
         nursery: trio.Nursery,
         others: Sequence[Destination] = (),
         app_stages: Sequence[Stage] = (),
+        sync: StepSync | None = None,
     ) -> None:
+        self._sync = sync
         self._app_stages = app_stages
         self._stages, self._start, self._nursery = stages, worker.start, nursery
         self._workers: Sequence[Destination] = (worker, *others)
@@ -95,7 +99,8 @@ class Pipeline:
         self._resumable: list[tuple[Attempt, Outcome | None]] = []
 
     def start(self, assignment: Assignment, settle: Settle) -> None:
-        if (assignment.key, assignment.token) not in self._waiting:
+        is_finished = self._sync is not None and self._sync.is_waiting(assignment)
+        if not is_finished and (assignment.key, assignment.token) not in self._waiting:
             stages = self._stages if assignment.app is None else self._app_stages
             self._prepare(Attempt(assignment, settle, self._start, next(self._numbers), stages))
 
@@ -115,12 +120,18 @@ class Pipeline:
     def progress(self, run_no: int) -> Sequence[tuple[StepKey, ProgressNote]]:
         return [note for worker in self._workers for note in worker.progress(run_no)]
 
+    async def flush(self) -> None:
+        """Settle the attempts that wait only for their files to be synced, before a shutdown."""
+        if self._sync is not None:
+            await self._sync.flush()
+
     def _prepare(self, attempt: Attempt) -> None:
         for stage in attempt.stages[len(attempt.received) :]:
             attempt.received.append(attempt.assignment)
             if (result := stage.prepare(attempt)) is not None:
                 self._delay(attempt, result if isinstance(result, Wait) else Wait(partial(_return, result), inf))
                 return
+        attempt.started = attempt.assignment
         attempt.start(attempt.assignment, lambda _, outcome: self._finish(attempt, outcome))
 
     def _finish(self, attempt: Attempt, outcome: Outcome) -> None:
@@ -132,7 +143,12 @@ class Pipeline:
                 return
             outcome = result
             attempt.received.pop()
-        attempt.settle(attempt.assignment, outcome)
+        if self._sync is None or attempt.started is None:
+            attempt.settle(attempt.assignment, outcome)
+        else:
+            self._sync.record_when_synced(
+                attempt.started, outcome, partial(attempt.settle, attempt.assignment, outcome)
+            )
 
     def _delay(self, attempt: Attempt, wait: Wait) -> None:
         scope = trio.CancelScope()

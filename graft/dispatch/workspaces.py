@@ -1,8 +1,8 @@
 """Run workspaces: a scratch directory and, for a bundled run, a copy of the bundle.
 
 The bundle is unpacked before the run's first step on this member, and steps may modify it like a local flow directory.
-With `hosts = "shared"`, all runs of a version use one read-only copy instead. A copy is not synced to disk, so it is
-trusted only until the next reboot. `run_directories` removes it.
+With `hosts = "shared"`, all runs of a version use one read-only copy instead. A run's own copy survives a reboot
+if it was synced throughout (`synced_boots`), and otherwise the run is warned. `run_directories` removes it.
 
 The pinned code of a local run is a bundle too. It is unpacked like shared code, but is not a working directory.
 """
@@ -29,19 +29,23 @@ from graft.api.bundles import BundledFile, create_layout, split_base
 from graft.dispatch.bundle_changes import changed_files, stored_outputs, with_warning
 from graft.dispatch.run_directories import RunDirectories, RunPaths
 from graft.dispatch.stages import Attempt, Stage, Wait
+from graft.dispatch.step_sync import warn_run
+from graft.dispatch.synced_boots import trusted_boots
 from graft.engine.driver.host import Host
 from graft.engine.records import NONE
-from graft.errors import GraftError, StoreCorrupt
+from graft.errors import GraftError, StorageError, StoreCorrupt
 from graft.ids import StepKey, short_hash
 from graft.interfaces import BlobStore
 from graft.namespaces import namespace_of
 from graft.plan import ErrorRecord
 from graft.plan.artifacts import WORKSPACES_SINCE
-from graft.plan.calls import is_function
+from graft.plan.calls import is_async, is_function
+from graft.platform import LINUX
+from graft.platform.file_sync import sync_file_system
 from graft.platform.files import rename_directory
 from graft.platform.processes import boot_id
 from graft.reasons import parse_reason
-from graft.storage.directory import FILES
+from graft.storage.directory import BUNDLES, FILES
 from graft.storage.failures import translate
 from graft.utilities.caches import BoundedDict
 from graft.worker import Assignment, Outcome
@@ -54,6 +58,10 @@ MAX_CACHED_PATHS: Final = 1024
 MAX_CACHED_MANIFESTS: Final = 32
 SMALL_BUNDLE_FILES: Final = 64  # up to which a copy is checked for changes at once, after every step
 CHECK_SECONDS: Final = 1.0  # between the checks of a larger one, while the run has other attempts
+LOST_COPY: Final = (
+    "the run's copy of its bundle was lost, so it continues in a new one, without the files that its earlier steps "
+    "have left there; `graft retry --from STEP` recreates those of a step"
+)
 
 
 class Workspaces(Stage):
@@ -69,11 +77,17 @@ class Workspaces(Stage):
         nursery: trio.Nursery,
         fetch: Fetch = no_fetch,
         owner_of: Callable[[str], Path] | None = None,
+        sync_steps: bool = False,
     ) -> None:
         assert host.environment.blobs is not None, "bundles require a blob store"
         self._host, self._fetch = host, fetch
         self._blobs: BlobStore = host.environment.blobs
         self._root, self._boot = directory.resolve(), boot_id()[:8]
+        self._is_syncing = sync_steps and LINUX  # On macOS, only some of a step's files are synced.
+        self._boots: tuple[str, ...] = ()  # those whose copies are intact
+        if (self._root / BUNDLES).exists():  # Otherwise the first copy does this, which most local runs never need.
+            with suppress(StorageError):  # The next attempt that needs a copy reports it.
+                self._trust_boots()
         self.owner_of = owner_of or (lambda run_id: _joined(self._root, FILES))
         self.directories = RunDirectories(host, self._root, nursery)
         self._manifests = BoundedDict[str, Sequence[BundledFile]](limit=MAX_CACHED_MANIFESTS)  # by bundle
@@ -170,7 +184,41 @@ class Workspaces(Stage):
         return any(step is not None and parse_reason(step.reason).kind == "cached" for step in steps)
 
     def _bundle_path(self, paths: RunPaths, bundle: str) -> Path:
-        return _joined(paths.bundles, f"{short_hash(bundle)}-{self._boot}")
+        return _joined(paths.bundles, f"{short_hash(bundle)}-{paths.boots.get(bundle, self._boot)}")
+
+    def _trust_boots(self) -> None:
+        try:
+            self._boots = self._boots or trusted_boots(self._root, self._boot, is_syncing=self._is_syncing)
+        except OSError as error:
+            raise translate(error, self._root) from error
+
+    def _find_copy(self, paths: RunPaths, bundle: str) -> None:
+        """Select the run's intact copy from an earlier boot, if it has one."""
+        self._trust_boots()
+        prefix = f"{paths.bundles}/{short_hash(bundle)}"
+        paths.boots[bundle] = next((boot for boot in self._boots if os.path.isdir(f"{prefix}-{boot}")), self._boot)
+
+    def _has_lost_files(self, assignment: Assignment) -> bool:
+        """Return whether a run that lacks a copy has finished steps in one, whose files no journal restores."""
+        host = self._host
+        run = self.directories.find_run(assignment.key[0])
+        if run is None or run.file_changes or assignment.trial_base is not None:
+            return False
+        if len(host.engine.state.members) > 1 and not is_async(host.values.plan(run.no).plan.root):
+            return False
+        # An upgrade to another bundle starts a new copy by design.
+        if run.previous_plans and not self._has_stale_copy(assignment):
+            return False
+        decode = host.view.step_decoder(run.no)
+        steps = (decode(row) for _, row in host.view.scan_run("steps", run.no))
+        return any(step.status == "succeeded" and step.ran_on == host.member for step in steps)
+
+    def _has_stale_copy(self, assignment: Assignment) -> bool:
+        bundle, _ = split_base(str(assignment.base)) or ("", "")
+        directory = Path(self.directories.paths_of(assignment.key[0]).bundles)
+        return any(
+            path.name != f"{short_hash(bundle)}-{self._boot}" for path in directory.glob(f"{short_hash(bundle)}-*")
+        )
 
     async def _provide(self, paths: RunPaths, code: RunPaths, bundle: str, attempt: Attempt) -> Outcome | None:
         """Restore a run's archived directories, and unpack its bundle into `code`."""
@@ -183,7 +231,12 @@ class Workspaces(Stage):
                 run = self.directories.find_run(assignment.key[0])
                 is_first = run is not None and not run.previous_plans
                 mtime_ns = min(paths.since_ns, file_clock_ns(time.time_ns())) if is_first else None
-                await self._ensure_unpacked(code, bundle, self.owner_of(assignment.run_id), code is not paths, mtime_ns)
+                is_shared = code is not paths
+                is_new = await self._ensure_unpacked(
+                    code, bundle, self.owner_of(assignment.run_id), is_shared, mtime_ns
+                )
+                if is_new and not is_shared and self._has_lost_files(assignment):
+                    warn_run(self._host, assignment, LOST_COPY)
         except GraftError as error:
             subject = "run's archived files" if paths.is_archived else "flow's bundle"
             outcome = attempt.outcome_lost(f"cannot unpack the {subject}: {error.message}")
@@ -194,19 +247,26 @@ class Workspaces(Stage):
 
     async def _ensure_unpacked(
         self, paths: RunPaths, bundle: str, owner: Path, is_read_only: bool, mtime_ns: int | None
-    ) -> None:
+    ) -> bool:
+        """Return True if the bundle had to be unpacked."""
         async with paths.unpacking, self._unpacking.setdefault(bundle, trio.CapacityLimiter(MAX_UNPACKING)):
             if bundle in paths.unpacked:
-                return
+                return False
+            # Shared code has no changes to keep, so it is not synced, and is unpacked again after a reboot.
+            if not is_read_only:
+                self._find_copy(paths, bundle)
             target = self._bundle_path(paths, bundle)
-            if not target.is_dir():  # otherwise it was unpacked before a restart
+            is_new = not target.is_dir()
+            if is_new:  # otherwise it was unpacked before a restart
                 files = await self.read_manifest(bundle)
                 hashes = {file.sha256 for file in files}
                 missing = await trio.to_thread.run_sync(lambda: [name for name in hashes if not self._blobs.has(name)])
                 if missing and await fetch_all(self._blobs, self._fetch, missing):
                     raise StoreCorrupt("some of its files are not on any reachable member")
-                await trio.to_thread.run_sync(unpack, self._blobs, files, target, owner, is_read_only, mtime_ns)
+                sync = self._is_syncing and not is_read_only
+                await trio.to_thread.run_sync(unpack, self._blobs, files, target, owner, is_read_only, mtime_ns, sync)
             paths.unpacked[bundle] = await trio.to_thread.run_sync(_open_for_steps, target.parent)
+            return is_new
 
 
 @lru_cache(maxsize=MAX_CACHED_PATHS)
@@ -249,6 +309,7 @@ def unpack(
     owner: Path,
     is_read_only: bool = False,
     mtime_ns: int | None = None,
+    sync: bool = False,
 ) -> None:
     """Atomically unpack a bundle into `target`. Raises StorageError.
 
@@ -265,6 +326,8 @@ def unpack(
             if mtime_ns is not None:
                 os.utime(staging / file.path, ns=(mtime_ns, mtime_ns))
         _finish_tree(staging, os.stat(owner), 0o555 if is_read_only else 0o777)
+        if sync:  # A power cut must not leave the name without the contents.
+            sync_file_system(staging)
         shutil.rmtree(target, ignore_errors=True)
         rename_directory(staging, target)
     except OSError as error:

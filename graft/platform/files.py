@@ -95,7 +95,7 @@ def names_matching(directory: Path, pattern: str) -> Iterator[str]:
             yield from (os.path.normpath(os.path.join(relative, name)) for name in matches)
 
 
-def sync_directory(directory: Path) -> None:
+def sync_directory(directory: Path | bytes) -> None:
     """Flush a directory's entries to disk. File systems that do not support this do not need it."""
     descriptor = os.open(directory, os.O_RDONLY | os.O_CLOEXEC)
     try:

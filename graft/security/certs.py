@@ -22,6 +22,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from graft.errors import UsageError
 from graft.namespaces import validate_namespace
+from graft.platform.disks import sync_file
 from graft.platform.files import read_file
 from graft.security.identity import san_uri
 from graft.security.tls import TlsFiles
@@ -205,4 +206,6 @@ def _write(path: Path, data: bytes, *, secret: bool = False) -> None:
     descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600 if secret else 0o644)
     with os.fdopen(descriptor, "wb") as file:
         file.write(data)
+        file.flush()
+        sync_file(file.fileno())
     temporary.replace(path)

@@ -9,6 +9,7 @@ import sys
 from pathlib import Path
 
 from graft.errors import UsageError
+from graft.platform.disks import sync_file
 from graft.platform.files import MAX_BYTES, read_file, temporary_sibling
 
 
@@ -29,6 +30,8 @@ def replace_file(path: Path, text: str) -> None:
             os.open(unfinished, flags, 0o666 if mode is None else 0o600), "w", encoding="utf-8", newline=""
         ) as file:
             file.write(text)
+            file.flush()
+            sync_file(file.fileno())  # Otherwise a power cut could leave neither version of a user's source.
         if mode is not None:
             os.chmod(unfinished, mode)
         os.replace(unfinished, target)

@@ -30,6 +30,7 @@ MAX_DEPENDENCY_BYTES: Final = 512 << 10  # of a cached result, encoded
 MAX_SOURCE_CHARS: Final = 1000
 MAX_MISSING_FILES_CHARS: Final = 1000
 MAX_FOOTPRINT_BYTES: Final = 64 << 10
+MAX_WRITTEN_PATHS: Final = 1024
 CONNECTED: Final = ("connected:", b"")  # among the dependencies of a command that has connected to a server
 
 _ANY_FUNCTION: Final = Node(FUNCTION_NAME, PythonAction("", role="flow"))
@@ -197,6 +198,7 @@ class Outcome(msgspec.Struct, frozen=True, eq=False, omit_defaults=True):
     scratch_id: int = 0  # of the scratch directory in which it has left files (`graft.worker.files.scratch_changes`)
     had_no_effect: bool = False  # the exception behind `error` rules out the effect of a `once` step
     missing_files: str = ""  # the end of a warning that it has used some of `Workspace.missing`
+    written: tuple[bytes, ...] | None = None  # see `graft.worker.files.written_paths`; None if that is unknown
 
     def stored_hashes(self) -> set[str]:
         """Return the hashes of the stored files that recording it would reference."""

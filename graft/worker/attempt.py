@@ -135,6 +135,8 @@ class RunningAttempt:
         self.site_warnings: dict[str, str] = {}  # in an app: see `warn_about_site`
         self.has_warned_of_scratch = False
         self.missing_files = ""  # see `Outcome.missing_files`
+        self.may_have_written = False  # its code may have changed any file (`graft.worker.files.written_paths`)
+        self.written: set[str] = set()  # the paths that it is known to have changed; threads share it
         self.run_waits: list[None] = []  # one for each of its code's waits for another run; threads share it
         self.has_masked_value = False  # see `mask_value`
         self.footprint: FootprintRecorder | None = None  # unless the attempt records none

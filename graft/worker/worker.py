@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from graft.ids import StepKey
 from graft.plan import Node
-from graft.plan.actions import Action, PythonAction
+from graft.plan.actions import Action, ExecAction, PythonAction, RunAction
 from graft.plan.validators import is_validator
 from graft.usercode import Skip, TargetProblem
 from graft.usercode.source_tracking import is_edited
@@ -32,6 +32,7 @@ from graft.worker.cache.footprint_recorder import FootprintRecorder, has_footpri
 from graft.worker.failures import AttemptLost, StepDeferred, StepFailure, StepSkipped, UnstorableResult
 from graft.worker.files.file_clock import file_clock_ns
 from graft.worker.files.step_periods import record_period
+from graft.worker.files.written_paths import written_paths
 from graft.worker.heartbeat import ProgressNote
 from graft.worker.kinds.handlers import PREPARATIONS, Handler
 from graft.worker.logs.store import LogStore
@@ -203,6 +204,8 @@ class Worker:
             has_ended = outcome.status in ("succeeded", "failed", "skipped")
             if attempt.footprint is not None and has_ended and not outcome.footprint:
                 outcome = replace(outcome, footprint=await attempt.footprint.finish(outcome))
+            if is_real and outcome.written is None and assignment.app is None:
+                outcome = replace(outcome, written=written_paths(attempt, outcome))
         finally:
             if attempt.claim is not None:
                 await attempt.claim.release()  # noqa: ASYNC102 - it is shielded
@@ -281,6 +284,7 @@ class Worker:
                 await attempt.files.claim_outputs()
             if attempt.footprint is not None and not isinstance(action, PythonAction):
                 await attempt.footprint.watch_command()
+            attempt.may_have_written |= isinstance(action, (RunAction, ExecAction))
             try:
                 value = await (self._mock_handler or self._handlers[type(action)])(attempt, action)
             except (AttemptLost, StepSkipped, Skip):

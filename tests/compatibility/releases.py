@@ -79,7 +79,9 @@ def check_out_once(release, cache):
 
 
 def _program_in(directory):
-    return ["env", f"PYTHONPATH={directory}:{directory / 'dsl'}", sys.executable, "-P", "-m", "graft"]
+    # A release rejects a setting that it does not know.
+    variables = ["-u", "GRAFT_STORAGE__SYNC_STEPS", f"PYTHONPATH={directory}:{directory / 'dsl'}"]
+    return ["env", *variables, sys.executable, "-P", "-m", "graft"]
 
 
 @asynccontextmanager

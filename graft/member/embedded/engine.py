@@ -40,6 +40,7 @@ from graft.observability.audit import (
 from graft.plan.actions import SLOTS as KIND_SLOTS
 from graft.plan.apps import split_app_base
 from graft.plan.peers import DESCENDANTS_VARIABLE, MAX_DESCENDANTS
+from graft.plan.types import convert
 from graft.platform.system import SystemClock, SystemEntropy
 from graft.raft.driver import Founding, RaftDriver, sole_member
 from graft.raft.driver.driver import STANDALONE_CONFIG
@@ -67,6 +68,7 @@ from graft.worker.hosts.caller import CallerEnvironment
 from graft.worker.settings import HostSettings
 
 ALIVE_SECONDS: Final = 1.0
+SYNC_VARIABLE: Final = "GRAFT_STORAGE__SYNC_STEPS"
 RECORD_SECONDS: Final = 2.0  # at shutdown, how long to wait for pending step results to be recorded
 QUOTA: Final = 16 << 30  # store quota in bytes
 SLOTS: Final = (("*", 1024), *KIND_SLOTS.items())  # concurrent attempts, in total and per node kind
@@ -180,6 +182,15 @@ def _max_descendants() -> int:
     return int(text)
 
 
+def _syncs_steps() -> bool:
+    """Return `storage.sync_steps` from its variable. Raises UsageError."""
+    text = os.environ.get(SYNC_VARIABLE) or "true"
+    try:
+        return bool(convert("bool", text))
+    except ValueError:
+        raise UsageError(f"{SYNC_VARIABLE} must be true or false, got {text[:80]!r}") from None
+
+
 @contextmanager
 def _step_directory(data: Path, ephemeral: bool) -> Iterator[Path | None]:
     """Yield the directory for step logs and files, or None if a temporary one cannot be created."""
@@ -204,6 +215,7 @@ async def _open_engine(
     caller: CallerEnvironment | None,
 ) -> AsyncIterator[Embedded]:
     lock = data / LOCK
+    sync_steps = _syncs_steps() and not ephemeral
     stopped_at = None if ephemeral else last_alive(lock)
     if not ephemeral:
         check_disk(data)
@@ -238,8 +250,9 @@ async def _open_engine(
                 jobs = JobSettings(directory or data, settings, is_ephemeral=ephemeral)
                 async with (
                     open_hosted_worker(HostSettings(settings), on_demand=True) as hosts,
-                    open_pipeline(host, hosts, nursery, jobs, data=data, own=caller) as (pipeline, environments, apps),
+                    open_pipeline(host, hosts, nursery, jobs, data=data, own=caller, sync_steps=sync_steps) as opened,
                 ):
+                    pipeline, environments, apps = opened
                     await host.serve_standalone(pipeline, stopped_at)
                     if not ephemeral:
                         nursery.start_soon(_record_liveness, lock)
@@ -258,6 +271,7 @@ async def _open_engine(
                     try:
                         yield engine
                     finally:
+                        await pipeline.flush()  # noqa: ASYNC102 - it is shielded
                         host.stop_serving()
                         with trio.move_on_after(RECORD_SECONDS, shield=True):
                             await host.wait_recorded()

@@ -17,6 +17,7 @@ from graft.config import Settings
 from graft.errors import UsageError
 from graft.member.server.identity import DirectoryIdentity, save_identity
 from graft.member.server.recovery import require_identity
+from graft.platform.disks import sync_file
 from graft.platform.files import sync_directory
 from graft.platform.system import SystemEntropy
 from graft.security.keys import KEYRING_FILE
@@ -71,7 +72,8 @@ def _archive_state(layout: Layout, archive: Path) -> None:
     archive.mkdir(0o700, exist_ok=True)
     for path in (layout.format, root / KEYRING_FILE):
         if path.exists():
-            shutil.copy(path, archive)
+            with open(shutil.copy(path, archive), "rb") as copy:
+                sync_file(copy.fileno())
     layout.new_store.mkdir(exist_ok=True)  # otherwise a missing store counts as damage
     for path in (layout.store, layout.snapshots, root / LOGS, root / SCRATCH, root / INDEX):
         if path.exists() and not (archive / path.name).exists():

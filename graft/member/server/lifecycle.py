@@ -14,6 +14,7 @@ import trio
 from attrs import evolve
 
 from graft.config import Settings
+from graft.dispatch.stages import Pipeline
 from graft.engine.commands import DrainMember
 from graft.errors import GraftError, NotReady
 from graft.member.cluster.files import FileExchange
@@ -108,6 +109,7 @@ class MemberProcess:
         self.tls: TlsFiles | None = None
         self.monitor = Monitor(settings)
         self.archiver: LogArchiver | None = None
+        self.pipeline: Pipeline | None = None
         self.standbys: Standbys | None = None
         self.audit: AuditTrail | None = None
         self.files: FileExchange | None = None
@@ -273,6 +275,8 @@ class MemberProcess:
             await member.host.wait_idle()
         with trio.move_on_after(RELEASE_SECONDS):
             member.host.lose_attempts()
+            if self.pipeline is not None:
+                await self.pipeline.flush()
             await member.host.wait_idle()
             await member.host.wait_recorded()  # some results are submitted only after earlier ones are applied
             await member.submitter.flushed()

@@ -253,8 +253,10 @@ async def _open_member(parts: _Components, peers: Peers) -> AsyncIterator[None]:
                 files=files,
                 max_carried_bytes=settings.engine.max_carried_size,
                 traceparent=traceparent,
+                sync_steps=settings.storage.sync_steps,
             )
         )
+        serving.pipeline = pipeline
         assert environments is not None, "a server binds runs to environments"
         apps.grace_seconds = float(settings.engine.worker_grace)
         web_host = _install_handlers(parts, member, prober, files, collector, environments, apps, nursery)

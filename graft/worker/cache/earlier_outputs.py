@@ -200,6 +200,7 @@ class EarlierOutputs:
                 if state:  # The user may have edited it while a later step ran.
                     self._store.keep("by-products", file, digest)
                 self._make_directory(os.path.dirname(file))
+                self._attempt.written.add(file)
                 replace_with_copy(Path(file), self._store.copy_of("by-products", file, rewrite.after))
                 os.utime(file, ns=(mtime_ns, mtime_ns))
             except OSError:
@@ -214,6 +215,7 @@ class EarlierOutputs:
             return
         self._make_directory(os.path.dirname(directory))
         os.makedirs(directory, exist_ok=True)
+        self._attempt.written.add(directory)
         if (mode := self._modes.get(os.fsencode(directory))) is not None:
             os.chmod(directory, mode)
 

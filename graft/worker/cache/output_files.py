@@ -204,6 +204,7 @@ def _restore(attempt: RunningAttempt, records: _Records) -> str | None:
     for file, record in records.items():
         target = Path(os.path.realpath(file))
         temporary = temporary_sibling(target)
+        attempt.written.add(str(target))
         try:
             target.parent.mkdir(parents=True, exist_ok=True)
             try:

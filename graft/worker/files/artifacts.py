@@ -59,6 +59,7 @@ class FileAttempt(Protocol):
 
     assignment: Assignment
     resources: WorkerResources
+    written: set[str]
 
     @property
     def log(self) -> StepLog: ...
@@ -148,6 +149,7 @@ class StepFiles:
     ) -> None:
         attempt = self._attempt
         read = SharedInputs({}, None)
+        attempt.written.update(path.root() for path in (*declared, *returned))
 
         def report(owner: str) -> None:
             attempt.log.note(f"waiting for {owner}, which may use the same output path")
@@ -266,6 +268,7 @@ class StepFiles:
 
     def _store(self, name: str, file: Path, abandoned: AbandonFlag) -> dict[str, Any]:
         """Store `file` as `name`, or only describe it if there is no store. Blocks. Raises OSError, StorageError."""
+        self._attempt.written.add(str(file))
         chunks = read_chunks(file, abandoned)
         if self._blobs is not None:
             mode = file.stat().st_mode if self._attempt.assignment.workspace.records_modes else DEFAULT_MODE

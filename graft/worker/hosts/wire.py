@@ -51,6 +51,7 @@ from graft.worker.assignment import (
     MAX_FOOTPRINT_BYTES,
     MAX_MISSING_FILES_CHARS,
     MAX_SOURCE_CHARS,
+    MAX_WRITTEN_PATHS,
     Assignment,
     CacheHit,
     CacheLookup,
@@ -316,6 +317,8 @@ def validate_outcome(outcome: Outcome, assignment: Assignment) -> Outcome:
         raise ProtocolError("an oversized footprint")
     if len(outcome.missing_files) > MAX_MISSING_FILES_CHARS:
         raise ProtocolError("an oversized warning")
+    if outcome.written and (len(outcome.written) > MAX_WRITTEN_PATHS or b"\0" in b"".join(outcome.written)):
+        raise ProtocolError("a malformed list of written paths")
     if not 0 <= outcome.scratch_id <= MAX_SCRATCH_ID:
         raise ProtocolError("a malformed id of a scratch directory")
     check_heartbeat(outcome.heartbeat)
@@ -362,6 +365,7 @@ def validate_outcome(outcome: Outcome, assignment: Assignment) -> Outcome:
         footprint=outcome.footprint,
         scratch_id=outcome.scratch_id,
         missing_files=outcome.missing_files,
+        written=outcome.written,
     )
 
 

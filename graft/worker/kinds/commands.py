@@ -302,6 +302,7 @@ async def _start(attempt: RunningAttempt, command: PreparedCommand, on_output: O
     """Spawn the program. Raises StepFailure or Shortage."""
     observation = attempt.observation
     argv, cwd = command.argv, command.cwd
+    attempt.written.add(cwd)
     if await attempt.resources.file_systems.may_hang(_accessed_directories(cwd, argv[0], command.path)):
         argv, cwd = [*CHDIR_WRAPPER, cwd, *argv], "/"
     with nullcontext() if command.stdin is None else _stdin_file(command.stdin) as stdin:

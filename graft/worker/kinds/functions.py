@@ -48,6 +48,7 @@ from graft.worker.code_provider import Resolver
 from graft.worker.debugging.breakpoints import post_mortem
 from graft.worker.failures import AttemptLost, StepFailure, StepSkipped, UnstorableResult
 from graft.worker.files.scratch_changes import open_scratch
+from graft.worker.files.written_paths import start_probe
 from graft.worker.hosts.run_directory import NEEDS_NEW_HOST
 from graft.worker.inputs import secret_arguments
 from graft.worker.processes.orphans import kill_strays
@@ -204,6 +205,7 @@ def _needs_process(attempt: RunningAttempt, function: PythonFunction) -> bool:
 async def _run_isolated(attempt: RunningAttempt) -> Outcome:
     from graft.worker.hosts.isolation import run_isolated
 
+    attempt.may_have_written = True  # This counts only if the process dies without a report.
     return await run_isolated(attempt)
 
 
@@ -386,6 +388,20 @@ async def prepare_call(
 async def _call(attempt: RunningAttempt, action: PythonAction, function: PythonFunction) -> Any:
     bound, context = await bind_arguments(attempt, action, function)
     await prepare_call(attempt, function, bound, context)
+    attempt.may_have_written = True
+    probe = start_probe(attempt)
+    result = await _call_bound(attempt, action, function, bound, context)
+    attempt.may_have_written = probe is None or probe.may_have_written()
+    return result
+
+
+async def _call_bound(
+    attempt: RunningAttempt,
+    action: PythonAction,
+    function: PythonFunction,
+    bound: dict[str, Any],
+    context: Context | None,
+) -> Any:
     if function.is_async:
         attempt.mark_started()
         return await _run_async(attempt, action, function, partial(function.call, bound, context))

@@ -107,6 +107,7 @@ class Field:
             "storage.directory": str(self.base / name),
             "storage.quota": "256MiB",
             "storage.map_size": "1GiB",
+            "storage.sync_steps": False,
             "transport.listen_host": "127.0.0.1",
             "transport.listen_port": int(self.address[name].rpartition(":")[2]),
             "discovery.founders": list(founders),

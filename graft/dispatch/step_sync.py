@@ -1,0 +1,150 @@
+"""Syncing of what a step has written, before its result is recorded.
+
+Otherwise a power cut would keep the result, which is in the write-ahead log, and lose the files. Graft does not know
+all their names, so it syncs whole file systems. The results that arrive during one sync share the next, since a sync
+covers only what was written before it began. Results whose directories are on different file systems do not wait for
+each other.
+
+A result is never lost to a slow or failing disk: it is then recorded with a warning.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import os
+from collections.abc import Callable
+from typing import Final
+
+import trio
+from attrs import define
+
+from graft.engine.commands import RecordFiles
+from graft.engine.driver.host import Host
+from graft.ids import StepKey
+from graft.plan.calls import is_function
+from graft.platform.file_sync import sync_paths
+from graft.utilities.caches import BoundedDict
+from graft.worker import Assignment, Outcome
+
+SYNC_SECONDS: Final = 30.0  # the longest wait for one sync
+SLOW_SECONDS: Final = 10.0  # a run whose steps have waited this long for slow syncs is told of the setting
+NOTICEABLE_SECONDS: Final = 0.5  # the shortest sync that counts as slow
+STOP_SECONDS: Final = 3.0  # the longest wait at shutdown
+MAX_REMEMBERED: Final = 1024  # directories, and runs
+SETTING: Final = "on a busy shared disk, `storage.sync_steps = false` or GRAFT_STORAGE__SYNC_STEPS=false turns that off"
+FINISHED: Final = frozenset({"succeeded", "failed", "skipped", "timed_out"})
+
+log = logging.getLogger("graft.maintenance")
+
+
+@define(eq=False)
+class _Result:
+    assignment: Assignment
+    paths: tuple[bytes, ...]
+    record: Callable[[], None]
+
+
+class StepSync:
+    """The results that wait for their files to reach the disk. Syncs are awaited in `nursery`.
+
+    It is not a `Stage`, because a `Wait` costs a task for each result, which a wide map of short steps would notice.
+    """
+
+    def __init__(self, host: Host, nursery: trio.Nursery) -> None:
+        self._host = host
+        self._nursery = nursery
+        self._waiting: dict[tuple[StepKey, int], _Result] = {}
+        # The next batch of each file system that is being synced. Devices only group results, so they may be outdated.
+        self._batches: dict[int | None, list[_Result]] = {}
+        self._devices = BoundedDict[bytes, int](limit=MAX_REMEMBERED)
+        self._waited_seconds = BoundedDict[str, float](limit=MAX_REMEMBERED)  # by run
+        self._idle = trio.lowlevel.ParkingLot()
+
+    def is_waiting(self, assignment: Assignment) -> bool:
+        return (assignment.key, assignment.token) in self._waiting
+
+    def record_when_synced(self, assignment: Assignment, outcome: Outcome, record: Callable[[], None]) -> None:
+        """Call `record` once the writes of an attempt are on disk. `assignment` is as its worker received it."""
+        paths = _paths_to_sync(assignment, outcome)
+        if not paths:
+            record()
+            return
+        result = _Result(assignment, paths, record)
+        self._waiting[assignment.key, assignment.token] = result
+        device = self._devices.get(paths[0])
+        if device not in self._batches:
+            self._batches[device] = []
+            self._nursery.start_soon(self._sync_batches, device)
+        self._batches[device].append(result)
+
+    async def flush(self) -> None:
+        """Record the waiting results before a shutdown, even if their sync does not end soon."""
+        with trio.move_on_after(STOP_SECONDS, shield=True):
+            while self._waiting:
+                await self._idle.park()
+        for result in list(self._waiting.values()):
+            self._release(result, "Graft stopped before they were synced")
+
+    async def _sync_batches(self, device: int | None) -> None:
+        while batch := self._batches[device]:
+            self._batches[device] = []
+            await self._sync(batch)
+        del self._batches[device]
+
+    async def _sync(self, batch: list[_Result]) -> None:
+        paths = dict.fromkeys(path for result in batch for path in result.paths)
+        started_at = trio.current_time()
+        report = None
+        with trio.move_on_after(SYNC_SECONDS):
+            limiter = trio.CapacityLimiter(1)  # A thread that hangs must not starve other work.
+            report = await trio.to_thread.run_sync(sync_paths, paths, abandon_on_cancel=True, limiter=limiter)
+        if report is None:
+            for result in batch:
+                self._release(result, f"syncing them took more than {SYNC_SECONDS:g} s; {SETTING}")
+            return
+        self._note_wait(batch, trio.current_time() - started_at)
+        for result in batch:
+            if result.paths[0] in report.devices:
+                self._devices[result.paths[0]] = report.devices[result.paths[0]]
+            errors = [report.errors[path] for path in result.paths if path in report.errors]
+            self._release(result, f"syncing them failed: {errors[0].strerror}" if errors else "")
+
+    def _note_wait(self, batch: list[_Result], seconds: float) -> None:
+        if seconds < NOTICEABLE_SECONDS:
+            return
+        for run_id, assignment in {result.assignment.run_id: result.assignment for result in batch}.items():
+            waited = self._waited_seconds.get(run_id, 0.0) + seconds
+            if waited >= SLOW_SECONDS:
+                text = f"the run has waited over {SLOW_SECONDS:g} s for the files of its steps to be synced; {SETTING}"
+                warn_run(self._host, assignment, text)
+                waited = -math.inf  # Once is enough.
+            self._waited_seconds[run_id] = waited
+
+    def _release(self, result: _Result, problem: str) -> None:
+        assignment = result.assignment
+        if self._waiting.pop((assignment.key, assignment.token), None) is None:  # A shutdown has recorded it.
+            return
+        if problem:
+            warn_run(self._host, assignment, f"a power cut may lose the files of {assignment.root_node}: {problem}")
+        result.record()
+        if not self._waiting:
+            self._idle.unpark_all()
+
+
+def warn_run(host: Host, assignment: Assignment, text: str) -> None:
+    """Add a warning to the run of an attempt that has not settled yet."""
+    if host.driver.version >= RecordFiles.since_version:
+        host.submitter.submit(RecordFiles(assignment.key, assignment.token, warning=text, **host.stamp()))
+    else:
+        log.warning("%s: %s", assignment.run_id, text)
+
+
+def _paths_to_sync(assignment: Assignment, outcome: Outcome) -> tuple[bytes, ...]:
+    # The scratch directory of an app's worker ends with its process, so syncing it would preserve nothing.
+    if assignment.app is not None or outcome.status not in FINISHED or is_function(assignment.node):
+        return ()
+    if outcome.written is not None and assignment.job is None:
+        return outcome.written
+    # Its host was killed, or its files were copied back from an external executor.
+    return tuple(filter(None, (os.fsencode(assignment.base), assignment.workspace.scratch)))
