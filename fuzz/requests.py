@@ -126,6 +126,8 @@ def valid_requests() -> Iterator[tuple[str, Any]]:
     yield "Audit", pb.AuditRequest(chain="changes", start=1)
     yield "CheckRun", pb.CheckRunRequest(run_id="live", plan=plan, base="/")
     yield "OutlineReplay", pb.OutlineReplayRequest(run_id="live")
+    yield "FinalFiles", pb.ArtifactsRequest(run_id="live")
+    yield "ReadFinalFile", pb.FinalFileRequest(run_id="live", sha256="0" * 64)
     yield "ReadTrial", pb.TrialRequest(run_id="live", scope=1, start=1)
     yield "Apps", pb.AppsRequest()
     yield "Workers", pb.WorkersRequest()

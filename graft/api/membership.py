@@ -47,6 +47,7 @@ class ClusterStatus:
         state_hash: A checksum of the state at the log index `applied`.
         warnings: Messages for the operator.
         metrics: The samples of `/metrics`, keyed by name and labels.
+        final_file_bytes: The size of the files that successful runs have left in their working directories.
     """
 
     cluster: str
@@ -67,6 +68,7 @@ class ClusterStatus:
     live_runs: int
     warnings: tuple[str, ...] = ()
     metrics: Mapping[str, float] = Factory(dict)
+    final_file_bytes: int = 0
 
 
 @frozen

@@ -32,6 +32,8 @@ from graft.plan.command_versions import (
 )
 from graft.plan.peers import PEERS_SINCE
 
+FINAL_FILES_SINCE: Final = 17
+
 
 @attrs.frozen
 class Rpc:
@@ -61,6 +63,8 @@ RPCS: Final = {
     "wait_many": Rpc("Workflows", "WaitMany", since=PEERS_SINCE),
     "log_slices": Rpc("Workflows", "SliceLogs"),
     "artifacts": Rpc("Workflows", "Artifacts"),
+    "final_files": Rpc("Workflows", "FinalFiles", since=FINAL_FILES_SINCE),
+    "read_final_file": Rpc("Workflows", "ReadFinalFile", since=FINAL_FILES_SINCE),
     "inbox": Rpc("Workflows", "Inbox"),
     "queues": Rpc("Workflows", "Queues", since=QUEUES_SINCE),
     "resources": Rpc("Workflows", "Resources"),

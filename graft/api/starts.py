@@ -99,6 +99,7 @@ class Start:
         is_id_generated: `run_id` is random, and only serves to resend this start. A nearly full store may then remove
             a task's successful run early, as it may without a `run_id`.
         queue: For an app's task, the queue in which it runs instead of its own.
+        files_from: The run that has computed the given results. A run of a bundle starts with that one's final files.
         resend_seconds: For how long the caller may repeat this start, in addition to the client's own retries.
             Retention keeps a run with a generated id for that long, up to an hour.
     """
@@ -131,6 +132,7 @@ class Start:
     is_id_generated: bool = field(default=False, kw_only=True)
     queue: str | None = field(default=None, kw_only=True)
     resend_seconds: float = field(default=0.0, kw_only=True)
+    files_from: str = field(default="", kw_only=True)
 
 
 @frozen

@@ -541,6 +541,14 @@ class Client:
     async def artifacts(self, run_id: str, *, stale: bool = False) -> Sequence[ArtifactView]:
         """List the files that the steps of a run stored. Download them with `file`."""
 
+    @remote
+    async def final_files(self, run_id: str, *, stale: bool = False) -> Sequence[ArtifactView]:
+        """List the files that a successful run has left in its working directory on a cluster."""
+
+    @remote
+    async def read_final_file(self, run_id: str, sha256: str, offset: int = 0, *, stale: bool = False) -> bytes:
+        """Return the next chunk of one of `final_files`, or nothing at its end."""
+
     def file(self, sha256: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
         """Yield the contents of a stored file in chunks, from `offset` on. The client does not verify the hash."""
         return read_file(self._call, sha256, offset)

@@ -118,6 +118,7 @@ def request_fields(start: Start, plan_hash: str, context: Mapping[str, str], res
         "max_parallel": start.max_parallel,
         "keep_going": start.keep_going,
         "inherited": start.inherited,
+        "files_from": start.files_from,
         "given_updates": msgspec.json.encode(dict(start.given_updates)) if start.given_updates else None,
         "context": dict(stored_context(context)) if context else None,
         **queueing_of(start)._asdict(),

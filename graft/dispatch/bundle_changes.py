@@ -22,7 +22,7 @@ from graft.statuses import WARNING_PREFIX
 from graft.worker import Outcome
 
 MAX_NAMED: Final = 3
-HINT: Final = "each run gets a new copy of the bundle, so keep such files at an absolute path or in a database"
+HINT: Final = "each run gets a new copy of the bundle, so keep such data in a database or on a shared disk"
 
 
 def changed_files(copy: Path, files: Iterable[BundledFile], unpacked_ns: int) -> set[str]:

@@ -149,6 +149,14 @@ class FirstSignal(NamedTuple):
     note: str
 
 
+class InheritedFiles(NamedTuple):
+    """The journal of changed files with which a run starts and the size of their contents, or why it has none."""
+
+    entries: tuple[bytes, ...] = ()
+    size: int = 0
+    warning: str = ""
+
+
 class StartRun(Command):
     """Start a run, or return the existing run with this id.
 
@@ -196,6 +204,7 @@ class StartRun(Command):
     is_audit_traffic: Annotated[bool, Since(15)] = False  # `audit` goes to the chain of traffic, not that of changes
     queue: Annotated[str, Since(15)] = ""  # see `Run.queue`
     resend_ms: Annotated[int, Since(16)] = 0  # see `Run.kept_until`
+    files: Annotated[InheritedFiles | None, Since(17)] = None
 
 
 class StartRuns(Command, dict=True):
@@ -1046,6 +1055,21 @@ class RecordFiles(Command):
     holds: Annotated[str, Since(17)] = ""
     is_database: Annotated[bool, Since(17)] = False
     writers: Annotated[tuple[tuple[int, int, int], ...], Since(17)] = ()
+
+
+class RewriteFiles(Command):
+    """Replace `entries` of a successful run's journal, by position, if it has had exactly `rewrites` such commands.
+
+    The last batch has the `size` of the files that remain. See `graft.service.carried_files.release`.
+    """
+
+    tag = 166
+    since_version = 17
+    run: int
+    generation: int
+    rewrites: int
+    entries: tuple[tuple[int, bytes], ...] = ()
+    size: int | None = None
 
 
 class ClaimBlobs(Command):

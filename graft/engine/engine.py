@@ -96,6 +96,7 @@ from graft.engine.commands import (
     ResumeFirings,
     RetryRun,
     RevokeTokens,
+    RewriteFiles,
     SaveReceipt,
     SetClockOffset,
     SetClusterConfig,
@@ -325,6 +326,8 @@ class Engine:
             s.write_value(run.no, 0, ordinal, REUSED_ITEMS, results)
         if command.inherited:
             s.write_value(run.no, 0, NONE, INHERITED, command.inherited)
+        if command.files is not None:
+            carried_files.inherit(s, run, command.files)
         admission.start(s, run, command, overlap)
         if s.meta.rules >= KEY_CHOICE_RULES:
             key_choice.require(s, run)
@@ -994,6 +997,7 @@ _SECTIONS: Final[dict[type[Command], Callable[[Engine, Any], Iterable[Section]]]
     ReportAnomalies: _on_state(hooks.report),
     AddLogChunks: _on_state(log_chunks.add),
     RecordFiles: _on_state(carried_files.record),
+    RewriteFiles: _on_state(carried_files.rewrite),
     ClaimBlobs: _on_state(claims.claim),
     ReleaseClaims: _on_state(claims.release),
     RemoveRuns: _single_section(Engine._remove),

@@ -28,6 +28,7 @@ from graft.engine.commands import (
     ReportAnomalies,
     ResolveStep,
     RetryRun,
+    RewriteFiles,
     SetSchedules,
     StartRun,
     StartRuns,
@@ -147,7 +148,7 @@ def required_loads(s: State, command: Command) -> list[Want]:
             step = s.steps.get((run, no, ordinal))
             if s.meta.rules >= DOUBT_RULES and (step is None or step.status in FINAL):
                 loads.append(Want("run", run))
-        case DismissRun(run=run) | GrantRetries(run=run):
+        case DismissRun(run=run) | GrantRetries(run=run) | RewriteFiles(run=run):
             loads.append(Want("record", run))
         case RemoveRuns(runs=runs):
             loads += [Want("record", run) for run, _ in runs]

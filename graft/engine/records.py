@@ -77,6 +77,11 @@ RESULTS: Final = (b"result:", b"result;")
 UNASSESSED: Final = (b"unassessed:", b"unassessed;")
 """The range of the `keys` table that lists the finished runs awaiting their final report."""
 
+KEPT_FILES: Final = (b"kept-files:", b"kept-files;")
+UNRELEASED_FILES: Final = (b"unreleased-files:", b"unreleased-files;")
+"""The ranges of the `keys` table that list the successful runs with stored files, and those with more than the final
+ones. Each row has the run's namespace (`graft.engine.registries.carried_files`)."""
+
 NOTICED: Final = (b"noticed:", b"noticed;")
 """The range of the `keys` table that lists the runs with notices (`graft.engine.notices`)."""
 
@@ -440,6 +445,9 @@ class Run(Record):
     # Until this time (Unix ms) its start may be resent, which would create it again if retention had removed it.
     kept_until: int = 0
     warned_steps: tuple[tuple[int, int], ...] = ()  # under `STAYING_RULES`: the subject of each of `file_warnings`
+    stores_files: bool = False  # under `STAYING_RULES`: its journal refers to stored files
+    file_rewrites: int = 0  # the number of `RewriteFiles` that have taken effect
+    earlier_changes: int = 0  # how many entries precede its latest success, or come from another run
 
     def has_left_unread(self, id: str) -> bool:
         """Return whether the run has finished without reading or passing on the message with this id."""
@@ -977,6 +985,8 @@ class Meta(Record):
     early_cutoff: int = 0  # the latest `Run.ended_wall` among the runs that were removed early
     traffic_chain: str = ""  # the audit chain that takes the records of `TRAFFIC`, once a leader has declared it
     first_staying_run: int = 0  # `next_run` when `STAYING_RULES` took effect, or 0 until then
+    final_file_bytes: int = 0  # the `carried_bytes` of the runs in `KEPT_FILES`
+    file_releases: int = 0  # increases when a journal has been rewritten, so that members collect its old packs
 
     def key(self) -> bytes:
         return b"engine"

@@ -96,7 +96,7 @@ from graft.engine.records import (
     run_key,
     unassessed_key,
 )
-from graft.engine.registries import aliases, triggers
+from graft.engine.registries import aliases, carried_files, triggers
 from graft.engine.replay_rules import (
     CONTAINED_ERROR_RULES,
     ERROR_TYPE_RULES,
@@ -759,6 +759,7 @@ def _end_run(s: State, run: Run, scope: Scope, error: ErrorRecord | None) -> Non
     handover.run_finished(s, run)
     peer_waits.wake(s, run)
     triggers.run_finished(s, run)
+    carried_files.run_finished(s, run)
     if ANOMALY_EVENT in s.plans[run.plan].hooks:
         s.write("keys", unassessed_key(run.no), run_key(run.no))
     if run.status in HOOKS:

@@ -204,6 +204,7 @@ class _StartHandlers:
             max_parallel=request.max_parallel,
             keep_going=request.keep_going,
             inherited=request.inherited,
+            files_from=request.files_from,
             given_updates=read_json(request.given_updates, "`given_updates`") if request.given_updates else {},
             wait_seconds=min(MAX_WAIT_SECONDS, max(0.0, request.wait_seconds)),
         )

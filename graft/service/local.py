@@ -68,6 +68,7 @@ if TYPE_CHECKING:
     from graft.api.operations import Operation
     from graft.api.resources import QuotaView
     from graft.api.runs import (
+        ArtifactView,
         EventView,
         InboxItem,
         RunOutcome,
@@ -214,6 +215,12 @@ class LocalService(StateReader):
             self._stored_run(run_id), after, gather_seconds=self._watch_batch_seconds, brief=brief
         )
         return localize_stream(self.namespace, events)
+
+    async def final_files(self, run_id: str) -> Sequence[ArtifactView]:
+        return await self._runs.final_files(self._stored_run(run_id))
+
+    async def read_final_file(self, run_id: str, sha256: str, offset: int = 0) -> bytes:
+        return await self._runs.read_final_file(self._stored_run(run_id), sha256, offset)
 
     async def file(self, sha256: str, offset: int = 0, *, fetch: bool = True) -> AsyncGenerator[bytes, None]:
         """Yield a stored file from `offset` on. With `fetch`, get it from another member if necessary."""

@@ -15,7 +15,7 @@ from graft.api.bundles import MIN_CLUSTER_VERSION as BUNDLES_SINCE
 from graft.api.bundles import bundle_base
 from graft.api.interaction import REACTION_SECONDS
 from graft.api.operations import DRY_RUN, DRY_RUN_PASSED
-from graft.api.runs import END_CURSOR, EventView, RunView, StepProgress
+from graft.api.runs import END_CURSOR, ArtifactView, EventView, RunView, StepProgress
 from graft.api.spilled_values import load_run
 from graft.api.starts import FOOTPRINTS_SINCE, Message, Start, StartOutcome
 from graft.api.validation import check_generation, check_upgrade_base
@@ -97,6 +97,7 @@ from graft.worker.logs.store import LogStore
 if TYPE_CHECKING:
     from graft.api.deployments import DeploymentView, WorkerView
     from graft.api.inspection import RunCheck
+    from graft.service.carried_files.downloads import Downloads
     from graft.service.tokens import TokenOperations
     from graft.service.triggers.deliveries import DeliveryLog
     from graft.service.triggers.firing import Firing
@@ -382,6 +383,7 @@ class Runs(RunReader):
             await check_reused_results(self, run_id, self._values.plan(run.no).blocks[0], [path or "", *stale])
         if not force:
             check_parked_retry(host.engine.state, self._paths, run, key)
+            await self._check_evicted(run, [path or "", *stale])
         grants = await self._check_reopening(run, path, by, roles, force=force)
         await self._grant_retries(grants, format_attribution(by, reason))
         description = f"retried {format_attribution(by, reason)}" if self._supports_attribution() else ""
@@ -409,6 +411,24 @@ class Runs(RunReader):
         from graft.service.reopening import check_reopening  # lazy: `graft run` does not need it
 
         return await check_reopening(self._host, run, path or "", by, roles, force=force)
+
+    async def _check_evicted(self, run: Run, from_paths: Sequence[str]) -> None:
+        if run.status == "succeeded" and run.file_rewrites and any(from_paths):
+            from graft.service.carried_files.reuse import check_evicted  # lazy: `graft run` does not need it
+
+            await check_evicted(self._host, run, from_paths)
+
+    async def final_files(self, run_id: str) -> Sequence[ArtifactView]:
+        return await self._downloads.list_files(self._run(run_id))
+
+    async def read_final_file(self, run_id: str, sha256: str, offset: int) -> bytes:
+        return await self._downloads.read(self._run(run_id), sha256, offset)
+
+    @cached_property
+    def _downloads(self) -> Downloads:
+        from graft.service.carried_files.downloads import Downloads  # lazy: `graft run` does not need it
+
+        return Downloads(self._host)
 
     async def _grant_retries(self, grants: Iterable[GrantRetries], attribution: str) -> None:
         for grant in grants:
@@ -458,6 +478,8 @@ class Runs(RunReader):
         if any(map(is_async, self._values.plan(run.no).plan.blocks)):
             check_async_approvals(called_plans(self._values, self._view.scopes_of(run.no)), by, roles)
             await check_replay(self._host, run, new_plan, command)
+        if not force:
+            await self._check_evicted(run, [*rerun, path or "", *stale])
         grants = await self._check_reopening(run, path, by, roles, force=force)
         if is_dry_run:
             raise RunConflict(DRY_RUN_PASSED, code=ErrorCode.DRY_RUN_PASSED)

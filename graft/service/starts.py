@@ -30,7 +30,7 @@ from graft.api.starts import (
     queueing_of,
 )
 from graft.api.validation import check_app_executors
-from graft.engine.commands import AppendAudit, FirstSignal, StartRun
+from graft.engine.commands import AppendAudit, FirstSignal, InheritedFiles, StartRun
 from graft.engine.driver.host import Host
 from graft.engine.driver.state.answers import encode_message, key_warning, request_id, signal_name
 from graft.engine.driver.state.evaluation import concurrency_key
@@ -276,12 +276,20 @@ class StartOperations:
             max_parallel=start.max_parallel,
             keep_going=start.keep_going,
             inherited=start.inherited if version >= FOOTPRINTS_SINCE else b"",
+            files=self._inherited_files(start),
             reused_updates=tuple(
                 (ordinals[name], msgspec.json.encode(updates)) for name, updates in start.given_updates.items()
             ),
             **queueing_of(start)._asdict(),
             **host.stamp(),
         )
+
+    def _inherited_files(self, start: Start) -> InheritedFiles | None:
+        if not start.files_from or self._host.driver.version < StartRun.field_versions["files"]:
+            return None
+        from graft.service.carried_files.reuse import inherit_files  # lazy: most starts do not need it
+
+        return inherit_files(self._host, start)
 
     def _stored_params(self, run_id: str, start: Start) -> bytes:
         return msgspec.json.encode(self._host.values.encrypt_params(run_id, start.plan.root, start.params))

@@ -80,6 +80,7 @@ async def cluster_status(host: Host, space: SpaceMonitor, *, cluster: str, has_q
         has_quorum=has_quorum,
         graft_version=__version__,
         live_runs=count_unfinished(host.engine.state),
+        final_file_bytes=host.engine.state.meta.final_file_bytes,
         metrics=collect_metrics(host).summarize(),
         warnings=(*space.warnings(), *period_warnings(host), *warnings(host.driver), *pool_warnings),
     )

@@ -148,6 +148,7 @@ START_REQUEST: Final[Encoders] = {
     "outcome_seconds": (33, _double),
     "until_log": (34, _unsigned),
     "resend_seconds": (35, _double),
+    "files_from": (36, _delimited),
 }
 HEALTH_CHECK_REQUEST: Final[Encoders] = {"service": (1, _delimited)}
 GET_REQUEST: Final[Encoders] = {"run_id": (1, _delimited)}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing, suppress
 from fnmatch import fnmatchcase
 from hashlib import sha256
@@ -12,12 +13,33 @@ from typing import TYPE_CHECKING
 
 from graft.api.protocol import RunReader
 from graft.api.runs import is_in_step
-from graft.errors import StoreCorrupt, UsageError
+from graft.errors import TOO_OLD, Denied, Rejected, StoreCorrupt, UsageError
 from graft.plan.artifacts import PERMISSIONS, below_scratch
 from graft.platform.files import temporary_sibling
 
 if TYPE_CHECKING:
     from graft.api.runs import ArtifactView
+
+
+async def list_final_files(source: RunReader, run_id: str, artifacts: Sequence[ArtifactView]) -> list[ArtifactView]:
+    """Return the final files of a run that are not among its `artifacts`, if the caller may read them."""
+    try:
+        files = await source.final_files(run_id)
+    except Denied:
+        return []
+    except Rejected as error:
+        if error.reason != TOO_OLD:
+            raise
+        return []
+    listed = {(PurePosixPath(artifact.name).name, artifact.sha256) for artifact in artifacts}
+    return [file for file in files if (PurePosixPath(file.name).name, file.sha256) not in listed]
+
+
+async def read_final_file(source: RunReader, run_id: str, file: ArtifactView) -> AsyncGenerator[bytes, None]:
+    offset = 0
+    while offset < file.size and (chunk := await source.read_final_file(run_id, file.sha256, offset)):
+        offset += len(chunk)
+        yield chunk
 
 
 def artifact_matches(artifact: ArtifactView, path: str | None, name: str | None) -> bool:
@@ -50,7 +72,7 @@ def local_name(name: str) -> str:
     return path.name if path.is_absolute() or ".." in path.parts else name
 
 
-async def download_artifact(source: RunReader, artifact: ArtifactView, destination: Path) -> None:
+async def download_artifact(content: AsyncGenerator[bytes, None], artifact: ArtifactView, destination: Path) -> None:
     """Download an artifact atomically. Raises UsageError on a write failure, StoreCorrupt on a checksum mismatch."""
     unfinished, digest = temporary_sibling(destination), sha256()
     try:
@@ -58,7 +80,7 @@ async def download_artifact(source: RunReader, artifact: ArtifactView, destinati
         with open(unfinished, "wb") as file:  # noqa: ASYNC230 - nothing else runs here
             if artifact.mode is not None:
                 os.fchmod(file.fileno(), artifact.mode & PERMISSIONS)  # noqa: ASYNC232 - fileno() does not block
-            async with aclosing(source.file(artifact.sha256)) as chunks:
+            async with aclosing(content) as chunks:
                 async for chunk in chunks:
                     digest.update(chunk)
                     file.write(chunk)  # noqa: ASYNC232

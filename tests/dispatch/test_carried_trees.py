@@ -6,9 +6,9 @@ import time
 
 import pytest
 
-from graft.dispatch.carried_files import journal
-from graft.dispatch.carried_files.journal import Change, Pending
 from graft.dispatch.carried_files.trees import Tree
+from graft.service.carried_files import journal
+from graft.service.carried_files.journal import Change, Pending
 from graft.storage.blobs import BlobDirectory
 from graft.worker.logs.redaction import Redactor
 

@@ -42,6 +42,7 @@ from graft.engine.commands import (
     FirstSignal,
     ForceFailover,
     ForgetJobs,
+    InheritedFiles,
     MoveRun,
     RecordFiles,
     RecordLateResult,
@@ -49,7 +50,9 @@ from graft.engine.commands import (
     RemoveDeployment,
     ReportAnomalies,
     ResumeFirings,
+    RetryRun,
     RevokeTokens,
+    RewriteFiles,
     SetQuota,
     SetStandbys,
     StartRun,
@@ -305,6 +308,27 @@ async def carried_files(base: Path) -> None:
     harness.end()
     harness.apply(RecordFiles(key, token, b"{}", 7))
     assert (run.file_changes, run.carried_bytes, run.file_warnings) == (1, 3, ("warning",))
+
+
+async def final_files(base: Path) -> None:
+    """Release a run's files in two batches, and reject those that are early, repeated, or overtaken by a retry."""
+    await trio.lowlevel.checkpoint()
+    harness = started(job())
+    run = harness.state.runs[1]
+    key = (1, 0, 0)
+    entry = b'{"sha256":"%b","kept":true}' % (b"0" * 64)
+    harness.apply(RecordFiles(key, harness.state.steps[key].token, entry, 9))
+    assert harness.apply(RewriteFiles(1, 1, 0, size=0)).refused
+    harness.end()
+    assert harness.state.meta.final_file_bytes == 9
+    assert not harness.apply(RewriteFiles(1, 1, 0, ((0, entry),))).refused
+    assert harness.apply(RewriteFiles(1, 1, 0, size=0)).refused
+    assert not harness.apply(RewriteFiles(1, 1, 1, size=4)).refused
+    assert harness.state.meta.final_file_bytes == 4
+    harness.apply(RetryRun(1, 0, 0))
+    assert harness.apply(RewriteFiles(1, 1, 2, size=0)).refused
+    harness.apply(StartRun("heir", run.plan, b"{}", files=InheritedFiles((entry,), 4, "warning")))
+    assert (harness.state.meta.final_file_bytes, harness.state.runs[2].earlier_changes) == (0, 1)
 
 
 async def accounting(base: Path) -> None:
@@ -646,6 +670,7 @@ TOGETHER: Final = {
     "standbys": standbys,
     "log_chunks": log_chunks,
     "carried_files": carried_files,
+    "final_files": final_files,
     "members": members,
     "merged_starts": merged_starts,
     "threads": threads,

@@ -231,6 +231,7 @@ def operate_on_runs(cluster, runs):
     finished = runs["pool"][SMALL // 2]
     # These look up their run, and may find nothing to do.
     cluster.apply(c.DismissRun(finished, 1, "ann"))
+    cluster.apply(c.RewriteFiles(finished, 1, 0, ((0, b"{}"),), 0))
     cluster.apply(c.PassMessages(finished, 1, problem="none"))
     cluster.apply(c.RejectMessage(run, 0, 1))
     cluster.apply(c.ExpirePayloads(run, 1))

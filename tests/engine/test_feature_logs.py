@@ -30,6 +30,7 @@ STATES = {
     "expiry": (22, "7e1e2cd1a30576a6"),
     "failover": (11, "2491a68330a2d12d"),
     "files": (9, "061fac133d24a49a"),
+    "final_files": (13, "820510318c71d51b"),
     "handover": (15, "1d55a6f245182410"),
     "home": (9, "f7a3590286c90932"),
     "hooks": (9, "0364b1d167728efc"),

@@ -60,7 +60,7 @@ def test_member_accepts_the_seed_requests() -> None:
     """Otherwise the fuzzer would exercise only rejections. Two are exempt, since no file or request is stored."""
     for method, request in valid_requests():
         # These two are for the runs of apps, and the member has none.
-        with pytest.raises(RunConflict) if method in ("OutlineReplay", "ReadTrial") else nullcontext():
+        with pytest.raises(RunConflict) if method in ("OutlineReplay", "ReadTrial", "ReadFinalFile") else nullcontext():
             send(method, request)
     assert REQUEST_METHODS.keys() - {method for method, _ in valid_requests()} == {"File", "Reply"}
 

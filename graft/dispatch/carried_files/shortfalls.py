@@ -8,9 +8,9 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import Final
 
+from graft.formatting import join_names
 from graft.service.carried_files import journal
 from graft.service.carried_files.journal import Change, Pending, Reader
-from graft.formatting import join_names
 from graft.worker.workspace import MissingFile
 
 MAX_MISSING: Final = 1000  # Beyond this, an attempt is told about directories instead of their files.

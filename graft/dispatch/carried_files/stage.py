@@ -22,15 +22,14 @@ from msgspec.structs import replace
 
 from graft.api.bundles import split_base
 from graft.dispatch.blobs import FileReplicas, input_hashes
-from graft.dispatch.carried_files import journal, shortfalls
-from graft.dispatch.carried_files.journal import Change, CopyState, Entry, Pending, Reader, Writer
+from graft.dispatch.carried_files import shortfalls
 from graft.dispatch.carried_files.trees import CHUNK_BYTES, Scan, TooManyFiles, Tree, as_bundled
 from graft.dispatch.run_directories import RunPaths
 from graft.dispatch.stages import Attempt, Stage, Wait
 from graft.dispatch.workspaces import Workspaces
 from graft.engine.commands import RecordFiles
 from graft.engine.driver.host import Host
-from graft.engine.records import FILE_CHANGES, Run, series_key
+from graft.engine.records import Run
 from graft.engine.registries import carried_files, quotas
 from graft.engine.scheduler import staying
 from graft.errors import GraftError, Rejected, StorageError
@@ -40,6 +39,8 @@ from graft.plan import ErrorRecord, Plan
 from graft.plan.artifacts import SCRATCH_VARIABLE, files_in, stored_file
 from graft.plan.calls import is_async, is_function
 from graft.platform.files import read_file
+from graft.service.carried_files import final, journal
+from graft.service.carried_files.journal import Change, CopyState, Entry, Pending, Reader, Writer
 from graft.storage.directory import BUNDLES
 from graft.worker import Assignment, HostSettings, Outcome
 from graft.worker.files.file_clock import file_clock_ns
@@ -185,6 +186,8 @@ class CarriedFiles(Stage):
         def is_lacking(pending: Pending) -> bool:
             change = pending.change
             is_own = [writer.path for writer in pending.writers] == [assignment.path]
+            if change.problem == journal.SCRATCH_DELETED:  # The other items of its map may be recreating theirs.
+                is_own = shortfalls.node_of(pending.writers[0].path) == shortfalls.node_of(assignment.path)
             if is_own or change.is_mere_cache or os.fsdecode(change.path).endswith(results):
                 return False
             return has_left or reader.comes_after(pending)
@@ -255,10 +258,12 @@ class CarriedFiles(Stage):
         run = self._journal_run(assignment)
         if run is None or copy.state.cursor >= run.file_changes:
             return None
-        data = self._host.view.get("values", series_key(run.no, FILE_CHANGES, copy.state.cursor))
-        if data is None:  # The run has been removed.
+        entry = final.read_entry(self._host.view, run, copy.state.cursor)
+        if entry is None:
             return None
-        entry = msgspec.json.decode(data, type=Entry)
+        # As on one machine, even an item gets the files as they were in the end, whether or not they were released.
+        if copy.state.cursor < run.earlier_changes:
+            return final.without_scratch(entry)
         items = assignment.node.for_each
         # A repeated attempt needs what its predecessor has left, and items that run one at a time may build on others.
         if items is None or items.max_parallel == 1 or assignment.token != 1 or assignment.node.repeat is not None:
@@ -592,6 +597,7 @@ def _must_start_over(copy: _Copy, assignment: Assignment, reader: Reader) -> boo
     return any(
         pending.is_success and pending.writers[0].path == assignment.path and not pending.change.is_mere_cache
         for pending, _ in (() if reader.is_job else copy.state.unavailable(reader))
+        if pending.change.problem != journal.SCRATCH_DELETED
     )
 
 

@@ -13,17 +13,17 @@ import re
 import stat
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
-from hashlib import blake2b
+from hashlib import blake2b, sha256
 from pathlib import PurePath
 from typing import IO, Final, NamedTuple
 
 from graft.api.bundle_contents import PRIVATE_KEY, is_likely_credential
 from graft.api.bundles import BundledFile
-from graft.dispatch.carried_files import journal
-from graft.dispatch.carried_files.journal import Change, Pending
 from graft.errors import StorageError
 from graft.interfaces import BlobStore
 from graft.plan.artifacts import PERMISSIONS
+from graft.service.carried_files import journal
+from graft.service.carried_files.journal import Change, Pending
 from graft.utilities.file_stamps import file_stamp
 from graft.worker.cache.file_references import TOOL_DIRECTORIES, TOOL_MARKERS
 from graft.worker.files.file_clock import wait_for_file_clock
@@ -308,8 +308,9 @@ def as_bundled(found: Scan, files: Sequence[BundledFile], unpacked_ns: int) -> S
 
 
 def _copy_into(pack: IO[bytes], file: IO[bytes], change: Change, secrets: Redactor) -> str:
-    """Copy a file, and set the `version` and the `size` of its change. Return its `problem`, if it has one."""
+    """Copy a file, and set the hashes and the `size` of its change. Return its `problem`, if it has one."""
     content = blake2b(b"%o " % change.mode, digest_size=VERSION_BYTES)
+    checksum = sha256()
     size = 0
     previous = b""
     # A running step may be extending the file. The next scan finds the rest.
@@ -318,8 +319,10 @@ def _copy_into(pack: IO[bytes], file: IO[bytes], change: Change, secrets: Redact
             return journal.CREDENTIAL
         previous = chunk[-OVERLAP_BYTES:]
         content.update(chunk)
+        checksum.update(chunk)
         size += pack.write(chunk)
     change.version = content.digest()
+    change.sha256 = checksum.digest()
     change.size = size
     return ""
 

@@ -97,6 +97,7 @@ def next_generation(
     waits = redelivery.list_waits(s, run) if s.meta.rules >= REWIND_RULES else []
     returnable = redelivery.count_returnable(s, run, waits, from_step) if waits else 0
     s.edit(run)
+    carried_files.reopen(s, run)
     run.generation += 1
     if s.meta.rules >= GENERATION_PAUSE_RULES:
         run.pauses = (*run.pauses, (run.ended_wall, max(run.ended_wall, s.meta.clock)))[-MAX_PAUSES:]

@@ -5,11 +5,13 @@ from __future__ import annotations
 from itertools import pairwise
 from typing import Final
 
-from graft.engine.commands import RecordFiles
-from graft.engine.records import FILE_CHANGES, Run, Step, series_key
+from graft.engine.commands import InheritedFiles, RecordFiles, RewriteFiles
+from graft.engine.records import FILE_CHANGES, KEPT_FILES, NONE, UNRELEASED_FILES, Run, Step, run_key, series_key
 from graft.engine.scheduler import staying
 from graft.engine.state import State
 from graft.ids import StepKey
+from graft.namespaces import namespace_of
+from graft.plan.artifacts import stored_hashes
 
 MAX_WARNINGS: Final = 5
 
@@ -32,8 +34,7 @@ def record(s: State, command: RecordFiles) -> None:
     run = s.runs[command.step[0]]
     s.edit(run)
     if command.entry:
-        s.write("values", series_key(run.no, FILE_CHANGES, run.file_changes), command.entry)
-        run.file_changes += 1
+        _append(s, run, command.entry)
         run.carried_bytes = max(0, run.carried_bytes + command.size)
     for key in command.writers if command.holds else ():
         writer = s.steps.get(key)
@@ -43,6 +44,26 @@ def record(s: State, command: RecordFiles) -> None:
         run.file_warnings += (command.warning,)
         if has_staying_rules(s, run):
             run.warned_steps += (_warned_step(s, s.steps[command.step]),)
+
+
+def _append(s: State, run: Run, entry: bytes) -> None:
+    s.write("values", series_key(run.no, FILE_CHANGES, run.file_changes), entry)
+    run.file_changes += 1
+    if has_staying_rules(s, run) and stored_hashes(entry):
+        run.stores_files = True
+
+
+def inherit(s: State, run: Run, files: InheritedFiles) -> None:
+    """Give a new run the files of the one whose results it reuses."""
+    if not has_staying_rules(s, run):
+        return
+    for entry in files.entries:
+        _append(s, run, entry)
+    run.earlier_changes = run.file_changes
+    run.carried_bytes = files.size
+    if files.warning:
+        run.file_warnings = (files.warning,)
+        run.warned_steps = ((0, NONE),)
 
 
 def _warned_step(s: State, step: Step) -> tuple[int, int]:
@@ -63,3 +84,54 @@ def forget_warnings(s: State, step: Step) -> None:
         kept = [index for index, other in enumerate(run.warned_steps) if other != place]
         run.file_warnings = tuple(run.file_warnings[index] for index in kept)
         run.warned_steps = tuple(run.warned_steps[index] for index in kept)
+
+
+# The files of a successful run
+
+
+def run_finished(s: State, run: Run) -> None:
+    """List a run for the release of its files, and for their eviction."""
+    if run.status == "succeeded" and run.stores_files:
+        for prefix, _ in (KEPT_FILES, UNRELEASED_FILES):
+            s.write("keys", prefix + run_key(run.no), namespace_of(run.id).encode())
+        s.edit(s.meta)
+        s.meta.final_file_bytes += run.carried_bytes
+
+
+def unlist(s: State, run: Run) -> None:
+    """Reverse `run_finished`."""
+    if run.status == "succeeded" and run.stores_files:
+        for prefix, _ in (KEPT_FILES, UNRELEASED_FILES):
+            s.write("keys", prefix + run_key(run.no), None)
+        s.edit(s.meta)
+        s.meta.final_file_bytes -= run.carried_bytes
+
+
+def reopen(s: State, run: Run) -> None:
+    """Prepare the journal of a finished run for a retry."""
+    unlist(s, run)
+    if run.status == "succeeded" and has_staying_rules(s, run):
+        run.earlier_changes = run.file_changes
+
+
+def rewrite(s: State, command: RewriteFiles) -> str | None:
+    """Apply a batch of a release or an eviction, or return the reason for rejecting it."""
+    run = s.runs.get(command.run)
+    if run is None:
+        return "it was removed in the meantime"
+    s.edit(run)  # If the run was loaded for this command, the next drain evicts it again.
+    is_unchanged = (run.generation, run.file_rewrites) == (command.generation, command.rewrites)
+    if not is_unchanged or run.status != "succeeded" or not run.stores_files or s.has_live_hooks(run.no):
+        return "its files have been changed or are in use"
+    run.file_rewrites += 1
+    for position, entry in command.entries:
+        s.write("values", series_key(run.no, FILE_CHANGES, position), entry)
+    if command.size is None:
+        return None
+    unlist(s, run)
+    run.carried_bytes = command.size
+    run.stores_files = command.size > 0
+    run_finished(s, run)
+    s.write("keys", UNRELEASED_FILES[0] + run_key(run.no), None)
+    s.meta.file_releases += 1
+    return None

@@ -22,6 +22,7 @@ from graft.api.bundles import referenced_bundles
 from graft.engine import Happened
 from graft.engine.driver.host import Host
 from graft.engine.driver.observer import MemberObserver
+from graft.engine.records import UNRELEASED_FILES
 from graft.engine.steps import key_of
 from graft.errors import Rejected, StorageError
 from graft.ids import StepKey
@@ -31,6 +32,7 @@ from graft.plan.spilled import value_blobs
 from graft.service.maintenance.retention import IDLE_FACTOR
 
 INTERVAL_SECONDS: Final = 3600.0
+RELEASE_POLL_SECONDS: Final = 5.0  # so that one collection covers the files that many runs have released
 MTIME_LAG_SECONDS: Final = 0.05  # how far file timestamps can lag the clock
 SKEW_SECONDS: Final = 3600.0  # tolerated clock skew between members, or backward adjustment
 VALUE_TABLES: Final = ("values", "scopes")  # a scope holds its flow's shared state
@@ -86,10 +88,14 @@ class FileCollector(MemberObserver):
             self._clock_jumped = True
 
     async def run(self) -> None:
-        """Collect periodically and after removals, until cancelled."""
+        """Collect periodically, and after removals and releases, until cancelled."""
+        releases = 0
         while True:
             with trio.move_on_after(INTERVAL_SECONDS):
-                await self._wakeup.wait()
+                while not self._wakeup.is_set() and releases == self.host.engine.state.meta.file_releases:
+                    with trio.move_on_after(RELEASE_POLL_SECONDS):
+                        await self._wakeup.wait()
+            releases = self.host.engine.state.meta.file_releases
             self._wakeup, started_at = trio.Event(), trio.current_time()
             with suppress(Rejected, StorageError):  # no quorum or a full disk; retry on the next pass
                 await self.collect()
@@ -135,6 +141,8 @@ class FileCollector(MemberObserver):
             return None  # the clock went back, so new files look older than their attempts
         if any(not state.runs[effect.key[0]].paused for effect in self.host.engine.undecided()):
             starts.append(now)  # the leader may be spilling a value
+        if next(self.host.view.pages("keys", *UNRELEASED_FILES), None) is not None:
+            starts.append(now)  # the leader may be storing the final files of a run
         return min([now, *(start - SKEW_SECONDS for start in starts)])
 
 

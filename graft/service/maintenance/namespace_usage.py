@@ -47,7 +47,7 @@ class UsageMeter:
     def __init__(self, host: Host, namespace: str) -> None:
         self._host, self._namespace = host, namespace
         self._view = StateView(host.environment.store)
-        self._settled: dict[tuple[int, int], _Footprint] = {}  # by run and generation
+        self._settled: dict[tuple[int, int, int], _Footprint] = {}  # by run, generation and `file_rewrites`
         self._lock = trio.Lock()
         self._bytes, self._index = 0, -1  # the latest measurement, and its log index
 
@@ -91,14 +91,14 @@ class UsageMeter:
             yield
 
     def _scan_runs(self, total: _Footprint, plans: set[str], bundles: set[str]) -> Iterator[None]:
-        store, existing = self._view.store, set[tuple[int, int]]()
+        store, existing = self._view.store, set[tuple[int, int, int]]()
         settled_before = self._view.meta().clock - SETTLED_MS
         for _, row in scan_rows(store, "runs"):
             yield
             run = cast("Run", decode_record("runs", row))
             if not self._owns(run.id):
                 continue
-            existing.add(key := (run.no, run.generation))
+            existing.add(key := (run.no, run.generation, run.file_rewrites))
             if (footprint := self._settled.get(key)) is None:
                 footprint = _Footprint(len(row))
                 for table in RUN_TABLES:

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from graft.service.maintenance.namespace_usage import UsageMeter
 
 INTERVAL_SECONDS: Final = 1.0
+EVICTION_TARGET: Final = 0.9  # the fraction of a quota down to which files are evicted
 IDLE_FACTOR: Final = 4  # ratio of sleep time to measuring time
 
 
@@ -58,7 +59,16 @@ class Quotas:
         for namespace in sorted({*self.configured, *self._host.engine.state.quotas}):
             await self._replicate(namespace, is_full=self._replicated(namespace).is_full)
         for namespace, (_, max_bytes) in self.configured.items():
-            await self._replicate(namespace, is_full=max_bytes > 0 and await self._measure(namespace) >= max_bytes)
+            await self._replicate(namespace, is_full=max_bytes > 0 and not await self._make_room(namespace, max_bytes))
+
+    async def _make_room(self, namespace: str, max_bytes: int) -> bool:
+        """Evict the final files of runs if a namespace is full, and return whether it is within its quota."""
+        stored = await self._measure(namespace)
+        if stored >= max_bytes and self._host.engine.state.meta.final_file_bytes:
+            from graft.service.carried_files.release import evict  # lazy: `graft run` does not need it
+
+            stored -= await evict(self._host, stored - int(EVICTION_TARGET * max_bytes), namespace)
+        return stored < max_bytes
 
     async def _replicate(self, namespace: str, *, is_full: bool) -> None:
         quota, expected = self._replicated(namespace), (*self.configured.get(namespace, (0, 0)), is_full)

@@ -315,7 +315,7 @@ class BackupChunk(_message.Message):
     def __init__(self, data: _Optional[bytes] = ..., checksum: _Optional[str] = ..., size: _Optional[int] = ...) -> None: ...
 
 class StartRequest(_message.Message):
-    __slots__ = ("plan", "plan_hash", "params", "run_id", "base", "given", "excluded", "schedule", "moment", "no_cache", "retention", "message", "alias", "wait_seconds", "priority", "tenant", "delay_ms", "due_wall", "environment", "context", "token", "max_parallel", "keep_going", "inherited", "given_updates", "coalesce", "nonce", "default_digests", "is_id_generated", "queue", "outcome_seconds", "until_log", "resend_seconds")
+    __slots__ = ("plan", "plan_hash", "params", "run_id", "base", "given", "excluded", "schedule", "moment", "no_cache", "retention", "message", "alias", "wait_seconds", "priority", "tenant", "delay_ms", "due_wall", "environment", "context", "token", "max_parallel", "keep_going", "inherited", "given_updates", "coalesce", "nonce", "default_digests", "is_id_generated", "queue", "outcome_seconds", "until_log", "resend_seconds", "files_from")
     class GivenEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -370,6 +370,7 @@ class StartRequest(_message.Message):
     OUTCOME_SECONDS_FIELD_NUMBER: _ClassVar[int]
     UNTIL_LOG_FIELD_NUMBER: _ClassVar[int]
     RESEND_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    FILES_FROM_FIELD_NUMBER: _ClassVar[int]
     plan: bytes
     plan_hash: str
     params: bytes
@@ -403,7 +404,8 @@ class StartRequest(_message.Message):
     outcome_seconds: float
     until_log: bool
     resend_seconds: float
-    def __init__(self, plan: _Optional[bytes] = ..., plan_hash: _Optional[str] = ..., params: _Optional[bytes] = ..., run_id: _Optional[str] = ..., base: _Optional[str] = ..., given: _Optional[_Mapping[str, bytes]] = ..., excluded: _Optional[_Iterable[str]] = ..., schedule: _Optional[str] = ..., moment: _Optional[int] = ..., no_cache: bool = ..., retention: _Optional[_Union[Retention, _Mapping]] = ..., message: _Optional[_Union[StartMessage, _Mapping]] = ..., alias: _Optional[str] = ..., wait_seconds: _Optional[float] = ..., priority: _Optional[int] = ..., tenant: _Optional[str] = ..., delay_ms: _Optional[int] = ..., due_wall: _Optional[int] = ..., environment: _Optional[bytes] = ..., context: _Optional[_Mapping[str, str]] = ..., token: _Optional[str] = ..., max_parallel: _Optional[int] = ..., keep_going: bool = ..., inherited: _Optional[bytes] = ..., given_updates: _Optional[bytes] = ..., coalesce: _Optional[str] = ..., nonce: _Optional[int] = ..., default_digests: _Optional[_Mapping[str, str]] = ..., is_id_generated: bool = ..., queue: _Optional[str] = ..., outcome_seconds: _Optional[float] = ..., until_log: bool = ..., resend_seconds: _Optional[float] = ...) -> None: ...
+    files_from: str
+    def __init__(self, plan: _Optional[bytes] = ..., plan_hash: _Optional[str] = ..., params: _Optional[bytes] = ..., run_id: _Optional[str] = ..., base: _Optional[str] = ..., given: _Optional[_Mapping[str, bytes]] = ..., excluded: _Optional[_Iterable[str]] = ..., schedule: _Optional[str] = ..., moment: _Optional[int] = ..., no_cache: bool = ..., retention: _Optional[_Union[Retention, _Mapping]] = ..., message: _Optional[_Union[StartMessage, _Mapping]] = ..., alias: _Optional[str] = ..., wait_seconds: _Optional[float] = ..., priority: _Optional[int] = ..., tenant: _Optional[str] = ..., delay_ms: _Optional[int] = ..., due_wall: _Optional[int] = ..., environment: _Optional[bytes] = ..., context: _Optional[_Mapping[str, str]] = ..., token: _Optional[str] = ..., max_parallel: _Optional[int] = ..., keep_going: bool = ..., inherited: _Optional[bytes] = ..., given_updates: _Optional[bytes] = ..., coalesce: _Optional[str] = ..., nonce: _Optional[int] = ..., default_digests: _Optional[_Mapping[str, str]] = ..., is_id_generated: bool = ..., queue: _Optional[str] = ..., outcome_seconds: _Optional[float] = ..., until_log: bool = ..., resend_seconds: _Optional[float] = ..., files_from: _Optional[str] = ...) -> None: ...
 
 class StartMessage(_message.Message):
     __slots__ = ("name", "data", "id", "is_request", "changed_fields")
@@ -708,6 +710,18 @@ class FileRequest(_message.Message):
     here: bool
     apart: bool
     def __init__(self, sha256: _Optional[str] = ..., offset: _Optional[int] = ..., here: bool = ..., apart: bool = ...) -> None: ...
+
+class FinalFileRequest(_message.Message):
+    __slots__ = ("run_id", "sha256", "offset", "read")
+    RUN_ID_FIELD_NUMBER: _ClassVar[int]
+    SHA256_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    READ_FIELD_NUMBER: _ClassVar[int]
+    run_id: str
+    sha256: str
+    offset: int
+    read: Read
+    def __init__(self, run_id: _Optional[str] = ..., sha256: _Optional[str] = ..., offset: _Optional[int] = ..., read: _Optional[_Union[Read, str]] = ...) -> None: ...
 
 class FileChunk(_message.Message):
     __slots__ = ("data", "apart")

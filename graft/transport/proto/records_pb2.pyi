@@ -334,7 +334,7 @@ class LogLine(_message.Message):
     def __init__(self, time: _Optional[str] = ..., path: _Optional[str] = ..., attempt: _Optional[int] = ..., stream: _Optional[str] = ..., text: _Optional[str] = ..., continues: bool = ..., member: _Optional[str] = ...) -> None: ...
 
 class ClusterStatus(_message.Message):
-    __slots__ = ("cluster", "member", "role", "leader", "term", "first_index", "last_index", "commit", "applied", "state_hash", "cluster_version", "store_used_bytes", "store_quota_bytes", "has_quorum", "graft_version", "live_runs", "warnings", "metrics")
+    __slots__ = ("cluster", "member", "role", "leader", "term", "first_index", "last_index", "commit", "applied", "state_hash", "cluster_version", "store_used_bytes", "store_quota_bytes", "has_quorum", "graft_version", "live_runs", "warnings", "metrics", "final_file_bytes")
     class MetricsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -360,6 +360,7 @@ class ClusterStatus(_message.Message):
     LIVE_RUNS_FIELD_NUMBER: _ClassVar[int]
     WARNINGS_FIELD_NUMBER: _ClassVar[int]
     METRICS_FIELD_NUMBER: _ClassVar[int]
+    FINAL_FILE_BYTES_FIELD_NUMBER: _ClassVar[int]
     cluster: str
     member: str
     role: str
@@ -378,7 +379,8 @@ class ClusterStatus(_message.Message):
     live_runs: int
     warnings: _containers.RepeatedScalarFieldContainer[str]
     metrics: _containers.ScalarMap[str, float]
-    def __init__(self, cluster: _Optional[str] = ..., member: _Optional[str] = ..., role: _Optional[str] = ..., leader: _Optional[str] = ..., term: _Optional[int] = ..., first_index: _Optional[int] = ..., last_index: _Optional[int] = ..., commit: _Optional[int] = ..., applied: _Optional[int] = ..., state_hash: _Optional[int] = ..., cluster_version: _Optional[int] = ..., store_used_bytes: _Optional[int] = ..., store_quota_bytes: _Optional[int] = ..., has_quorum: bool = ..., graft_version: _Optional[str] = ..., live_runs: _Optional[int] = ..., warnings: _Optional[_Iterable[str]] = ..., metrics: _Optional[_Mapping[str, float]] = ...) -> None: ...
+    final_file_bytes: int
+    def __init__(self, cluster: _Optional[str] = ..., member: _Optional[str] = ..., role: _Optional[str] = ..., leader: _Optional[str] = ..., term: _Optional[int] = ..., first_index: _Optional[int] = ..., last_index: _Optional[int] = ..., commit: _Optional[int] = ..., applied: _Optional[int] = ..., state_hash: _Optional[int] = ..., cluster_version: _Optional[int] = ..., store_used_bytes: _Optional[int] = ..., store_quota_bytes: _Optional[int] = ..., has_quorum: bool = ..., graft_version: _Optional[str] = ..., live_runs: _Optional[int] = ..., warnings: _Optional[_Iterable[str]] = ..., metrics: _Optional[_Mapping[str, float]] = ..., final_file_bytes: _Optional[int] = ...) -> None: ...
 
 class MemberView(_message.Message):
     __slots__ = ("id", "incarnation", "role", "address", "live", "draining", "labels", "node_types", "zone", "slots", "used", "match", "version", "unknown", "heard_seconds", "resources", "taken", "executors", "region", "hourly_cost", "lag_entries", "lag_seconds", "missing_files", "host_failure")

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from graft.dispatch.carried_files import journal
+from graft.service.carried_files import journal
 from graft.storage.blobs import BlobDirectory
 from graft.use_cases.flows.loading import compile_flow
 from graft_dsl import compile_file

@@ -72,6 +72,8 @@ ARGUMENTS = {
     "audit_page": ("changes",),
     "deployment": ("order",),
     "trial_input": (RUN, 0, 0),
+    "final_files": (RUN,),
+    "read_final_file": (RUN, "0" * 64),
 }
 
 

@@ -339,6 +339,7 @@ def _print_status(status: ClusterStatus, members: Sequence[MemberView]) -> None:
         ("term", f"{status.term}"),
         ("state hash", f"{status.state_hash:016x}"),
         ("store", f"{render_size(status.store_used_bytes)} of {render_size(status.store_quota_bytes)}"),
+        *([("final files", render_size(status.final_file_bytes))] if status.final_file_bytes else []),
         ("live runs", f"{status.live_runs}"),
         ("version", _version(status, members)),
         *(("standby", _standby_lag(member)) for member in members if member.role == "standby"),

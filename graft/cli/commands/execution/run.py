@@ -516,6 +516,7 @@ def _with_options(start: Start, compiled: Compiled, selection: Selection | None,
         given=selection.given if selection else {},
         given_updates=selection.given_updates if selection else {},
         inherited=selection.inherited if selection else b"",
+        files_from=selection.source.run_id if selection and selection.source and selection.given else "",
         excluded=frozenset(selection.excluded if selection else ()),
         no_cache=options["no_cache"] or selection is not None,  # a selected node must actually run
         retention=None if options["deployed"] else compiled.retention,

@@ -16,7 +16,13 @@ from graft.cli.read_session import read_or_stale
 from graft.cli.render.table import print_table
 from graft.cli.render.terminal import note, out, out_json
 from graft.plan.quantities import render_size
-from graft.use_cases.artifacts import artifact_matches, choose_destinations, download_artifact
+from graft.use_cases.artifacts import (
+    artifact_matches,
+    choose_destinations,
+    download_artifact,
+    list_final_files,
+    read_final_file,
+)
 from graft.use_cases.data_directory import find_step
 from graft.use_cases.location import Location
 from graft.use_cases.runs import find_target
@@ -53,15 +59,15 @@ def command(
 
     STEP is a path or a node, and includes nested steps. NAME is a listed name, its base name or a glob pattern. With
     STEP, files are written to DIR/NAME. Without it, or if names collide, they go to DIR/STEP/NAME. Existing files are
-    replaced.
+    replaced. On a cluster, an author also gets the files that a successful run has left in its working directory.
     """
 
     async def body(source: RunReader) -> None:
         view, named = await find_target(source, run or "last", step)
         path = None if named is None else find_step(view, named)
-        artifacts = [
-            artifact for artifact in await source.artifacts(view.run_id) if artifact_matches(artifact, path, name)
-        ]
+        stored = await source.artifacts(view.run_id)
+        final = dict.fromkeys(await list_final_files(source, view.run_id, stored))
+        artifacts = [artifact for artifact in (*stored, *final) if artifact_matches(artifact, path, name)]
         if not artifacts:
             note(f"run {view.run_id} has no matching artifacts" if path else f"run {view.run_id} has no artifacts")
         elif action == "ls" and not as_json:
@@ -71,7 +77,10 @@ def command(
             destination = None
             if action == "get":
                 destination = Path(directory, destinations[artifact])
-                await download_artifact(source, artifact, destination)
+                if artifact in final:
+                    await download_artifact(read_final_file(source, view.run_id, artifact), artifact, destination)
+                else:
+                    await download_artifact(source.file(artifact.sha256), artifact, destination)
             if as_json:
                 out_json(artifact_record(view.run_id, artifact, destination, stale=stale))
             else:

@@ -28,6 +28,9 @@ UNREACHABLE: Final = "is on no reachable member"
 NOT_WRITTEN: Final = "could not be written on this member"
 CONFLICT: Final = "was changed differently on several members"
 OTHER_PLACE: Final = "was written by a step with another `runs_on` or executor"
+SCRATCH_DELETED: Final = "was deleted with the scratch directory when its run finished"
+SUPERSEDED: Final = "was released when its run succeeded"
+EVICTED: Final = "was evicted to free space"
 
 Kind = Literal["file", "link", "directory", "deleted", "opaque"]
 """An `opaque` change stands for a whole directory, whose contents are not listed."""
@@ -43,6 +46,7 @@ class Change(msgspec.Struct, array_like=True):
         target: Of a link. One that led into the writer's copy is a null byte followed by a path of the journal.
         problem: Why only its name is recorded, or "".
         replaces: The other versions that steps before the writer have left, and that it supersedes like `before`.
+        sha256: Of a stored file's content.
     """
 
     path: bytes
@@ -57,6 +61,20 @@ class Change(msgspec.Struct, array_like=True):
     problem: str = ""
     is_database: bool = False
     replaces: tuple[bytes, ...] = ()
+    sha256: bytes = b""
+
+    @property
+    def name(self) -> str:
+        """The path for messages and listings."""
+        return os.fsdecode(self.path).removeprefix("./").encode(errors="replace").decode()
+
+    @property
+    def is_stored(self) -> bool:
+        return self.kind == "file" and not self.problem
+
+    @property
+    def is_scratch(self) -> bool:
+        return self.path.startswith(b"$")
 
     @property
     def is_mere_cache(self) -> bool:
@@ -106,14 +124,14 @@ def withhold_directories(changes: Sequence[Change], problem: str) -> None:
     withheld: set[bytes] = set()
     for change in changes:
         if change.problem:
-            withheld.update(directories.intersection(_parents(change.path)))
+            withheld.update(directories.intersection(parents(change.path)))
     for change in changes:
-        is_inside = change.path in withheld or not withheld.isdisjoint(_parents(change.path))
+        is_inside = change.path in withheld or not withheld.isdisjoint(parents(change.path))
         if is_inside and change.kind in ("directory", "link"):
             change.problem = problem
 
 
-def _parents(path: bytes) -> Iterator[bytes]:
+def parents(path: bytes) -> Iterator[bytes]:
     while path := os.path.dirname(path):
         yield path
 
@@ -136,11 +154,12 @@ class Pending(NamedTuple):
     member: str = ""
     writers: tuple[Writer, ...] = ()
     is_success: bool = False
+    position: int = 0  # of the entry, if it was read from the journal
 
 
-def changes_of(entry: Entry) -> list[Pending]:
+def changes_of(entry: Entry, position: int = 0) -> list[Pending]:
     pack = "" if entry.pack is None else entry.pack["sha256"]
-    facts = (pack, entry.runs_on, entry.member, entry.writers, entry.is_success)
+    facts = (pack, entry.runs_on, entry.member, entry.writers, entry.is_success, position)
     return [Pending(change, *facts) for change in entry.changes]
 
 
@@ -184,7 +203,7 @@ class CopyState:
     def read(self, entry: Entry) -> None:
         self.cursor += 1
         self.has_paths |= entry.has_paths
-        for pending in changes_of(entry):
+        for pending in changes_of(entry, self.cursor - 1):
             change = pending.change
             path = change.path
             if entry.bundle != self._bundle and path in self.bundled:
@@ -208,6 +227,7 @@ class CopyState:
         change = pending.change
         superseded = (change.before, *change.replaces)
         rivals = [tip for tip in self._tips.get(change.path, ()) if tip.change.version not in superseded]
+        rivals = [tip for tip in rivals if tip.change.problem not in (SCRATCH_DELETED, EVICTED)]  # No copy has those.
         if pending.member:
             rivals = [tip for tip in rivals if tip.member != pending.member]
         else:  # An older run has a conflict only between different contents.
@@ -218,6 +238,18 @@ class CopyState:
         else:
             self._conflicts.discard(change.path)
         return rivals
+
+    def final_changes(self) -> list[Pending]:
+        """Return the tips in the working directory, except those that a change of too many files may have deleted."""
+        unlisted = {path: head.position for path, head in self._heads.items() if head.change.problem == TOO_MANY}
+        final = (
+            tip
+            for path, tips in self._tips.items()
+            for tip in tips
+            if not tip.change.is_scratch
+            if not (unlisted and any(unlisted.get(parent, 0) > tip.position for parent in parents(path)))
+        )
+        return sorted(final, key=lambda tip: tip.position)
 
     def _is_present(self, change: Change) -> bool:
         present = self._present.get(change.path)
@@ -264,7 +296,7 @@ class CopyState:
             return False
         if path in self._heads or path in self.bundled:
             return path not in self.bundled and self._heads[path].change.kind == "deleted"
-        return not any(self._heads[parent].change.kind == "opaque" for parent in self._heads.keys() & _parents(path))
+        return not any(self._heads[parent].change.kind == "opaque" for parent in self._heads.keys() & parents(path))
 
     def created_by(self, is_among: Callable[[Writer], bool]) -> list[bytes]:
         """Return the paths on the disk that only some steps can have created, with each directory first."""
@@ -284,7 +316,7 @@ class CopyState:
     def stored_bytes(self, paths: Iterable[bytes]) -> int:
         """Return the size that the present versions of some paths take in their packs."""
         changes = (self._present[path].change for path in paths if path in self._present)
-        return sum(change.size for change in changes if change.kind == "file" and not change.problem)
+        return sum(change.size for change in changes if change.is_stored)
 
     def note_recorded(self, entry: Entry) -> None:
         """Note an entry that this copy has appended. The changes that precede it must no longer be applied."""

@@ -1,0 +1,103 @@
+"""The files with which a retry of a successful run starts, and those of a run that reuses another's results."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterable
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from graft.api.bundles import split_base
+from graft.api.starts import Start
+from graft.engine.commands import InheritedFiles
+from graft.engine.driver.host import Host
+from graft.engine.records import Run
+from graft.engine.registries.carried_files import has_staying_rules
+from graft.engine.scheduler.staying import Place
+from graft.errors import RunConflict
+from graft.formatting import join_names
+from graft.namespaces import namespace_of, qualify
+from graft.service.carried_files import final, journal
+from graft.service.carried_files.journal import CopyState, Writer
+from graft.service.queries.inspection.retries import retry_effect
+from graft.service.queries.inspection.states import RunState
+
+MAX_INHERITED_BYTES: Final = 512 << 10  # of entries, which have only the names of files
+
+
+async def check_evicted(host: Host, run: Run, from_paths: Iterable[str]) -> None:
+    """Raise RunConflict if a retry from some steps keeps one whose files were evicted.
+
+    Should they be evicted after this check, the steps that lack them warn.
+    """
+    evicted = [pending.change for pending in await final.find_final(host.view, run)]
+    evicted = [change for change in evicted if change.problem == journal.EVICTED]
+    if not evicted:
+        return
+    # The last writer of a file may have built on an earlier one's version.
+    paths = {change.path for change in evicted}
+    entries = final.read_entries(host.view, run)
+    writing = (entry for entry in entries if any(change.path in paths for change in entry.changes))
+    writers = [writer.path for entry in writing for writer in entry.writers]
+    writers = [path for path in dict.fromkeys(writers) if host.values.paths.find(run.no, path) is not None]
+    state = RunState(host.view, host.values, run)
+
+    def reruns_writers(paths: Iterable[str]) -> bool:
+        known = (path for path in paths if path and host.values.paths.find(run.no, path) is not None)
+        return {step for path in known for step in retry_effect(state, path).rerun}.issuperset(writers)
+
+    if reruns_writers(from_paths):
+        return
+    first = writers[0].partition("[")[0]
+    remedy = f"retry it with `--from {shlex.quote(first)}`" if reruns_writers([first]) else "start a new run"
+    names = join_names([change.name for change in evicted])
+    raise RunConflict(
+        f"run {run.id} would lack files that were evicted to free space: {names}",
+        hint=f"{remedy}, or continue without them (--force)",
+    )
+
+
+def inherit_files(host: Host, start: Start) -> InheritedFiles | None:
+    """Return the journal with which a run starts, or its warning. A run without a bundle finds the files in place."""
+    if split_base(str(start.base)) is None:
+        return None
+    source = host.view.run_by_id(qualify(namespace_of(start.plan.stored_name), start.files_from))
+    if source is None or source.name != start.plan.stored_name:
+        return _without_files(start, "it is no longer stored")
+    if not has_staying_rules(host.engine.state, source):
+        return _without_files(start, "it has started before the cluster's upgrade")
+    if not source.file_changes and len(host.engine.state.members) < 2:
+        return _without_files(start, "a single server does not store them")
+    entries = []
+    state = CopyState("", "")
+    journal_bytes = 0
+    for entry in final.read_entries(host.view, source):
+        journal_bytes += len(msgspec.json.encode(entry))
+        if journal_bytes > MAX_INHERITED_BYTES:
+            return _without_files(start, "they are too many")
+        entries.append(entry)
+        state.read(entry)
+    places = final.places_of(state.final_changes())
+    ordinals = {node.name: ordinal for ordinal, node in enumerate(start.plan.root.nodes)}
+
+    def in_new_plan(writer: Writer) -> Writer:
+        ordinal = ordinals.get(writer.path.partition("/")[0].partition("[")[0])
+        return Writer(writer.path, () if ordinal is None else (Place(0, ordinal, 0),))
+
+    inherited = []
+    size = 0
+    for position, old in enumerate(entries):
+        entry, packed = final.keep_final(old, position, places)
+        inherited.append(msgspec.json.encode(replace(entry, writers=tuple(map(in_new_plan, entry.writers)))))
+        size += sum(change.size for change in packed)
+    return InheritedFiles(tuple(inherited), size)
+
+
+def _without_files(start: Start, reason: str) -> InheritedFiles:
+    warning = (
+        f"the run starts without any files that the steps of {start.files_from} have left in its directory, because "
+        f"{reason}; if it needs them, run the whole flow"
+    )
+    return InheritedFiles(warning=warning)
