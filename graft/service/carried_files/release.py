@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from graft.engine.commands import RewriteFiles
 from graft.engine.driver.host import Host
 from graft.engine.records import KEPT_FILES, UNRELEASED_FILES, Run
-from graft.errors import Rejected, StorageError
+from graft.errors import Rejected, StorageError, StoreCorrupt
 from graft.interfaces import BlobStore
 from graft.namespaces import namespace_of
 from graft.plan.artifacts import stored_file
@@ -32,6 +32,7 @@ BATCH_ENTRIES: Final = 64
 BATCH_BYTES: Final = 256 << 10
 RUNS_PER_POLL: Final = 256  # that cannot be released yet
 STORE_SECONDS: Final = 120.0  # for one pack, as in an outage of a bucket
+LOST_AFTER_MS: Final = 86_400_000  # A pack that is still missing then, as after a restore without files, is given up.
 TARGET_FREE_BYTES: Final = 2 * dict(DISK_THRESHOLDS)[Level.WARNING]
 COLLECTION_SECONDS: Final = 30.0  # The time that the collector gets to free the disk, before more is evicted.
 
@@ -43,12 +44,21 @@ async def release_while_leading(host: Host) -> None:
     while True:
         skipped = 0
         for key, _ in host.view.pages("keys", *UNRELEASED_FILES):
-            is_released = False
-            with suppress(StorageError):  # The next pass tries again.
-                is_released = await _rewrite(host, _run_of(host, key), evicts=False)
+            is_released = await _release(host, _run_of(host, key))
             skipped += not is_released
             await trio.sleep(0 if is_released or skipped % RUNS_PER_POLL else POLL_SECONDS)
         await trio.sleep(POLL_SECONDS)
+
+
+async def _release(host: Host, run: Run | None) -> bool:
+    """Release the files of a run. Return False if that has to be tried again."""
+    try:
+        return await _rewrite(host, run, evicts=False)
+    except StorageError as error:
+        is_old = run is not None and host.orchestrator.time.clock() > run.ended_wall + LOST_AFTER_MS
+        is_lost = is_old and isinstance(error, StoreCorrupt)
+    await trio.sleep(POLL_SECONDS)
+    return is_lost and await _rewrite(host, run, evicts=True)
 
 
 async def evict_for_disk(host: Host) -> None:

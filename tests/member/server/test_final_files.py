@@ -1,17 +1,19 @@
-# ruff: noqa: F811, ASYNC110 - an imported fixture, and polling through a client
+# ruff: noqa: F811 - an imported fixture
 """A successful run keeps only its final files, which an author can fetch, and with which later runs can start."""
 
 from contextlib import suppress
+from functools import partial
 from hashlib import sha256
+from types import SimpleNamespace
 
 import pytest
-import trio
 
 from graft.api.starts import Start
-from graft.errors import RunConflict
+from graft.errors import Denied, RunConflict
 from graft.service.carried_files import release
 from graft.use_cases.artifacts import download_artifact, list_final_files, read_final_file
 from graft_dsl import compile_file
+from tests.member.server.harness import Field
 from tests.member.server.test_carried_files import READER, cluster, read_by  # noqa: F401
 from tests.support.waiting import until
 
@@ -42,9 +44,10 @@ def stored(base):
 
 
 async def wait_for_status(client, size):
-    with trio.fail_after(30):
-        while (await client.status()).final_file_bytes != size:
-            await trio.sleep(0.05)
+    async def has_size():
+        return (await client.status()).final_file_bytes == size
+
+    await until(has_size)
 
 
 async def retry(client, run_id, path, **options):
@@ -140,6 +143,7 @@ async def test_a_new_run_starts_with_final_files_until_they_are_evicted(cluster,
             await client.retry(first.run_id, "count")
         assert "--from split" in refusal.value.hint
         assert "evicted" in (await start_from_count(flows, first.run_id)).warnings[0]
+        assert "evicted" in (await retry(client, first.run_id, "count", force=True)).warnings[0]
         view = await retry(client, first.run_id, "split")
         assert (read_by(view), view.warnings) == ("1 2", ())
 
@@ -147,7 +151,24 @@ async def test_a_new_run_starts_with_final_files_until_they_are_evicted(cluster,
 async def test_a_full_quota_evicts_the_oldest_files(cluster):
     async with cluster(namespaces={"default": {"max_stored_bytes": "1MiB"}}) as flows:
         old, new = [await flows.run("nodes.write.run = 'head -c 600000 /dev/urandom > x'") for _ in range(2)]
-        with trio.fail_after(30):
-            while await flows.client.final_files(old.run_id):
-                await trio.sleep(0.05)
+        await wait_for_status(flows.client, 600000)
+        assert await flows.client.final_files(old.run_id) == ()
         assert [file.name for file in await flows.client.final_files(new.run_id)] == ["x"]
+
+
+async def test_a_single_server_warns_and_a_viewer_gets_no_files(tmp_path):
+    field = Field(tmp_path, "a")
+    directory = tmp_path / "flow"
+    directory.mkdir()
+    (directory / "flow.toml").write_text(PARTS)
+    async with field.together("a") as members, field.client() as client, field.client(role="viewer") as viewer:
+        await until(lambda: members["a"].has_joined)
+        run_id = await client.start(compile_file(directory / "flow.toml").plan, bundle=directory)
+        assert read_by(await client.wait(run_id)) == "1 2"
+        view = await start_from_count(SimpleNamespace(client=client, directory=directory), run_id)
+        assert "because a single server does not store them" in view.warnings[0]
+
+        for request in (partial(viewer.final_files, run_id), partial(viewer.read_final_file, run_id, "0" * 64)):
+            with pytest.raises(Denied):
+                await request()
+        assert await list_final_files(viewer, run_id, ()) == []
