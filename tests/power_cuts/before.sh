@@ -67,13 +67,14 @@ systemctl daemon-reload
 sync
 
 await() { for _ in $(seq 300); do [ -e "$1" ] && return; sleep 1; done; echo "no $1"; journalctl -u graft -n 30; }
+# The server goes first, because a shortage of memory makes the kernel write back the files of all disks.
 systemctl start graft
+graft run /srv/flow/flow.toml --id cut --detach --server 127.0.0.1:7400
+await /dev/shm/held-server
 (cd /mnt/shell; graft run flow.toml --id cut -q --env-file staging.env) &
 (cd /mnt/once; graft run flow.toml --id cut -q) &
 (cd /mnt/task; graft run flow.py --id cut -q) &
 for name in shell once task; do await /dev/shm/held-$name; done
-graft run /srv/flow/flow.toml --id cut --detach --server 127.0.0.1:7400
-await /dev/shm/held-server
 grep -q '^oom_kill [1-9]' /sys/fs/cgroup/system.slice/memory.events || echo "RESULT the kernel: killed nothing"
 echo "RESULT out of memory: $(systemctl is-active graft), $(systemctl show graft -P NRestarts) restarts"
 echo POWERCUT
