@@ -35,7 +35,7 @@ def measure(program, flow, scratch):
     os.sync()  # A run must not pay for what the previous one has left unsynced.
     cpu_before = cpu_seconds()
     started = time.perf_counter()
-    subprocess.run([*program, "run", "flow.toml", "-q"], cwd=directory, check=True, stdout=subprocess.DEVNULL)
+    subprocess.run([*program, "run", "flow.toml", "-q"], cwd=directory, check=True, capture_output=True)
     return time.perf_counter() - started, cpu_seconds() - cpu_before
 
 
