@@ -162,7 +162,7 @@ async def test_a_single_server_warns_and_a_viewer_gets_no_files(tmp_path):
     directory.mkdir()
     (directory / "flow.toml").write_text(PARTS)
     async with field.together("a") as members, field.client() as client, field.client(role="viewer") as viewer:
-        await until(lambda: members["a"].has_joined)
+        await until(lambda: members["a"].member.host.engine.state.meta.first_staying_run)
         run_id = await client.start(compile_file(directory / "flow.toml").plan, bundle=directory)
         assert read_by(await client.wait(run_id)) == "1 2"
         view = await start_from_count(SimpleNamespace(client=client, directory=directory), run_id)
