@@ -71,6 +71,8 @@ class Cluster:
             if len(processes) < len(MEMBERS) or not all(process.has_joined for process in processes):
                 return False
             states = [process.member.host.engine.state for process in processes]
+            if not all(state.meta.first_staying_run for state in states):
+                return False
             return all(sum(member.live for member in state.members.values()) == len(MEMBERS) for state in states)
 
         await until(is_whole)

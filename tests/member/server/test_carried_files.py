@@ -46,6 +46,7 @@ def cluster(tmp_path):
         async with field.together("abc", **{"engine.lease": "30s"} | settings) as members, field.client() as client:
             await until(lambda: all(len(process.member.host.engine.state.members) == 3 for process in members.values()))
             await until(lambda: all(process.has_joined for process in members.values()))
+            await until(lambda: members["a"].member.host.engine.state.meta.first_staying_run)
             yield SimpleNamespace(run=run, run_python=run_python, exchange=exchange, client=client, directory=directory)
 
     return serve
@@ -219,6 +220,11 @@ async def test_a_run_stays_where_its_files_are(cluster, tmp_path):
         view = await flows.run(LOADS % ('missing_files = "fail"', spread))
         assert view.error.title.startswith("load changed sales differently")
 
+        # A stamp follows without its environment. The warning names the key that makes each member build its own.
+        build = "test -e stamp || { mkdir env; touch env/pyvenv.cfg stamp; }; ls -d e?v || true"
+        view = await flows.exchange(build, build)
+        assert (read_by(view), "`carry_files = false`" in view.warnings[0]) == ("", True)
+        assert read_by(await flows.exchange(build, build, "carry_files = false")) == "env"
         view = await flows.exchange("mkdir -p empty data/sub; touch data/a", "echo */", "carry_files = false")
         assert (read_by(view), view.stays) == ("empty/", ())
         assert "because of `carry_files = false`" in view.warnings[0]
