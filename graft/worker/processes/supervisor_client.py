@@ -306,7 +306,7 @@ class SupervisorClient:
         on_output: OutputCallback | None = None,
         heartbeat: bool = False,
         roots: Sequence[str] = (),
-        grace_seconds: float = 0.0,
+        grace_seconds: float | None = None,
     ) -> SupervisedProcess:
         """Start a program in a new process group. This takes milliseconds and cannot be cancelled.
 
@@ -338,7 +338,7 @@ class SupervisorClient:
             file_count=len(files),
             heartbeat=heartbeat,
             roots=tuple(map(_encode, roots)),
-            grace_ms=int(grace_seconds * 1000),
+            grace_ms=int((grace_seconds or 0.0) * 1000),
         )
         await process.wait_started()
         if process.failure is not None:
