@@ -46,8 +46,14 @@ def describe_lack(lacking: Unavailable, reader: Reader) -> tuple[str, str]:
     return f"{names} ({writer} has left {first.change.name} on {first.member}, and it {reason})", writer
 
 
-def describe_remedy(run_id: str, writer: str, *, is_partial: bool) -> str:
+def describe_remedy(run_id: str, writer: str, lacking: Unavailable, *, is_placed: bool, is_partial: bool) -> str:
+    """Say how to get the files. `is_placed` says that the flow itself has sent the step away from them."""
+    withheld = [pending for pending, reason in lacking if reason == journal.NOT_TURNED_ON]
+    if len({pending.writers[0].path for pending in withheld}) > 1:  # A retry would scatter them again.
+        return "set `carry_files` to true on the flow, and start a new run"
     remedy = f"`{shlex.join(['graft', 'retry', run_id, '--from', writer])}` recreates the files"
+    if is_placed:
+        remedy += ", but the step gets them only once you change its `affinity` or `runs_on`"
     if is_partial:
         remedy += f". The other files of {writer} do follow, unless the flow sets `carry_files = false`"
     return remedy
@@ -59,7 +65,7 @@ def describe_conflicts(conflicts: Sequence[Sequence[Pending]]) -> str:
     writers = sorted({node_of(tip.writers[0].path) for tips in conflicts for tip in tips})
     return (
         f"{join_names(writers)} changed {names} differently on several members, so later steps see only one version; "
-        "give each step its own file, or keep those steps on one member with `affinity`"
+        "give each step its own file, or run them one after the other, as with `max_parallel = 1`"
     )
 
 

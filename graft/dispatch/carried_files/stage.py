@@ -194,8 +194,11 @@ class CarriedFiles(Stage):
 
         if lacking := [(pending, reason) for pending, reason in unavailable if is_lacking(pending)]:
             lack, writer = shortfalls.describe_lack(lacking, reader)
-            is_partial = not _reason_to_withhold(self._plan_of(run)) and lacking[0][0].runs_on == reader.runs_on
-            start = start._replace(lack=lack, remedy=shortfalls.describe_remedy(run.id, writer, is_partial=is_partial))
+            has_other_labels = lacking[0][0].runs_on != reader.runs_on
+            is_placed = has_other_labels or any(rule.kind != "same_as" for rule in assignment.node.affinity)
+            is_partial = not (has_other_labels or _reason_to_withhold(self._plan_of(run)))
+            remedy = shortfalls.describe_remedy(run.id, writer, lacking, is_placed=is_placed, is_partial=is_partial)
+            start = start._replace(lack=lack, remedy=remedy)
         if conflicts:
             start = start._replace(conflicts=shortfalls.describe_conflicts(conflicts))
         return start
@@ -384,7 +387,8 @@ class CarriedFiles(Stage):
         if outcome.missing_files:
             texts = ["; ".join(filter(None, [f"{node} uses {outcome.missing_files}", start.remedy]))]
         else:
-            texts = [start.lack and f"{node} ran without {start.lack}; {start.remedy}", start.conflicts]
+            texts = [start.lack and f"{node} ran without {start.lack}; {start.remedy}"]
+        texts.append(start.conflicts)
         if any(text.startswith((f"{node} uses ", f"{node} ran without ")) for text in run.file_warnings):
             del texts[0]
         redacted = map(Redactor(copy.hidden).text, filter(None, texts))

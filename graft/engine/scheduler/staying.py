@@ -95,6 +95,8 @@ def add_holder(s: State, writer: Step, reason: str, *, is_database: bool) -> Non
         is_graph = scope.kind == "body" and scope.history is None
         holder = Holder(ordinal if is_graph else NONE, writer.member, is_database, reason, s.meta.now)
         others = [other for other in scope.holders if other[:3] != holder[:3]]
+        if is_graph and scope.no == writer.scope:  # The step has run again, and its earlier files no longer matter.
+            others = [other for other in others if other.ordinal != ordinal or other.member == writer.member]
         s.edit(scope)
         scope.holders = (holder, *others)[:MAX_HOLDERS]
 

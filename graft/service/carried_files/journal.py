@@ -45,7 +45,7 @@ class Change(msgspec.Struct, array_like=True):
         offset: Of a file's content in the entry's pack.
         target: Of a link. One that led into the writer's copy is a null byte followed by a path of the journal.
         problem: Why only its name is recorded, or "".
-        replaces: The other versions that steps before the writer have left, and that it supersedes like `before`.
+        replaces: The `identity` of each change that it supersedes. An older run has only `before`.
         sha256: Of a stored file's content.
     """
 
@@ -156,6 +156,11 @@ class Pending(NamedTuple):
     is_success: bool = False
     position: int = 0  # of the entry, if it was read from the journal
 
+    @property
+    def identity(self) -> bytes:
+        """A name for this write. Equal contents are not enough, since two members may each have inserted one row."""
+        return b"%b %d %b" % (self.change.version, self.change.mtime_ns, self.member.encode())
+
 
 def changes_of(entry: Entry, position: int = 0) -> list[Pending]:
     pack = "" if entry.pack is None else entry.pack["sha256"]
@@ -225,13 +230,13 @@ class CopyState:
     def _add_tip(self, pending: Pending) -> list[Pending]:
         """Make a change a tip of its path, and return the others that remain."""
         change = pending.change
-        superseded = (change.before, *change.replaces)
-        rivals = [tip for tip in self._tips.get(change.path, ()) if tip.change.version not in superseded]
+        rivals = self._tips.get(change.path, [])
         rivals = [tip for tip in rivals if tip.change.problem not in (SCRATCH_DELETED, EVICTED)]  # No copy has those.
         if pending.member:
-            rivals = [tip for tip in rivals if tip.member != pending.member]
+            rivals = [tip for tip in rivals if tip.member != pending.member and tip.identity not in change.replaces]
         else:  # An older run has a conflict only between different contents.
-            rivals = [tip for tip in rivals if change.kind == "file" and tip.change.version != change.version]
+            superseded = (change.before, change.version)
+            rivals = [tip for tip in rivals if change.kind == "file" and tip.change.version not in superseded]
         self._tips[change.path] = [*rivals, pending]
         if rivals:
             self._conflicts.add(change.path)
@@ -308,10 +313,13 @@ class CopyState:
     def relate(self, changes: Iterable[Change], writer: Reader) -> None:
         """Fill in the versions that new changes of this copy supersede."""
         for change in changes:
-            if change.path in self._present:
-                change.before = self._present[change.path].change.version
-            others = [tip for tip in self._tips.get(change.path, ()) if tip.change.version != change.before]
-            change.replaces = tuple(tip.change.version for tip in others if tip.writers and writer.comes_after(tip))
+            present = self._present.get(change.path)
+            tips = self._tips.get(change.path, ())
+            superseded = [tip for tip in tips if tip is not present and tip.writers and writer.comes_after(tip)]
+            if present is not None:
+                change.before = present.change.version
+                superseded.append(present)
+            change.replaces = tuple(pending.identity for pending in superseded if pending.member)
 
     def stored_bytes(self, paths: Iterable[bytes]) -> int:
         """Return the size that the present versions of some paths take in their packs."""

@@ -208,6 +208,7 @@ async def test_a_run_stays_where_its_files_are(cluster, tmp_path):
         view = await flows.run(CLONE % 'affinity.apart_from = ["clone"]')
         (warning,) = view.warnings
         assert warning.startswith("package uses src/.git")
+        assert "only once you change its `affinity`" in warning
         view = await flows.exchange("mkdir .pytest_cache; touch .pytest_cache/CACHEDIR.TAG", "true")
         assert (view.stays, view.warnings) == ((), ())
 
@@ -299,7 +300,7 @@ async def test_the_tasks_of_an_async_flow_stay_with_their_scratch_files(cluster)
         view = await flows.run_python(PARTS % ("", ""))
         (warning,) = view.warnings
         assert warning.startswith("gather ran without $GRAFT_SCRATCH/part-"), warning
-        print(warning)
+        assert warning.endswith("set `carry_files` to true on the flow, and start a new run")
         view = await flows.run_python(PARTS % ("(carry_files=True)", ""))
         assert (view.outputs, view.warnings) == ({"result": 6}, ())
 
