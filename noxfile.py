@@ -251,6 +251,10 @@ def bench(session: nox.Session) -> None:
         npm = ("npm", "install", "--ignore-scripts", "--no-audit", "--loglevel=error")
         prefix = Path(session.virtualenv.location, "restate")
         session.run_install(*npm, f"--prefix={prefix}", RESTATE_SERVER, external=True, success_codes=range(256))
+    # These have their own environments, so that their dependencies do not hold back those of Graft.
+    tools = {"UV_TOOL_DIR": f"{session.virtualenv.location}/tools", "UV_TOOL_BIN_DIR": session.bin}
+    for tool in ("doit", "snakemake"):
+        session.run_install("uv", "tool", "install", "--quiet", tool, env=tools)
     session.run("python", "-m", "tests.bench", *session.posargs)
 
 

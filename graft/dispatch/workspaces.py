@@ -107,9 +107,17 @@ class Workspaces(Stage):
         code = (self._shared_paths(assignment, needed) if needed else None) or paths
         if paths.is_archived or (needed and needed not in code.unpacked):
             return Wait(partial(self._provide, paths, code, needed, attempt))
+        no_cache = self._host.values.run(assignment.key[0]).no_cache
         if bundle:
             copy = self._bundle_path(code, bundle)
-            workspace = Workspace(scratch, bytes(copy), code.unpacked[bundle], modes, is_read_only=code is not paths)
+            workspace = Workspace(
+                scratch,
+                bytes(copy),
+                code.unpacked[bundle],
+                modes,
+                is_read_only=code is not paths,
+                rereads_files=no_cache,
+            )
             attempt.assignment = replace(assignment, base=_joined(copy, subpath), workspace=workspace)
             if code is paths and not is_function(assignment.node):
                 self._writers[assignment.key, assignment.token] = paths
@@ -120,6 +128,7 @@ class Workspaces(Stage):
                 scratch=scratch,
                 since_ns=paths.since_ns,
                 records_modes=modes,
+                rereads_files=no_cache,
                 follows_reuse=self._follows_reuse(assignment),
                 code_copy=bytes(self._bundle_path(code, pinned)) if pinned else b"",
             )

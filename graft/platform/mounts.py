@@ -9,13 +9,23 @@ from typing import Final
 
 from graft.platform import LINUX
 
-LOCAL: Final[frozenset[int | str]] = frozenset(
+TRACKING: Final = frozenset(
     {
         0xEF53,  # ext2, ext3, ext4
         0x58465342,  # xfs
         0x9123683E,  # btrfs
-        0x2FC12FC1,  # zfs
         0xF2F52010,  # f2fs
+    }
+)
+"""The file systems whose `page_mkwrite` updates a file's times, and that write-protect a page when they write it back.
+
+tmpfs writes nothing back, and may be the upper layer of an overlay. NFS takes its times from the server, and late.
+"""
+
+LOCAL: Final[frozenset[int | str]] = frozenset(
+    {
+        *TRACKING,
+        0x2FC12FC1,  # zfs
         0x794C7630,  # overlayfs
         0x01021994,  # tmpfs
         0x858458F6,  # ramfs
@@ -65,6 +75,11 @@ def is_local(directory: str) -> bool:
     """Return whether a directory is local. An inaccessible one counts as local, because using it fails fast."""
     kind = file_system_type(directory)
     return kind is None or kind in LOCAL
+
+
+def tracks_mapped_writes(path: str | os.PathLike[str]) -> bool:
+    """Return whether the first write through a memory mapping after `fdatasync` changes a file's times. May block."""
+    return LINUX and file_system_type(path) in TRACKING
 
 
 def network_storage_warning(directory: str | os.PathLike[str]) -> str:

@@ -38,7 +38,7 @@ from graft.worker.failures import (
 )
 from graft.worker.files.artifacts import StepFiles
 from graft.worker.files.large_values import AttemptPayloads
-from graft.worker.heartbeat import MAX_TEXT, MAX_VALUE_BYTES, HeartbeatMonitor, ProgressNote
+from graft.worker.heartbeat import MAX_TEXT, MAX_VALUE_BYTES, HeartbeatMonitor, ProgressNote, wall_ms
 from graft.worker.logs.store import StepLog
 from graft.worker.logs.tracebacks import user_traceback
 from graft.worker.python.current_step import INIT_LOCK
@@ -141,6 +141,7 @@ class RunningAttempt:
         self.has_masked_value = False  # see `mask_value`
         self.footprint: FootprintRecorder | None = None  # unless the attempt records none
         self._files: StepFiles | None = None
+        self._hashing: ProgressNote | None = None
         self._emitter: Emitter | None = None
         self._has_discarded_chunks = False
         self._has_committed = False
@@ -377,8 +378,15 @@ class RunningAttempt:
     @property
     def progress(self) -> ProgressNote | None:
         """The latest reported progress, redacted."""
-        latest = None if self.heartbeat is None else self.heartbeat.progress
+        latest = (self.heartbeat and self.heartbeat.progress) or self._hashing
         return latest and self._redact_progress(latest)
+
+    def report_hashing(self, text: str) -> None:
+        """Show the progress of a long read of a file. Thread-safe."""
+        text = text.encode(errors="replace").decode()
+        if self._hashing is None:  # A worker host reports only heartbeats, but it forwards the log.
+            self.log.note(text)
+        self._hashing = ProgressNote(text, wall_ms())
 
     def _redact_progress(self, progress: ProgressNote) -> ProgressNote:
         return ProgressNote(self.redact(progress.text)[:MAX_TEXT], progress.at, self.heartbeat_value)

@@ -190,7 +190,8 @@ class Worker:
     async def _run(self, attempt: RunningAttempt) -> Outcome:
         self._resources.attempts.add(attempt)
         assignment = attempt.assignment
-        trust_digests_of((assignment.run_id, assignment.run_started_ms, assignment.key[0], assignment.token >> 32))
+        run = (assignment.run_id, assignment.run_started_ms, assignment.key[0], assignment.token >> 32)
+        trust_digests_of(run, attempt.report_hashing, accepts_lasting=not assignment.workspace.rereads_files)
         if self._mock_handler is None and not self._resources.settings.is_job and has_footprint(assignment):
             attempt.footprint = FootprintRecorder(attempt)
         is_real = self._mock_handler is None  # A simulation must not read the real clock.

@@ -50,6 +50,7 @@ class Workspace(msgspec.Struct, frozen=True, array_like=True):
     earlier_scratch_id: int = 0  # see `Run.scratch_id`
     missing: tuple[MissingFile, ...] = ()  # see `graft.worker.files.missing_files`
     fails_if_missing: bool = False
+    rereads_files: bool = False  # With `--no-cache`, no digest from before the run is trusted.
 
     @property
     def ledger(self) -> str:

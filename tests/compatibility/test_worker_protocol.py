@@ -18,6 +18,7 @@ each_version = pytest.mark.parametrize("version", range(1, max(app_wire.VERSION,
 UNUSED_BY_APPS = (
     "MissingFile",
     ":fails_if_missing ",
+    ":rereads_files ",
     "Outcome field missing_files ",
     "Outcome field written ",
     "CacheHit field later_nodes ",

@@ -151,7 +151,7 @@ class Board:
         self.root = Line("", plan.name, status="running", plan=plan)
         self.counts: Counter[str] = Counter()  # leaf steps and waiting iterations, by status
         self.sleeping = 0  # steps waiting for a timer
-        self.heartbeating = 0  # running steps that have, or may have, a heartbeat
+        self.heartbeating = 0  # running steps that may report progress, by a heartbeat or while hashing
         self.paused = ""  # the reason for the pause
         self.idle: Idle = ()
         self.functions = 0  # running steps that are, or may be, the functions of async flows
@@ -376,7 +376,7 @@ class Board:
         self.counts[status] += change
         if status == "waiting" and (is_rest or _sleeps(line, reason)):
             self.sleeping += change
-        elif status == "running" and (line.node is None or line.node.heartbeat_ms):
+        elif status == "running" and (line.node is None or line.node.heartbeat_ms or line.node.cache):
             self.heartbeating += change
 
     def is_idle(self, *, timers_count: bool, functions_count: bool = True) -> bool:

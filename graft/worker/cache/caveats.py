@@ -35,6 +35,7 @@ UNSEEN_FILES: Final = "the cache has not seen all the files that the step uses, 
 LIST_FILES: Final = "list them in its key as `file:PATTERN`"
 LIST_OTHER_FILES: Final = 'list its inputs in its key, as in `key = ["inputs", "code", "file:data/*.csv"]`'
 ADD_VERSION: Final = "if the result depends on it, put a version or a date in the key, or remove `cache`"
+_DIGEST_KEY: Final = os.urandom(16)
 
 
 class _Environment(msgspec.Struct, array_like=True):
@@ -137,8 +138,8 @@ class Caveats:
         if CONNECTED in dependencies:
             self._store.write(self._server_subject(), 0)
         if self._assignment.workspace.is_shared and self._observation is not None:
-            key = os.urandom(16)
-            self._store.write(self._environment_subject(parts), _Environment(key, keyed_digests(self._variables, key)))
+            environment = _Environment(_DIGEST_KEY, keyed_digests(self._variables, _DIGEST_KEY))
+            self._store.write(self._environment_subject(parts), environment)
 
     def _has_failed_since(self, cached: CacheHit) -> bool:
         return (self._store.read(self._server_subject(), int) or 0) > cached.created_at

@@ -47,13 +47,14 @@ from graft.worker.cache.footprints import (
 from graft.worker.cache.local_store import LocalStore
 from graft.worker.cache.removals import KnownFiles
 from graft.worker.cache.values import digest_of
-from graft.worker.files.access import AbandonFlag, in_thread
+from graft.worker.files.access import AbandonFlag
+from graft.worker.files.batches import in_batch
 from graft.worker.files.file_clock import file_clock_ns
 from graft.worker.files.file_systems import MAX_INLINE_FILES
 from graft.worker.files.step_periods import is_recording_periods
 from graft.worker.files.write_ledger import REMOVALS_DIRECTORY, WriteLedger, short_digest
 from graft.worker.inputs import field_values
-from graft.worker.python.process_state import copy_environment
+from graft.worker.python.process_state import decode_environment
 
 if TYPE_CHECKING:
     from graft.plan import Tree
@@ -130,11 +131,6 @@ def _known_files(ledger: str, since_ns: int, generation: int, locks: OutputLocks
     return KnownFiles(os.path.join(ledger, "files"), locate_copy, is_retried=generation > 0)
 
 
-@lru_cache(maxsize=1)
-def _decoded(environment: tuple[tuple[bytes, bytes], ...]) -> dict[str, str]:
-    return {os.fsdecode(name): os.fsdecode(value) for name, value in environment}
-
-
 class FootprintRecorder:
     """The footprint of one attempt. Call a `watch` method or `take_from_cache`, and then `finish`."""
 
@@ -179,7 +175,7 @@ class FootprintRecorder:
             self._scan_first(self._command.references)
             self._watch_removals()
 
-        await self._guarded(in_thread, scan, self._abandoned)
+        await self._guarded(in_batch, scan, self._abandoned)
 
     async def watch_function(self, function: PythonFunction, arguments: Mapping[str, Any]) -> None:
         """Note the files that a function's arguments name, just before it is called."""
@@ -202,7 +198,7 @@ class FootprintRecorder:
             access = self._attempt.resources.file_systems.access
             await self._guarded(access, files, lambda: references.extend(references_to(names, directory)))
             if references or self._assignment.node.cache is not None:
-                await self._guarded(in_thread, partial(self._scan_first, references), self._abandoned)
+                await self._guarded(in_batch, partial(self._scan_first, references), self._abandoned)
 
     def take_from_cache(
         self,
@@ -244,7 +240,7 @@ class FootprintRecorder:
     def _environment(self) -> Mapping[str, str]:
         scratch = os.fsdecode(self._assignment.workspace.scratch)
         return {
-            **_decoded(tuple(copy_environment().items())),
+            **decode_environment(),
             SCRATCH_VARIABLE: scratch,
             "GRAFT_RUN_ID": self._assignment.run_id,
         }
@@ -313,7 +309,7 @@ class FootprintRecorder:
         else:
             await self._guarded(collect)
         if self._removed:
-            await self._guarded(in_thread, self._note_removals, self._abandoned)
+            await self._guarded(in_batch, self._note_removals, self._abandoned)
         data = b"" if uses is None else encode_footprint(dict.fromkeys(uses))
         return data if len(data) <= MAX_FOOTPRINT_BYTES else b""
 

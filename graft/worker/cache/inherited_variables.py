@@ -106,7 +106,12 @@ def changed_variables(dependencies: KeyParts, variables: Mapping[str, str]) -> I
 
 def keyed_digests(variables: Mapping[str, str], key: bytes) -> dict[bytes, bytes]:
     """Return digests that tell which variables have changed, and are too short to reveal a value."""
-    return {os.fsencode(name): _short_digest(value, key) for name, value in variables.items()}
+    return _keyed_digests(tuple(variables.items()), key)
+
+
+@lru_cache(maxsize=64)  # The items of a map have the same variables, and the same key if one process has run them.
+def _keyed_digests(variables: tuple[tuple[str, str], ...], key: bytes) -> dict[bytes, bytes]:
+    return {os.fsencode(name): _short_digest(value, key) for name, value in variables}
 
 
 def _short_digest(text: str, key: bytes = b"") -> bytes:

@@ -13,6 +13,7 @@ import os
 import re
 import shutil
 import sys
+import time
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Set
 from contextlib import suppress
@@ -24,6 +25,7 @@ from urllib.parse import quote, unquote_to_bytes
 from graft.ids import KeyParts
 from graft.platform.files import is_system_path
 from graft.usercode.environments.installed import OWN_NAMES, canonical
+from graft.utilities.caches import BoundedDict
 from graft.worker.cache.digests import DIGESTS
 from graft.worker.cache.values import digest_of
 from graft.worker.files.access import AbandonFlag
@@ -42,6 +44,8 @@ _IMPORT: Final = re.compile(r"(?m)(?:^[ \t]+|try: *)(?:import|from) +([A-Za-z]\w
 
 _first_seen: Final[dict[tuple[str, int], bytes]] = {}
 """The digest of each package when this process first met it, by its name and the identity of its module."""
+
+_recent: Final = BoundedDict[tuple[str, str, str], tuple[int, bytes]](limit=1024)  # see `Software._recent_digest`
 
 
 class _Site(NamedTuple):
@@ -66,11 +70,24 @@ class Software:
         self._abandoned = abandoned
         self._sites: dict[str, list[_Site]] = {}
 
-    def changes(self, dependencies: KeyParts) -> Iterator[str]:
-        """Yield the entries that no longer have their digest. Raises OSError."""
+    def changes(self, dependencies: KeyParts, since_ns: int) -> Iterator[str]:
+        """Yield the entries that no longer have their digest, for a step that has started at a monotonic time.
+
+        Raises OSError.
+        """
         for entry, digest in dependencies:
-            if digest and entry.startswith((_PROGRAM, _PACKAGE)) and self._digest(entry) != digest:
+            if digest and entry.startswith((_PROGRAM, _PACKAGE)) and self._recent_digest(entry, since_ns) != digest:
                 yield entry
+
+    def _recent_digest(self, entry: str, since_ns: int) -> bytes:
+        """Return a digest that was taken after a step had started. Items that start together share it."""
+        key = (entry, self._path, self._base)
+        taken_ns, digest = _recent.get(key, (0, b""))
+        if taken_ns <= since_ns:
+            taken_ns = time.monotonic_ns()
+            digest = self._digest(entry)
+            _recent[key] = (taken_ns, digest)
+        return digest
 
     def of_command(self, executed: Set[str], paths: Mapping[str, bool], optional: Set[str]) -> dict[str, bytes]:
         """Return a command's entries, given the `paths` that it used in site directories, and whether each exists."""

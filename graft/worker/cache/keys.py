@@ -9,6 +9,7 @@ its files after it ran, and is reused while its outputs are intact. That is vali
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Iterable, Iterator, Mapping, Set
 from copy import copy
 from functools import cache
@@ -36,8 +37,10 @@ from graft.worker.cache.function_inputs import (
 from graft.worker.cache.inherited_variables import without_incidental
 from graft.worker.cache.values import digest_of, expression_part, input_values
 from graft.worker.cache.variable_reads import CREDENTIAL_VARIABLES, MACHINE_VARIABLES, target_variables
-from graft.worker.files.access import AbandonFlag, in_thread
+from graft.worker.files.access import AbandonFlag
+from graft.worker.files.batches import in_batch
 from graft.worker.inputs import field_values
+from graft.worker.python.process_state import decode_environment
 
 if TYPE_CHECKING:
     from graft.usercode import PythonFunction
@@ -72,6 +75,7 @@ class CacheKey:
         node = attempt.assignment.node
         assert node.cache is not None, f"{attempt.assignment.path} has no cache"
         self._attempt, self._action, self._key = attempt, node.action, node.cache.key
+        self.created_ns = time.monotonic_ns()
         self._added = added  # parts that the node does not list
         self._base = Path(normalize(attempt.assignment.base))
         self._inputs = _inputs(attempt, function) if INPUTS in self._key else {}
@@ -101,7 +105,7 @@ class CacheKey:
         self.logs: Set[str] = frozenset()  # the named files that a traced command only appends to, which it omits
         step_variables = self._fields.get("env")
         self._step_variables = step_variables if isinstance(step_variables, dict) else {}
-        self.variables = self.relevant_variables(os.environ)  # before a function can change them
+        self.variables = self.relevant_variables(decode_environment())  # before a function can change them
         self._function_digests: dict[str, str] = {}
         self._scratch = os.fsdecode(attempt.assignment.workspace.scratch)
         self._reads_scratch = bool(self._scratch and function and may_read_context(function, "scratch"))
@@ -119,7 +123,7 @@ class CacheKey:
                     self._inputs[f"scratch {os.path.relpath(file, self._scratch)!a}"] = DIGESTS.digest(file, abandoned)
             return self._hash(abandoned)
 
-        self.contents = await in_thread(read, abandoned)
+        self.contents = await in_batch(read, abandoned)
 
     def relevant_variables(self, environment: Mapping[str, str]) -> dict[str, str]:
         """Return the variables that the step inherits from an environment, as far as its result may be tied to them."""
@@ -205,12 +209,12 @@ class CacheKey:
     @property
     def empty_patterns(self) -> list[str]:
         """The `file:` parts that match no file."""
-        return [part for part in self._references if part.startswith(FILES) and not self._files([part])]
+        return [part for part in self._references if part.startswith(FILES) and not self._files([part], self.contents)]
 
     @property
     def files(self) -> set[str]:
         """The files that it covers, by their real paths. This blocks."""
-        return set(map(os.path.realpath, self._files(self._references)))
+        return set(map(os.path.realpath, self._files(self._references, self._covered(self.contents))))
 
     def named_files(self) -> dict[str, Role]:
         """Return the roles of the files that it covers for certain, and of the `logs`."""
@@ -230,7 +234,8 @@ class CacheKey:
 
     @property
     def parts(self) -> KeyParts:
-        return (*map(self._part, self._key), *self._added)
+        covered = self._covered(self.contents)
+        return (*(self._part(part, covered) for part in self._key), *self._added)
 
     def parts_with(self, coverage: Coverage, *, covers_environment: bool) -> KeyParts:
         other = copy(self)
@@ -238,17 +243,17 @@ class CacheKey:
         other.covers_environment = covers_environment
         return other.parts
 
-    def _part(self, part: str | Tree) -> tuple[str, bytes]:
+    def _part(self, part: str | Tree, covered: Contents) -> tuple[str, bytes]:
         if isinstance(part, tuple):
             return self._values[part]
-        files = self._files([part])
+        files = self._files([part], covered)
         if part.startswith(FILES):
             return part, digest_of(sorted((ascii(self._name(file)), digest) for file, digest in files.items()))
         if part == CODE and files:
             module = next(iter(files))
             files[module] = self._function_digests.get(files[module], files[module])
         # A file counts once, so that `graft explain` names the part that the author wrote for it.
-        declared = self._files(name for name in self._references if name.startswith(FILES))
+        declared = self._files((name for name in self._references if name.startswith(FILES)), covered)
         scripts = {str(reference.path) for reference in self._references[part] if reference.role == "code"}
         entries = [
             digest if len(files) == 1 and file in scripts else (ascii(self._name(file)), digest)
@@ -261,8 +266,7 @@ class CacheKey:
             return part, digest_of([encode_action(self._action).decode(), *entries])
         return part, digest_of(dict(sorted(self._inputs.items())) | ({"files": entries} if entries else {}))
 
-    def _files(self, parts: Iterable[str]) -> dict[str, str]:
-        covered = self._covered(self.contents)
+    def _files(self, parts: Iterable[str], covered: Contents) -> dict[str, str]:
         contents = (covered.get(reference, {}) for part in parts for reference in self._references[part])
         return {file: digest for files in contents for file, digest in files.items()}
 
@@ -286,7 +290,7 @@ class CacheKey:
             return [FileReference(file, "code") for file in modules]
         if not isinstance(action, (RunAction, ExecAction)):
             return []
-        environment = dict(os.environ) | ({SCRATCH_VARIABLE: self._scratch} if self._scratch else {})
+        environment = decode_environment() | ({SCRATCH_VARIABLE: self._scratch} if self._scratch else {})
         environment |= import_variables(self._attempt.assignment.workspace.bundle)
         command = self.command = CommandFiles(action, self._fields, self._base, environment)
         if command.reads_step_path:

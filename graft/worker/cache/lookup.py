@@ -35,7 +35,8 @@ from graft.worker.cache.output_files import declared_files, list_other_files, pu
 from graft.worker.cache.rules import Record
 from graft.worker.cache.values import MAX_NAME
 from graft.worker.failures import StepFailure
-from graft.worker.files.access import AbandonFlag, in_thread
+from graft.worker.files.access import AbandonFlag
+from graft.worker.files.batches import in_batch
 
 if TYPE_CHECKING:
     from graft.usercode import PythonFunction
@@ -130,7 +131,7 @@ class _CachedStep:
         """Check a result, and put its files in place. Return False if the step has to run instead."""
         if not (await _is_still_valid(self._attempt, cached.value) and await _paths_are_intact(self._function, cached)):
             return False
-        self._cause = await in_thread(partial(self._check_record, cached), self._abandoned)
+        self._cause = await in_batch(partial(self._check_record, cached), self._abandoned)
         if self._cause is None:
             earlier = self._earlier if self._shares_directory else None
             self._cause = await put_outputs_in_place(self._attempt, self._key, cached, earlier)
@@ -177,7 +178,7 @@ class _CachedStep:
 
         if not self._attempt.assignment.is_preview:
             self._attempt.suspend_timeout()
-            await in_thread(prepare, self._abandoned)
+            await in_batch(prepare, self._abandoned)
             self._attempt.start_timeout()
 
     async def store(self, outcome: Outcome) -> Outcome:
@@ -197,7 +198,7 @@ class _CachedStep:
         if self._observation is not None:
             outcome = replace(outcome, dependencies=self._observation.with_miss_reason(outcome.dependencies))
         if not self._is_delegate:
-            await in_thread(partial(self._note_result, outcome), self._abandoned)
+            await in_batch(partial(self._note_result, outcome), self._abandoned)
 
         source = outcome.source
         if self._cause and outcome.cache_key and not source:
@@ -213,7 +214,7 @@ class _CachedStep:
         attempt = self._attempt
         key = self._key
         result = outcome.value or b"null"
-        dependencies, warnings = await in_thread(partial(self._record, result), self._abandoned)
+        dependencies, warnings = await in_batch(partial(self._record, result), self._abandoned)
         for warning in warnings:
             attempt.warn(_printable(warning))
         # The key covers the outputs too. If the cache has the key that they now give, nothing else caused the miss.
@@ -255,7 +256,7 @@ class _CachedStep:
     async def _overwritten_edits(self) -> str:
         if not self._earlier.has_edits:
             return ""
-        return await in_thread(self._earlier.describe_overwritten_edits, self._abandoned)
+        return await in_batch(self._earlier.describe_overwritten_edits, self._abandoned)
 
     def _with_warnings(self, source: str, warnings: Iterable[str]) -> str:
         parts = [source, *(WARNING_PREFIX + warning for warning in warnings if warning)]
@@ -313,7 +314,7 @@ async def _paths_are_intact(function: PythonFunction | None, cached: CacheHit) -
         except (OSError, ValueError):
             return False
 
-    return not paths or await in_thread(check, AbandonFlag())
+    return not paths or await in_batch(check, AbandonFlag())
 
 
 async def _look_up(attempt: RunningAttempt, key: KeyParts) -> CacheHit | None:

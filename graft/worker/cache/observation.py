@@ -115,7 +115,8 @@ class Observation(ABC):
         # A fresh copy of the flow's directory never has the outputs, so there they count only if a step needs them.
         needs_outputs = cached.has_dependents or self._workspace.is_shared
         files = changed_entries(entries, base, self._abandoned, outputs=needs_outputs)
-        changes = chain(files, self._scratch_changes(cached), self._software().changes(entries))
+        software = self._software().changes(entries, self._key.created_ns)
+        changes = chain(files, self._scratch_changes(cached), software)
         outputs = []
         for name in islice(changes, MAX_CHANGED_OUTPUTS + 1):
             self._changed = name

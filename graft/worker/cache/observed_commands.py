@@ -32,7 +32,8 @@ from graft.worker.cache.keys import CacheKey, Coverage
 from graft.worker.cache.observation import AccessesByPath, Observation
 from graft.worker.cache.retained_reads import project_roots
 from graft.worker.cache.rules import Entry, State, is_newer
-from graft.worker.files.access import AbandonFlag, in_thread
+from graft.worker.files.access import AbandonFlag
+from graft.worker.files.batches import in_batch
 from graft.worker.files.output_locks import machine_directory
 from graft.worker.files.write_ledger import COMMANDS_DIRECTORY, short_digest, writer_of
 
@@ -74,8 +75,8 @@ class CommandObservation(Observation):
         self.overwritten: set[str] = set()  # the files of its key that it has written without reading them
         self.is_tracing = False
         with suppress(OSError, msgspec.DecodeError):
-            self._lessons = msgspec.msgpack.decode(self._lessons_file().read_bytes(), type=_Lessons)
-            self._lessons_file().touch()
+            self._lessons = msgspec.msgpack.decode(self._lessons_file.read_bytes(), type=_Lessons)
+            self._lessons_file.touch()
         key.logs = {normalize(assignment.base / os.fsdecode(name)) for name in self._lessons.logs}
 
     @cached_property
@@ -114,6 +115,7 @@ class CommandObservation(Observation):
                 return f"it runs {name}, which needs privileges"
         return ""
 
+    @cached_property
     def _lessons_file(self) -> Path:
         assignment = self._attempt.assignment
         directory = "" if assignment.workspace.bundle else assignment.base  # Each run has its own copy of a bundle.
@@ -124,8 +126,8 @@ class CommandObservation(Observation):
         if lessons != self._lessons:
             self._lessons = lessons
             with suppress(OSError):
-                self._lessons_file().parent.mkdir(exist_ok=True)
-                self._lessons_file().write_bytes(msgspec.msgpack.encode(lessons))
+                self._lessons_file.parent.mkdir(exist_ok=True)
+                self._lessons_file.write_bytes(msgspec.msgpack.encode(lessons))
 
     # Lookup
 
@@ -156,7 +158,7 @@ class CommandObservation(Observation):
 
     async def receive(self, journal: bytes) -> str:
         """Take the journal of the command. If the command must start again unobserved, return why."""
-        return await in_thread(lambda: self._read(journal), self._abandoned) if self.is_tracing else ""
+        return await in_batch(lambda: self._read(journal), self._abandoned) if self.is_tracing else ""
 
     def _read(self, journal: bytes) -> str:
         notes: dict[str, str] = {}

@@ -158,7 +158,7 @@ class StepFiles:
 
         try:
             with self._waiting():
-                if attempt.assignment.may_read_shared_results():
+                if attempt.assignment.may_read_shared_results() and await self._shared.has_any():
                     read = await self._shared.read_by(self._inputs)
                 locked = [OutputPath("/", file) for file in read.files]
                 if read.directories is not None:

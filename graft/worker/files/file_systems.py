@@ -15,7 +15,8 @@ import trio
 
 from graft.platform.mounts import is_local
 from graft.utilities.caches import BoundedDict
-from graft.worker.files.access import AbandonFlag, in_thread
+from graft.worker.files.access import AbandonFlag
+from graft.worker.files.batches import in_batch
 
 MAX_CACHED: Final = 1024  # cache size
 MAX_INLINE_FILES: Final = 8
@@ -49,7 +50,7 @@ class FileSystems:
             may_hang = await self.may_hang(tuple(sorted(set(map(os.path.dirname, files)))))
             if not may_hang and all(map(_is_small, files)):
                 return work()
-        return await in_thread(work, AbandonFlag())
+        return await in_batch(work, AbandonFlag())
 
 
 def _is_small(file: str) -> bool:

@@ -29,17 +29,22 @@ class Conflict(NamedTuple):
     is_fatal: bool
 
 
+def locate_results(workspace: Workspace) -> str:
+    """Return the path of the journal, which exists once the run has a file among its results."""
+    return os.path.join(workspace.ledger, _JOURNAL)
+
+
 def append_results(workspace: Workspace, declared: str, results: Mapping[str, LedgerEntry]) -> None:
     """List the files of one result. `declared` is the directory that its `output_path` names, or "". Raises OSError."""
     files = {os.path.realpath(file): entry for file, entry in results.items()}
     # Unlike msgspec, `json` can escape any file name.
     line = json.dumps([declared and os.path.realpath(declared), files])
-    with open(os.path.join(workspace.ledger, _JOURNAL), "ab", buffering=0) as journal:
+    with open(locate_results(workspace), "ab", buffering=0) as journal:
         journal.write(f"\n{line}".encode())
 
 
 def _read_results(workspace: Workspace) -> Iterator[tuple[str, dict[str, LedgerEntry]]]:
-    with suppress(OSError), open(os.path.join(workspace.ledger, _JOURNAL), "rb") as journal:
+    with suppress(OSError), open(locate_results(workspace), "rb") as journal:
         for line in journal:
             with suppress(ValueError):  # A crash has cut the line short.
                 declared, files = json.loads(line)

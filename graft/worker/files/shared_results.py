@@ -24,7 +24,7 @@ from graft.worker.cache.file_references import FileReference, may_be_path, norma
 from graft.worker.failures import StepFailure
 from graft.worker.files.access import AbandonFlag, in_thread, is_os_safe
 from graft.worker.files.file_systems import FileSystems
-from graft.worker.files.shared_directories import Conflict, SharedDirectories, append_results
+from graft.worker.files.shared_directories import Conflict, SharedDirectories, append_results, locate_results
 from graft.worker.files.write_ledger import LedgerEntry, WriteLedger, hash_file
 
 if TYPE_CHECKING:
@@ -121,6 +121,11 @@ class SharedResults:
         if last_write is None:
             return None
         return hash_file(file) if status.st_size <= MAX_HASHED_BYTES else ""
+
+    async def has_any(self) -> bool:
+        """Return whether the run has recorded a file. If not, no step's inputs need to be searched."""
+        journal = locate_results(self._assignment.workspace)
+        return await self._access([journal], partial(os.path.exists, journal))
 
     async def read_by(self, inputs: Mapping[str, Any]) -> SharedInputs:
         """Return the recorded files of other nodes that the attempt names. `inputs` holds its evaluated fields."""

@@ -15,12 +15,13 @@ import re
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from hashlib import blake2b, sha256
+from hashlib import blake2b
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from graft.worker.assignment import Assignment
-from graft.worker.files.access import AbandonFlag, read_chunks
+from graft.worker.cache.digests import DIGESTS
+from graft.worker.files.access import AbandonFlag
 from graft.worker.workspace import LEDGER_SUFFIX
 
 EXPIRY_SECONDS: Final = 7 * 24 * 3600
@@ -44,10 +45,7 @@ def short_digest(text: str) -> str:
 
 
 def hash_file(file: str) -> str:
-    digest = sha256()
-    for chunk in read_chunks(Path(file), AbandonFlag()):
-        digest.update(chunk)
-    return digest.hexdigest()
+    return DIGESTS.digest(file, AbandonFlag())
 
 
 def writer_of(assignment: Assignment) -> str:

@@ -71,6 +71,16 @@ def copy_environment() -> dict[bytes, bytes]:
     return dict(os.environb) if inner is None else inner.copy()
 
 
+def decode_environment() -> dict[str, str]:
+    """Return the environment as text. The result is shared, so the caller must not change it."""
+    return _decode(tuple(copy_environment().items()))
+
+
+@functools.lru_cache(maxsize=1)
+def _decode(environment: tuple[tuple[bytes, bytes], ...]) -> dict[str, str]:
+    return {os.fsdecode(name): os.fsdecode(value) for name, value in environment}
+
+
 def _set_variables(before: dict[bytes, bytes]) -> None:
     for name in os.environb.keys() - before.keys():
         del os.environb[name]

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from graft.platform import file_tracing
+from graft.platform.mounts import tracks_mapped_writes
 from graft.worker.cache.accesses import is_outside_data
 
 pytestmark = pytest.mark.skipif(bool(file_tracing.find_obstacle()), reason=file_tracing.find_obstacle())
@@ -323,3 +324,24 @@ def test_an_edited_output_is_copied_before_a_hit_restores_it(chain, write, monke
     assert run() == {"a"}
     assert fate in run.messages
     assert [copy.read_text() for copy in Path().glob(".graft/cache/edits/*")] == ["by hand"] * (limit > 1)
+
+
+# Large files
+
+
+def test_the_items_of_a_map_read_a_new_file_once_and_a_second_run_does_not(graft, write, tmp_path):
+    if not tracks_mapped_writes(tmp_path):
+        pytest.skip("the temporary directory is not on a disk whose digests last")
+    size = 64 << 20
+    flow = "[nodes.align]\nfor_each = '${ range(24) }'\nrun = 'head -c 10 reference.bin | cksum'\n"
+    write("flow.toml", flow)
+    Path("reference.bin").write_bytes(bytes(size))
+
+    def count_reads(*options):
+        before = int(Path("/proc/self/io").read_text().split()[1])
+        assert graft("run", "flow.toml", *options).code == 0
+        return (int(Path("/proc/self/io").read_text().split()[1]) - before) // size
+
+    assert [count_reads(), count_reads()] == [1, 0]
+    write("flow.toml", flow + "cache = '1d'")
+    assert [count_reads(), count_reads("--no-cache")] == [0, 1]

@@ -153,7 +153,7 @@ def test_a_successful_edit_in_place_makes_nothing_stale(graft, write, kind):
 
 
 @pytest.mark.parametrize("command", [["run", "flow.toml"], ["retry", "r"]])
-def test_no_digest_outlives_its_run(graft, write, monkeypatch, command):
+def test_a_write_through_a_mapping_is_noticed(graft, write, monkeypatch, command):
     """Only the first write to a mapped page changes the file's times. All runs share this process, as in a daemon."""
     monkeypatch.setattr("graft.worker.cache.digests.SETTLED_NS", -(10**12))
     write("flow.toml", f"nodes.a = {{ run = 'head -c 2 array', {CACHED} }}" + GATE)
