@@ -94,7 +94,9 @@ def main():
                 directory = Path(temporary)
                 (directory / "raw").mkdir()
                 for number in range(files):
-                    (directory / f"raw/{number}").write_bytes(b"%d\n" % number + b"x" * (mebibytes << 20))
+                    # A child inherits this process's peak memory, so no large buffer is used.
+                    with (directory / f"raw/{number}").open("wb") as file:
+                        file.writelines([b"%d\n" % number, *[b"x" * (1 << 20)] * mebibytes])
                 figures = measure(tool, directory, files, ROUNDS if files < 1000 else 1)
             print(f"{files} files of {mebibytes} MiB, {tool}: {figures}", flush=True)
 
