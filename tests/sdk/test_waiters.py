@@ -61,9 +61,12 @@ def test_only_small_plain_data_is_converted_in_place():
 
 async def test_concurrent_starts_share_a_sync_that_precedes_their_commits(tmp_path, monkeypatch):
     synced = []
-    monkeypatch.setattr(
-        "graft.dispatch.environment_fingerprints.sync_directory", lambda path: synced.append(len(os.listdir(path)))
-    )
+
+    def count_fingerprints(path):
+        if path.name == "environments":  # Its parent is synced too, once.
+            synced.append(len(os.listdir(path)))
+
+    monkeypatch.setattr("graft.dispatch.environment_fingerprints.sync_directory", count_fingerprints)
     caller = CallerEnvironment.capture()
 
     async def start(run_id):
