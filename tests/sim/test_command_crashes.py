@@ -1,12 +1,15 @@
 """Real commands are killed at each change that they make to files."""
 
 import shutil
+import subprocess
 from pathlib import Path
 
 import pytest
 
 from graft.platform import file_tracing
-from tests.sim.real_flows import simulator_of, small_working_directory, sweep_tasks  # noqa: F401
+from graft.sim.flow.exploration import named_trial
+from graft.sim.flow.sweep import FlowSweep
+from tests.sim.real_flows import findings, simulator_of, small_working_directory, sweep_tasks  # noqa: F401
 
 pytestmark = pytest.mark.skipif(bool(file_tracing.find_obstacle()), reason="commands cannot be traced here")
 
@@ -93,3 +96,18 @@ def test_a_command_that_cannot_be_traced_is_a_gap(monkeypatch):
 def test_only_the_faulty_flows_of_the_gallery_have_findings(flow, tmp_path):
     shutil.copytree(GALLERY, tmp_path, dirs_exist_ok=True)
     assert bool(sweep_tasks(simulator_of(flow)).findings) == (".fixed." not in flow)
+
+
+@pytest.mark.parametrize("compress", ["cat", "gzip"])
+def test_a_member_that_is_added_to_a_tar_archive_twice_is_a_finding(compress):
+    subprocess.run(["tar", "-cf", "year.tar", "input"], check=True)
+    simulator = simulator_for(f"tar -rf year.tar input; {compress} < year.tar > all")
+    assert findings(simulator, "a:crash@end").endswith("left 3 members instead of 2 in all")
+
+
+def test_the_times_logs_and_binary_files_in_a_tar_archive_may_differ():
+    simulator = simulator_for("echo a >> a.log; head -c 1 /dev/zero >> b; tar -czf a.tgz input a.log b; touch input")
+    sweep = FlowSweep()
+    sweep.add(simulator.replay(named_trial(simulator, ["a:crash@end"])))
+    assert not sweep.findings
+    assert not any("a.tgz" in gap.text for gap in sweep.coverage.gaps)

@@ -74,6 +74,7 @@ _DEDUPLICATE: Final = {
     "row": "upsert by a key that is the same in every attempt, or delete and insert in one transaction",
     "line": "replace the file instead of adding to it",
     "value": "replace the value instead of adding to it",
+    "member": "create the archive anew instead of adding to it",
     "file": "derive file names from the task's arguments",
 }
 """The usual fix for a repeated effect, by `Contents.unit`."""

@@ -9,7 +9,9 @@ from __future__ import annotations
 import gzip
 import hashlib
 import json
+import lzma
 import re
+import tarfile
 import zipfile
 import zlib
 from collections import Counter
@@ -17,12 +19,12 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from itertools import repeat
-from pathlib import Path
+from pathlib import Path, PurePath
 from typing import Any, Final
 
 from attrs import evolve, frozen
 
-from graft.sim.full.scratch import ScratchView
+from graft.sim.full.scratch import TOOL_DIRECTORIES, ScratchView
 from graft.sim.full.tables import DELIMITERS, MAX_TEXT_BYTES, Table, read_tables
 
 NEW_FILES: Final = "new files"
@@ -130,6 +132,8 @@ def snapshot_file(directory: Path, name: str) -> Snapshot:
             table = tables[name]
             tables[name] = evolve(table, rows=[table.columns, *table.rows])
         return snapshot_tables(tables, name)
+    if members := _tar_members(file):
+        return {name: Contents.of("member", members, name)}
     with file.open("rb") as stream:
         header = stream.read(4)
     with suppress(zipfile.BadZipFile, gzip.BadGzipFile, zlib.error, EOFError, UnicodeDecodeError):
@@ -143,6 +147,26 @@ def snapshot_file(directory: Path, name: str) -> Snapshot:
     with file.open("rb") as stream:
         digest = hashlib.file_digest(stream, "sha256").hexdigest()
     return {name: Contents(BYTE, Counter({f"SHA-256 {digest[:16]}": file.stat().st_size}), name)}
+
+
+def _tar_members(file: Path) -> list[str]:
+    """Describe the members of a tar archive, which may be compressed. A damaged one, or another file, has none."""
+    try:
+        with tarfile.open(file) as archive:
+            members = (member for member in archive if TOOL_DIRECTORIES.isdisjoint(PurePath(member.name).parts))
+            return [f"{member.name}{_text_checksum(archive, member)}" for member in members]
+    except (tarfile.TarError, OSError, EOFError, ValueError, zlib.error, lzma.LZMAError):
+        return []
+
+
+def _text_checksum(archive: tarfile.TarFile, member: tarfile.TarInfo) -> str:
+    """Return the suffix that identifies a member's text, or "". A correct retry may change a log or a database."""
+    is_compared = member.isfile() and member.size <= MAX_TEXT_BYTES and not member.name.endswith(".log")
+    stream = archive.extractfile(member) if is_compared else None
+    if stream is None or b"\0" in (data := stream.read()):
+        return ""
+    items = _text_contents(data.decode(errors="replace"), member.name).items
+    return f" (CRC {zlib.crc32(repr(sorted(items.items())).encode()):08x})"
 
 
 def _text_contents(text: str, name: str) -> Contents:
