@@ -147,7 +147,9 @@ _NUMBER_REGISTER: Final = 120
 _INTERRUPTIBLE_WAITS: Final = frozenset({65, 128, 208, 220, 232, 281, 441})
 _RESTART_UNLESS_HANDLED: Final = -514
 # These calls never wait by themselves, so no program expects EINTR while the listener of a sandbox delays them.
-_IMMEDIATE_CALLS: Final = frozenset(seccomp.SYSTEM_CALLS[name][0] for name in (*seccomp.SIGNAL_CALLS, "bind"))
+_IMMEDIATE_CALLS: Final = frozenset(
+    seccomp.SYSTEM_CALLS[name][0] for name in (*seccomp.SIGNAL_CALLS, *seccomp.METADATA_CALLS, "bind")
+)
 _RESTART_IF_REQUESTED: Final = -512
 _RESTART_ALWAYS: Final = -513
 

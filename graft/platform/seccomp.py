@@ -1,4 +1,4 @@
-"""A seccomp filter that lets another process approve the connections and signals of a Linux thread.
+"""A seccomp filter that lets another process approve the connections, signals and `chmod` calls of a Linux thread.
 
 A filter sees only the registers of a system call, not the address that they point to. So it suspends the caller and
 notifies a *listener*, which reads the address from the caller's memory (seccomp_unotify(2)). A hostile thread could
@@ -48,7 +48,14 @@ SYSTEM_CALLS: Final = {  # the number on each of `MACHINES`
     "open": (2, None),
     "openat": (257, 56),
     "openat2": (437, 437),
+    "chmod": (90, None),
+    "fchmod": (91, 52),
+    "fchmodat": (268, 53),
+    "fchmodat2": (452, 452),
+    "utimensat": (280, 88),
 }
+METADATA_CALLS: Final = ("chmod", "fchmod", "fchmodat", "fchmodat2", "utimensat")  # which Landlock does not restrict
+SKIP: Final = -1  # the response with which a call succeeds without any effect
 SIGNAL_CALLS: Final = ("kill", "tkill", "tgkill", "rt_sigqueueinfo", "rt_tgsigqueueinfo", "pidfd_send_signal")
 AF_NETLINK: Final = 16  # for queries about network interfaces, which only the kernel answers
 
@@ -84,6 +91,8 @@ _MULTI_MESSAGE_BYTES: Final = 64  # the size of `struct mmsghdr`
 _MAX_MESSAGES: Final = 1024
 _MAX_ADDRESS_BYTES: Final = 128
 _MAX_PATH_BYTES: Final = 4096
+_AT_FDCWD: Final = -100
+_AT_SYMLINK_NOFOLLOW: Final = 0x100
 
 
 class Instruction(NamedTuple):
@@ -104,7 +113,7 @@ def build_filter(machine: str, *, covers_truncation: bool) -> list[Instruction]:
         "socket": _by_argument(0, dict.fromkeys(families, ALLOW), FAIL | errno.EACCES),
         # Datagrams and TCP Fast Open need no `connect`. A `sendto` without an address length is a plain `send`.
         "sendto": _by_argument(5, {0: ALLOW}, NOTIFY),
-        **dict.fromkeys(("bind", "connect", "sendmsg", "sendmmsg", *SIGNAL_CALLS), notify),
+        **dict.fromkeys(("bind", "connect", "sendmsg", "sendmmsg", *SIGNAL_CALLS, *METADATA_CALLS), notify),
         "io_uring_setup": unavailable,  # its operations bypass the filter
     }
     if covers_truncation:
@@ -203,6 +212,23 @@ class Notification(NamedTuple):
     def truncated_path(self) -> str:
         return self.resolve(read_memory(self.thread, self.arguments[0], _MAX_PATH_BYTES))
 
+    def changed_path(self) -> str:
+        """Return the real path of the file that one of the `METADATA_CALLS` changes."""
+        process = f"/proc/{self.thread}"
+        descriptor = self._integer(0)
+        pointer = 0 if self.call == "fchmod" else self.arguments[1]
+        if self.call == "chmod":
+            descriptor = _AT_FDCWD
+            pointer = self.arguments[0]
+        path = f"{process}/cwd" if descriptor == _AT_FDCWD else f"{process}/fd/{descriptor}"
+        if pointer:
+            name = os.fsdecode(read_memory(self.thread, pointer, _MAX_PATH_BYTES).partition(b"\0")[0])
+            # The C library names a descriptor this way, to avoid following a link.
+            path = os.path.join(path, name.replace("/proc/self/", f"{process}/", 1))
+            if self.call in ("fchmodat2", "utimensat") and self.arguments[3] & _AT_SYMLINK_NOFOLLOW:
+                return os.path.join(os.path.realpath(os.path.dirname(path)), os.path.basename(path))
+        return os.path.realpath(path)
+
     def resolve(self, path: bytes) -> str:
         """Return the real path for a C string of the caller."""
         name = os.fsdecode(path.partition(b"\0")[0])
@@ -238,9 +264,9 @@ def receive_notifications(listener: int) -> Iterator[Notification]:
 
 
 def respond(listener: int, notification: Notification, error: int) -> None:
-    """Make a call fail with an error number, or let it continue if that is 0."""
+    """Make a call fail with an error number, let it continue if that is 0, or `SKIP` it."""
     with suppress(FileNotFoundError):  # the caller no longer waits
-        fcntl.ioctl(listener, _SEND, _RESPONSE.pack(notification.id, 0, -error, 0 if error else _CONTINUE))
+        fcntl.ioctl(listener, _SEND, _RESPONSE.pack(notification.id, 0, -max(0, error), 0 if error else _CONTINUE))
 
 
 def read_memory(thread: int, address: int, size: int) -> bytes:

@@ -111,3 +111,31 @@ def test_the_times_logs_and_binary_files_in_a_tar_archive_may_differ():
     sweep.add(simulator.replay(named_trial(simulator, ["a:crash@end"])))
     assert not sweep.findings
     assert not any("a.tgz" in gap.text for gap in sweep.coverage.gaps)
+
+
+@pytest.fixture
+def repository():
+    script = "git init -q; git config user.name ci; git config user.email ci@example.org; git add .; git commit -qm a"
+    subprocess.run(script, shell=True, check=True)
+
+
+@pytest.mark.parametrize("command", ["git tag v2", "echo 6 > input; git commit -qam b"])
+def test_git_that_fails_because_it_has_succeeded_is_a_finding(repository, command):
+    simulator = simulator_for(command)
+    (finding,) = simulator.replay(named_trial(simulator, ["a:crash@end"])).findings
+    assert "`a` cannot recover" in finding.text
+    assert "git tag -f" in finding.hint
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "git tag -f v2",
+        pytest.param("echo 6 > input; git diff --quiet HEAD || git commit -qam b", marks=pytest.mark.release),
+    ],
+)
+def test_the_lock_files_of_git_are_one_tip_and_its_other_files_are_not_compared(repository, command):
+    sweep = sweep_tasks(simulator_for(command))
+    assert not sweep.findings
+    assert not sweep.coverage.gaps
+    assert [tip.rule for tip in sweep.remarks] == ["git_lock"]

@@ -12,6 +12,7 @@ had other messages or another winner of a race than its references, new referenc
 from __future__ import annotations
 
 import json
+import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path, PurePath
@@ -70,6 +71,19 @@ _KEY: Final = (
 _EXPIRE: Final = (
     "set the expiry time in every attempt, as with EXPIRE … NX, or together with the write, as with SET … EX or MULTI"
 )
+_ACCEPT_GIT: Final = (
+    "let a retry accept that git has done its work, as in `git tag -f NAME` or "
+    "`git diff --cached --quiet || git commit`"
+)
+_GIT_REPEATED: Final = re.compile("tag '.*' already exists|(nothing|nothing added|no changes added) to commit")
+_GIT_LOCK: Final = re.compile(r".*\.git/.*\.lock")
+_GIT_LOCK_TIP: Final = Tip(
+    "git_lock",
+    "",
+    "if git is killed, it can leave a lock file that makes later git commands fail",
+    "if nothing else uses the repository, start the step with `find .git -name '*.lock' -delete`",
+    "",
+)
 _DEDUPLICATE: Final = {
     "row": "upsert by a key that is the same in every attempt, or delete and insert in one transaction",
     "line": "replace the file instead of adding to it",
@@ -118,6 +132,14 @@ class RecoveryCheck:
                 self._suspects.setdefault(call.name, call)
 
     def findings(self) -> Iterator[Finding]:
+        for finding in self._violations():
+            # Every use of git has this weakness, and only the user knows whether deleting a lock is safe.
+            if any(_GIT_LOCK.fullmatch(name) for call in self._run.calls if call.is_killed for name in call.written):
+                self._world.review.add(_GIT_LOCK_TIP)
+            else:
+                yield finding
+
+    def _violations(self) -> Iterator[Finding]:
         if not (self._suspects or self._world.run_fault):
             return
         actual, samples = self._run.finished, self._samples()
@@ -320,6 +342,8 @@ class RecoveryCheck:
         fix = _ATOMIC if first.is_killed and first.open_files else _ACCEPT
         if first.changes:
             fix = self._command_fix(first)
+        if _GIT_REPEATED.search(last.error):
+            fix = _ACCEPT_GIT
         return Finding(
             _RULES[self._has_failed_request(first)], first.name, f"{text}\nfault: {self._text(self._cause(first))}", fix
         )

@@ -21,6 +21,7 @@ import tempfile
 from collections import deque
 from collections.abc import Iterable
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -33,7 +34,8 @@ MAX_ENTRIES: Final = 5_000  # copied in advance; every run checks them all
 MAX_SIBLINGS: Final = 200  # a larger ancestor, such as /tmp, is not mirrored
 MIRROR: Final = "graft-mirror"
 TOOL_DIRECTORIES: Final = frozenset({".git", ".hg", ".graft", ".hypothesis", "__pycache__", "node_modules"})
-TOOL_MARKERS: Final = ("pyvenv.cfg", "conda-meta", "CACHEDIR.TAG")
+ENVIRONMENT_MARKERS: Final = ("pyvenv.cfg", "conda-meta")
+TOOL_MARKERS: Final = (*ENVIRONMENT_MARKERS, "CACHEDIR.TAG")
 
 
 class Stamp(NamedTuple):
@@ -54,8 +56,15 @@ def stamp_of(status: os.stat_result) -> Stamp:
 def is_tool_directory(path: str) -> bool:
     """Return whether a directory holds version history, packages or a cache, rather than the project's data."""
     name = os.path.basename(path)
-    is_known = name in TOOL_DIRECTORIES or name.startswith(SCRATCH_PREFIX)
+    is_known = name in TOOL_DIRECTORIES or name.startswith(SCRATCH_PREFIX) or name.endswith(".git")
     return is_known or any(os.path.exists(f"{path}/{marker}") for marker in TOOL_MARKERS)
+
+
+def _is_worth_copying(tool_directory: str) -> bool:
+    """Return False for the files of Graft and Python. An environment refers to itself by its absolute path."""
+    if os.path.basename(tool_directory).startswith((".graft", "__pycache__", SCRATCH_PREFIX)):
+        return False
+    return not any(os.path.exists(f"{tool_directory}/{marker}") for marker in ENVIRONMENT_MARKERS)
 
 
 class ScratchView:
@@ -107,6 +116,18 @@ class ScratchView:
         added = (name for name in written if name not in self._stamps and not stat.S_ISDIR(stamps[name].mode))
         regular = (name for name in written if not stat.S_ISLNK(stamps[name].mode))
         return self._relative(regular), self._relative(added), self._relative(self._stamps.keys() - stamps)
+
+    def without_tool_files(self, names: Iterable[str]) -> list[str]:
+        """Return the relative paths that are in no tool directory, whether that is new or has been deleted."""
+
+        @cache
+        def belongs_to_tool(directory: str) -> bool:
+            if not directory:
+                return False
+            is_tool = any(is_tool_directory(f"{top}/{directory}") for top in (self.cwd, self.original))
+            return is_tool or belongs_to_tool(os.path.dirname(directory))
+
+        return [name for name in names if not belongs_to_tool(os.path.dirname(name))]
 
     def restore(self) -> None:
         """Undo the changes of a run. A file that it opened is replaced in any case, since it may still be locked."""
@@ -207,7 +228,7 @@ class ScratchView:
         return [name for name, stamp in stamps.items() if name in self._opened or stamp != self._stamps.get(name)]
 
     def _copy_in_advance(self, children: list[str]) -> None:
-        """Copy the working directory: shallow directories first, and small files first.
+        """Copy the working directory: shallow directories first, small files first, and tool directories last.
 
         Without the kernel's help, native code can read only copies, so the rest of the repository follows.
         """
@@ -216,18 +237,41 @@ class ScratchView:
         tops = (path for path in (self.original, *self.original.parents) if os.path.exists(path / ".git"))
         repository = next((path for path in tops if path != Path.home() and not self._is_confined), self.original)
         free_bytes = MAX_COPY_BYTES
+        tool_directories: list[str] = []
         for names in (children, [name for name in siblings if Path(name).is_relative_to(repository)]):
             pending, files = deque(names), list[tuple[int, str]]()
             while pending:
                 with suppress(OSError):
                     if stat.S_ISREG((status := os.stat(name := pending.popleft())).st_mode):
                         files.append((status.st_size, name))
-                    elif not is_tool_directory(name) and len(self._sources) + _count_entries(name) <= MAX_ENTRIES:
+                    elif is_tool_directory(name):
+                        tool_directories.append(name)
+                    elif len(self._sources) + _count_entries(name) <= MAX_ENTRIES:
                         pending += self._copy(name)
             for size, name in sorted(files)[:MAX_ENTRIES]:
                 if size <= free_bytes:
                     free_bytes -= size
                     self._copy(name)
+        for name in filter(_is_worth_copying, tool_directories):
+            if Path(name).is_relative_to(self.original):
+                free_bytes -= self._copy_whole(name, free_bytes)
+
+    def _copy_whole(self, directory: str, free_bytes: int) -> int:
+        """Copy a directory only if all of it fits, since a tool cannot work on a part. Return the bytes copied."""
+        size = 0
+        entries = len(self._sources)
+        for parent, directories, files in os.walk(directory):
+            entries += len(directories) + len(files)
+            for file in files:
+                with suppress(OSError):
+                    size += os.lstat(f"{parent}/{file}").st_size
+            if entries > MAX_ENTRIES or size > free_bytes:
+                return 0
+        pending = [directory]
+        while pending:
+            # The targets of links were not measured.
+            pending += (name for name in self._copy(pending.pop()) if not os.path.islink(name))
+        return size
 
     def _expand(self, path: Path, max_bytes: float) -> None:
         """Replace the placeholders along a path with copies, except for a file that exceeds `max_bytes`."""

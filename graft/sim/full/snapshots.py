@@ -102,7 +102,7 @@ def _is_record(value: dict[Any, Any]) -> bool:
 
 def written_files(view: ScratchView) -> list[str]:
     """Return the files that were written. A commit may be only in the log of its database."""
-    names = dict.fromkeys(_SIDECAR.sub("", name) for name in view.changes()[0] if "__pycache__" not in name)
+    names = dict.fromkeys(_SIDECAR.sub("", name) for name in view.without_tool_files(view.changes()[0]))
     return [name for name in names if (view.cwd / name).is_file()]
 
 
@@ -110,7 +110,7 @@ def snapshot_files(view: ScratchView, is_ignored: Callable[[str], bool]) -> Snap
     """Capture the files that were written, added or deleted in the working directory."""
 
     def compared(names: Iterable[str]) -> list[str]:
-        return [name for name in names if not (name.endswith(SIDECARS) or "__pycache__" in name or is_ignored(name))]
+        return [name for name in view.without_tool_files(names) if not (name.endswith(SIDECARS) or is_ignored(name))]
 
     _, added, deleted = view.changes()
     snapshot: Snapshot = {}

@@ -175,7 +175,7 @@ def _supervise(tree: ProcessTree, channel: socket.socket, root: str, servers: Se
 
 
 class _Policy:
-    """The decisions about the simulator's system calls. Each is an error number, or 0 to allow the call."""
+    """The decisions about the simulator's system calls. Each is an error number, `SKIP`, or 0 to allow the call."""
 
     def __init__(self, tree: ProcessTree, root: str) -> None:
         self._tree = tree
@@ -193,6 +193,8 @@ class _Policy:
         try:
             if notification.call in seccomp.SIGNAL_CALLS:
                 return self._decide_signal(notification.signal_target())
+            if notification.call in seccomp.METADATA_CALLS:
+                return self._decide_metadata(notification.changed_path())
             if notification.call == "truncate":
                 return 0 if Path(notification.truncated_path()).is_relative_to(self._root) else errno.EACCES
             errors = (self._decide_address(notification, address) for address in notification.addresses())
@@ -201,6 +203,11 @@ class _Policy:
             return errno.ESRCH
         except (OSError, ValueError, IndexError, struct.error):  # the arguments are unreadable or malformed
             return errno.EACCES
+
+    def _decide_metadata(self, path: str) -> int:
+        """Skip a change to a real file. An error would fail a correct step, as one that repeats `chmod +x`."""
+        is_writable = path.startswith((f"{self._root}/", f"{DEVICES}/"))
+        return 0 if is_writable or not os.path.lexists(path) else seccomp.SKIP
 
     def _decide_signal(self, target: int) -> int:
         if target == -1:  # every process

@@ -148,6 +148,7 @@ def test_the_numbers_of_system_calls_are_those_of_the_kernel_headers(name, heade
     if not (file := Path("/usr/include", header)).exists():
         pytest.skip("needs the kernel's headers")
     definitions = {tuple(line.replace("__NR3264_", "__NR_").split()[1:]) for line in file.read_text().splitlines()}
+    definitions.add(("__NR_fchmodat2", "452"))  # since Linux 6.6
     assert {(f"__NR_{call}", str(number)) for call, number in seccomp.call_numbers(name).items()} <= definitions
 
 

@@ -299,3 +299,19 @@ def test_a_command_cannot_leave_the_sandbox(project, tmp_path_factory):
     assert all(
         re.search("was mocked: .*(Permission denied|not permitted|sandbox blocked)", gaps[name]) for name in commands
     ), gaps
+
+
+@pytest.mark.slow
+@needs_landlock
+def test_a_command_changes_the_mode_and_time_only_of_copies(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("flow")
+    files = [directory / name for name in ("node_modules/cli", "env/pyvenv.cfg")]
+    for file in files:
+        file.parent.mkdir()
+        file.write_text("true")
+    before = [file.stat().st_ctime_ns for file in files]
+    command = f"chmod 755 node_modules/cli env/pyvenv.cfg {files[0]}; touch -c env/pyvenv.cfg; node_modules/cli"
+    (directory / "flow.toml").write_text(f"nodes.build.run = '{command}'")
+    code, output, errors = graft_process("sim", "flow.toml", "--real", "--seed=0", "--only=none", cwd=directory)
+    assert [file.stat().st_ctime_ns for file in files] == before
+    assert code == 0, output + errors
