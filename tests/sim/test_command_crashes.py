@@ -2,6 +2,7 @@
 
 import shutil
 import subprocess
+from itertools import count
 from pathlib import Path
 
 import pytest
@@ -9,6 +10,7 @@ import pytest
 from graft.platform import file_tracing
 from graft.sim.flow.exploration import named_trial
 from graft.sim.flow.sweep import FlowSweep
+from graft.sim.full import commands
 from tests.sim.real_flows import findings, simulator_of, small_working_directory, sweep_tasks  # noqa: F401
 
 pytestmark = pytest.mark.skipif(bool(file_tracing.find_obstacle()), reason="commands cannot be traced here")
@@ -139,3 +141,27 @@ def test_the_lock_files_of_git_are_one_tip_and_its_other_files_are_not_compared(
     assert not sweep.findings
     assert not sweep.coverage.gaps
     assert [tip.rule for tip in sweep.remarks] == ["git_lock"]
+
+
+@pytest.mark.parametrize("complaint", ["true", "echo does not work under ptrace >&2"])
+def test_a_command_that_fails_when_traced_runs_untraced(complaint):
+    simulator = simulator_for(f"grep -q 'TracerPid:.0' /proc/self/status || {{ {complaint}; exit 1; }}; touch out")
+    sweep = sweep_tasks(simulator)
+    assert not sweep.findings
+    (gap,) = simulator.coverage_report(sweep).gaps
+    assert "only before and after" in gap.text
+
+
+@pytest.mark.parametrize(("timeouts", "is_finding"), [({1}, False), ({1, 2, 3}, True)])
+def test_a_retry_that_times_out_is_a_finding_only_if_it_does_so_in_replays(monkeypatch, timeouts, is_finding):
+    simulator = simulator_for("touch out")
+    run_traced = commands._run_traced
+    retries = count(1)
+
+    def run_slowly(call, *arguments):
+        return None if call.previous and next(retries) in timeouts else run_traced(call, *arguments)
+
+    monkeypatch.setattr(commands, "_run_traced", run_slowly)
+    result = simulator.replay(named_trial(simulator, ["a:crash@end"]))
+    assert bool(result.findings) == is_finding
+    assert any("took more than" in gap.text for gap in result.coverage.gaps) != is_finding

@@ -52,6 +52,13 @@ class NotSimulated(UsageError):
         self.path, self.reason, self.remedy = path, reason, remedy
 
 
+class NotTraceable(NotSimulated):
+    """Raised if a command may have failed because it was traced, as one does that uses `ptrace` itself."""
+
+    def __init__(self, path: str) -> None:
+        super().__init__(path, "it fails when it is traced", "test it with `graft run`")
+
+
 class FlowMember(AttemptHost, Protocol):
     """A member process in either tier.
 

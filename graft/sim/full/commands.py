@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import marshal
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -21,7 +22,7 @@ from typing import Any, Final
 from graft.plan.actions import RunAction
 from graft.plan.sim_settings import TASK_FAULTS
 from graft.platform import file_tracing
-from graft.sim.flow.interfaces import NotSimulated
+from graft.sim.flow.interfaces import NotSimulated, NotTraceable
 from graft.sim.flow.task_faults import CRASH, FILE
 from graft.sim.full.calls import TaskCall
 from graft.sim.full.command_tracer import WRITING, Report, Request
@@ -36,6 +37,8 @@ from graft.worker.kinds.commands import PreparedCommand
 from graft.worker.processes.supervisor_client import OutputCallback
 
 MAX_COMMAND_SECONDS: Final = 10  # in real time, since every run repeats it
+STILL_WAITING: Final = f"it is still waiting after {MAX_COMMAND_SECONDS} s"
+_TRACING_ERROR: Final = re.compile(rb"\bptrace\b")
 _TRACER: Final = (
     f"import sys; sys.path.append({str(Path(__file__).parents[3])!r}); "
     "from graft.sim.full.command_tracer import main; main(*map(int, sys.argv[1:]))"
@@ -66,7 +69,10 @@ async def run_program(
         options = {"cwd": command.cwd, "stdin": stdin, "stdout": out, "stderr": err, "start_new_session": True}
         _age_files(call, view)
         before = _stamps(view)
-        status = call_blocking(_run_traced if _needs_tracing(environment, call) else _run, call, request, options)
+        is_traceable = call.name not in environment.world.scenario.untraced
+        is_traced = is_traceable and _needs_tracing(environment, call)
+        call.has_started_program = not is_traceable
+        status = call_blocking(_run_traced if is_traced else _run, call, request, options)
         call.written = {name for name, stamp in _stamps(view).items() if stamp != before.get(name)}
         environment.observer.written.update(call.written, set(written_files(view)) - before.keys())
         for earlier in environment.calls:
@@ -74,11 +80,14 @@ async def run_program(
                 earlier.open_files -= call.written
         for name, stream in (("out", out), ("err", err)):
             stream.seek(0)
-            on_output(name, stream.read())
+            output = stream.read()
+            on_output(name, output)
+            if is_traced and status and _TRACING_ERROR.search(output):
+                raise NotTraceable(call.assignment.path)
     call.check_alive()
     if status is None:
         if any(earlier.key == call.key and earlier.is_killed for earlier in environment.calls):
-            raise StepFailure("exit.124", f"it is still waiting after {MAX_COMMAND_SECONDS} s")
+            raise StepFailure("exit.124", STILL_WAITING)
         reason = f"it takes more than {MAX_COMMAND_SECONDS} s"
         raise NotSimulated(call.assignment.path, reason, "give it less input with [sim] params or setup")
     if request.crash_at:

@@ -40,6 +40,7 @@ from graft.sim.flow.review.records import Tip
 from graft.sim.flow.task_faults import CONCURRENT_RUNS, END, SLOW_END
 from graft.sim.flow.world import FlowTrial
 from graft.sim.full.calls import TaskCall
+from graft.sim.full.commands import MAX_COMMAND_SECONDS, STILL_WAITING
 from graft.sim.full.comparison import Comparison, Difference, compare, excerpt
 from graft.sim.full.environment import FinishedRun, RunEnvironment, Script
 from graft.sim.full.snapshots import DELETED_FILES, NEW_FILES, Snapshot, has_timestamp, snapshot_file, snapshot_value
@@ -262,7 +263,17 @@ class RecoveryCheck:
             return False
         if not call.assignment.undoes_key and self._has_succeeded():
             return False
+        if call.error.startswith(STILL_WAITING) and not self._blocks_again(call):
+            text = f"`{call.name}` took more than {MAX_COMMAND_SECONDS} s in a run, which was not checked"
+            self._world.covered.gaps.add(Gap("real", call.name, text, "give it less input with [sim] params or setup"))
+            return False
         return call.key not in self._rerun(self._world.trial, Script(retry_seconds=LATE_SECONDS)).returned
+
+    def _blocks_again(self, call: TaskCall) -> bool:
+        """Return whether a command blocks only after the fault. The machine may just have become busy."""
+        if call.key not in self._rerun(self._reference_trial(), Script()).returned:
+            return False
+        return call.key not in self._rerun(self._world.trial, Script()).returned
 
     def _has_succeeded(self) -> bool:
         world = self._world

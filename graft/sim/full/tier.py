@@ -23,7 +23,7 @@ from attrs import evolve
 from graft.plan.sim_settings import Simulation, mock_table
 from graft.sim.disk import DiskImage
 from graft.sim.flow.cluster import FlowCluster
-from graft.sim.flow.interfaces import FlowMember, NotSimulated
+from graft.sim.flow.interfaces import FlowMember, NotSimulated, NotTraceable
 from graft.sim.flow.process import ELECTION_SECONDS
 from graft.sim.flow.runs import FIRST
 from graft.sim.flow.world import FlowTrial, FlowWorld, Scenario
@@ -236,6 +236,8 @@ def _check_runnable(tasks: RunEnvironment) -> None:
     for call in tasks.latest.values() if any(run.status == "failed" for run in world.all_runs) else ():
         is_command = call.assignment.node.kind != "python"
         if call.error and (is_command or has_mocks) and call.name not in world.scenario.simulation.real_steps:
+            if is_command and call.name not in world.scenario.untraced:
+                raise NotTraceable(call.assignment.path)
             remedy = "it has no network, and can write only below the working directory"
             remedy = remedy if is_command else _input_remedy(world.steps.invented)
             raise NotSimulated(call.assignment.path, f"it fails without faults: {call.error[:300]}", remedy)
