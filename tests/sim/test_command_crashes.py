@@ -12,6 +12,7 @@ from graft.sim.flow.exploration import named_trial
 from graft.sim.flow.sweep import FlowSweep
 from graft.sim.full import commands
 from tests.sim.real_flows import findings, simulator_of, small_working_directory, sweep_tasks  # noqa: F401
+from tests.support.terminals import graft_process
 
 pytestmark = pytest.mark.skipif(bool(file_tracing.find_obstacle()), reason="commands cannot be traced here")
 
@@ -165,3 +166,11 @@ def test_a_retry_that_times_out_is_a_finding_only_if_it_does_so_in_replays(monke
     result = simulator.replay(named_trial(simulator, ["a:crash@end"]))
     assert bool(result.findings) == is_finding
     assert any("took more than" in gap.text for gap in result.coverage.gaps) != is_finding
+
+
+def test_the_headline_names_a_command_that_fails_without_faults():
+    Path("flow.toml").write_text("nodes.a.run = 'touch out'\nnodes.b = { needs = ['a'], run = 'echo no >&2; exit 3' }")
+    code, output, errors = graft_process("sim", "flow.toml", "--real", "--seeds=1", cwd=Path.cwd())
+    assert code == 0, errors
+    assert output.startswith("warning: `b` fails without faults: the command exited with 3: no; 1 of 2 tasks")
+    assert "no network" not in output

@@ -82,6 +82,9 @@ class Assessment:
             return f"{counted(self.finding_count, 'violation')} found"
         if self.untested:
             return "failed, because --real could not run the tasks"
+        for gap in self.gaps:
+            if gap.own_failure:
+                return f"{'failed' if self.color == 'red' else 'warning'}: {gap.own_failure}"
         counts = {"warning": len(self.warnings), "coverage gap": len(self.gaps)}
         caveats = [counted(count, noun) for noun, count in counts.items() if count]
         if caveats and self.is_strict:

@@ -22,6 +22,7 @@ from graft.plan.undo_blocks import SUFFIX
 
 WHEN: Final = "when"
 UNTIL: Final = "until"
+OWN_FAILURE_HINT: Final = "try it with `graft run`; if it lacks input, commit a sample or create one in [sim] setup"
 
 
 @frozen
@@ -39,6 +40,11 @@ class Gap:
     subject: str
     text: str
     hint: str = ""
+
+    @property
+    def own_failure(self) -> str:
+        """The error of a step that fails although nothing was injected, denied or mocked, or ""."""
+        return self.text.replace("was mocked: it ", "", 1) if self.hint == OWN_FAILURE_HINT else ""
 
 
 @define

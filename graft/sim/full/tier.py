@@ -23,6 +23,7 @@ from attrs import evolve
 from graft.plan.sim_settings import Simulation, mock_table
 from graft.sim.disk import DiskImage
 from graft.sim.flow.cluster import FlowCluster
+from graft.sim.flow.coverage import OWN_FAILURE_HINT
 from graft.sim.flow.interfaces import FlowMember, NotSimulated, NotTraceable
 from graft.sim.flow.process import ELECTION_SECONDS
 from graft.sim.flow.runs import FIRST
@@ -227,7 +228,7 @@ class TrioTier:
 def _check_runnable(tasks: RunEnvironment) -> None:
     """Raise `NotSimulated` if the baseline fails in a step that may only lack its real surroundings.
 
-    A command does not report what it was denied, and a function may have received invented values.
+    A command may lack a file or a program, and a function may have received invented values.
     """
     world = tasks.world
     if not world.scenario.simulation.runs_all or world.injected or world.trial.variant is not None:
@@ -238,8 +239,10 @@ def _check_runnable(tasks: RunEnvironment) -> None:
         if call.error and (is_command or has_mocks) and call.name not in world.scenario.simulation.real_steps:
             if is_command and call.name not in world.scenario.untraced:
                 raise NotTraceable(call.assignment.path)
-            remedy = "it has no network, and can write only below the working directory"
-            remedy = remedy if is_command else _input_remedy(world.steps.invented)
+            # A denial by the sandbox would have ended the run earlier.
+            remedy = OWN_FAILURE_HINT
+            if has_mocks:
+                remedy = _input_remedy({} if is_command else world.steps.invented)
             raise NotSimulated(call.assignment.path, f"it fails without faults: {call.error[:300]}", remedy)
 
 
