@@ -174,3 +174,32 @@ def test_the_headline_names_a_command_that_fails_without_faults():
     assert code == 0, errors
     assert output.startswith("warning: `b` fails without faults: the command exited with 3: no; 1 of 2 tasks")
     assert "no network" not in output
+
+
+def rare_command(tmp_path_factory, is_rare):
+    """Return a command that writes another value in those retries whose number passes a test."""
+    counter = tmp_path_factory.mktemp("counter") / "retries"
+    counter.touch()
+    return (
+        f"s=0; if test -e out; then echo >> {counter}; if test $(wc -l < {counter}) {is_rare}; then s=1; fi; fi; "
+        "touch out; echo took ${s}s > summary.txt"
+    )
+
+
+def test_a_difference_that_does_not_follow_the_fault_is_a_tip(tmp_path_factory):
+    simulator = simulator_for(rare_command(tmp_path_factory, "-le 2"))
+    result = simulator.replay(named_trial(simulator, ["a:crash@end"]))
+    assert not result.findings
+    (tip,) = result.remarks
+    assert "summary.txt" in tip.message
+
+
+def test_a_sweep_finishes_its_reports_although_a_finding_does_not_recur(tmp_path_factory):
+    command = rare_command(tmp_path_factory, "-le 2") + "; test $s = 0"
+    Path("flow.toml").write_text(f"nodes.a.run = '{command}'")
+    junit = tmp_path_factory.mktemp("reports") / "real.xml"
+    arguments = ("sim", "flow.toml", "--real", "--seeds=2", "--jobs=1", f"--junit={junit}")
+    code, output, errors = graft_process(*arguments, cwd=Path.cwd())
+    assert code == 0, output + errors
+    assert "did not recur" in output
+    assert 'failures="0"' in junit.read_text()

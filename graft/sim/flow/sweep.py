@@ -89,6 +89,10 @@ BLOCK = 20
 AHEAD = 2  # queued blocks per process
 
 
+class NotReproducible(UsageError):
+    """Raised if a finding does not recur in a replay."""
+
+
 @frozen(eq=False)
 class FlowSimulator:
     """A flow that is prepared for simulation.
@@ -445,14 +449,14 @@ class FlowSimulator:
         return {kind: {"tried": len(own & covered.task_faults), "of": len(own)} for kind, own in names.items() if own}
 
     def reproduce(self, trial: FlowTrial, finding: Finding, *, is_short: bool = True) -> tuple[FlowResult, Finding]:
-        """Reproduce a finding with its trace, shrunk if `is_short`. Raises `UsageError` if it does not recur."""
+        """Reproduce a finding with its trace, shrunk if `is_short`. Raises `NotReproducible`."""
         result = self.replay(trial)
         if is_short and any(other.key == finding.key for other in result.findings):
             result = self.shrink(result, finding)
         for other in result.findings:
             if other.key == finding.key:
                 return result, other
-        raise UsageError(
+        raise NotReproducible(
             f"seed {trial.seed} is not reproducible",
             hint="Python models must not use the clock, random numbers or class-level state, and real tasks must not "
             "depend on the timing of threads or processes",

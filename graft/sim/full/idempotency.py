@@ -7,6 +7,9 @@ the references keep the faults that set the course, such as the error that start
 A few cached samples clear most runs. Before a difference is reported, two more references repeat the run's own order of
 steps, clock readings, random numbers and generated ids: those of the first attempts, and those of the last. If the run
 had other messages or another winner of a race than its references, new references repeat its arrivals too.
+
+Programs read the real clock, so a rare value can coincide with a fault. In a run that has any, a difference must also
+recur in replays that alternate with further references.
 """
 
 from __future__ import annotations
@@ -36,7 +39,7 @@ from graft.sim.flow.advice import Symptom
 from graft.sim.flow.arrivals import Arrivals
 from graft.sim.flow.coverage import Gap
 from graft.sim.flow.invariants import Finding
-from graft.sim.flow.review.records import Tip
+from graft.sim.flow.review.records import UNREPEATABLE, Tip
 from graft.sim.flow.task_faults import CONCURRENT_RUNS, END, SLOW_END
 from graft.sim.flow.world import FlowTrial
 from graft.sim.full.calls import TaskCall
@@ -47,11 +50,14 @@ from graft.sim.full.snapshots import DELETED_FILES, NEW_FILES, Snapshot, has_tim
 from graft.utilities.safe_text import one_line
 
 SAMPLES: Final = 3
+REPLAYS: Final = 5  # with as many references, a random value passes for a finding in under 1 of 10,000 runs
 SAMPLE_SEED: Final = 12  # its multiples are seeds that make no step slow
 MAX_CACHED: Final = 16  # sets of samples
 LATE_SECONDS: Final = 2 * 86_400  # after which a lease that a crash left behind has expired
 
 _RULES: Final = {False: "not_idempotent", True: "failed_request"}
+_OUTPUTS: Final = "the outputs"
+_IGNORE_VARYING: Final = "if it holds a duration or a random value, list it in [sim] ignore"
 _ATOMIC: Final = "write to another name, and move the finished file into place with `os.replace`"
 _RENAME: Final = "write to a temporary name, and rename the finished file, as in `… > out.tmp && mv out.tmp out`"
 _KEEP_INPUT: Final = "move or delete an input only once its result is in place, and let a retry accept that it is gone"
@@ -182,13 +188,52 @@ class RecoveryCheck:
 
     def _confirm(self, samples: Sequence[FinishedRun], arrivals: Arrivals) -> Comparison:
         """Compare the run with samples and, if it differs, also with its own references, which follow `arrivals`."""
-        comparison = self._compare(samples)
+        references = list(samples)
+        comparison = self._compare(references)
         if comparison.differences and (more := self._own_references(arrivals)):
-            comparison = self._compare([*samples, *more])
+            references += more
+            comparison = self._compare(references)
             if any(not entry.growth and has_timestamp(entry.extra) for entry in comparison.differences):
                 sleep(1)  # Databases read the real clock, and the references so far may all have read the same second.
-                comparison = self._compare([*samples, *more, *self._own_references(arrivals)])
+                references += self._own_references(arrivals)
+                comparison = self._compare(references)
+        if any(call.assignment.node.kind != "python" or call.has_started_program for call in self._run.calls):
+            comparison.differences = self._recurring(comparison.differences, references, arrivals)
         return comparison
+
+    def _recurring(
+        self, differences: list[Difference], references: list[FinishedRun], arrivals: Arrivals
+    ) -> list[Difference]:
+        """Return the differences that follow the fault in every replay. If none does, give a tip."""
+        confirmed = self._world.scenario.confirmed
+        suspects = frozenset(self._suspects)
+        if not differences or (suspects, differences[0].name) in confirmed:
+            return differences
+        names = {difference.name for difference in differences}
+        for number in range(REPLAYS):
+            # A part whose name varies is named after the last reference, which must therefore stay the same.
+            references = [*self._references([Script(number % SAMPLES, arrivals=arrivals)]), *references]
+            names &= {difference.name for difference in self._compare(references).differences}
+            if names:
+                names &= self._replay_differences(references)
+            if not names:
+                message = self._text(f"{differences[0].name} differed after a fault, but not in every replay")
+                self._world.review.add(Tip(UNREPEATABLE, min(suspects), message, _IGNORE_VARYING, ""))
+                return []
+        confirmed.update((suspects, name) for name in names)
+        return [difference for difference in differences if difference.name in names]
+
+    def _replay_differences(self, references: Sequence[FinishedRun]) -> set[str]:
+        """Repeat the run with its faults, and return the names of the parts that differ from the references."""
+        runs = [self._rerun(self._world.trial, Script()), *references]
+        own, *states = (
+            state | snapshot_value(_OUTPUTS, run.outputs, 0)
+            for run, state in zip(runs, comparable_states(runs[0], references), strict=True)
+        )
+        return {difference.name for difference in compare(states, own, self._unfinished_files()).differences}
+
+    def _unfinished_files(self) -> set[str]:
+        return {name for call in self._run.calls if call.is_killed for name in call.open_files}
 
     # References
 
@@ -311,10 +356,9 @@ class RecoveryCheck:
         self._expiring = set(references[0].expiring).intersection(*(run.expiring for run in references))
         transient = _transient(references)
         self._leftovers = sorted(transient.intersection(actual.state[NEW_FILES].items if actual.state else ()))
-        unfinished = {name for call in self._run.calls if call.is_killed for name in call.open_files}
-        comparison = compare(states, own, unfinished)
+        comparison = compare(states, own, self._unfinished_files())
         if not comparison.differences and not self._world.run_fault:
-            own, *outputs = (snapshot_value("the outputs", run.outputs, 0) for run in (actual, *references))
+            own, *outputs = (snapshot_value(_OUTPUTS, run.outputs, 0) for run in (actual, *references))
             differences = compare(outputs, own).differences
             if all(call.previous is None for call in self._run.calls):  # a retry may rightly report less work
                 comparison.differences += differences

@@ -27,7 +27,8 @@ from graft.sim.flow.counterexamples import replay_command
 from graft.sim.flow.coverage import CoverageReport, omission_notes, shared_disk_notes
 from graft.sim.flow.exploration import explore, named_trial
 from graft.sim.flow.invariants import Finding
-from graft.sim.flow.sweep import BLOCK, FlowSimulator, FlowSweep, run_seeds, run_sweep
+from graft.sim.flow.review.records import UNREPEATABLE, Tip
+from graft.sim.flow.sweep import BLOCK, FlowSimulator, FlowSweep, NotReproducible, SweepFinding, run_seeds, run_sweep
 from graft.sim.flow.world import FlowResult, FlowTrial
 from graft.sim.full.protection import Protection, denied_by_kernel, require_confinement, run_unconfined, scratch_root
 from graft.sim.tiers import CORE, FULL, choose_tier, make_tier
@@ -385,9 +386,14 @@ def _sweep(flow: str, tiers: Sequence[TierRuns], options: SimulationOptions, rep
             run_unconfined(Path(os.fsdecode(marker)).touch)
     reported: set[tuple[str, str]] = set()
     for tier in tiers:
-        for number, failure in enumerate(tier.sweep.findings.values()):
-            if failure.finding.key not in reported:
+        for number, failure in enumerate(list(tier.sweep.findings.values())):
+            if failure.finding.key in reported:
+                continue
+            try:
                 result, finding = tier.simulator.reproduce(failure.first, failure.finding, is_short=number < MAX_SHRUNK)
+            except NotReproducible as error:
+                missing += _withdraw(tier.sweep, failure, error)
+            else:
                 reporter.counterexample(tier, tier.explain(finding, result), result, failure.runs, tier.sweep.runs)
                 reported.add(finding.key)
     coverage = first.coverage_report(*(tier.sweep for tier in tiers))
@@ -406,6 +412,22 @@ def _sweep(flow: str, tiers: Sequence[TierRuns], options: SimulationOptions, rep
         return exit_codes.INTERRUPTED
     fails_strict = options.strict and (coverage.gaps or any(entry.is_warning for entry in advice))
     return exit_codes.FAILED if reported or missing or fails_strict else exit_codes.SUCCEEDED
+
+
+def _withdraw(sweep: FlowSweep, failure: SweepFinding, error: NotReproducible) -> list[str]:
+    """Turn a finding that did not recur into a tip. For a violated invariant, return a failure instead.
+
+    Only the check of retries compares runs, and so can mistake chance for the effect of a fault.
+    """
+    finding = failure.finding
+    message = f"a finding of seed {failure.first.seed} did not recur in a replay: {one_line(finding.text)}"
+    if finding.rule not in ("not_idempotent", "failed_request"):
+        return [f"{message}; {error.hint}"]
+    del sweep.findings[finding.key]
+    tip = Tip(UNREPEATABLE, finding.subject, message, "check whether the step depends on real time or chance", "")
+    sweep.remarks[tip] = failure.runs
+    sweep.first_remarked[tip] = failure.first
+    return []
 
 
 def _run_tiers(tiers: Sequence[TierRuns], options: SimulationOptions, reporter: Reporter) -> None:

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping
-from typing import Literal, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from attrs import Factory, frozen
+
+UNREPEATABLE: Final = "unrepeatable"  # the rule of the tips about what would be a finding if it recurred
 
 
 class Item(NamedTuple):

@@ -56,6 +56,7 @@ class Scenario:
     mocked: tuple[Gap, ...] = ()  # the steps whose real code cannot run
     unchecked: tuple[Gap, ...] = ()  # the invariants that need real tasks
     references: dict[object, Any] = Factory(dict)  # the tier's cache of runs without faults
+    confirmed: set[object] = Factory(set)  # the tier's cache of differences that have recurred in replays
     untraced: set[str] = Factory(set)  # the commands that have failed under the tracer
     setup: tuple[Command, ...] = ()  # which create the supplied runs and deployments
     mailboxes: frozenset[Mailbox] = frozenset()  # those to which runs send messages without faults
