@@ -131,6 +131,10 @@ def _work_step(step: StepView, recording: RunRecording, adds: str) -> WorkloadSt
         for end in recording.attempts.get(step.path, ())
     )
     took = (step.ended_at or 0) - (step.started_at or step.ended_at or 0)
+    if step.status == "cancelled" and attempts and attempts[-1].took_ms is None:
+        # Without a duration, it would keep its slot while the step that is to cancel it waits for one.
+        earlier_ms = sum((attempt.took_ms or 0) + attempt.waits_ms for attempt in attempts[:-1])
+        attempts = (*attempts[:-1], WorkloadAttempt(max(0, took - earlier_ms), "cancelled"))
     inside = tuple(unquote(child.path[len(step.path) + 1 : -1]) for child in step.children if _is_item(step, child))
     return WorkloadStep(step.status, max(0, took), attempts, inside, adds, step.cost)
 

@@ -133,3 +133,14 @@ def test_the_clusters_default_retries_and_copied_runs_are_simulated(copies: int)
     run = WorkloadRun("r", "plan", 0, 1200, steps={"send": WorkloadStep("succeeded", 1200, attempts)})
     result = CapacitySimulation({"plan": plan}, [run] * copies, ClusterSetup(("a",), (("*", 2),))).simulate()
     assert (result.took, result.refused) == ([1200] * copies, 0)
+
+
+def test_a_cancelled_step_is_exported_with_the_time_that_it_ran(graft):
+    Path("cancels.toml").write_text(
+        "nodes.build.run = 'touch started; sleep 3600'\n"
+        "nodes.lint.run = 'until test -e started; do sleep 0.05; done; false'"
+    )
+    assert graft("run", "cancels.toml").code == 1
+    records = map(json.loads, graft("runs", "--all", "--workload").out.splitlines())
+    (build,) = (record["steps"]["build"] for record in records if "build" in record.get("steps", ()))
+    assert [attempt["took_ms"] for attempt in build["attempts"]] == [build["took_ms"]]
