@@ -1,7 +1,10 @@
 """Real commands are killed at each change that they make to files."""
 
 import shutil
+import sqlite3
 import subprocess
+import sys
+from contextlib import closing
 from itertools import count
 from pathlib import Path
 
@@ -203,3 +206,22 @@ def test_a_sweep_finishes_its_reports_although_a_finding_does_not_recur(tmp_path
     assert code == 0, output + errors
     assert "did not recur" in output
     assert 'failures="0"' in junit.read_text()
+
+
+@pytest.mark.parametrize(
+    ("command", "fault", "fix"),
+    [
+        ("test -f rows || seq 3 > rows; cp rows copy", "crash@file2", "temporary name"),
+        ("test -f rows || seq 3 > rows; grep -q 3 rows", "crash@file2", "temporary name"),
+        (f"{sys.executable} -S update.py", "crash@end", "applying any change twice"),
+    ],
+    ids=["copied", "read", "update"],
+)
+def test_the_fix_suits_what_was_observed(command, fault, fix):
+    with closing(sqlite3.connect("db")) as db:
+        db.executescript("create table t(n); insert into t values (1)")
+    Path("update.py").write_text("import sqlite3; sqlite3.connect('db').executescript('update t set n = n + 1')")
+    simulator = simulator_for(command)
+    (finding,) = simulator.replay(named_trial(simulator, [f"a:{fault}"])).findings
+    assert fix in finding.hint
+    assert "flock" not in finding.hint

@@ -15,7 +15,7 @@ from graft.sim.flow.sweep import FlowSweep
 from graft.sim.in_process import hash_seeds
 from graft.testing import simulate
 from graft.testing.simulation import TestedFlow
-from tests.sim.real_flows import small_working_directory  # noqa: F401
+from tests.sim.real_flows import simulator_of, small_working_directory  # noqa: F401
 from tests.support.matrices import release_except
 from tests.support.terminals import graft_process
 
@@ -502,3 +502,9 @@ def test_final_invariants_are_a_gap_if_no_run_finishes(probability, is_gap):
     _, out, err = graft_process("sim", flow, "--trace", *options, cwd=Path.cwd())
     assert ("invariants were never checked" in out) == is_gap, out + err
     assert ("2 succeeded" in out) != is_gap
+
+
+def test_a_real_sweep_of_only_http_steps_passes():
+    Path("flow.toml").write_text("nodes.fetch.http = 'https://example.org/rates'")
+    simulator = simulator_of("flow.toml")
+    assert simulator.unreached_code() == []

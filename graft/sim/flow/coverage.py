@@ -176,14 +176,13 @@ def omission_notes(plan: Plan, declared: Iterable[str]) -> Iterator[str]:
 
 
 def shared_disk_notes(plan: Plan, simulation: Simulation, covered: FlowCoverage) -> Iterator[str]:
-    """Describe the files that steps may pass by name, which only a real cluster has to move between its members."""
+    """Describe the files that steps may pass by name, unless a real cluster moves them between its members."""
     if not covered.left_files or simulation.members == 1:
         return
     is_default = plan.carry_files and plan.hosts != "shared" and not is_async(plan.root)
     if (is_default or plan.always_carries_files) and not simulation.app:
-        outcome = "most files follow the run, but not credentials, environments or conflicting changes"
-    else:
-        outcome = "files stay on their member in this flow, so pass those that a step needs as results"
+        return
+    outcome = "files stay on their member in this flow, so pass those that a step needs as results"
     files = join_names([f"`{name}`" for name in sorted(covered.left_files)])
     yield f"the simulated members share one disk, so later steps always found {files}; on a cluster, {outcome}"
 

@@ -410,7 +410,9 @@ class RecoveryCheck:
         removed = {name.partition(" to ")[0] for verb, name in done if verb in ("renaming", "deleting")}
         if removed - created:
             return _KEEP_INPUT
-        return f"{_RENAME}. Also {_ACCEPT_FILES}" if call.open_files else _ACCEPT_FILES
+        if not call.open_files:
+            return _ACCEPT_FILES
+        return f"{_RENAME}. Also {_ACCEPT_FILES}" if _possible_locks(call) else _RENAME
 
     def _finding(self, difference: Difference) -> Finding:
         problem, names = self._text(difference.describe()), sorted(self._suspects)
@@ -462,12 +464,15 @@ class RecoveryCheck:
             return _EXPIRE
         if call.is_killed and file in call.open_files and (difference.growth <= 0 or difference.is_damaged):
             return _RENAME if call.changes else _ATOMIC
-        if call.changes and difference.growth <= 0:
-            if self._command_fix(call) == _KEEP_INPUT and difference.growth:
-                return _KEEP_INPUT
+        if call.changes and difference.growth < 0 and self._command_fix(call) == _KEEP_INPUT:
+            return _KEEP_INPUT
+        is_table = difference.name.startswith(f"{file}:")
+        if call.changes and difference.growth <= 0 and not is_table:
             if ("truncating", file) in call.changes or (file in call.written and not difference.growth):
                 return _NEW_FILE
-            if difference.growth:
+            if call.open_files:  # The retry has left it unfinished, and it was read later.
+                return _RENAME
+            if difference.growth and _possible_locks(call):
                 return f"{_RECORD_LAST}; for a lock, use `flock`, which a crash releases"
         if difference.growth <= 0 and self._has_failed_request(call) and call.has_returned:
             return _PROPAGATE
@@ -486,6 +491,12 @@ class RecoveryCheck:
         if call.assignment.node.effect == "once":
             return "its `check` must detect every attempt that has had an effect, however far it got"
         return fix if call.assignment.undoes_key else f'{fix}; otherwise use effect = "once" with a `check`'
+
+
+def _possible_locks(call: TaskCall) -> set[str]:
+    """Return the paths that a command has created and left, other than those that it was still writing."""
+    created = {name for verb, name in call.changes if verb == "creating"}
+    return (created & call.written) - call.open_files
 
 
 def comparable_states(actual: FinishedRun, references: Sequence[FinishedRun]) -> list[Snapshot]:

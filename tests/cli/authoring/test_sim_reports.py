@@ -200,10 +200,10 @@ def test_a_passing_sweep_leads_with_its_verdict_and_gives_each_hint_once(graft):
 
 @pytest.mark.slow
 @pytest.mark.skipif(abi_version() < 2, reason="the kernel has no Landlock")
-@pytest.mark.parametrize(("setting", "outcome"), [("", "most files follow"), ("carry_files = false", "files stay")])
-def test_the_files_that_steps_leave_for_later_ones_are_listed(tmp_path, setting, outcome):
+@pytest.mark.parametrize("setting", ["", "carry_files = false"])
+def test_the_files_that_steps_leave_for_later_ones_are_listed_unless_they_follow_the_run(tmp_path, setting):
     nodes = "nodes.build.run = 'echo a > a.txt'\nnodes.gather = { needs = ['build'], run = 'cat *.txt > all' }"
     (tmp_path / "parts.toml").write_text(f"{setting}\n{nodes}")
     code, output, errors = graft_process("sim", "parts.toml", "--real", "--seed=0", "--only=none", cwd=tmp_path)
     assert code == 0, output + errors
-    assert f"share one disk, so later steps always found `a.txt`; on a cluster, {outcome}" in output
+    assert ("share one disk, so later steps always found `a.txt`" in output) == bool(setting)

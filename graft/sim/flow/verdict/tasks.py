@@ -69,7 +69,7 @@ def nothing_reached(scenario: Scenario, nodes: Mapping[str, Node], covered: Flow
     if tasks:
         names = [f"`{name}`" for name in tasks]
         yield f"--real reached no task: no run led to {join_names(names)}; see what a run does with --seed 0"
-    else:
+    elif not any(node.kind == "http" for node in nodes.values()):  # One CI job should suit every flow that does work.
         yield "--real reached no task: the flow called no Python task or command; simulate it without --real"
 
 
