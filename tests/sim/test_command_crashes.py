@@ -225,3 +225,14 @@ def test_the_fix_suits_what_was_observed(command, fault, fix):
     (finding,) = simulator.replay(named_trial(simulator, [f"a:{fault}"])).findings
     assert fix in finding.hint
     assert "flock" not in finding.hint
+
+
+@pytest.mark.parametrize(
+    ("name", "failing", "has_tip"), [("lock", "b", True), ("lock", "c", False), ("a.tmp", "b", False)]
+)
+def test_a_file_that_only_a_failure_leaves_is_a_tip(name, failing, has_tip):
+    later = f"[nodes.b]\nneeds = ['a']\nrun = 'true'\n[nodes.c]\nneeds = ['b']\nrun = 'rm -f {name}'"
+    simulator = simulator_for(f"touch {name}", later)
+    result = simulator.replay(named_trial(simulator, [f"{failing}:step_error"]))
+    assert (result.status, result.findings) == ("failed", ())
+    assert ["finally" in tip.fix for tip in result.remarks] == [True] * has_tip

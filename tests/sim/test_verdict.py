@@ -508,3 +508,21 @@ def test_a_real_sweep_of_only_http_steps_passes():
     Path("flow.toml").write_text("nodes.fetch.http = 'https://example.org/rates'")
     simulator = simulator_of("flow.toml")
     assert simulator.unreached_code() == []
+
+
+@pytest.mark.parametrize(("read", "has_tip"), [("cursor", True), ("settings", False)])
+def test_a_flow_that_reads_a_file_that_its_task_writes_gets_a_tip(read, has_tip):
+    Path(read).write_text("1")
+    source = f"""
+    from pathlib import Path
+
+    @task
+    def advance(to: int) -> None:
+        Path("cursor").write_text(str(to))
+
+    @flow
+    async def main():
+        await advance(int(Path("{read}").read_text()) + 1)
+    """
+    remarks = simulator_of(write(source)).baseline.remarks
+    assert any("the flow's function reads cursor" in str(remark) for remark in remarks) == has_tip

@@ -32,6 +32,7 @@ from graft.sim.full.assumptions import assumption_tips
 from graft.sim.full.asyncio_loop import outside_trio
 from graft.sim.full.client import replacements, watch_run
 from graft.sim.full.environment import FinishedRun, RunEnvironment, Script
+from graft.sim.full.file_tips import flow_read_tips, left_file_tips
 from graft.sim.full.guards import guard_adapters, unguarded
 from graft.sim.full.idempotency import RecoveryCheck
 from graft.sim.full.imports import importing
@@ -42,7 +43,7 @@ from graft.sim.full.process import ClusterSettings, SharedContext, TrioProcess
 from graft.sim.full.raft_monitor import initial_ledger
 from graft.sim.full.real_files import watch_real_files
 from graft.sim.full.repetitions import repeated_call_tips, restart_loop_tips
-from graft.sim.full.sandbox import Sandbox
+from graft.sim.full.sandbox import Sandbox, recording_reads
 from graft.sim.full.scratch import shared_view
 from graft.sim.full.threads import SimulatedThreads
 from graft.sim.heap import Heap
@@ -80,6 +81,7 @@ class TrioTier:
         self._sandbox = Sandbox(lambda: shared_view.pristine(self._simulation))
         self._environment: RunEnvironment | None = None
         self._script: Script | None = None  # if the run only supplies state to compare with
+        self._flow_reads: set[Path] = set()  # the files that the functions of async flows have opened
         self._is_watched = False  # until the client has seen the run finish
         self._is_abandoned: Callable[[], bool] = lambda: False
         self._finished = trio.Event()
@@ -128,6 +130,9 @@ class TrioTier:
             _check_runnable(self._environment)
             if world.steps.functions is not None:
                 world.steps.functions.variables.restore()
+            # These look at the copy of the working directory, which a reference run restores.
+            for tip in (*flow_read_tips(self._environment, self._flow_reads), *left_file_tips(self._environment)):
+                world.review.add(tip)
             rerun = partial(self._run_reference, world.scenario)
             for finding in RecoveryCheck(self._environment, rerun).findings():
                 world.checker.add(finding)
@@ -142,7 +147,8 @@ class TrioTier:
 
     @contextmanager
     def isolate(self) -> Iterator[None]:
-        with outside_trio(), unguarded(), self._sandbox.original_directory():
+        recording = nullcontext() if self._environment is None else recording_reads(self._flow_reads)
+        with outside_trio(), unguarded(), self._sandbox.original_directory(), recording:
             yield
 
     @staticmethod

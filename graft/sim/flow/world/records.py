@@ -57,6 +57,7 @@ class Scenario:
     unchecked: tuple[Gap, ...] = ()  # the invariants that need real tasks
     references: dict[object, Any] = Factory(dict)  # the tier's cache of runs without faults
     confirmed: set[object] = Factory(set)  # the tier's cache of differences that have recurred in replays
+    deleters: dict[str, str] = Factory(dict)  # the step that deletes each file in a run without faults
     untraced: set[str] = Factory(set)  # the commands that have failed under the tracer
     setup: tuple[Command, ...] = ()  # which create the supplied runs and deployments
     mailboxes: frozenset[Mailbox] = frozenset()  # those to which runs send messages without faults
