@@ -323,8 +323,8 @@ def _chosen_tips(simulator: FlowSimulator, sweep: FlowSweep) -> Iterator[tuple[R
         if isinstance(remark, Tip):
             by_rule.setdefault(remark.rule, {}).setdefault(remark.step, remark)
     for rule, tips in sorted(by_rule.items()):
-        # One race shows in each of the steps that take part in it.
-        for tip in islice(tips.values(), 1 if rule == "interleaving" else MAX_SUGGESTIONS):
+        # One race shows in each of the steps that take part in it, and git's locks in each that runs git.
+        for tip in islice(tips.values(), 1 if rule in ("interleaving", "git_lock") else MAX_SUGGESTIONS):
             yield tip, tip
 
 

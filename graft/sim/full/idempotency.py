@@ -139,10 +139,12 @@ class RecoveryCheck:
                 self._suspects.setdefault(call.name, call)
 
     def findings(self) -> Iterator[Finding]:
+        killed = (call for call in self._run.calls if call.is_killed)
+        lock_owner = next((call.name for call in killed if any(map(_GIT_LOCK.fullmatch, call.written))), "")
         for finding in self._violations():
             # Every use of git has this weakness, and only the user knows whether deleting a lock is safe.
-            if any(_GIT_LOCK.fullmatch(name) for call in self._run.calls if call.is_killed for name in call.written):
-                self._world.review.add(_GIT_LOCK_TIP)
+            if lock_owner:
+                self._world.review.add(_GIT_LOCK_TIP._replace(step=lock_owner))
             else:
                 yield finding
 
