@@ -1,12 +1,21 @@
 """Real commands are killed at each change that they make to files."""
 
 import shutil
+import sqlite3
+import subprocess
+import sys
+from contextlib import closing
+from itertools import count
 from pathlib import Path
 
 import pytest
 
 from graft.platform import file_tracing
-from tests.sim.real_flows import simulator_of, small_working_directory, sweep_tasks  # noqa: F401
+from graft.sim.flow.exploration import named_trial
+from graft.sim.flow.sweep import FlowSweep
+from graft.sim.full import commands
+from tests.sim.real_flows import findings, simulator_of, small_working_directory, sweep_tasks  # noqa: F401
+from tests.support.terminals import graft_process
 
 pytestmark = pytest.mark.skipif(bool(file_tracing.find_obstacle()), reason="commands cannot be traced here")
 
@@ -93,3 +102,137 @@ def test_a_command_that_cannot_be_traced_is_a_gap(monkeypatch):
 def test_only_the_faulty_flows_of_the_gallery_have_findings(flow, tmp_path):
     shutil.copytree(GALLERY, tmp_path, dirs_exist_ok=True)
     assert bool(sweep_tasks(simulator_of(flow)).findings) == (".fixed." not in flow)
+
+
+@pytest.mark.parametrize("compress", ["cat", "gzip"])
+def test_a_member_that_is_added_to_a_tar_archive_twice_is_a_finding(compress):
+    subprocess.run(["tar", "-cf", "year.tar", "input"], check=True)
+    simulator = simulator_for(f"tar -rf year.tar input; {compress} < year.tar > all")
+    assert findings(simulator, "a:crash@end").endswith("left 3 members instead of 2 in all")
+
+
+def test_the_times_logs_and_binary_files_in_a_tar_archive_may_differ():
+    simulator = simulator_for("echo a >> a.log; head -c 1 /dev/zero >> b; tar -czf a.tgz input a.log b; touch input")
+    sweep = FlowSweep()
+    sweep.add(simulator.replay(named_trial(simulator, ["a:crash@end"])))
+    assert not sweep.findings
+    assert not any("a.tgz" in gap.text for gap in sweep.coverage.gaps)
+
+
+@pytest.fixture
+def repository():
+    script = "git init -q; git config user.name ci; git config user.email ci@example.org; git add .; git commit -qm a"
+    subprocess.run(script, shell=True, check=True)
+
+
+@pytest.mark.parametrize("command", ["git tag v2", "echo 6 > input; git commit -qam b"])
+def test_git_that_fails_because_it_has_succeeded_is_a_finding(repository, command):
+    simulator = simulator_for(command)
+    (finding,) = simulator.replay(named_trial(simulator, ["a:crash@end"])).findings
+    assert "`a` cannot recover" in finding.text
+    assert "git tag -f" in finding.hint
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "git tag -f v2",
+        pytest.param("echo 6 > input; git diff --quiet HEAD || git commit -qam b", marks=pytest.mark.release),
+    ],
+)
+def test_the_lock_files_of_git_are_one_tip_and_its_other_files_are_not_compared(repository, command):
+    sweep = sweep_tasks(simulator_for(command))
+    assert not sweep.findings
+    assert not sweep.coverage.gaps
+    assert [tip.rule for tip in sweep.remarks] == ["git_lock"]
+
+
+@pytest.mark.parametrize("complaint", ["true", "echo does not work under ptrace >&2"])
+def test_a_command_that_fails_when_traced_runs_untraced(complaint):
+    simulator = simulator_for(f"grep -q 'TracerPid:.0' /proc/self/status || {{ {complaint}; exit 1; }}; touch out")
+    sweep = sweep_tasks(simulator)
+    assert not sweep.findings
+    (gap,) = simulator.coverage_report(sweep).gaps
+    assert "only before and after" in gap.text
+
+
+@pytest.mark.parametrize(("timeouts", "is_finding"), [({1}, False), ({1, 2, 3}, True)])
+def test_a_retry_that_times_out_is_a_finding_only_if_it_does_so_in_replays(monkeypatch, timeouts, is_finding):
+    simulator = simulator_for("touch out")
+    run_traced = commands._run_traced
+    retries = count(1)
+
+    def run_slowly(call, *arguments):
+        return None if call.previous and next(retries) in timeouts else run_traced(call, *arguments)
+
+    monkeypatch.setattr(commands, "_run_traced", run_slowly)
+    result = simulator.replay(named_trial(simulator, ["a:crash@end"]))
+    assert bool(result.findings) == is_finding
+    assert any("took more than" in gap.text for gap in result.coverage.gaps) != is_finding
+
+
+def test_the_headline_names_a_command_that_fails_without_faults():
+    Path("flow.toml").write_text("nodes.a.run = 'touch out'\nnodes.b = { needs = ['a'], run = 'echo no >&2; exit 3' }")
+    code, output, errors = graft_process("sim", "flow.toml", "--real", "--seeds=1", cwd=Path.cwd())
+    assert code == 0, errors
+    assert output.startswith("warning: `b` fails without faults: the command exited with 3: no; 1 of 2 tasks")
+    assert "no network" not in output
+
+
+def rare_command(tmp_path_factory, is_rare):
+    """Return a command that writes another value in those retries whose number passes a test."""
+    counter = tmp_path_factory.mktemp("counter") / "retries"
+    counter.touch()
+    return (
+        f"s=0; if test -e out; then echo >> {counter}; if test $(wc -l < {counter}) {is_rare}; then s=1; fi; fi; "
+        "touch out; echo took ${s}s > summary.txt"
+    )
+
+
+def test_a_difference_that_does_not_follow_the_fault_is_a_tip(tmp_path_factory):
+    simulator = simulator_for(rare_command(tmp_path_factory, "-le 2"))
+    result = simulator.replay(named_trial(simulator, ["a:crash@end"]))
+    assert not result.findings
+    (tip,) = result.remarks
+    assert "summary.txt" in tip.message
+
+
+def test_a_sweep_finishes_its_reports_although_a_finding_does_not_recur(tmp_path_factory):
+    command = rare_command(tmp_path_factory, "-le 2") + "; test $s = 0"
+    Path("flow.toml").write_text(f"nodes.a.run = '{command}'")
+    junit = tmp_path_factory.mktemp("reports") / "real.xml"
+    arguments = ("sim", "flow.toml", "--real", "--seeds=2", "--jobs=1", f"--junit={junit}")
+    code, output, errors = graft_process(*arguments, cwd=Path.cwd())
+    assert code == 0, output + errors
+    assert "did not recur" in output
+    assert 'failures="0"' in junit.read_text()
+
+
+@pytest.mark.parametrize(
+    ("command", "fault", "fix"),
+    [
+        ("test -f rows || seq 3 > rows; cp rows copy", "crash@file2", "temporary name"),
+        ("test -f rows || seq 3 > rows; grep -q 3 rows", "crash@file2", "temporary name"),
+        (f"{sys.executable} -S update.py", "crash@end", "applying any change twice"),
+    ],
+    ids=["copied", "read", "update"],
+)
+def test_the_fix_suits_what_was_observed(command, fault, fix):
+    with closing(sqlite3.connect("db")) as db:
+        db.executescript("create table t(n); insert into t values (1)")
+    Path("update.py").write_text("import sqlite3; sqlite3.connect('db').executescript('update t set n = n + 1')")
+    simulator = simulator_for(command)
+    (finding,) = simulator.replay(named_trial(simulator, [f"a:{fault}"])).findings
+    assert fix in finding.hint
+    assert "flock" not in finding.hint
+
+
+@pytest.mark.parametrize(
+    ("name", "failing", "has_tip"), [("lock", "b", True), ("lock", "c", False), ("a.tmp", "b", False)]
+)
+def test_a_file_that_only_a_failure_leaves_is_a_tip(name, failing, has_tip):
+    later = f"[nodes.b]\nneeds = ['a']\nrun = 'true'\n[nodes.c]\nneeds = ['b']\nrun = 'rm -f {name}'"
+    simulator = simulator_for(f"touch {name}", later)
+    result = simulator.replay(named_trial(simulator, [f"{failing}:step_error"]))
+    assert (result.status, result.findings) == ("failed", ())
+    assert ["finally" in tip.fix for tip in result.remarks] == [True] * has_tip

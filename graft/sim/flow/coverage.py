@@ -22,6 +22,7 @@ from graft.plan.undo_blocks import SUFFIX
 
 WHEN: Final = "when"
 UNTIL: Final = "until"
+OWN_FAILURE_HINT: Final = "try it with `graft run`; if it lacks input, commit a sample or create one in [sim] setup"
 
 
 @frozen
@@ -39,6 +40,11 @@ class Gap:
     subject: str
     text: str
     hint: str = ""
+
+    @property
+    def own_failure(self) -> str:
+        """The error of a step that fails although nothing was injected, denied or mocked, or ""."""
+        return self.text.replace("was mocked: it ", "", 1) if self.hint == OWN_FAILURE_HINT else ""
 
 
 @define
@@ -170,14 +176,13 @@ def omission_notes(plan: Plan, declared: Iterable[str]) -> Iterator[str]:
 
 
 def shared_disk_notes(plan: Plan, simulation: Simulation, covered: FlowCoverage) -> Iterator[str]:
-    """Describe the files that steps may pass by name, which only a real cluster has to move between its members."""
+    """Describe the files that steps may pass by name, unless a real cluster moves them between its members."""
     if not covered.left_files or simulation.members == 1:
         return
     is_default = plan.carry_files and plan.hosts != "shared" and not is_async(plan.root)
     if (is_default or plan.always_carries_files) and not simulation.app:
-        outcome = "most files follow the run, but not credentials, environments or conflicting changes"
-    else:
-        outcome = "files stay on their member in this flow, so pass those that a step needs as results"
+        return
+    outcome = "files stay on their member in this flow, so pass those that a step needs as results"
     files = join_names([f"`{name}`" for name in sorted(covered.left_files)])
     yield f"the simulated members share one disk, so later steps always found {files}; on a cluster, {outcome}"
 

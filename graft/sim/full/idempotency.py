@@ -7,11 +7,15 @@ the references keep the faults that set the course, such as the error that start
 A few cached samples clear most runs. Before a difference is reported, two more references repeat the run's own order of
 steps, clock readings, random numbers and generated ids: those of the first attempts, and those of the last. If the run
 had other messages or another winner of a race than its references, new references repeat its arrivals too.
+
+Programs read the real clock, so a rare value can coincide with a fault. In a run that has any, a difference must also
+recur in replays that alternate with further references.
 """
 
 from __future__ import annotations
 
 import json
+import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path, PurePath
@@ -35,21 +39,25 @@ from graft.sim.flow.advice import Symptom
 from graft.sim.flow.arrivals import Arrivals
 from graft.sim.flow.coverage import Gap
 from graft.sim.flow.invariants import Finding
-from graft.sim.flow.review.records import Tip
+from graft.sim.flow.review.records import UNREPEATABLE, Tip
 from graft.sim.flow.task_faults import CONCURRENT_RUNS, END, SLOW_END
 from graft.sim.flow.world import FlowTrial
 from graft.sim.full.calls import TaskCall
+from graft.sim.full.commands import MAX_COMMAND_SECONDS, STILL_WAITING
 from graft.sim.full.comparison import Comparison, Difference, compare, excerpt
 from graft.sim.full.environment import FinishedRun, RunEnvironment, Script
 from graft.sim.full.snapshots import DELETED_FILES, NEW_FILES, Snapshot, has_timestamp, snapshot_file, snapshot_value
 from graft.utilities.safe_text import one_line
 
 SAMPLES: Final = 3
+REPLAYS: Final = 5  # with as many references, a random value passes for a finding in under 1 of 10,000 runs
 SAMPLE_SEED: Final = 12  # its multiples are seeds that make no step slow
 MAX_CACHED: Final = 16  # sets of samples
 LATE_SECONDS: Final = 2 * 86_400  # after which a lease that a crash left behind has expired
 
 _RULES: Final = {False: "not_idempotent", True: "failed_request"}
+_OUTPUTS: Final = "the outputs"
+_IGNORE_VARYING: Final = "if it holds a duration or a random value, list it in [sim] ignore"
 _ATOMIC: Final = "write to another name, and move the finished file into place with `os.replace`"
 _RENAME: Final = "write to a temporary name, and rename the finished file, as in `… > out.tmp && mv out.tmp out`"
 _KEEP_INPUT: Final = "move or delete an input only once its result is in place, and let a retry accept that it is gone"
@@ -70,10 +78,24 @@ _KEY: Final = (
 _EXPIRE: Final = (
     "set the expiry time in every attempt, as with EXPIRE … NX, or together with the write, as with SET … EX or MULTI"
 )
+_ACCEPT_GIT: Final = (
+    "let a retry accept that git has done its work, as in `git tag -f NAME` or "
+    "`git diff --cached --quiet || git commit`"
+)
+_GIT_REPEATED: Final = re.compile("tag '.*' already exists|(nothing|nothing added|no changes added) to commit")
+_GIT_LOCK: Final = re.compile(r".*\.git/.*\.lock")
+_GIT_LOCK_TIP: Final = Tip(
+    "git_lock",
+    "",
+    "if git is killed, it can leave a lock file that makes later git commands fail",
+    "if nothing else uses the repository, start the step with `find .git -name '*.lock' -delete`",
+    "",
+)
 _DEDUPLICATE: Final = {
     "row": "upsert by a key that is the same in every attempt, or delete and insert in one transaction",
     "line": "replace the file instead of adding to it",
     "value": "replace the value instead of adding to it",
+    "member": "create the archive anew instead of adding to it",
     "file": "derive file names from the task's arguments",
 }
 """The usual fix for a repeated effect, by `Contents.unit`."""
@@ -117,6 +139,16 @@ class RecoveryCheck:
                 self._suspects.setdefault(call.name, call)
 
     def findings(self) -> Iterator[Finding]:
+        killed = (call for call in self._run.calls if call.is_killed)
+        lock_owner = next((call.name for call in killed if any(map(_GIT_LOCK.fullmatch, call.written))), "")
+        for finding in self._violations():
+            # Every use of git has this weakness, and only the user knows whether deleting a lock is safe.
+            if lock_owner:
+                self._world.review.add(_GIT_LOCK_TIP._replace(step=lock_owner))
+            else:
+                yield finding
+
+    def _violations(self) -> Iterator[Finding]:
         if not (self._suspects or self._world.run_fault):
             return
         actual, samples = self._run.finished, self._samples()
@@ -158,13 +190,52 @@ class RecoveryCheck:
 
     def _confirm(self, samples: Sequence[FinishedRun], arrivals: Arrivals) -> Comparison:
         """Compare the run with samples and, if it differs, also with its own references, which follow `arrivals`."""
-        comparison = self._compare(samples)
+        references = list(samples)
+        comparison = self._compare(references)
         if comparison.differences and (more := self._own_references(arrivals)):
-            comparison = self._compare([*samples, *more])
+            references += more
+            comparison = self._compare(references)
             if any(not entry.growth and has_timestamp(entry.extra) for entry in comparison.differences):
                 sleep(1)  # Databases read the real clock, and the references so far may all have read the same second.
-                comparison = self._compare([*samples, *more, *self._own_references(arrivals)])
+                references += self._own_references(arrivals)
+                comparison = self._compare(references)
+        if any(call.assignment.node.kind != "python" or call.has_started_program for call in self._run.calls):
+            comparison.differences = self._recurring(comparison.differences, references, arrivals)
         return comparison
+
+    def _recurring(
+        self, differences: list[Difference], references: list[FinishedRun], arrivals: Arrivals
+    ) -> list[Difference]:
+        """Return the differences that follow the fault in every replay. If none does, give a tip."""
+        confirmed = self._world.scenario.confirmed
+        suspects = frozenset(self._suspects)
+        if not differences or (suspects, differences[0].name) in confirmed:
+            return differences
+        names = {difference.name for difference in differences}
+        for number in range(REPLAYS):
+            # A part whose name varies is named after the last reference, which must therefore stay the same.
+            references = [*self._references([Script(number % SAMPLES, arrivals=arrivals)]), *references]
+            names &= {difference.name for difference in self._compare(references).differences}
+            if names:
+                names &= self._replay_differences(references)
+            if not names:
+                message = self._text(f"{differences[0].name} differed after a fault, but not in every replay")
+                self._world.review.add(Tip(UNREPEATABLE, min(suspects), message, _IGNORE_VARYING, ""))
+                return []
+        confirmed.update((suspects, name) for name in names)
+        return [difference for difference in differences if difference.name in names]
+
+    def _replay_differences(self, references: Sequence[FinishedRun]) -> set[str]:
+        """Repeat the run with its faults, and return the names of the parts that differ from the references."""
+        runs = [self._rerun(self._world.trial, Script()), *references]
+        own, *states = (
+            state | snapshot_value(_OUTPUTS, run.outputs, 0)
+            for run, state in zip(runs, comparable_states(runs[0], references), strict=True)
+        )
+        return {difference.name for difference in compare(states, own, self._unfinished_files()).differences}
+
+    def _unfinished_files(self) -> set[str]:
+        return {name for call in self._run.calls if call.is_killed for name in call.open_files}
 
     # References
 
@@ -239,7 +310,17 @@ class RecoveryCheck:
             return False
         if not call.assignment.undoes_key and self._has_succeeded():
             return False
+        if call.error.startswith(STILL_WAITING) and not self._blocks_again(call):
+            text = f"`{call.name}` took more than {MAX_COMMAND_SECONDS} s in a run, which was not checked"
+            self._world.covered.gaps.add(Gap("real", call.name, text, "give it less input with [sim] params or setup"))
+            return False
         return call.key not in self._rerun(self._world.trial, Script(retry_seconds=LATE_SECONDS)).returned
+
+    def _blocks_again(self, call: TaskCall) -> bool:
+        """Return whether a command blocks only after the fault. The machine may just have become busy."""
+        if call.key not in self._rerun(self._reference_trial(), Script()).returned:
+            return False
+        return call.key not in self._rerun(self._world.trial, Script()).returned
 
     def _has_succeeded(self) -> bool:
         world = self._world
@@ -277,10 +358,9 @@ class RecoveryCheck:
         self._expiring = set(references[0].expiring).intersection(*(run.expiring for run in references))
         transient = _transient(references)
         self._leftovers = sorted(transient.intersection(actual.state[NEW_FILES].items if actual.state else ()))
-        unfinished = {name for call in self._run.calls if call.is_killed for name in call.open_files}
-        comparison = compare(states, own, unfinished)
+        comparison = compare(states, own, self._unfinished_files())
         if not comparison.differences and not self._world.run_fault:
-            own, *outputs = (snapshot_value("the outputs", run.outputs, 0) for run in (actual, *references))
+            own, *outputs = (snapshot_value(_OUTPUTS, run.outputs, 0) for run in (actual, *references))
             differences = compare(outputs, own).differences
             if all(call.previous is None for call in self._run.calls):  # a retry may rightly report less work
                 comparison.differences += differences
@@ -319,6 +399,8 @@ class RecoveryCheck:
         fix = _ATOMIC if first.is_killed and first.open_files else _ACCEPT
         if first.changes:
             fix = self._command_fix(first)
+        if _GIT_REPEATED.search(last.error):
+            fix = _ACCEPT_GIT
         return Finding(
             _RULES[self._has_failed_request(first)], first.name, f"{text}\nfault: {self._text(self._cause(first))}", fix
         )
@@ -330,7 +412,9 @@ class RecoveryCheck:
         removed = {name.partition(" to ")[0] for verb, name in done if verb in ("renaming", "deleting")}
         if removed - created:
             return _KEEP_INPUT
-        return f"{_RENAME}. Also {_ACCEPT_FILES}" if call.open_files else _ACCEPT_FILES
+        if not call.open_files:
+            return _ACCEPT_FILES
+        return f"{_RENAME}. Also {_ACCEPT_FILES}" if _possible_locks(call) else _RENAME
 
     def _finding(self, difference: Difference) -> Finding:
         problem, names = self._text(difference.describe()), sorted(self._suspects)
@@ -382,12 +466,15 @@ class RecoveryCheck:
             return _EXPIRE
         if call.is_killed and file in call.open_files and (difference.growth <= 0 or difference.is_damaged):
             return _RENAME if call.changes else _ATOMIC
-        if call.changes and difference.growth <= 0:
-            if self._command_fix(call) == _KEEP_INPUT and difference.growth:
-                return _KEEP_INPUT
+        if call.changes and difference.growth < 0 and self._command_fix(call) == _KEEP_INPUT:
+            return _KEEP_INPUT
+        is_table = difference.name.startswith(f"{file}:")
+        if call.changes and difference.growth <= 0 and not is_table:
             if ("truncating", file) in call.changes or (file in call.written and not difference.growth):
                 return _NEW_FILE
-            if difference.growth:
+            if call.open_files:  # The retry has left it unfinished, and it was read later.
+                return _RENAME
+            if difference.growth and _possible_locks(call):
                 return f"{_RECORD_LAST}; for a lock, use `flock`, which a crash releases"
         if difference.growth <= 0 and self._has_failed_request(call) and call.has_returned:
             return _PROPAGATE
@@ -406,6 +493,12 @@ class RecoveryCheck:
         if call.assignment.node.effect == "once":
             return "its `check` must detect every attempt that has had an effect, however far it got"
         return fix if call.assignment.undoes_key else f'{fix}; otherwise use effect = "once" with a `check`'
+
+
+def _possible_locks(call: TaskCall) -> set[str]:
+    """Return the paths that a command has created and left, other than those that it was still writing."""
+    created = {name for verb, name in call.changes if verb == "creating"}
+    return (created & call.written) - call.open_files
 
 
 def comparable_states(actual: FinishedRun, references: Sequence[FinishedRun]) -> list[Snapshot]:
