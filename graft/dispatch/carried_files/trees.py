@@ -138,9 +138,10 @@ class Tree:
         return [Change(path, "opaque", version, problem=journal.TOO_MANY) for path in summary]
 
     def _is_database(self, path: bytes) -> bool:
+        header = b""
         with _ignoring_steps(), self._open_file(path) as file:
-            return DATABASE_HEADER.match(file.read(HEADER_BYTES)) is not None
-        return False
+            header = file.read(HEADER_BYTES)
+        return DATABASE_HEADER.match(header) is not None
 
     def _read_link(self, path: bytes) -> bytes:
         target = b""

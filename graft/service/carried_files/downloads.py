@@ -48,7 +48,8 @@ class Downloads:
                 self._places.put((run.no, run.generation), places)
         position, path = places.get(sha256, (0, b""))
         entry = final.read_entry(host.view, run, position)
-        change = entry and next((change for change in entry.changes if change.path == path), None)
+        changes = [] if entry is None else entry.changes
+        change = next((change for change in changes if change.path == path), None)
         if entry is None or change is None or not change.is_stored:
             raise RunConflict(f"run {run.id} does not have that file", hint="it may have been retried or evicted")
         if offset >= change.size:
