@@ -90,6 +90,9 @@ def derive_record(report: Report) -> Record:
     uses = _without_temporary(report)
     read_directories = _ancestors(path for path, use in uses.items() if use.is_read and use.kinds.get("read"))
     tool_caches = _prefixes(report.tool_caches)
+    rebuilt = _prefixes(
+        path for path, use in uses.items() if "write" in use.kinds and use.now == () and not use.is_link
+    )
     for path, use in uses.items():
         if "spawn" in use.kinds:
             record.gaps.append(STARTS_PROGRAM)
@@ -100,6 +103,9 @@ def derive_record(report: Report) -> Record:
             record.entries.append(Entry("own", path, use.now))
             continue
         content = _traced_content(use) if report.is_traced else _hooked_content(use, report.started_ns)
+        # A clean build empties its directory. Later steps may add to that, which must cost no miss.
+        if is_written and use.now is None and not use.is_read and path.startswith(rebuilt):
+            content = iter(())
         structure = _structure(use, report.is_traced, has_read_files=path in read_directories)
         record.entries += (Entry(kind, path, state) for kind, state in (*structure, *content))
         if use.is_replaced:
