@@ -77,11 +77,13 @@ class Project:
     def run(self, *args):
         """Run the flow, and return the steps that executed."""
         self.runs += 1
-        self.write("calls.log", "")
+        log = Path("calls.log")
+        log.touch()
+        earlier = log.read_text()
         result = self.graft("run", "flow.toml", "--id", f"r{self.runs}", *args)
         assert result.code == 0, result.err
         self.output = " ".join(result.err.split())
-        return set(Path("calls.log").read_text().split())
+        return set(log.read_text().removeprefix(earlier).split())
 
     def forecast(self, *args):
         """Return the predictions of a dry run, by path."""
@@ -265,8 +267,11 @@ def test_the_reasons_of_a_wide_map_are_bounded(project, monkeypatch):
     assert "37 more" in project.output
 
 
-def test_an_item_that_reads_one_result_reruns_alone(project):
+@pytest.mark.parametrize("rotates_log", [False, True])
+def test_an_item_that_reads_one_result_reruns_alone(project, rotates_log):
     project.write("flow.toml", ONE_ITEM)
     project.run()
+    if rotates_log:  # What align[b] then appends must not look like a reset to the other steps.
+        project.write("calls.log", "")
     project.write("b.raw", "more")
     assert project.run() == {"align[b]", "call[b]"}
