@@ -44,7 +44,7 @@ def trusted_boots(data: Path, boot: str, *, is_syncing: bool) -> tuple[str, ...]
     if is_syncing and (data / BUNDLES).exists():  # Release 0.7.0 or a member that did not sync may have left copies.
         sync_file_system(data)
     unfinished = data / f".{FILE}.new"
-    with open(unfinished, "wb") as file:
+    with open(os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
         file.write(msgspec.json.encode(record))
         file.flush()
         sync_file(file.fileno())
