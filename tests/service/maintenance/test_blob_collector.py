@@ -114,7 +114,8 @@ async def test_disk_error_does_not_crash_the_member(tmp_path: Path, monkeypatch:
 
 async def test_collection_is_throttled(autojump_clock: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """Runs may be removed continuously, and each collection scans the whole store."""
-    host: Any = SimpleNamespace(observers=[])
+    state = SimpleNamespace(meta=SimpleNamespace(file_releases=0))
+    host: Any = SimpleNamespace(observers=[], engine=SimpleNamespace(state=state))
     collector, polls = FileCollector(host), list[float]()
 
     async def collect() -> int:
