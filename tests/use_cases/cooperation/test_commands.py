@@ -225,8 +225,9 @@ def test_inherited_fingerprints_share_the_sync_that_precedes_a_removal(tmp_path,
     files.write("starter", fingerprint)
     for number in range(100):
         files.write(f"child{number}", fingerprint, sync=False)
-    assert len(synced) == 1
+    directory = tmp_path / "environments"
+    assert synced == [tmp_path, directory]
     files.remove("starter")
     files.remove("child0")
-    assert len(synced) == 2
+    assert synced == [tmp_path, directory, directory]
     assert files.read("child1") == fingerprint
