@@ -18,6 +18,7 @@ from contextlib import suppress
 from functools import cache
 from typing import TYPE_CHECKING, Final
 
+from graft.platform import LINUX
 from graft.worker.assignment import MAX_WRITTEN_PATHS, Outcome
 from graft.worker.cache.footprints import decode_footprint
 
@@ -87,6 +88,8 @@ def _read_counters() -> tuple[object, ...] | None:
 @cache
 def _start_counting(pid: int) -> int | None:
     """Open the kernel's counters, once in each process."""
+    if not LINUX:
+        return None
     try:
         descriptor = os.open("/proc/self/io", os.O_RDONLY | os.O_CLOEXEC)
     except OSError:
