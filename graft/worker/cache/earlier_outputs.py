@@ -84,7 +84,6 @@ class EarlierOutputs:
         self._edits: dict[str, str] = {}  # says where the copy of each is
         self._by_products: set[str] = set()  # those that have caused the miss
         self._lost: set[str] = set()  # see `_find_lost`
-        self._rotated: set[str] = set()  # the logs that the user has emptied or removed
         self._changed_by_steps: set[str] = set()  # or removed
         # Those that the step has written again, and that a hit restores only if they are declared.
         self.unrestorable: set[str] = set()
@@ -139,23 +138,12 @@ class EarlierOutputs:
 
     def _is_cut(self, file: str) -> bool:
         """Return whether an uncached step, or one of an earlier run, has reset a file that this one appends to."""
-        if not self._lacks_additions(file):
+        tail = self._store.read(self._tail_subject(file), _Tail)
+        if tail is None or _read_tail(file, tail.size) == tail:
             return False
         # The user may rotate a log. The steps before a run's first cached one have no periods.
         this_run = range(self._assignment.run_started_ms * 1_000_000, time.time_ns())
-        return _changed_during(file, [this_run, *self._periods(None)]) and not self._has_grown_since_rotation(file)
-
-    def _lacks_additions(self, file: str) -> bool:
-        tail = self._store.read(self._tail_subject(file), _Tail)
-        return tail is not None and _read_tail(file, tail.size) != tail
-
-    def _has_grown_since_rotation(self, file: str) -> bool:
-        """Return whether this run has only appended to a file that the user had rotated."""
-        rotation = self._store.read(("rotated", file), tuple[int, _Tail])
-        if rotation is None:
-            return False
-        run_started_ms, tail = rotation
-        return run_started_ms == self._assignment.run_started_ms and _read_tail(file, tail.size) == tail
+        return _changed_during(file, [this_run, *self._periods(None)])
 
     def ignored_changes(self, cached: CacheHit) -> list[str]:
         """Return the files that a command has updated in place, and that have changed since.
@@ -248,8 +236,6 @@ class EarlierOutputs:
         self._changed_by_steps.update(filter(self._remover, self._changed))
         self._lost = self._find_lost(self._extended)
         self._find_changes(dict.fromkeys(self._lost, _Output(b"")))
-        self._rotated = set(filter(self._lacks_additions, self._extended - self._lost))
-        self._note_rotations()
         start_recording_periods(self._assignment)
 
     def preserve_declared(self, files: Set[str]) -> None:
@@ -330,7 +316,6 @@ class EarlierOutputs:
         if extended != self._extended:
             self._store.write(("extended", *self._subjects[0]), list(map(os.fsencode, extended)))
         self._note_tails(paths_of(outcome.dependencies, self._base, "appended"))
-        self._note_rotations()
         for file in extended:
             self._outputs.pop(file, None)  # The step creates it only if it is missing.
             self._store.delete(("removed", file))
@@ -373,15 +358,6 @@ class EarlierOutputs:
             if file.startswith(f"{self._base}/"):
                 with suppress(OSError):
                     self._store.write(self._tail_subject(file), _read_tail(file, os.path.getsize(file)))
-
-    def _note_rotations(self) -> None:
-        """Tell the run's other steps that this one's additions, and no reset, explain the files' times."""
-        for file in self._rotated:
-            size = 0
-            with suppress(OSError):
-                size = os.path.getsize(file)
-            tail = _read_tail(file, size) or _Tail(0, digest_of(""))
-            self._store.write(("rotated", file), (self._assignment.run_started_ms, tail))
 
     def _note_replaced(self, files: Iterable[str]) -> None:
         """Tell the run's later steps that their own changes to some files are gone."""

@@ -267,11 +267,8 @@ def test_the_reasons_of_a_wide_map_are_bounded(project, monkeypatch):
     assert "37 more" in project.output
 
 
-@pytest.mark.parametrize("rotates_log", [False, True])
-def test_an_item_that_reads_one_result_reruns_alone(project, rotates_log):
+def test_an_item_that_reads_one_result_reruns_alone(project):
     project.write("flow.toml", ONE_ITEM)
     project.run()
-    if rotates_log:  # What align[b] then appends must not look like a reset to the other steps.
-        project.write("calls.log", "")
     project.write("b.raw", "more")
     assert project.run() == {"align[b]", "call[b]"}
