@@ -1,4 +1,4 @@
-"""Which copies of bundles are intact after a reboot.
+"""The record of boots whose bundle copies are intact after a reboot.
 
 A copy's name ends with the id of the boot in which it was unpacked. It keeps that name, since results and files may
 hold its path. `DATA/synced-boots` lists the boots whose copies have been synced ever since. A member that does not sync

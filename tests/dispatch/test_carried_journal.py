@@ -1,4 +1,4 @@
-"""Which versions of a file supersede others, on copies that exchange their entries."""
+"""The ordering of file versions between copies that exchange journal entries."""
 
 from graft.service.carried_files.journal import Change, CopyState, Entry, Reader, Writer, compress
 

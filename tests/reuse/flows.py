@@ -60,7 +60,7 @@ class Cleanup:
 
 @dataclass(frozen=True)
 class Sharing:
-    """What a step does to the by-product `file`, in this order."""
+    """A step's operations on the by-product `file`, in order."""
 
     file: str
     is_named: bool

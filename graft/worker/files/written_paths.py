@@ -1,4 +1,4 @@
-"""Where an attempt may have written. Its member syncs those file systems (`graft.dispatch.step_sync`).
+"""The paths that an attempt may have written. Its member syncs those file systems (`graft.dispatch.step_sync`).
 
 Any command may have written. So may a Python task, unless all of this holds while its function runs:
 
