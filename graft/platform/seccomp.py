@@ -53,8 +53,23 @@ SYSTEM_CALLS: Final = {  # the number on each of `MACHINES`
     "fchmodat": (268, 53),
     "fchmodat2": (452, 452),
     "utimensat": (280, 88),
+    "chown": (92, None),
+    "lchown": (94, None),
+    "fchown": (93, 55),
+    "fchownat": (260, 54),
+    "setxattr": (188, 5),
+    "lsetxattr": (189, 6),
+    "fsetxattr": (190, 7),
+    "removexattr": (197, 14),
+    "lremovexattr": (198, 15),
+    "fremovexattr": (199, 16),
 }
-METADATA_CALLS: Final = ("chmod", "fchmod", "fchmodat", "fchmodat2", "utimensat")  # which Landlock does not restrict
+# Landlock does not restrict changes to metadata. These calls are grouped by how they name their file.
+_BY_PATH: Final = ("chmod", "chown", "setxattr", "removexattr")
+_BY_LINK: Final = ("lchown", "lsetxattr", "lremovexattr")
+_BY_DESCRIPTOR: Final = ("fchmod", "fchown", "fsetxattr", "fremovexattr")
+_FLAGS_ARGUMENT: Final = {"fchmodat2": 3, "utimensat": 3, "fchownat": 4}
+METADATA_CALLS: Final = (*_BY_PATH, *_BY_LINK, *_BY_DESCRIPTOR, *_FLAGS_ARGUMENT, "fchmodat")
 SKIP: Final = -1  # the response with which a call succeeds without any effect
 SIGNAL_CALLS: Final = ("kill", "tkill", "tgkill", "rt_sigqueueinfo", "rt_tgsigqueueinfo", "pidfd_send_signal")
 AF_NETLINK: Final = 16  # for queries about network interfaces, which only the kernel answers
@@ -216,8 +231,8 @@ class Notification(NamedTuple):
         """Return the real path of the file that one of the `METADATA_CALLS` changes."""
         process = f"/proc/{self.thread}"
         descriptor = self._integer(0)
-        pointer = 0 if self.call == "fchmod" else self.arguments[1]
-        if self.call == "chmod":
+        pointer = 0 if self.call in _BY_DESCRIPTOR else self.arguments[1]
+        if self.call in (*_BY_PATH, *_BY_LINK):
             descriptor = _AT_FDCWD
             pointer = self.arguments[0]
         path = f"{process}/cwd" if descriptor == _AT_FDCWD else f"{process}/fd/{descriptor}"
@@ -225,7 +240,8 @@ class Notification(NamedTuple):
             name = os.fsdecode(read_memory(self.thread, pointer, _MAX_PATH_BYTES).partition(b"\0")[0])
             # The C library names a descriptor this way, to avoid following a link.
             path = os.path.join(path, name.replace("/proc/self/", f"{process}/", 1))
-            if self.call in ("fchmodat2", "utimensat") and self.arguments[3] & _AT_SYMLINK_NOFOLLOW:
+            flags = self.arguments[_FLAGS_ARGUMENT[self.call]] if self.call in _FLAGS_ARGUMENT else 0
+            if self.call in _BY_LINK or flags & _AT_SYMLINK_NOFOLLOW:
                 return os.path.join(os.path.realpath(os.path.dirname(path)), os.path.basename(path))
         return os.path.realpath(path)
 

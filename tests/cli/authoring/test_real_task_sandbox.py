@@ -311,6 +311,7 @@ def test_a_command_changes_the_mode_and_time_only_of_copies(tmp_path_factory):
         file.write_text("true")
     before = [file.stat().st_ctime_ns for file in files]
     command = f"chmod 755 node_modules/cli env/pyvenv.cfg {files[0]}; touch -c env/pyvenv.cfg; node_modules/cli"
+    command += f"; chgrp {os.getgid()} env/pyvenv.cfg; cp --attributes-only -p node_modules/cli env/pyvenv.cfg || true"
     (directory / "flow.toml").write_text(f"nodes.build.run = '{command}'")
     code, output, errors = graft_process("sim", "flow.toml", "--real", "--seed=0", "--only=none", cwd=directory)
     assert [file.stat().st_ctime_ns for file in files] == before
