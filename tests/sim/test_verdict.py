@@ -510,19 +510,30 @@ def test_a_real_sweep_of_only_http_steps_passes():
     assert simulator.unreached_code() == []
 
 
-@pytest.mark.parametrize(("read", "has_tip"), [("cursor", True), ("settings", False)])
+@pytest.mark.parametrize(
+    ("read", "has_tip"),
+    [
+        ("Path('cursor').read_text()", True),
+        ("Path('done').exists()", True),
+        ("len(list(Path().glob('d*')))", True),
+        ("Path('settings').read_text()", False),
+        ("len(str(Path('settings').resolve()))", False),
+    ],
+)
 def test_a_flow_that_reads_a_file_that_its_task_writes_gets_a_tip(read, has_tip):
-    Path(read).write_text("1")
+    for name in ("cursor", "settings"):
+        Path(name).write_text("1")
     source = f"""
     from pathlib import Path
 
     @task
     def advance(to: int) -> None:
         Path("cursor").write_text(str(to))
+        Path("done").touch()
 
     @flow
     async def main():
-        await advance(int(Path("{read}").read_text()) + 1)
+        await advance(int({read}) + 1)
     """
     remarks = simulator_of(write(source)).baseline.remarks
-    assert any("the flow's function reads cursor" in str(remark) for remark in remarks) == has_tip
+    assert any("depends on files that its tasks change" in str(remark) for remark in remarks) == has_tip

@@ -120,6 +120,10 @@ class TaskCall:
         return self.path, self.assignment.idempotency_key.removeprefix(self.assignment.run_id)
 
     @property
+    def is_command(self) -> bool:
+        return self.assignment.node.kind != "python"
+
+    @property
     def is_dead(self) -> bool:
         return self.is_killed or not self.is_host_alive()
 
@@ -145,7 +149,7 @@ class TaskCall:
         self.on_effect()
         self.check_alive()
         frames = list(user_frames())
-        effect, mode = self.record(text, frames, *modes)
+        effect, mode = self.record(text, frames, CRASH, *modes)
         if mode == CRASH:
             self.crash(effect.describe_crash(mode))
         if mode == AFTER:
@@ -159,7 +163,7 @@ class TaskCall:
         with self._lock:
             self._effect_counts[prefix] += 1
             position = f"{prefix}{self._effect_counts[prefix]}"
-            effect = Effect(text, _line_of(frames) or self.definition, (CRASH, *modes), position)
+            effect = Effect(text, _line_of(frames) or self.definition, modes, position)
             self.effects.append(effect)
             return effect, mode if due_at == position else ""
 

@@ -1,7 +1,8 @@
 """Execution of real commands, which run to their end or their crash while the simulation waits.
 
 `command_tracer` lists a command's changes to files, and kills it before one. The proxy of a service announces its
-commits, as it does those of a function. The two kinds are numbered separately: `crash@file2` and `crash@2`.
+commits, as it does those of a function, and the HTTP proxy its requests. Files and other effects are numbered
+separately: `crash@file2` and `crash@2`.
 """
 
 from __future__ import annotations
@@ -22,11 +23,14 @@ from typing import Any, Final
 from graft.plan.actions import RunAction
 from graft.plan.sim_settings import TASK_FAULTS
 from graft.platform import file_tracing
+from graft.sim.flow.coverage import Gap
 from graft.sim.flow.interfaces import NotSimulated, NotTraceable
 from graft.sim.flow.task_faults import CRASH, FILE
 from graft.sim.full.calls import TaskCall
 from graft.sim.full.command_tracer import WRITING, Report, Request
 from graft.sim.full.environment import RunEnvironment
+from graft.sim.full.http.proxy import CommandProxy
+from graft.sim.full.protection import denied_by_kernel, is_supervised
 from graft.sim.full.sandbox import unconfined
 from graft.sim.full.scratch import ScratchView, Stamp, stamp_of
 from graft.sim.full.snapshots import DAY_SECONDS, written_files
@@ -59,12 +63,15 @@ async def run_program(
     call.on_effect()
     view = environment.sandbox.view
     assert view is not None
+    proxy = CommandProxy(environment.router, call, view.root / "certificates")
     with unconfined(), ExitStack() as stack:
         stdin, out, err = (stack.enter_context(tempfile.TemporaryFile()) for _ in range(3))
         stdin.write(command.stdin.read_bytes() if isinstance(command.stdin, Path) else command.stdin or b"")
         stdin.seek(0)
         variables = {os.fsdecode(name): os.fsdecode(value) for name, value in command.environment.items()}
         variables |= {"TMPDIR": tempfile.gettempdir(), "PWD": command.cwd, **command.added}
+        if _needs_proxy(environment):
+            variables |= stack.enter_context(proxy.serve())
         request = Request(command.argv, variables, str(view.cwd), _crash_position(call), MAX_COMMAND_SECONDS)
         options = {"cwd": command.cwd, "stdin": stdin, "stdout": out, "stderr": err, "start_new_session": True}
         _age_files(call, view)
@@ -85,6 +92,12 @@ async def run_program(
             if is_traced and status and _TRACING_ERROR.search(output):
                 raise NotTraceable(call.assignment.path)
     call.check_alive()
+    if proxy.unanswered is not None:
+        problem, remedy = proxy.unanswered
+        if status != 0:
+            raise NotSimulated(call.assignment.path, f"it {problem}", remedy)
+        text = f"`{call.name}` {problem}, and carries on"
+        environment.world.covered.gaps.add(Gap("real", call.name, text, remedy))
     if status is None:
         if any(earlier.key == call.key and earlier.is_killed for earlier in environment.calls):
             raise StepFailure("exit.124", STILL_WAITING)
@@ -93,6 +106,14 @@ async def run_program(
     if request.crash_at:
         _record_crash(call, request.crash_at)
     return status
+
+
+def _needs_proxy(environment: RunEnvironment) -> bool:
+    """Return whether commands get the HTTP proxy. Without routes, it serves only to name the missing ones."""
+    if is_supervised():
+        return True
+    # Landlock alone would deny connections to the proxy too. Unconfined commands may rely on the real network.
+    return "TCP" not in denied_by_kernel() and bool(environment.world.scenario.simulation.environment.routes)
 
 
 def _needs_tracing(environment: RunEnvironment, call: TaskCall) -> bool:

@@ -4,29 +4,35 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterable, Iterator
-from pathlib import Path
+from collections.abc import Iterator
+from contextlib import chdir
 from typing import Final
 
 from graft.sim.flow.review.records import Tip
 from graft.sim.full.environment import RunEnvironment
 from graft.sim.full.real_files import is_ignored
+from graft.sim.patches import patched
 
 _TEMPORARY: Final = re.compile(r"(?<![a-z])(te?mp|scratch|part(ial)?)(?![a-z])|(^|/)tmp", re.IGNORECASE)
-_READ_IN_TASK: Final = "read it in a task, whose result is recorded"
+_READ_IN_TASK: Final = "read them in a task, whose result is recorded"
 _USE_FINALLY: Final = "delete it in a `finally` node, unless `graft retry` needs it"
 
 
-def flow_read_tips(run: RunEnvironment, opened: Iterable[Path]) -> Iterator[Tip]:
-    """Yield a tip if a task has written one of the real files that an async flow's function has `opened`.
+def flow_read_tips(run: RunEnvironment) -> Iterator[Tip]:
+    """Yield a tip if an async flow's function diverges when it is replayed in the files that its tasks have left.
 
-    The function cannot simply be given the copy: its imports, and its replays in other processes, outlive that.
+    The execution that drives the run stays in the real directory, because its imports outlive the copy.
     """
-    if (view := run.sandbox.view) is None:
+    view = run.sandbox.view
+    functions = run.world.steps.functions
+    if view is None or functions is None or run.world.trial.only != frozenset() or not any(view.changes()):
         return
-    names = run.observer.written.intersection(os.path.relpath(path, view.original) for path in opened)
-    if name := min(names - run.observer.logs, default=""):
-        message = f"the flow's function reads {name}, which a task changes, so a replay may diverge"
+    # A function that passes on absolute paths must not diverge merely because the copy lies elsewhere.
+    same_location = [(os, "getcwd", lambda: str(view.original))]
+    with chdir(view.cwd), patched(same_location):
+        difference = functions.find_divergence()
+    if difference and not functions.find_divergence():
+        message = f"the flow's function depends on files that its tasks change, so a replay diverges: {difference}"
         yield Tip("flow_reads_file", "", message, _READ_IN_TASK, "")
 
 

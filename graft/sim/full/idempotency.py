@@ -40,7 +40,7 @@ from graft.sim.flow.arrivals import Arrivals
 from graft.sim.flow.coverage import Gap
 from graft.sim.flow.invariants import Finding
 from graft.sim.flow.review.records import UNREPEATABLE, Tip
-from graft.sim.flow.task_faults import CONCURRENT_RUNS, END, SLOW_END
+from graft.sim.flow.task_faults import CONCURRENT_RUNS, END, FILE, SLOW_END, UNAVAILABLE
 from graft.sim.flow.world import FlowTrial
 from graft.sim.full.calls import TaskCall
 from graft.sim.full.commands import MAX_COMMAND_SECONDS, STILL_WAITING
@@ -74,6 +74,10 @@ _PROPAGATE: Final = "check the response and let the error propagate, so that the
 _KEY: Final = (
     "if the service accepts one, send an Idempotency-Key header that is the same for every try, such as "
     "`ctx.idempotency_key`"
+)
+_COMMAND_KEY: Final = 'if the service accepts one, send a header such as "Idempotency-Key: $GRAFT_IDEMPOTENCY_KEY"'
+_FAIL_ON_ERROR: Final = (
+    "let a failed request fail the step: use `curl --fail`, `set -o pipefail` in a pipeline, and no `|| true`"
 )
 _EXPIRE: Final = (
     "set the expiry time in every attempt, as with EXPIRE … NX, or together with the write, as with SET … EX or MULTI"
@@ -139,14 +143,28 @@ class RecoveryCheck:
                 self._suspects.setdefault(call.name, call)
 
     def findings(self) -> Iterator[Finding]:
-        killed = (call for call in self._run.calls if call.is_killed)
-        lock_owner = next((call.name for call in killed if any(map(_GIT_LOCK.fullmatch, call.written))), "")
-        for finding in self._violations():
-            # Every use of git has this weakness, and only the user knows whether deleting a lock is safe.
-            if lock_owner:
-                self._world.review.add(_GIT_LOCK_TIP._replace(step=lock_owner))
+        """Yield the violations. Those that a correct flow may have become tips."""
+        violations = list(self._violations())
+        for finding in violations:
+            if tip := self._tip_instead(finding):
+                self._world.review.add(tip)
             else:
                 yield finding
+        if violations:
+            return
+        for name, url in self._run.router.repeated_posts.items():
+            message = self._text(f"a retry of `{name}` repeats POST {url}, which is harmless only if it is a query")
+            self._world.review.add(Tip("repeated_post", name, message, _COMMAND_KEY, ""))
+
+    def _tip_instead(self, finding: Finding) -> Tip | None:
+        for call in self._run.calls:
+            # Every use of git has this weakness, and only the user knows whether deleting a lock is safe.
+            if call.is_killed and any(map(_GIT_LOCK.fullmatch, call.written)):
+                return _GIT_LOCK_TIP._replace(step=call.name)
+            # A command often ignores the answer to a notification on purpose.
+            if call.is_command and call.has_returned and _has_struck(call, f"{UNAVAILABLE}@"):
+                return Tip("ignored_status", call.name, finding.text.replace("\n", "; "), _FAIL_ON_ERROR, "")
+        return None
 
     def _violations(self) -> Iterator[Finding]:
         if not (self._suspects or self._world.run_fault):
@@ -199,7 +217,7 @@ class RecoveryCheck:
                 sleep(1)  # Databases read the real clock, and the references so far may all have read the same second.
                 references += self._own_references(arrivals)
                 comparison = self._compare(references)
-        if any(call.assignment.node.kind != "python" or call.has_started_program for call in self._run.calls):
+        if any(call.is_command or call.has_started_program for call in self._run.calls):
             comparison.differences = self._recurring(comparison.differences, references, arrivals)
         return comparison
 
@@ -359,6 +377,7 @@ class RecoveryCheck:
         transient = _transient(references)
         self._leftovers = sorted(transient.intersection(actual.state[NEW_FILES].items if actual.state else ()))
         comparison = compare(states, own, self._unfinished_files())
+        self._excuse_repeated_posts(comparison)
         if not comparison.differences and not self._world.run_fault:
             own, *outputs = (snapshot_value(_OUTPUTS, run.outputs, 0) for run in (actual, *references))
             differences = compare(outputs, own).differences
@@ -367,6 +386,16 @@ class RecoveryCheck:
             elif differences and len(self._suspects) == 1:
                 self._world.symptoms.add(Symptom("outputs", *self._suspects))
         return comparison
+
+    def _excuse_repeated_posts(self, comparison: Comparison) -> None:
+        """Drop the requests that commands have repeated to a recording, which cannot show whether they do harm."""
+        router = self._run.router
+        if not self._suspects or not all(call.is_command for call in self._suspects.values()):
+            return
+        for difference in list(comparison.differences):
+            if difference.growth > 0 and router.is_recorded(difference.name):
+                comparison.differences.remove(difference)
+                router.repeated_posts.setdefault(min(self._suspects), difference.name)
 
     def _note_gaps(self, comparison: Comparison) -> None:
         hint = "return its meaning from a [sim] snapshot function, and list it in [sim] ignore"
@@ -394,7 +423,7 @@ class RecoveryCheck:
         assert first is not None
         self._world.covered.retried.add(first.name)
         subject = "every retry" if first.key == last.key else f"`{last.name}` later"
-        verb = "raised" if last.assignment.node.kind == "python" else "failed:"
+        verb = "failed:" if last.is_command else "raised"
         text = self._text(f"`{first.name}` cannot recover: {subject} {verb} {last.error[:300]}")
         fix = _ATOMIC if first.is_killed and first.open_files else _ACCEPT
         if first.changes:
@@ -407,7 +436,7 @@ class RecoveryCheck:
 
     def _command_fix(self, call: TaskCall) -> str:
         """Return the usual fix for a command after whose crash a step fails."""
-        done = call.changes if call.has_returned or not call.effects else call.changes[:-1]
+        done = call.changes[:-1] if _has_struck(call, f"@{FILE}") else call.changes  # The last one was prevented.
         created = {name for verb, name in done if verb == "creating"} | {"a file"}
         removed = {name.partition(" to ")[0] for verb, name in done if verb in ("renaming", "deleting")}
         if removed - created:
@@ -464,6 +493,8 @@ class RecoveryCheck:
         file = difference.actual.file or difference.expected.file
         if difference.name in self._expiring:
             return _EXPIRE
+        if difference.growth <= 0 and self._has_failed_request(call) and call.has_returned:
+            return _FAIL_ON_ERROR if call.is_command else _PROPAGATE
         if call.is_killed and file in call.open_files and (difference.growth <= 0 or difference.is_damaged):
             return _RENAME if call.changes else _ATOMIC
         if call.changes and difference.growth < 0 and self._command_fix(call) == _KEEP_INPUT:
@@ -476,8 +507,6 @@ class RecoveryCheck:
                 return _RENAME
             if difference.growth and _possible_locks(call):
                 return f"{_RECORD_LAST}; for a lock, use `flock`, which a crash releases"
-        if difference.growth <= 0 and self._has_failed_request(call) and call.has_returned:
-            return _PROPAGATE
         if difference.growth < 0:
             return _RECORD_LAST
         service = self._service_of(difference)
@@ -488,11 +517,18 @@ class RecoveryCheck:
             )
             return f"{fix}: {_UPDATE_FIXES[service]}" if service else fix
         is_remote = file in self._run.router.app_files if file else difference.actual.unit != "file"
-        fix = _KEY if is_remote else _DEDUPLICATE.get(difference.actual.unit, _ACCEPT)
+        fix = _DEDUPLICATE.get(difference.actual.unit, _ACCEPT)
+        if is_remote:
+            fix = _COMMAND_KEY if call.is_command else _KEY
         fix = _SERVICE_FIXES.get(service, fix)
         if call.assignment.node.effect == "once":
             return "its `check` must detect every attempt that has had an effect, however far it got"
         return fix if call.assignment.undoes_key else f'{fix}; otherwise use effect = "once" with a `check`'
+
+
+def _has_struck(call: TaskCall, operation: str) -> bool:
+    """Return whether a call was disturbed by a fault whose operation contains a string."""
+    return bool(call.disturbance) and call.fault is not None and operation in call.fault.operation
 
 
 def _possible_locks(call: TaskCall) -> set[str]:

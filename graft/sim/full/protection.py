@@ -44,7 +44,8 @@ PYTHON_SERVICES_HINT: Final = (
 )
 SERVICES_HINT: Final = (
     "for a disposable database, read its address from an environment variable, and declare that in [sim.services], "
-    'as in DATABASE_URL = "postgresql" or REDIS_URL = "redis"; route HTTP requests with [sim.http]\n'
+    'as in DATABASE_URL = "postgresql" or REDIS_URL = "redis"; route HTTP requests with [sim.http], which a '
+    "command reaches only through $https_proxy or $http_proxy\n"
     f"{PYTHON_SERVICES_HINT}"
 )
 
@@ -157,21 +158,23 @@ def are_files_confined() -> bool:
 # Connections
 
 
-def allow_connections(address: tuple[str, int] | str | os.PathLike[str], *, this_thread: bool = False) -> None:
+def allow_connections(address: tuple[str, int] | str | os.PathLike[str], *, this_thread: bool = False) -> list[Path]:
     """Let the simulation connect to a `(host, port)` or a Unix socket's path. Without a supervisor, do nothing.
 
     DNS is out of reach here, so the host must be an IP address or appear in `/etc/hosts`. With `this_thread`, only the
-    calling thread may connect.
+    calling thread may connect. Deleting the returned permits revokes that.
     """
     if (root := _supervised_root()) is None:
-        return
+        return []
     if isinstance(address, tuple):
         entries = socket.getaddrinfo(address[0], address[1], type=socket.SOCK_STREAM)
         peers = [format_address(str(entry[4][0]), address[1]) for entry in entries]
     else:
         peers = [os.path.realpath(address)]
-    for peer in peers:
-        permit_file(root, peer, threading.get_native_id() if this_thread else 0).touch()
+    permits = [permit_file(root, peer, threading.get_native_id() if this_thread else 0) for peer in peers]
+    for permit in permits:
+        permit.touch()
+    return permits
 
 
 class Refusals:
@@ -213,5 +216,9 @@ def _open_log(root: str, pid: int) -> int:
     return os.open(refusal_file(root, pid), os.O_RDONLY | os.O_CREAT, 0o600)
 
 
+def is_supervised() -> bool:
+    return bool(os.environ.get(_SUPERVISED))
+
+
 def _supervised_root() -> str | None:
-    return scratch_root() if os.environ.get(_SUPERVISED) else None
+    return scratch_root() if is_supervised() else None

@@ -356,25 +356,6 @@ def _install_hook() -> None:
 def _audit(event: str, args: tuple[Any, ...]) -> None:
     if event in RULES and (confinement := _context.get()) is not None:
         confinement.check(event, args)
-    elif event == "open" and _reads:
-        path, _, flags = args
-        if not (isinstance(path, int) or flags & WRITE_FLAGS):
-            _reads[-1].add(absolute_path(path))
-
-
-# A flow's coroutine has a context of its own, which would not show a context variable.
-_reads: Final[list[set[Path]]] = []
-
-
-@contextmanager
-def recording_reads(paths: set[Path]) -> Iterator[None]:
-    """Add the files that the block opens for reading, outside any task, to a set."""
-    _install_hook()
-    _reads.append(paths)
-    try:
-        yield
-    finally:
-        _reads.pop()
 
 
 def call_site(default: str = "its function") -> str:

@@ -43,7 +43,7 @@ from graft.sim.full.process import ClusterSettings, SharedContext, TrioProcess
 from graft.sim.full.raft_monitor import initial_ledger
 from graft.sim.full.real_files import watch_real_files
 from graft.sim.full.repetitions import repeated_call_tips, restart_loop_tips
-from graft.sim.full.sandbox import Sandbox, recording_reads
+from graft.sim.full.sandbox import Sandbox
 from graft.sim.full.scratch import shared_view
 from graft.sim.full.threads import SimulatedThreads
 from graft.sim.heap import Heap
@@ -81,7 +81,6 @@ class TrioTier:
         self._sandbox = Sandbox(lambda: shared_view.pristine(self._simulation))
         self._environment: RunEnvironment | None = None
         self._script: Script | None = None  # if the run only supplies state to compare with
-        self._flow_reads: set[Path] = set()  # the files that the functions of async flows have opened
         self._is_watched = False  # until the client has seen the run finish
         self._is_abandoned: Callable[[], bool] = lambda: False
         self._finished = trio.Event()
@@ -131,7 +130,7 @@ class TrioTier:
             if world.steps.functions is not None:
                 world.steps.functions.variables.restore()
             # These look at the copy of the working directory, which a reference run restores.
-            for tip in (*flow_read_tips(self._environment, self._flow_reads), *left_file_tips(self._environment)):
+            for tip in (*flow_read_tips(self._environment), *left_file_tips(self._environment)):
                 world.review.add(tip)
             rerun = partial(self._run_reference, world.scenario)
             for finding in RecoveryCheck(self._environment, rerun).findings():
@@ -147,8 +146,7 @@ class TrioTier:
 
     @contextmanager
     def isolate(self) -> Iterator[None]:
-        recording = nullcontext() if self._environment is None else recording_reads(self._flow_reads)
-        with outside_trio(), unguarded(), self._sandbox.original_directory(), recording:
+        with outside_trio(), unguarded(), self._sandbox.original_directory():
             yield
 
     @staticmethod
@@ -241,14 +239,13 @@ def _check_runnable(tasks: RunEnvironment) -> None:
         return
     has_mocks = bool(world.steps.effects.nodes.keys() - world.steps.called)
     for call in tasks.latest.values() if any(run.status == "failed" for run in world.all_runs) else ():
-        is_command = call.assignment.node.kind != "python"
-        if call.error and (is_command or has_mocks) and call.name not in world.scenario.simulation.real_steps:
-            if is_command and call.name not in world.scenario.untraced:
+        if call.error and (call.is_command or has_mocks) and call.name not in world.scenario.simulation.real_steps:
+            if call.is_command and call.name not in world.scenario.untraced:
                 raise NotTraceable(call.assignment.path)
             # A denial by the sandbox would have ended the run earlier.
             remedy = OWN_FAILURE_HINT
             if has_mocks:
-                remedy = _input_remedy({} if is_command else world.steps.invented)
+                remedy = _input_remedy({} if call.is_command else world.steps.invented)
             raise NotSimulated(call.assignment.path, f"it fails without faults: {call.error[:300]}", remedy)
 
 

@@ -258,6 +258,15 @@ class FlowFunctions:
         readings.delay()
         return replay(self._program, history, readings, None if report.status == "suspended" else report)
 
+    def find_divergence(self) -> str:
+        """Replay the histories with their recorded readings. Return how the first one differs, or ""."""
+        for history in self.histories:
+            difference = replay(self._program, history, Readings(0, 0.0, history.readings))
+            self.variables.restore()
+            if difference:
+                return difference
+        return ""
+
     def _diagnose(self, coroutine: _Coroutine, difference: str) -> Problem:
         """Find the cause of a divergence, by replaying with no reading varied and then with one at a time."""
         reads, difference = list(coroutine.history.readings), f"a replay diverges: {difference}"

@@ -69,7 +69,7 @@ class BlockingSender:
         if self.is_dead:
             return Verdict.CRASH_BEFORE
         frames = self._user_frames()
-        effect, mode = self.call.record(text, frames, AFTER)
+        effect, mode = self.call.record(text, frames, CRASH, AFTER)
         if mode not in (CRASH, AFTER):
             return Verdict.PROCEED
         self.call.is_killed = True

@@ -46,6 +46,10 @@ class Request:
         return self.url.partition("?")[0]
 
     @property
+    def operation(self) -> str:
+        return f"sends {self.method} {self.location}"
+
+    @property
     def query(self) -> list[tuple[str, str]]:
         return sorted(parse_qsl(urlsplit(self.url).query, keep_blank_values=True))
 

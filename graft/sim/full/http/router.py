@@ -35,7 +35,7 @@ from graft.sim.flow.task_faults import (
     UNAVAILABLE,
 )
 from graft.sim.flow.world import FlowWorld
-from graft.sim.full.calls import TaskCall
+from graft.sim.full.calls import Effect, TaskCall
 from graft.sim.full.http.asgi import AppServer
 from graft.sim.full.http.messages import Request, Response, Unanswered, normalize_url
 from graft.sim.full.imports import import_callable
@@ -45,6 +45,7 @@ from graft.sim.in_process.nondeterminism import ModuleState, TaskSources
 
 HINT: Final = "in [sim.http], route the URL to a `model`, `recording` or `app` that can answer it"
 READS: Final = ("GET", "HEAD", "OPTIONS")
+SERVICE_UNAVAILABLE: Final = Response(503, [("content-type", "text/plain")], b"Service Unavailable")
 _DISTINCT_KEYS: Final = (
     'give each request its own key that is the same in every attempt, such as f"{ctx.idempotency_key}-{item_id}"'
 )
@@ -134,9 +135,8 @@ class Recording:
 # Routing
 
 
-def _route_hint(request: Request) -> str:
-    origin = "/".join(request.location.split("/")[:3])
-    return f'route it with [sim.http."{origin}"] app = "module:app", or to a `model` or a `recording`'
+def describe_failure(effect: Effect, mode: str) -> str:
+    return f"a failed request{effect.line}: {effect.text.removeprefix('sends ')} {REQUEST_FAILURES[mode]}"
 
 
 def _public_attributes(value: Any) -> dict[str, Any]:
@@ -159,6 +159,7 @@ class HttpRouter:
     Attributes:
         deletes_once: Whether a step that repeats a DELETE gets a 404. An app always gives its own response.
         repeated_delete: The first call to which that applies, or would apply.
+        repeated_posts: The URL of a POST that a command has repeated without an idempotency key, by step name.
     """
 
     def __init__(self, world: FlowWorld, sandbox: Sandbox, sources: TaskSources, variables: ModuleState) -> None:
@@ -175,30 +176,48 @@ class HttpRouter:
         self.is_in_app = False
         self.deletes_once = False
         self.repeated_delete: TaskCall | None = None
+        self.repeated_posts: dict[str, str] = {}
+        self._posts: list[tuple[TaskCall, Request]] = []  # of commands
         self._deletes: list[tuple[str, Request]] = []  # Each has the path of its step.
         self._keyed_requests: dict[tuple[TaskCall, str, str], Request] = {}  # The strings are the route and the key.
 
     def send(self, call: TaskCall, request: Request) -> Response:
         """Answer a request, fail it with an OSError, or abort the simulation."""
-        operation = f"sends {request.method} {request.location}"
         modes = [mode for mode in REQUEST_FAILURES if request.method not in READS or mode not in AFTER_EFFECT]
-        if mode := call.before(operation, *modes):
-            call.strike(f"a failed request{call.effects[-1].line}: {operation[6:]} {REQUEST_FAILURES[mode]}")
+        if mode := call.before(request.operation, *modes):
+            call.strike(describe_failure(call.effects[-1], mode))
             self._outages[call, request.location] = {UNAVAILABLE: 1, OUTAGE: OUTAGE_REQUESTS}.get(mode, 0)
         with self._lock:
-            response = Response(503, [("content-type", "text/plain")], b"Service Unavailable")
+            response = SERVICE_UNAVAILABLE
             if self._outages[call, request.location]:
                 self._outages[call, request.location] -= 1
             elif not mode or mode in AFTER_EFFECT:
                 try:
-                    response = self._respond(call, request)
+                    response = self.answer(call, request)
                 except (Unanswered, UsageError) as error:
-                    hint = HINT if self._route(request) else _route_hint(request)
-                    self._sandbox.block(call.assignment.path, f"{operation}, but {error}", hint)
+                    problem = f"{request.operation}, but {error}"
+                    self._sandbox.block(call.assignment.path, problem, self.hint_for(request))
             if mode in _ERRORS:
                 raise _ERRORS[mode]()
-            self._world.log(f"`{call.path}` {operation}: {response.status}", call.member)
+            return self.deliver(call, request, response)
+
+    def deliver(self, call: TaskCall, request: Request, response: Response) -> Response:
+        """Log a response, and return it as its client receives it."""
+        self._world.log(f"`{call.path}` {request.operation}: {response.status}", call.member)
         return evolve(response, body=b"") if request.method == "HEAD" else response
+
+    def hint_for(self, request: Request) -> str:
+        """Say how to give a request an answer."""
+        if self._route(request) is not None:
+            return HINT
+        origin = "/".join(request.location.split("/")[:3])
+        # `store` accepts any write, but has nothing to read at first.
+        service = 'recording = "api.har"' if request.method in READS else 'model = "store"'
+        return f'add a route to a `model`, a `recording` (a HAR file) or an `app`:\n[sim.http."{origin}"]\n{service}'
+
+    def is_recorded(self, name: str) -> bool:
+        """Return whether a part of the state consists of the requests to a recording."""
+        return name in self._writes
 
     def close(self) -> None:
         for name, app in self._apps.items():
@@ -226,9 +245,14 @@ class HttpRouter:
         prefixes = [prefix for prefix in self._routes if f"{request.location}/".startswith(prefix)]
         return self._routes[max(prefixes, key=len)] if prefixes else None
 
-    def _respond(self, call: TaskCall, request: Request) -> Response:
+    def require_route(self, request: Request) -> HttpRoute:
         if (route := self._route(request)) is None:
             raise Unanswered("no route matches")
+        return route
+
+    def answer(self, call: TaskCall, request: Request) -> Response:
+        """Let a request take effect, and return its response. Raises `Unanswered` or `UsageError`."""
+        route = self.require_route(request)
         if not route.app and self._is_repeated_delete(call, request):
             self.repeated_delete = self.repeated_delete or call
             if self.deletes_once:
@@ -237,7 +261,18 @@ class HttpRouter:
         if request.method not in READS and response.status < 300:
             self._track_deletes(call, request)
             self._check_key(route, call, request)
+            if call.is_command and request.method == "POST":
+                self._track_post(call, request)
         return response
+
+    def _track_post(self, call: TaskCall, request: Request) -> None:
+        """Note a POST that a retry has repeated, unless a service could recognize it by its key."""
+        for sender, sent in self._posts:
+            is_retry = sender.key == call.key and (sender is not call or bool(call.disturbance))
+            has_same_key = bool(sent.idempotency_key) and sent.idempotency_key == request.idempotency_key
+            if is_retry and not has_same_key and sent.is_equivalent(request):
+                self.repeated_posts.setdefault(call.name, request.location)
+        self._posts.append((call, request))
 
     def _is_repeated_delete(self, call: TaskCall, request: Request) -> bool:
         """Return whether the step has already deleted this. A known idempotency key gets the first response again."""

@@ -1,0 +1,125 @@
+"""Real commands reach the routes of `[sim.http]` through a proxy."""
+
+import json
+import shutil
+import sys
+from pathlib import Path
+
+import pytest
+
+from graft.platform import file_tracing
+from graft.platform.landlock import abi_version
+from graft.sim.flow.exploration import named_trial
+from tests.sim.real_flows import findings, simulator_of, small_working_directory, sweep_tasks  # noqa: F401
+from tests.support.terminals import graft_process
+
+pytestmark = pytest.mark.skipif(
+    bool(file_tracing.find_obstacle()) or not shutil.which("curl"), reason="needs curl, and to trace commands"
+)
+
+URL = "https://bank.example/charges"
+KEY = "Idempotency-Key: $GRAFT_IDEMPOTENCY_KEY"
+POST = f"curl -fsS -d cents=1 {URL}"
+CLIENTS = {
+    "curl": POST,
+    "plain": POST.replace("https", "http"),
+    "chunked": f"echo cents=1 | curl -fsS -X POST -T - {URL}",
+    "wget": f"wget -qO- --post-data cents=1 {URL}",
+    "python": f'{sys.executable} -Sc \'from urllib.request import urlopen; urlopen("{URL}", b"cents=1").read()\'',
+}
+PAYMENTS = "model = 'payments'"
+RECORDING = "recording = 'api.har'"
+
+
+@pytest.fixture(autouse=True)
+def project(tmp_path, monkeypatch):
+    monkeypatch.setenv("GRAFT_SIM_CONFINE", "0")
+    entries = [
+        {"request": {"method": method, "url": URL}, "response": {"status": 200, "content": {"text": "4900\n"}}}
+        for method in ("GET", "POST")
+    ]
+    (tmp_path / "api.har").write_text(json.dumps({"log": {"entries": entries}}))
+
+
+def write_flow(command, route=PAYMENTS, origins=("https://bank.example", "http://bank.example")):
+    routes = "".join(f"[sim.http.'{origin}']\n{route}\n" for origin in origins)
+    Path("flow.toml").write_text(f"[nodes.a]\nrun = '''{command} '''\nretry.attempts = 2\n{routes}")
+    return "flow.toml"
+
+
+def tips(simulator, fault):
+    result = simulator.replay(named_trial(simulator, [fault]))
+    assert (result.struck, result.findings) == ((fault,), ())
+    return [remark.rule for remark in result.remarks if hasattr(remark, "rule")]
+
+
+def client_command(name):
+    if name == "wget" and not shutil.which(name):
+        pytest.skip("wget is not installed")
+    return CLIENTS[name]
+
+
+@pytest.mark.parametrize("client", CLIENTS)
+def test_a_crash_after_a_request_charges_twice(client):
+    simulator = simulator_of(write_flow(client_command(client)))
+    assert "instead of 1 in world.payments.charges" in findings(simulator, "a:after@1")
+
+
+def test_a_lost_reply_charges_twice_and_a_crash_before_the_request_does_not():
+    simulator = simulator_of(write_flow(POST))
+    (finding,) = simulator.replay(named_trial(simulator, ["a:reset@1"])).findings
+    assert f"POST {URL} takes effect, but its connection is reset" in finding.text
+    assert KEY in finding.hint
+    assert not findings(simulator, "a:crash@1")
+
+
+def test_a_key_makes_the_request_safe():
+    simulator = simulator_of(write_flow(f'{POST} -H "{KEY}"'))
+    assert {"a:crash@1", "a:after@1", "a:reset@1"} <= {name for trial in simulator.task_trials for name in trial.names}
+    assert not sweep_tasks(simulator).findings
+    assert tips(simulator, "a:reset@1") == []
+
+
+@pytest.mark.parametrize(
+    ("command", "route"), [(POST, RECORDING), (POST, "model = 'store'"), (f"{POST} -d at=$RANDOM$$", RECORDING)]
+)
+def test_a_repeated_post_that_shows_no_harm_is_a_tip(command, route):
+    assert tips(simulator_of(write_flow(command, route)), "a:after@1") == ["repeated_post"]
+
+
+def test_a_marker_that_precedes_its_request_is_a_finding():
+    simulator = simulator_of(write_flow(f"test -e sent || {{ touch sent; {POST}; }}", RECORDING))
+    assert URL in findings(simulator, "a:crash@1")
+
+
+@pytest.mark.parametrize(("options", "expected"), [("-s", ["ignored_status"]), ("-fs", [])])
+def test_an_error_page_that_is_saved_as_data_is_a_tip(options, expected):
+    assert tips(simulator_of(write_flow(f"curl {options} -o rate {URL}", RECORDING)), "a:503@1") == expected
+
+
+@pytest.mark.parametrize("client", ["curl", "wget", "python"])
+def test_a_request_without_a_route_fails_at_once_and_names_the_lines_to_add(client):
+    command = client_command(client).replace("-fsS", "-s")
+    (gap,) = simulator_of(write_flow(command, origins=["https://other.example"])).baseline.coverage.gaps
+    assert gap.text == f"`a` was mocked: it sends POST {URL}, but no route matches"
+    Path("flow.toml").write_text(Path("flow.toml").read_text() + gap.hint.partition("\n")[2])
+    assert simulator_of("flow.toml").baseline.coverage.real == {"a"}
+
+
+def test_a_command_that_ignores_an_unrouted_request_still_runs():
+    coverage = simulator_of(write_flow(f"{POST} || true", origins=["https://other.example"])).baseline.coverage
+    assert coverage.real == {"a"}
+    assert [gap.text for gap in coverage.gaps] == [f"`a` sends POST {URL}, but no route matches, and carries on"]
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(abi_version() < 2, reason="the kernel has no Landlock")
+def test_a_confined_command_reaches_only_the_proxy(monkeypatch, tmp_path):
+    monkeypatch.delenv("GRAFT_SIM_CONFINE")
+    flow = Path(write_flow(POST))
+    flow.write_text(flow.read_text() + "[nodes.direct]\nrun = \"curl -s --noproxy '*' http://127.0.0.1:9\"")
+    code, output, _ = graft_process("sim", "flow.toml", "--real", "--seed=0", "--only=a:after@1", cwd=tmp_path)
+    assert code == 1
+    assert "world.payments.charges" in output
+    _, output, _ = graft_process("sim", "flow.toml", "--real", "--seed=0", "--only=none", cwd=tmp_path)
+    assert "the sandbox blocked a connection to 127.0.0.1:9" in output
