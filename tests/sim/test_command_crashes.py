@@ -236,3 +236,9 @@ def test_a_file_that_only_a_failure_leaves_is_a_tip(name, failing, has_tip):
     result = simulator.replay(named_trial(simulator, [f"{failing}:step_error"]))
     assert (result.status, result.findings) == ("failed", ())
     assert ["finally" in tip.fix for tip in result.remarks] == [True] * has_tip
+
+
+@pytest.mark.parametrize("log", ["CMakeFiles/configure.yaml", "build/Testing/costs.txt"])
+def test_the_records_in_a_cmake_build_tree_are_not_compared(log):
+    simulator = simulator_for(f"mkdir -p CMakeFiles build/Testing; touch build/CMakeCache.txt; echo ran >> {log}")
+    assert not findings(simulator, "a:crash@end")

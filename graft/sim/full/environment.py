@@ -381,9 +381,9 @@ class RunEnvironment:
         if not call.disturbance and (refusal := self._refusals[call.key].describe()):
             problem = NotSimulated(call.assignment.path, refusal, SERVICES_HINT)
             self.sandbox.violation = self.sandbox.violation or problem
-        # Landlock does not report what it denies, and not all libraries keep `errno`.
+        # Landlock does not report what it denies, and not all libraries keep `errno`. Go uses lower case.
         reason = f"{'' if isinstance(error, OSError) else ': '}{os.strerror(errno.EACCES)}"
-        if denied_by_kernel() and reason in text and not call.disturbance:
+        if denied_by_kernel() and reason.lower() in text.lower() and not call.disturbance:
             self.sandbox.violation = self.sandbox.violation or NotSimulated(
                 call.assignment.path, call.error, DENIED_HINT
             )

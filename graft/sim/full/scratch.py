@@ -33,9 +33,9 @@ MAX_COPY_BYTES: Final = 512 << 20  # copied in advance; a larger file is always 
 MAX_ENTRIES: Final = 5_000  # copied in advance; every run checks them all
 MAX_SIBLINGS: Final = 200  # a larger ancestor, such as /tmp, is not mirrored
 MIRROR: Final = "graft-mirror"
-TOOL_DIRECTORIES: Final = frozenset({".git", ".hg", ".graft", ".hypothesis", "__pycache__", "node_modules"})
+TOOL_DIRECTORIES: Final = {".git", ".hg", ".graft", ".hypothesis", "__pycache__", "node_modules", "CMakeFiles"}
 ENVIRONMENT_MARKERS: Final = ("pyvenv.cfg", "conda-meta")
-TOOL_MARKERS: Final = (*ENVIRONMENT_MARKERS, "CACHEDIR.TAG")
+TOOL_MARKERS: Final = (*ENVIRONMENT_MARKERS, "CACHEDIR.TAG", "CMakeCache.txt")
 
 
 class Stamp(NamedTuple):

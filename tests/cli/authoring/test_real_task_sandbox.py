@@ -316,3 +316,13 @@ def test_a_command_changes_the_mode_and_time_only_of_copies(tmp_path_factory):
     code, output, errors = graft_process("sim", "flow.toml", "--real", "--seed=0", "--only=none", cwd=directory)
     assert [file.stat().st_ctime_ns for file in files] == before
     assert code == 0, output + errors
+
+
+@pytest.mark.slow
+@needs_landlock
+def test_a_denial_is_recognized_in_the_spelling_of_go(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("flow")
+    (directory / "flow.toml").write_text(f"nodes.build.run = 'touch {directory}/cache 2>&1 | tr P p >&2'")
+    _, output, _ = graft_process("sim", "flow.toml", "--real", "--seeds=1", cwd=directory)
+    assert "permission denied" in output
+    assert "fails without faults" not in output
