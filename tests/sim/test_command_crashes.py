@@ -242,3 +242,9 @@ def test_a_file_that_only_a_failure_leaves_is_a_tip(name, failing, has_tip):
 def test_the_records_in_a_cmake_build_tree_are_not_compared(log):
     simulator = simulator_for(f"mkdir -p CMakeFiles build/Testing; touch build/CMakeCache.txt; echo ran >> {log}")
     assert not findings(simulator, "a:crash@end")
+
+
+def test_a_half_built_directory_that_a_retry_trusts_needs_a_temporary_name():
+    simulator = simulator_for("test -d d || { mkdir d; cp input d; }", "[nodes.b]\nneeds = ['a']\nrun = 'cat d/input'")
+    (finding,) = simulator.replay(named_trial(simulator, ["a:crash@file2"])).findings
+    assert "rename it last" in finding.hint

@@ -123,3 +123,18 @@ def test_a_confined_command_reaches_only_the_proxy(monkeypatch, tmp_path):
     assert "world.payments.charges" in output
     _, output, _ = graft_process("sim", "flow.toml", "--real", "--seed=0", "--only=none", cwd=tmp_path)
     assert "the sandbox blocked a connection to 127.0.0.1:9" in output
+
+
+def test_the_suggested_route_passes_a_correct_loop():
+    command = f'for id in 1 2; do {POST} -d id=$id -H "{KEY}-$id"; done'
+    flow = Path(write_flow(command, origins=["https://other.example"]))
+    (gap,) = simulator_of("flow.toml").baseline.coverage.gaps
+    flow.write_text(flow.read_text() + gap.hint.partition("\n")[2])
+    assert tips(simulator_of("flow.toml"), "a:after@2") == []
+
+
+def test_a_file_that_a_failed_download_leaves_needs_a_temporary_name():
+    command = f"test -e rate || curl -fs {URL} > rate; cp rate out"
+    simulator = simulator_of(write_flow(command, RECORDING))
+    (finding,) = simulator.replay(named_trial(simulator, ["a:503@1"])).findings
+    assert "temporary name" in finding.hint

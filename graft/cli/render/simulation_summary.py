@@ -244,8 +244,9 @@ def observation_lines(summary: SweepSummary) -> Iterator[str]:
         yield "note: no run finished, except by failing or being cancelled; check that the flow is meant to be endless"
     if sweep.helped:
         yield f"needed manual intervention: {join_names(sorted(sweep.helped))}"
-    if sweep.repeated:
-        yield f"took effect more than once in some runs: {join_names(sorted(sweep.repeated))}"
+    # The repeats of real steps were checked.
+    if unchecked := sorted(set(sweep.repeated) - sweep.coverage.real):
+        yield f"must be idempotent, because a fault can repeat them: {join_names(unchecked)}"
 
 
 def _final_statuses(counts: Mapping[str, int], paint: Paint) -> str:

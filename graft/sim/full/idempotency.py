@@ -60,6 +60,9 @@ _OUTPUTS: Final = "the outputs"
 _IGNORE_VARYING: Final = "if it holds a duration or a random value, list it in [sim] ignore"
 _ATOMIC: Final = "write to another name, and move the finished file into place with `os.replace`"
 _RENAME: Final = "write to a temporary name, and rename the finished file, as in `… > out.tmp && mv out.tmp out`"
+_RENAME_DIRECTORY: Final = (
+    "build the result under a temporary name, and rename it last, as in `rm -rf out.tmp; … out.tmp; mv out.tmp out`"
+)
 _KEEP_INPUT: Final = "move or delete an input only once its result is in place, and let a retry accept that it is gone"
 _ACCEPT_FILES: Final = (
     "make the command accept what a killed attempt leaves: use `mkdir -p`, and `flock` instead of a lock file, since "
@@ -75,10 +78,11 @@ _KEY: Final = (
     "if the service accepts one, send an Idempotency-Key header that is the same for every try, such as "
     "`ctx.idempotency_key`"
 )
-_COMMAND_KEY: Final = 'if the service accepts one, send a header such as "Idempotency-Key: $GRAFT_IDEMPOTENCY_KEY"'
-_FAIL_ON_ERROR: Final = (
-    "let a failed request fail the step: use `curl --fail`, `set -o pipefail` in a pipeline, and no `|| true`"
+_COMMAND_KEY: Final = (
+    'if the service accepts one, send the header "Idempotency-Key: $GRAFT_IDEMPOTENCY_KEY", followed by the id of the '
+    "item if the step sends several requests"
 )
+_FAIL_ON_ERROR: Final = "let a failed request fail the step: use `curl --fail`, and no `|| true`"
 _EXPIRE: Final = (
     "set the expiry time in every attempt, as with EXPIRE … NX, or together with the write, as with SET … EX or MULTI"
 )
@@ -92,14 +96,15 @@ _GIT_LOCK_TIP: Final = Tip(
     "git_lock",
     "",
     "if git is killed, it can leave a lock file that makes later git commands fail",
-    "if nothing else uses the repository, start the step with `find .git -name '*.lock' -delete`",
+    "if nothing else uses the repository, start the step with `find . -path '*.git/*.lock' -delete`",
     "",
 )
+_REFRESH_INDEX: Final = "git's deleted lock may have held its new index, so follow the deletion with `git reset -q`"
 _DEDUPLICATE: Final = {
     "row": "upsert by a key that is the same in every attempt, or delete and insert in one transaction",
     "line": "replace the file instead of adding to it",
     "value": "replace the value instead of adding to it",
-    "member": "create the archive anew instead of adding to it",
+    "member": "create the archive anew, or add only the members that it lacks to a copy that then replaces it",
     "file": "derive file names from the task's arguments",
 }
 """The usual fix for a repeated effect, by `Contents.unit`."""
@@ -144,26 +149,28 @@ class RecoveryCheck:
 
     def findings(self) -> Iterator[Finding]:
         """Yield the violations. Those that a correct flow may have become tips."""
-        violations = list(self._violations())
-        for finding in violations:
-            if tip := self._tip_instead(finding):
+        has_git_lock = self._has_git_lock()  # The references restore the files.
+        for finding in self._violations():
+            if tip := self._tip_instead(finding, has_git_lock=has_git_lock):
                 self._world.review.add(tip)
             else:
                 yield finding
-        if violations:
-            return
-        for name, url in self._run.router.repeated_posts.items():
-            message = self._text(f"a retry of `{name}` repeats POST {url}, which is harmless only if it is a query")
-            self._world.review.add(Tip("repeated_post", name, message, _COMMAND_KEY, ""))
 
-    def _tip_instead(self, finding: Finding) -> Tip | None:
+    def _has_git_lock(self) -> bool:
+        view = self._run.sandbox.view
+        locks = (name for call in self._run.calls for name in _git_locks(call))
+        return view is not None and any((view.cwd / name).exists() for name in locks)
+
+    def _tip_instead(self, finding: Finding, *, has_git_lock: bool) -> Tip | None:
+        text = finding.text.replace("\n", "; ")
         for call in self._run.calls:
             # Every use of git has this weakness, and only the user knows whether deleting a lock is safe.
-            if call.is_killed and any(map(_GIT_LOCK.fullmatch, call.written)):
-                return _GIT_LOCK_TIP._replace(step=call.name)
+            if _git_locks(call):
+                tip = _GIT_LOCK_TIP._replace(step=call.name)
+                return tip if has_git_lock else tip._replace(message=text, fix=_REFRESH_INDEX)
             # A command often ignores the answer to a notification on purpose.
             if call.is_command and call.has_returned and _has_struck(call, f"{UNAVAILABLE}@"):
-                return Tip("ignored_status", call.name, finding.text.replace("\n", "; "), _FAIL_ON_ERROR, "")
+                return Tip("ignored_status", call.name, text, _FAIL_ON_ERROR, "")
         return None
 
     def _violations(self) -> Iterator[Finding]:
@@ -182,6 +189,8 @@ class RecoveryCheck:
             return
         self._world.covered.retried.update(call.name for call in self._run.calls if call.previous is not None)
         self._note_gaps(comparison)
+        if not comparison.differences:
+            self._note_repeated_posts()
         for finding in map(self._finding, comparison.differences[:1]):
             if self._world.trial.is_advisory:
                 self._world.review.add(Tip(CONCURRENT_RUNS, "", finding.text.replace("\n", "; "), finding.hint, ""))
@@ -397,6 +406,11 @@ class RecoveryCheck:
                 comparison.differences.remove(difference)
                 router.repeated_posts.setdefault(min(self._suspects), difference.name)
 
+    def _note_repeated_posts(self) -> None:
+        for name, url in self._run.router.repeated_posts.items():
+            message = self._text(f"a retry of `{name}` repeats POST {url}, which is harmless only if it is a query")
+            self._world.review.add(Tip("repeated_post", name, message, _COMMAND_KEY, ""))
+
     def _note_gaps(self, comparison: Comparison) -> None:
         hint = "return its meaning from a [sim] snapshot function, and list it in [sim] ignore"
         for names, reason in (
@@ -428,6 +442,8 @@ class RecoveryCheck:
         fix = _ATOMIC if first.is_killed and first.open_files else _ACCEPT
         if first.changes:
             fix = self._command_fix(first)
+        if fix == _ACCEPT_FILES and first.key != last.key:  # Its own retry has accepted too much.
+            fix = _RENAME_DIRECTORY
         if _GIT_REPEATED.search(last.error):
             fix = _ACCEPT_GIT
         return Finding(
@@ -503,9 +519,10 @@ class RecoveryCheck:
         if call.changes and difference.growth <= 0 and not is_table:
             if ("truncating", file) in call.changes or (file in call.written and not difference.growth):
                 return _NEW_FILE
-            if call.open_files:  # The retry has left it unfinished, and it was read later.
+            # The retry has left a file unfinished, and it was read later.
+            if call.open_files or (self._has_failed_request(call) and file):
                 return _RENAME
-            if difference.growth and _possible_locks(call):
+            if difference.growth and call.is_killed and _possible_locks(call):
                 return f"{_RECORD_LAST}; for a lock, use `flock`, which a crash releases"
         if difference.growth < 0:
             return _RECORD_LAST
@@ -524,6 +541,10 @@ class RecoveryCheck:
         if call.assignment.node.effect == "once":
             return "its `check` must detect every attempt that has had an effect, however far it got"
         return fix if call.assignment.undoes_key else f'{fix}; otherwise use effect = "once" with a `check`'
+
+
+def _git_locks(call: TaskCall) -> list[str]:
+    return list(filter(_GIT_LOCK.fullmatch, call.written)) if call.is_killed else []
 
 
 def _has_struck(call: TaskCall, operation: str) -> bool:

@@ -46,9 +46,7 @@ from graft.sim.in_process.nondeterminism import ModuleState, TaskSources
 HINT: Final = "in [sim.http], route the URL to a `model`, `recording` or `app` that can answer it"
 READS: Final = ("GET", "HEAD", "OPTIONS")
 SERVICE_UNAVAILABLE: Final = Response(503, [("content-type", "text/plain")], b"Service Unavailable")
-_DISTINCT_KEYS: Final = (
-    'give each request its own key that is the same in every attempt, such as f"{ctx.idempotency_key}-{item_id}"'
-)
+_DISTINCT_KEYS: Final = "give each request its own key that is the same in every attempt, such as "
 
 
 # Responses from an HTTP Archive (HAR) file.
@@ -211,8 +209,12 @@ class HttpRouter:
         if self._route(request) is not None:
             return HINT
         origin = "/".join(request.location.split("/")[:3])
-        # `store` accepts any write, but has nothing to read at first.
-        service = 'recording = "api.har"' if request.method in READS else 'model = "store"'
+        # The suggestion must not fail a correct flow. `store` accepts repeated writes, unless their keys differ.
+        service = 'model = "store"'
+        if request.method in READS:
+            service = 'recording = "api.har"'
+        elif request.method in CREATING and request.idempotency_key:
+            service = 'model = "payments"'
         return f'add a route to a `model`, a `recording` (a HAR file) or an `app`:\n[sim.http."{origin}"]\n{service}'
 
     def is_recorded(self, name: str) -> bool:
@@ -300,7 +302,8 @@ class HttpRouter:
                 "so the service may ignore or reject the second"
             )
             location = self._world.checker.locations.get(call.path, "")
-            self._world.review.add(Tip("reused_key", call.name, message, _DISTINCT_KEYS, location))
+            example = '"$GRAFT_IDEMPOTENCY_KEY-$id"' if call.is_command else 'f"{ctx.idempotency_key}-{item_id}"'
+            self._world.review.add(Tip("reused_key", call.name, message, _DISTINCT_KEYS + example, location))
 
     def _call_service(self, route: HttpRoute, call: TaskCall, request: Request) -> Response:
         key = request.idempotency_key or f"request-{self._sources.seed():016x}"
