@@ -535,5 +535,5 @@ def test_a_flow_that_reads_a_file_that_its_task_writes_gets_a_tip(read, has_tip)
     async def main():
         await advance(int({read}) + 1)
     """
-    remarks = simulator_of(write(source)).baseline.remarks
+    remarks = simulator_of(write(source)).run_seed(3).remarks
     assert any("depends on files that its tasks change" in str(remark) for remark in remarks) == has_tip

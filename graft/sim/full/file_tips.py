@@ -25,7 +25,7 @@ def flow_read_tips(run: RunEnvironment) -> Iterator[Tip]:
     """
     view = run.sandbox.view
     functions = run.world.steps.functions
-    if view is None or functions is None or run.world.trial.only != frozenset() or not any(view.changes()):
+    if view is None or functions is None or not any(view.changes()):
         return
     # A function that passes on absolute paths must not diverge merely because the copy lies elsewhere.
     same_location = [(os, "getcwd", lambda: str(view.original))]
