@@ -54,8 +54,8 @@ def part_problem(text: str) -> str | None:
     names = text.removeprefix(FILES).split("/")
     if {*names} <= {"", "."} or "\0" in text:
         return "names no files"
-    if names[0] in ("", "~") or ".." in names:
-        return "is outside the flow's directory"
+    if names[0] == "~":
+        return "starts with `~`, which is not expanded"
     return None
 
 

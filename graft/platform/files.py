@@ -89,10 +89,11 @@ def names_matching(directory: Path, pattern: str) -> Iterator[str]:
     for start in iglob(before[1:], root_dir=directory) if before else [""]:
         for parent, subdirectories, files in os.walk(directory / start):
             subdirectories[:] = [name for name in subdirectories if not name.startswith(".")]
-            relative = os.path.relpath(parent, directory)
-            visible = [*([""] if relative != "." else []), *(name for name in files if not name.startswith("."))]
+            # `start` stays as it is written, since it may be absolute, or have `..` after a link.
+            relative = Path(start, os.path.relpath(parent, directory / start))
+            visible = [*([""] if relative.parts else []), *(name for name in files if not name.startswith("."))]
             matches = visible if after in ("", "**") else names_matching(Path(parent), after)
-            yield from (os.path.normpath(os.path.join(relative, name)) for name in matches)
+            yield from (str(relative / name) for name in matches)
 
 
 def sync_directory(directory: Path | bytes) -> None:

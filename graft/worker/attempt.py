@@ -23,7 +23,7 @@ from graft.plan.tags import TAG, escape, exported, may_hold_tags, view
 from graft.statuses import WARNING_PREFIX, OutcomeStatus
 from graft.utilities.safe_text import shorten
 from graft.values.json_data import encode_json
-from graft.worker.assignment import Assignment, Outcome, Settle, Timer, retries_by_name
+from graft.worker.assignment import MAX_SOURCE_CHARS, Assignment, Outcome, Settle, Timer, retries_by_name
 from graft.worker.chunks import Emitter
 from graft.worker.failures import (
     DETAIL_CHARS,
@@ -132,6 +132,7 @@ class RunningAttempt:
         self.state: bytes | None = None  # the JSON state update
         self.adds: bytes | None = None  # the nodes that it adds to its run, as JSON
         self.warning = ""  # the first
+        self._pattern_warnings: list[str] = []
         self.site_warnings: dict[str, str] = {}  # in an app: see `warn_about_site`
         self.has_warned_of_scratch = False
         self.missing_files = ""  # see `Outcome.missing_files`
@@ -265,6 +266,12 @@ class RunningAttempt:
     def add_to_summary(self, text: str) -> None:
         """Make a warning that has been logged the step's own, unless it has one."""
         self.warning = self.warning or self.redact(text)[:MAX_WARNING_CHARS]
+
+    def warn_of_pattern(self, text: str) -> None:
+        """Warn that a file pattern has missed files. No other warning displaces this from the run's summary."""
+        text = WARNING_PREFIX + text.encode(errors="replace").decode()
+        self.log.note(text)
+        self._pattern_warnings.append(self.redact(text))
 
     def warn_about_site(self, site: str, text: str) -> None:
         """Warn about a line of code. Every run may do so, but an app's own log gets one warning for each `site`."""
@@ -522,9 +529,12 @@ class RunningAttempt:
         return store_exception(failure.group or failure.exception, self.redact_result, self.warn, locate)
 
     def with_artifacts(self, outcome: Outcome) -> Outcome:
-        """Add the attempt's artifacts, and its warning or a note on ignored files, to `outcome`."""
+        """Add the attempt's artifacts, and its warnings or a note on ignored files, to `outcome`."""
         if self.warning and outcome.status == "succeeded" and not outcome.source:
             outcome = replace(outcome, source=WARNING_PREFIX + self.warning)
+        if self._pattern_warnings and outcome.status == "succeeded":
+            source = "; ".join(filter(None, [outcome.source, *self._pattern_warnings]))
+            outcome = replace(outcome, source=source[:MAX_SOURCE_CHARS])
         if self._files is not None and self._files.ignored and outcome.status == "succeeded" and not outcome.source:
             outcome = replace(outcome, source=f"leftover files ignored: {self._files.ignored} (see the log)")
         if not is_function(self.assignment.node) and (scratch_id := scratch_to_report(self.assignment.workspace)):

@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 
 from graft.plan.artifacts import SCRATCH_VARIABLE, below_scratch
-from graft.worker.failures import AttemptLost
+from graft.worker.failures import AttemptLost, StepFailure
 
 SCRATCH: Final = "scratch"  # in the data directory: the parent of all scratch directories
 MAX_SCRATCH_ID: Final = 1 << 52
@@ -40,7 +40,7 @@ class Workspace(msgspec.Struct, frozen=True, array_like=True):
     follows_reuse: bool = False  # the result of an earlier step came from the cache or from another run
     packages: str = ""  # a digest of the Python environment that the flow declares
     warning: str = ""  # for the step's log: why that environment is not used
-    is_confined: bool = False  # the member has privileges that the run lacks, so it must not read files for its jobs
+    is_confined: bool = False  # the member has privileges that the run lacks, so jobs and patterns get no outside files
     is_read_only: bool = False  # `bundle` is the copy that all runs of the version use (`hosts = "shared"`)
     code: bytes = b""  # identifies the run's pinned modules, if it has any; without `code_copy`, their manifest
     code_bundle: str = ""  # the hash of the bundle with its pinned code
@@ -72,6 +72,12 @@ class Workspace(msgspec.Struct, frozen=True, array_like=True):
 
     def forbids_writing(self, path: str) -> bool:
         return self.is_read_only and _is_below(os.path.normpath(path) + "/", self.bundle)
+
+    def check_pattern(self, pattern: str) -> None:
+        """Raise StepFailure if a pattern names a path outside its directory, and the run is confined."""
+        if self.is_confined and (os.path.isabs(pattern) or os.pardir in pattern.split("/")):
+            hint = "a step that runs as another user cannot use such a pattern: copy the files into that directory"
+            raise StepFailure("output_schema", f"`{pattern}` is outside the step's working directory", hint)
 
     def make_scratch(self) -> str:
         """Create the scratch directory if necessary and return its path. Raises OSError."""

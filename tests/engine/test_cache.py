@@ -106,7 +106,7 @@ def test_only_caching_plans_and_results_require_version_4() -> None:
 
 
 def test_cache_key_parts_are_validated() -> None:
-    good = ("inputs", "code", "file:a.csv", "file:data/**/*.csv", "file:..a")
+    good = ("inputs", "code", "file:a.csv", "file:data/**/*.csv", "file:..a", "file:/a", "file:../a")
     assert [part_problem(sample) for sample in good] == [None] * len(good)
-    bad = ("", "input", "a.csv", "file:", "file:.", "file:/a", "file:../a", "file:a/../../b", "file:~/a", "file:a\0b")
+    bad = ("", "input", "a.csv", "file:", "file:.", "file:~/a", "file:a\0b")
     assert [sample for sample in bad if part_problem(sample) is None] == []

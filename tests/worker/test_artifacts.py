@@ -62,7 +62,10 @@ async def test_artifacts_are_collected_by_pattern(bench: Bench, tmp_path: Path) 
     artifacts = json.loads(outcome.artifacts or b"")
     assert [artifact["path"] for artifact in artifacts] == ["a/b/x.txt", "c/y", "c/z"]
     assert all((tmp_path / "files" / artifact["sha256"]).is_file() for artifact in artifacts)
-    assert bench.log() == [f"graft artifacts: no file in {bench.base} matches none/*"]
+    assert bench.log() == [
+        "graft warning: `**/*.txt` in `artifacts` skips links that lead outside: a/o.txt",
+        f"graft warning: `none/*` in `artifacts` matches no file: looked for {bench.base}/none/*",
+    ]
 
 
 @everywhere

@@ -131,7 +131,7 @@ CODES: tuple[Code, ...] = (
     code(
         "GR014",
         "out of range",
-        "The number is outside the allowed range, or a glob pattern points outside its base directory.",
+        "The number is outside the allowed range, or a glob pattern leaves its directory in a computed way.",
         """
         [nodes.a]
         run = 'true'
@@ -396,7 +396,7 @@ CODES: tuple[Code, ...] = (
         "invalid cache key component",
         """
         Each component of `cache.key` is `inputs`, `code`, a `${…}` template, or `file:` followed by a glob pattern such
-        as `data/*.csv`. Patterns are relative to the flow's directory and must stay inside it.
+        as `data/*.csv`. Patterns are relative to the flow's directory.
         """,
         """
         [nodes.a]

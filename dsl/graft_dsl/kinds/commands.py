@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from glob import has_magic
+from itertools import dropwhile
 from typing import Any
 
 from graft.plan import Tree
@@ -86,20 +88,21 @@ def check_artifacts(checks: CheckContext, block: BlockDecl, node: NodeDecl) -> N
     patterns = node.keys.get("artifacts", ())
     templates = [pattern for pattern in patterns if isinstance(pattern, Expr)]
     checks.typing.expect_strings(block, node, templates, "a pattern in `artifacts`")
-    texts = [pattern.parsed.text if isinstance(pattern, Expr) else pattern for pattern in patterns]
-    check_patterns(checks, node, "artifacts", texts)
+    check_patterns(checks, node, "artifacts", patterns)
 
 
-def check_patterns(checks: CheckContext, node: NodeDecl, key: str, patterns: Sequence[str]) -> None:
-    """Report glob patterns under `key` that escape the working directory."""
+def check_patterns(checks: CheckContext, node: NodeDecl, key: str, patterns: Sequence[str | Expr]) -> None:
+    """Report glob patterns under `key` that leave the working directory other than by a literal prefix."""
     for index, pattern in enumerate(patterns):
-        if pattern.startswith("/") or ".." in pattern.split("/"):
-            checks.flow.report.error(
-                "GR014",
-                f"{quoted(pattern)} is outside the step's working directory",
-                (*node.at, key) if node.keys[key] == pattern else (*node.at, key, index),
-                suggestion="copy the file into the working directory",
-            )
+        at = (*node.at, key) if node.keys[key] == pattern else (*node.at, key, index)
+        if isinstance(pattern, Expr):
+            text = pattern.parsed.text
+            if text.startswith("/") or ".." in text.split("/"):
+                message = f"{quoted(text)} is outside the step's working directory"
+                checks.flow.report.error("GR014", message, at, suggestion="only a pattern without `${…}` may leave it")
+        elif ".." in dropwhile(lambda name: not has_magic(name), pattern.split("/")):
+            message = f"{quoted(pattern)} has `..` after a wildcard"
+            checks.flow.report.error("GR014", message, at, suggestion="name the directory before the first wildcard")
 
 
 def _check_names(checks: CheckContext, env: Expr) -> None:

@@ -103,9 +103,9 @@ class Confinement(Stage):
                 assignment = replace(assignment, recall=partial(self._look_up, account, assignment.recall))
             if assignment.job is None:
                 account.started_at.setdefault((assignment.key, assignment.token), time.time())
-        if assignment.job is not None and (user is not None or not policy.runs_locally):
+        if user is not None or not policy.runs_locally:
             assignment = replace(assignment, workspace=replace(assignment.workspace, is_confined=True))
-            if not policy.runs_locally:  # computing a cache key imports the flow's code
+            if assignment.job is not None and not policy.runs_locally:  # computing a cache key imports the flow's code
                 assignment = replace(assignment, recall=None)
         attempt.assignment = assignment
         return None

@@ -69,7 +69,7 @@ async def key_of(attempt: RunningAttempt) -> KeyParts:
 
 
 class CacheKey:
-    """The key of one attempt. `function` is the target of a Python step. Raises StepFailure of type `expression`."""
+    """The key of one attempt. `function` is the target of a Python step. Raises StepFailure."""
 
     def __init__(self, attempt: RunningAttempt, function: PythonFunction | None = None, added: KeyParts = ()) -> None:
         node = attempt.assignment.node
@@ -87,6 +87,8 @@ class CacheKey:
             for part in self._key
             if isinstance(part, str) and part.startswith(FILES)
         }
+        for part in self._references:
+            attempt.assignment.workspace.check_pattern(part.removeprefix(FILES))
         self._fields = {} if isinstance(node.action, PythonAction) else field_values(node.action, attempt.evaluate)
         self._literal_fields = (
             None if INPUTS in self._key else field_values(node.action, attempt.evaluate, only_literals=True)
@@ -248,7 +250,9 @@ class CacheKey:
             return self._values[part]
         files = self._files([part], covered)
         if part.startswith(FILES):
-            return part, digest_of(sorted((ascii(self._name(file)), digest) for file, digest in files.items()))
+            # `_name` would drop the directories that tell the matches of an absolute pattern apart.
+            names = files if part.startswith(f"{FILES}/") else map(self._name, files)
+            return part, digest_of(sorted(zip(map(ascii, names), files.values(), strict=True)))
         if part == CODE and files:
             module = next(iter(files))
             files[module] = self._function_digests.get(files[module], files[module])
@@ -330,7 +334,7 @@ class CacheKey:
             return set()
         base, path = self._attempt.assignment.workspace.locate(self._base, path)
         if getattr(self._action, "output", "") == "files":
-            return set(FileReference(base, "output", path).files())
+            return set(map(normalize, FileReference(base, "output", path).files()))
         return {normalize(base / path)}
 
 

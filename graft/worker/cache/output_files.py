@@ -13,6 +13,7 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 from functools import cache, partial
+from itertools import filterfalse
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -129,8 +130,12 @@ async def _restore_if_safe(
     """Restore the files that differ. Return the name of one for which the step has to run."""
     abandoned = AbandonFlag()
     access = attempt.resources.file_systems.access
+    pattern = attempt.files.output_pattern()
 
     def find_obstacle() -> str | None:
+        # A link that has appeared since the step ran must not redirect a write.
+        if pattern is not None and (outside := next(filterfalse(pattern.inside_predicate(), records), None)):
+            return str(records[outside]["path"])
         blocked = (record for file, record in records.items() if not _may_restore(attempt, key, file, record))
         return next((record["path"] for record in blocked), None)
 

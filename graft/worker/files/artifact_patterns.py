@@ -35,6 +35,16 @@ def evaluate_pattern(pattern: str | Tree, evaluate: Callable[[Tree], Any]) -> st
     return text
 
 
+def written_part(pattern: str | Tree) -> str:
+    """Return the components of a pattern that precede its first interpolated value."""
+    if isinstance(pattern, str):
+        return pattern
+    match pattern:
+        case ("format", ("const", str(text)), *_):
+            return os.path.dirname(text)
+    return ""
+
+
 def _escape(value: Any) -> str:
     value = displayed(value)
     if not isinstance(value, (str, int, float)):

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 import msgspec
 
 from graft.errors import StorageError, StoreCorrupt
+from graft.formatting import join_names
 from graft.plan.artifacts import (
     DEFAULT_MODE,
     PERMISSIONS,
@@ -33,10 +34,10 @@ from graft.plan.artifacts import (
 from graft.worker.failures import AttemptLost, StepFailure, UnstorableResult
 from graft.worker.files.access import AbandonFlag, evaluate_path, in_thread, is_os_safe, read_chunks
 from graft.worker.files.appends import append_predicate
-from graft.worker.files.artifact_patterns import evaluate_pattern
+from graft.worker.files.artifact_patterns import evaluate_pattern, written_part
 from graft.worker.files.file_clock import file_clock_ns
 from graft.worker.files.output_claim import ClaimedPaths, OutputClaim
-from graft.worker.files.output_paths import OutputPath
+from graft.worker.files.output_paths import OutputPath, literal_prefix
 from graft.worker.files.shared_results import SHARED_BY_DESIGN, SharedInputs, SharedResults
 from graft.worker.files.write_ledger import WriteLedger
 from graft.worker.inputs import field_values
@@ -69,6 +70,8 @@ class FileAttempt(Protocol):
     def set_waiting(self, is_waiting: bool) -> None: ...
 
     def warn(self, text: str) -> None: ...
+
+    def warn_of_pattern(self, text: str) -> None: ...
 
     def redact_result(self, data: bytes) -> bytes: ...
 
@@ -211,13 +214,20 @@ class StepFiles:
         name = evaluate_path(self._attempt, getattr(action, "output_path", None), "output_path")
         return None if name is None else self._output_path(assignment.base, name)
 
-    def _output_path(self, directory: Path, name: str, *, is_pattern: bool = True) -> OutputPath:
+    def _output_path(
+        self, directory: Path, name: str, *, is_pattern: bool = True, written: str | None = None
+    ) -> OutputPath:
+        """Locate an output. If `name` comes from a template, `written` is the part that precedes its values."""
         workspace = self._attempt.assignment.workspace
+        if is_pattern:
+            workspace.check_pattern(name)
+        _, written = workspace.locate(directory, name if written is None else written)
+        prefix = "" if workspace.is_confined else literal_prefix(written)
         directory, name = workspace.locate(directory, name)
         if workspace.forbids_writing(os.path.join(directory, name)):
             title = f"the output `{name}` is in the flow's directory: declare it as `${SCRATCH_VARIABLE}/{name}`"
             raise StepFailure("output_schema", title, workspace.read_only_hint)
-        return OutputPath(str(directory), name or ".", is_pattern)
+        return OutputPath(str(directory), name or ".", is_pattern, prefix)
 
     @cached_property
     def _artifact_paths(self) -> list[list[OutputPath]]:
@@ -229,8 +239,12 @@ class StepFiles:
             with suppress(OSError):  # The working directory has been deleted.
                 if Path.cwd() != directory.resolve():
                     directories.append(Path.cwd())
-        patterns = [evaluate_pattern(pattern, self._attempt.evaluate) for pattern in node.artifacts]
-        return [list(dict.fromkeys(self._output_path(base, name) for base in directories)) for name in patterns]
+        locations = []
+        for pattern in node.artifacts:
+            name = evaluate_pattern(pattern, self._attempt.evaluate)
+            paths = (self._output_path(base, name, written=written_part(pattern)) for base in directories)
+            locations.append(list(dict.fromkeys(paths)))
+        return locations
 
     # Storing outputs
 
@@ -313,7 +327,7 @@ class StepFiles:
             raise storage_failure(self._attempt.assignment.node, error) from None
 
     def _matching(self, key: str, patterns: Sequence[Sequence[OutputPath]]) -> dict[str, str]:
-        """Return the matching files by name, and log the leftovers and the patterns that match nothing.
+        """Return the matching files by name, and report the leftovers, skipped links and patterns without a match.
 
         Each pattern has one or more locations. The first in which the run has written a matching file is used.
         """
@@ -321,18 +335,17 @@ class StepFiles:
         matches, leftovers = dict[str, str](), dict[str, str]()
         for locations in patterns:
             found = [(pattern, files) for pattern in locations if (files := pattern.files())]
+            self._warn_of_omissions(key, locations, is_empty=not found)
             if not found:
-                directories = " or ".join(pattern.directory for pattern in locations)
-                name = locations[0].name
-                hint = f"; {EXPANSION_HINT}" if "{" in name or "$" in name else ""
-                self._attempt.log.note(f"{key}: no file in {directories} matches {name}{hint}")
                 continue
             for pattern, files in found:  # noqa: B007 - the last one counts if all have only leftovers
                 ignored = self._leftovers(files, is_result=key == "output_path")
                 if len(ignored) < len(files):
                     break
+            else:
+                self._attempt.warn_of_pattern(describe_search(key, locations, "only leftover files (see the log)"))
             for file in files:
-                name = file if assignment.workspace.in_scratch(file) else os.path.relpath(file, pattern.directory)
+                name = file if assignment.workspace.in_scratch(file) else pattern.name_of(file)
                 name = assignment.workspace.portable_name(name, assignment.base)
                 (leftovers if file in ignored else matches)[name] = file
         self.ignored += len(leftovers)
@@ -341,6 +354,19 @@ class StepFiles:
             shown = ", ".join(sorted(leftovers)[:LEFTOVERS_SHOWN])
             self._attempt.log.note(f"{key}: ignored leftover files: {shown}{more}; {LEFTOVER_HINT}")
         return matches
+
+    def _warn_of_omissions(self, key: str, locations: Sequence[OutputPath], *, is_empty: bool) -> None:
+        name = locations[0].name
+        if links := [link for pattern in locations for link in pattern.skipped_links()]:
+            self._attempt.warn_of_pattern(f"`{name}` in `{key}` skips links that lead outside: {join_names(links)}")
+        if is_empty:
+            self._attempt.warn_of_pattern(describe_search(key, locations))
+
+    async def repeat_warnings(self, result: bytes) -> None:
+        """Warn about `output_path` for a cached result, as running the step would."""
+        if (pattern := self.output_pattern()) is not None:
+            warn = partial(self._warn_of_omissions, "output_path", [pattern], is_empty=result == b"[]")
+            await in_thread(warn, AbandonFlag())
 
     def _store_all(self, files: dict[str, str], abandoned: AbandonFlag) -> list[dict[str, Any]]:
         return [self._store(name, Path(file), abandoned) for name, file in sorted(files.items())]
@@ -400,6 +426,14 @@ class StepFiles:
         """Remove the staged copies."""
         for path in self._copies:
             shutil.rmtree(path.parent, ignore_errors=True)
+
+
+def describe_search(key: str, locations: Sequence[OutputPath], found: str = "no file") -> str:
+    """Return the warning for a pattern that has yielded nothing. `key` names its setting."""
+    name = locations[0].name
+    searched = " or ".join(os.path.realpath(Path(pattern.directory, pattern.name)) for pattern in locations)
+    hint = f"; {EXPANSION_HINT}" if "{" in name or "$" in name else ""
+    return f"`{name}` in `{key}` matches {found}: looked for {searched}{hint}"
 
 
 def storage_failure(node: Node, error: StorageError) -> AttemptLost:

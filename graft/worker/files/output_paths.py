@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from fnmatch import fnmatchcase
 from functools import cache
-from itertools import takewhile
+from itertools import filterfalse, takewhile
 from pathlib import Path
 from typing import Final
 
@@ -26,28 +26,58 @@ _BY_EXTENSION: Final = re.compile(r"/.*\.\w+")
 
 
 class OutputPath(msgspec.Struct, frozen=True):
-    """A file or a pattern, relative to `directory`. Its methods block."""
+    """A file or a pattern, relative to `directory`. Its methods block.
+
+    A pattern matches only files that are really in `directory`, or wherever `prefix` leads. That is the start of
+    `name` which the flow's author has spelled out, and is empty for a step that must stay in `directory`.
+    """
 
     directory: str
     name: str
     is_pattern: bool = False
+    prefix: str = ""
 
     def files(self) -> list[str]:
-        """Return the paths of the regular files that match now.
-
-        In a pattern, a directory stands for everything in it, and links that lead out of `directory` do not match.
-        """
+        """Return the paths of the regular files that match now. In a pattern, a directory stands for its contents."""
         directory = Path(self.directory)
         if not self.is_pattern:
             return [str(directory / self.name)] if os.path.isfile(directory / self.name) else []
-        root = os.path.join(os.path.realpath(directory), "")
-        paths = {path for name in set(names_matching(directory, self.name)) for path in _walk(directory / name)}
-        return sorted(path for path in paths if os.path.isfile(path) and os.path.realpath(path).startswith(root))
+        is_inside = self.inside_predicate()
+        return sorted(path for path in self._entries() if os.path.isfile(path) and is_inside(path))
+
+    def inside_predicate(self) -> Callable[[str | Path], bool]:
+        """Return a test of whether a path, with its links resolved, is where the pattern may lead."""
+        roots = tuple(os.path.join(os.path.realpath(Path(self.directory, name)), "") for name in ("", self.prefix))
+        return lambda path: os.path.join(os.path.realpath(path), "").startswith(roots)
+
+    def skipped_links(self) -> list[str]:
+        """Return the names of the links that the pattern does not follow, because they lead outside."""
+        paths = self._entries()
+        before, stars, _ = f"/{self.name}/".partition("/**/")
+        if stars:  # It does not enter a link to a directory, so it has no match there to reveal the link.
+            names = names_matching(Path(self.directory), f"{before}/**/*"[1:])
+            paths.update(filter(os.path.isdir, (os.path.join(self.directory, name) for name in names)))
+        is_inside = self.inside_predicate()
+        start = Path(self.directory, self.prefix)
+        links = set()
+        for path in map(Path, filterfalse(is_inside, paths)):
+            route = [*reversed(path.parents), path][len(start.parts) :]
+            links.add(self.name_of(next(filterfalse(is_inside, route), path)))
+        return sorted(links)
+
+    def _entries(self) -> set[str]:
+        """Return the matches, and everything in those that are directories inside."""
+        is_inside = self.inside_predicate()
+        matches = {str(Path(self.directory, name)) for name in names_matching(Path(self.directory), self.name)}
+        return matches.union(*(_walk(path) for path in matches if os.path.isdir(path) and is_inside(path)))
+
+    def name_of(self, match: str | Path) -> str:
+        """Return the name of a match as the pattern spells it."""
+        return str(match if os.path.isabs(self.name) else Path(match).relative_to(self.directory))
 
     def root(self) -> str:
         """Return the path up to its first wildcard."""
-        parts = takewhile(lambda part: not _WILDCARD.search(part), Path(self.name).parts)
-        return normalize(os.path.join(self.directory, *parts))
+        return normalize(Path(self.directory, literal_prefix(self.name)))
 
     def regions(self) -> list[Region]:
         """Return the regions that this path covers, in canonical form."""
@@ -65,10 +95,14 @@ def _resolved(path: Path) -> Region:
     return Path(os.path.realpath(path)).parts[1:]
 
 
-def _walk(path: Path) -> Iterator[str]:
-    yield str(path)
-    for directory, _, names in os.walk(path):
-        yield from (os.path.join(directory, name) for name in names)
+def literal_prefix(pattern: str) -> str:
+    """Return the components of a pattern that precede its first wildcard."""
+    return str(Path(*takewhile(lambda part: not _WILDCARD.search(part), Path(pattern).parts)))
+
+
+def _walk(path: str) -> Iterator[str]:
+    for directory, subdirectories, files in os.walk(path):
+        yield from (os.path.join(directory, name) for name in (*subdirectories, *files))
 
 
 def can_overlap(first: Region, second: Region) -> bool:

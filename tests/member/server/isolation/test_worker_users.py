@@ -99,6 +99,12 @@ async def test_steps_have_their_user_and_no_capabilities(run, namespace, uid):
     assert lines == [str(uid)] * 2 + ["0" * 16] * 4
 
 
+async def test_a_pattern_follows_no_link_out_of_the_working_directory(run):
+    script = "touch $GRAFT_SCRATCH/f; ln -s $GRAFT_SCRATCH results"
+    node = f"nodes.a = {{ run = '{script}', output = 'files', output_path = 'results/*' }}"
+    assert await run("team", f"outputs.o = '${{ a.out }}'\n{node}") == []
+
+
 async def test_a_step_can_access_nothing_of_the_member_or_another_namespace(run, home):
     writer = "nodes.w = { run = 'echo x | tee f $GRAFT_SCRATCH/f', output = 'file', output_path = 'f' }\n"
 
