@@ -428,7 +428,7 @@ class _Follower:
         while not self._cancel_requested.is_set():
             await trio.sleep(QUEUED_SECONDS)
             counts = self._board.counts
-            is_stuck = counts["queued"] and counts["running"] == self._board.functions and not self._board.paused
+            is_stuck = self._board.queued and counts["running"] == self._board.functions and not self._board.paused
             reason = await self._queue_reason() if is_stuck or self._board.root.status == "queued" else ""
             if reason != reported and not self._cancel_requested.is_set():
                 reported, spans = reason, [(reason, "yellow")] if reason else []
@@ -454,7 +454,7 @@ class _Follower:
     async def _queue_reason(self) -> str:
         """Return why the run or its first queued step is queued, or "" if nothing is queued any more."""
         view = await self._engine.get(self._run_id, brief=True)
-        if view.status == "queued" and view.waiting is not None:
+        if view.waiting is not None and await self._is_blocked():
             self._done.cancel()  # blocked until a user intervenes
         if view.status == "queued":
             return f"{view.run_id} {display_reason(view.reason)}"

@@ -82,7 +82,10 @@ class OtherRuns:
             return False
         if view.status == "queued" and not view.paused:
             return view.waiting is not None
-        return Board.of(view).is_idle(timers_count=self._wait)
+        board = Board.of(view)
+        if board.queued and view.waiting is not None and not view.paused:  # Only a user can free their keys.
+            return not (self._wait and board.sleeping)
+        return board.is_idle(timers_count=self._wait)
 
     def _describe(self, view: RunView) -> str:
         subject = f"waiting for run {view.run_id}"

@@ -835,6 +835,11 @@ class Step(Record):
         return self.status == "waiting" and self.reason == AWAITS_THREAD
 
     @property
+    def awaits_key(self) -> bool:
+        """True if the step is queued for a concurrency key."""
+        return self.status == "queued" and bool(self.concurrency_key) and not self.holds_key
+
+    @property
     def awaits_peer(self) -> bool:
         """True if the step waits for another run."""
         return self.status == "waiting" and self.peer is not None

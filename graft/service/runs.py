@@ -304,13 +304,13 @@ class Runs(RunReader):
         yield await trio.to_thread.run_sync(b"".join, self._read_blob(sha256))
 
     def _only_waits(self, run: int) -> bool:
-        """Check cheaply whether the run is queued, or is waiting for a user, a run or disk space with no attempt."""
+        """Check cheaply whether the run is queued, or waits for a user, a run, a key or disk space with no attempt."""
         state = self._host.engine.state
         if state.shelf.has(run) or (run in state.runs and state.runs[run].status == "queued"):
             return True
         steps = state.steps_of_run(run)
         is_held = run in state.runs and state.runs[run].paused == STORE_FULL
-        waits = is_held or any(step.needs_user or step.awaits_peer for step in steps)
+        waits = is_held or any(step.needs_user or step.awaits_peer or step.awaits_key for step in steps)
         return waits and not any(step.member and not step.needs_user for step in steps)
 
     # Operations

@@ -150,6 +150,7 @@ class Board:
         self.plan = plan
         self.root = Line("", plan.name, status="running", plan=plan)
         self.counts: Counter[str] = Counter()  # leaf steps and waiting iterations, by status
+        self.queued = 0  # queued steps, including the groups and calls that wait for a concurrency key
         self.sleeping = 0  # steps waiting for a timer
         self.heartbeating = 0  # running steps that may report progress, by a heartbeat or while hashing
         self.paused = ""  # the reason for the pause
@@ -368,6 +369,8 @@ class Board:
             self._count(line, status, reason, 1)
 
     def _count(self, line: Line, status: str, reason: str, change: int) -> None:
+        if status == "queued":
+            self.queued += change
         is_rest = status == "waiting" and reason in (BETWEEN_ITERATIONS, CHECK_DELAYED)
         if (line.is_scope and not is_rest) or (status == "waiting" and parse_reason(reason).kind == "awaiting"):
             return

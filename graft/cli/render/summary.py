@@ -32,7 +32,7 @@ from graft.plan.partial_runs import outputs_of
 from graft.plan.tags import displayed
 from graft.plan.undo_blocks import undone_path
 from graft.reasons import parse_reason
-from graft.statuses import BAD, DEADLINE, FINAL, NOT_SELECTED, REQUEST_PREFIX, REUSED, STORE_FULL
+from graft.statuses import BAD, DEADLINE, FINAL, IGNORED_KEY, NOT_SELECTED, REQUEST_PREFIX, REUSED, STORE_FULL
 from graft.use_cases.analysis.failures import error_title, fatal_errors, may_have_logs, tolerated_errors, undone_steps
 from graft.use_cases.analysis.outline import run_nodes
 from graft.use_cases.analysis.step_details import GROUP_LINES, failed_attempt_tail
@@ -80,7 +80,10 @@ def _step_warnings(view: RunView) -> list[str]:
     paths: dict[str, dict[str, str]] = {}
     for step in walk_steps(view.steps):
         reason = parse_reason(step.reason)
-        if step.status == "succeeded" and reason.kind in ("warning", "cached", "cache_miss", "not_cached"):
+        # An async flow reports the keys of its messages itself.
+        has_ignored_key = step.call is None and reason.warning.startswith(IGNORED_KEY)
+        has_warning = has_ignored_key or reason.kind in ("warning", "cached", "cache_miss", "not_cached")
+        if step.status == "succeeded" and has_warning:
             for text in reason.warnings:
                 paths.setdefault(text, {}).setdefault(step.node, step.path)
     warnings = []
@@ -382,6 +385,12 @@ def waiting_lines(view: RunView) -> Iterator[list[Span]]:
     steps = [
         step for step in walk_steps(view.steps) if step.status in ("waiting", "uncertain") and not _is_passive(step)
     ]
+    if view.waiting is not None:
+        steps += (
+            step
+            for step in walk_steps(view.steps)
+            if parse_reason(step.reason).kind == "key_wait" and step.status == "queued"
+        )
     for step in steps[:MAX_WAITS]:
         location = [(f"  at {step.call.line}", "dim")] if step.call is not None and step.call.line else []
         yield [("  ", ""), (step.path, "bold"), (f"  {display_reason(step.reason)}", "yellow"), *location]

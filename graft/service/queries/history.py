@@ -218,15 +218,9 @@ class RunReader:
         wall = self.expired_by and self.expired_by - self._view.meta().clock_offset
         # Reading the steps of a shelved run is the main cost of listing it.
         steps = partial(self._steps_of, run) if run.shelved is None else list(self._steps_of(run)).copy
-        waiting = blocking_reason(self._view, run, steps(), self._paths, wall, self._key_holders)
+        waiting = blocking_reason(self._view, run, steps(), self._paths, wall, self._waits)
         is_parked = is_run_parked(self._values, self._paths, steps())
         return summary(run, waiting, first_awaited_run(steps(), wall), is_parked=is_parked)
-
-    def _key_holders(self, run: Run) -> list[int]:
-        """Return the runs that hold the concurrency key of a queued run, which only a live engine knows."""
-        if self._waits is None:
-            return []
-        return [owner[0] for owner in self._waits.key_holders(run.waits_for)]
 
     def _steps_of(self, run: Run) -> Iterable[Step]:
         return self._view.live_steps(run.no)
@@ -246,12 +240,18 @@ class RunReader:
             return self._waits.step_reason(step, with_position=(step.run, step.scope, step.ordinal) == key)
 
         view = run_view(
-            self._view, self._values, self._paths, run, queue_reason, around=key, brief=brief, now=self.expired_by
+            self._view,
+            self._values,
+            self._paths,
+            run,
+            queue_reason,
+            around=key,
+            brief=brief,
+            now=self.expired_by,
+            waits=self._waits,
         )
         if run.hooks:
             view = evolve(view, hooks=tuple(map(self._summary, self._view.hooks_of(run, MAX_HOOKS))))
-        if view.awaited_run and view.waiting is None:  # That run may be queued behind a blocked one.
-            return evolve(view, waiting=self._summary(run).waiting)
         if run.status != "queued" or run.paused or self._waits is None:
             return view
         return evolve(

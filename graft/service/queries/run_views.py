@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Container, Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Generator, Iterable, Iterator, Mapping
 from heapq import merge
 from itertools import islice, starmap
 from typing import Any, Final
@@ -54,6 +54,7 @@ from graft.plan.spilled import MARK, decode_stored
 from graft.plan.tags import may_hold_tags, without_hints
 from graft.reasons import parse_reason
 from graft.service.queries.deferred_failures import failure_warning
+from graft.service.queries.waits import WaitInspector
 from graft.statuses import (
     BAD,
     FINAL,
@@ -265,6 +266,7 @@ def run_view(
     around: StepKey | None = None,
     brief: bool = False,
     now: int = 0,
+    waits: WaitInspector | None = None,
 ) -> RunView:
     """Build the view of a run in O(steps). Loops are limited to their latest iterations.
 
@@ -275,6 +277,7 @@ def run_view(
         brief: In large maps, count the items that succeeded uneventfully instead of reading them. Do the same with the
             successful calls of an async flow, except for the latest.
         now: Show approvals and signals that expired by this time (wall ms) as timed out.
+        waits: Tells whether the holders of concurrency keys block the run.
     """
     wall = now and now - view.meta().clock_offset
     reader = TreeBuilder(view, values, paths, run, queue_reason, wall, is_brief=brief)
@@ -282,7 +285,7 @@ def run_view(
         reader.read_all()
     else:
         reader.read_around(*around)
-    waiting = blocking_reason(view, run, reader.live, paths, wall)
+    waiting = blocking_reason(view, run, reader.live, paths, wall, waits)
     live = [] if run.status in FINAL else list(view.live_steps(run.no))
     is_parked = is_run_parked(values, paths, live)
     return reader.run_view(summary(run, waiting, first_awaited_run(live, wall), is_parked=is_parked))
@@ -593,13 +596,14 @@ def blocking_reason(
     steps: Iterable[Step],
     paths: Paths,
     wall: int = 0,
-    key_holders: Callable[[Run], Sequence[int]] = lambda run: (),
+    waits: WaitInspector | None = None,
 ) -> str | None:
     """Describe the user action that blocks a run, or return None if it has finished or can make progress.
 
     `steps` must include all live steps. Waits that expired by the engine's wall time `wall` do not block. A step that
     waits for another run is blocked exactly if that run is, so the description may name other runs. If that run is
-    queued, it depends on the runs that `key_holders` returns for it.
+    queued, it depends on the holders of its key. A step that is queued for a key is blocked by holders that are paused.
+    Only `waits` knows the holders.
     """
     if run.status in FINAL:
         return None
@@ -610,14 +614,15 @@ def blocking_reason(
         live = list(live)
         if not any(step.member for step in live):
             return "space in the store: see `graft status`"
-    own = _blocked_steps(live, wall)
-    if not own:
+    if (blocked := _find_blockers(run, live, wall, waits)) is None:
         return None
+    own, holders = blocked
 
     def describe(step: Step) -> str:
         return f"{paths.path(step.run, step.scope, step.ordinal)}: {step_reason(view, step)}"
 
     reasons = [describe(step) for step in islice((step for step in own if step.needs_user), MAX_BLOCKERS)]
+    reasons += holders
     pending = deque(step.peer.no for step in own if step.awaits_peer and step.peer)
     visited = {run.no}
     while pending:
@@ -632,24 +637,40 @@ def blocking_reason(
         if other.paused and not (run.paused and other.paused == INTERRUPTED):
             reasons.append(f"run {unqualified(other.id)}, which is {condition(other.status, other.paused, None)}")
             continue
-        if other.status == "queued" and (holders := key_holders(other)):
-            pending.extend(holders)
+        if other.status == "queued" and waits is not None and (owners := waits.key_holders(other.waits_for)):
+            pending.extend(owner[0] for owner in owners)
             continue
-        blocked = _blocked_steps(view.live_steps(number), wall)
-        if not blocked:
+        if (blocked := _find_blockers(other, view.live_steps(number), wall, waits)) is None:
             return None
-        needing_user = islice((step for step in blocked if step.needs_user), max(0, MAX_BLOCKERS - len(reasons)))
+        theirs, holders = blocked
+        needing_user = islice((step for step in theirs if step.needs_user), max(0, MAX_BLOCKERS - len(reasons)))
         reasons += [f"{unqualified(other.id)}/{describe(step)}" for step in needing_user]
-        pending.extend(step.peer.no for step in blocked if step.awaits_peer and step.peer)
+        reasons += holders
+        pending.extend(step.peer.no for step in theirs if step.awaits_peer and step.peer)
     return "; ".join(reasons[:MAX_BLOCKERS]) or f"{describe(own[0])}, in a cycle of runs that wait for each other"
 
 
-def _blocked_steps(live: Iterable[Step], wall: int) -> list[Step]:
-    """Return the steps that wait for a user or another run, in order, or none if any other can make progress."""
+def _find_blockers(
+    run: Run, live: Iterable[Step], wall: int, waits: WaitInspector | None
+) -> tuple[list[Step], list[str]] | None:
+    """Return what blocks a run, or None if any step can make progress.
+
+    The result has the steps that wait for a user or another run, in order, and the descriptions of the paused runs
+    whose keys the other steps need.
+    """
     blocked = []
+    keys = set[str]()
     for step in live:
         if step.awaits_peer or (step.needs_user and not _is_expired(step, wall)):
             blocked.append(step)
+        elif step.awaits_key and not step.due:  # `due` is its `queue_timeout`, which ends the wait without a user
+            keys.add(step.concurrency_key)
         elif step.child == NONE and not step.is_passive(wall):  # a parent step's progress depends on its children
-            return []
-    return sorted(blocked, key=lambda step: (step.scope, step.ordinal))
+            return None
+    # A paused run has left the queues of its keys, so it must be resumed first.
+    if keys and (waits is None or run.paused):
+        return None
+    holders = [] if waits is None else waits.key_blockers(run.no, sorted(keys))
+    if holders is None or not (blocked or holders):
+        return None
+    return sorted(blocked, key=lambda step: (step.scope, step.ordinal)), holders

@@ -25,7 +25,7 @@ from graft.plan.calls import is_function
 from graft.plan.named_queues import DEFAULT_QUEUE, queue_key
 from graft.plan.pools import render_rate
 from graft.service.queries.missing_workers import no_worker_reason
-from graft.statuses import KEY_WAIT, POOL_WAIT
+from graft.statuses import INTERRUPTED, KEY_WAIT, POOL_WAIT
 
 if TYPE_CHECKING:
     from graft.api.resources import ResourceView
@@ -200,7 +200,7 @@ class WaitInspector:
         if self._find_deadlock(owner, is_thorough=with_position) is not None:
             waiter = "run" if owner[2] == NONE else "call"
             return f"{text}; deadlock: the holder waits for this {waiter}; {_BREAK_DEADLOCK}"
-        if owner[2] != NONE and (paused := self._paused_holder(key)) is not None:
+        if owner[2] != NONE and (paused := self._paused_holder(key, owner[0])) is not None:
             text += f"; run {paused.id} is paused: resume or cancel it"
         for holder in owners[:MAX_NAMED]:
             if (pause := self._holder_pause(holder)) is not None:
@@ -213,15 +213,37 @@ class WaitInspector:
 
     def blocking_run(self, run: Run) -> str | None:
         """Name the blocking run if every holder of this run's key is paused or interrupted."""
-        holder = self._paused_holder(run.waits_for)
-        if holder is None:
-            return None
-        return f"run {holder.id}, which holds the key `{run.waits_for}` and is paused: resume or cancel it"
+        holder = self._paused_holder(run.waits_for, run.no)
+        return None if holder is None else _describe_paused_holder(holder, run.waits_for)
 
-    def _paused_holder(self, key: str) -> Run | None:
-        """Return the first run that holds a key, or has a step that does, if all such runs are paused."""
+    def key_blockers(self, run: int, keys: Iterable[str]) -> list[str] | None:
+        """Name the runs that keep a run's steps from `keys`, or return None if one may release its key without a user.
+
+        The run's own holders are ignored, since its other steps decide whether those can finish.
+        """
+        blockers = []
+        for key in keys:
+            numbers = dict.fromkeys(owner[0] for owner in self.key_holders(key))
+            if not numbers:
+                return None
+            numbers.pop(run, None)
+            for number in numbers:
+                holder = self.engine.state.unfinished_run(number)
+                if holder is None or not self._is_halted(holder):
+                    return None
+                blockers.append(_describe_paused_holder(holder, key))
+        return blockers
+
+    def _is_halted(self, run: Run) -> bool:
+        """Return whether a run is interrupted, or is paused and has no attempt left that could finish."""
+        if run.paused == INTERRUPTED:
+            return True
+        return bool(run.paused) and not any(step.member for step in self.engine.state.steps_of_run(run.no))
+
+    def _paused_holder(self, key: str, waiter: int) -> Run | None:
+        """Return the first run besides `waiter` that holds a key, or has a step that does, if all such are paused."""
         s = self.engine.state
-        holders = [s.unfinished_run(owner[0]) for owner in self.key_holders(key)]
+        holders = [s.unfinished_run(owner[0]) for owner in self.key_holders(key) if owner[0] != waiter]
         if holders and all(holder is not None and holder.paused for holder in holders):
             return holders[0]
         return None
@@ -320,6 +342,10 @@ class WaitInspector:
         """Return whether the pools match `graph`. Another version of the flow may have redefined them."""
         pools = self.engine.state.pools
         return all(is_as_declared(pools.get(name), spec) for name, spec in declared(graph).items())
+
+
+def _describe_paused_holder(holder: Run, key: str) -> str:
+    return f"run {holder.id}, which holds the key `{key}` and is paused: resume or cancel it"
 
 
 def _format_position(ahead: int) -> str:

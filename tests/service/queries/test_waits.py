@@ -188,3 +188,54 @@ async def test_invalid_priority_fails_the_step(tmp_path: Path, given: str, shown
             view = await graft.wait(await start(graft, text, tmp_path, "r"))
             assert view.error is not None
             assert view.error.title == "priority: expected an integer from -100 to 100, got " + shown
+
+
+async def test_step_blocked_by_an_interrupted_run_needs_intervention(tmp_path: Path) -> None:
+    text = f'name = "deploy"\n[nodes.push]\nconcurrency = {{ limit = 1 }}\n{WAIT}'
+    with trio.fail_after(60):
+        async with open_embedded(tmp_path / ".graft") as graft:
+            await start(graft, text, tmp_path, "r1")
+            await until(lambda: running(graft) == 1)
+        async with open_embedded(tmp_path / ".graft") as graft:
+            await start(graft, text, tmp_path, "r2")
+            waiting = (await graft.wait("r2")).waiting
+            assert waiting == "run r1, which holds the key `deploy/push` and is paused: resume or cancel it"
+            (tmp_path / "go").touch()
+            await graft.resume("r1")
+            assert (await graft.wait("r2")).status == "succeeded"
+
+
+async def test_step_is_not_blocked_by_a_paused_run_whose_attempt_will_release_the_key(tmp_path: Path) -> None:
+    text = f"[nodes.push]\nconcurrency = {{ limit = 1 }}\n{WAIT}"
+    with trio.fail_after(60):
+        async with open_embedded(tmp_path / ".graft") as graft:
+            await start(graft, text, tmp_path, "r1")
+            await until(lambda: running(graft) == 1)
+            await graft.pause("r1")
+            await start(graft, text, tmp_path, "r2")
+            await until(lambda: graft.run_view("r2").counts.get("queued"))
+            assert graft.summary("r2").waiting is None
+            (tmp_path / "go").touch()
+            assert (await graft.wait("r2")).status == "succeeded"
+
+
+@pytest.mark.parametrize(
+    ("options", "status"),
+    [
+        ("uses = { db = 1 }", "succeeded"),
+        ('concurrency = { limit = 1, when_full = "cancel_running" }', "succeeded"),
+        ('concurrency = { limit = 1 }\nqueue_timeout = "2s"', "failed"),
+    ],
+)
+async def test_step_that_can_outlast_an_interrupted_run_is_not_blocked(
+    tmp_path: Path, options: str, status: str
+) -> None:
+    text = f"[resources]\ndb = 1\n[nodes.push]\n{options}\n{WAIT}"
+    with trio.fail_after(60):
+        async with open_embedded(tmp_path / ".graft") as graft:
+            await start(graft, text, tmp_path, "r1")
+            await until(lambda: running(graft) == 1)
+        (tmp_path / "go").touch()
+        async with open_embedded(tmp_path / ".graft") as graft:
+            await start(graft, text, tmp_path, "r2")
+            assert (await graft.wait("r2")).status == status

@@ -27,7 +27,7 @@ from graft.plan.defaults import with_changed_fields
 from graft.plan.misspellings import describe_misspellings, find_misspellings_by_type
 from graft.plan.tags import escape_input, for_validation
 from graft.plan.types import problems, render_type
-from graft.statuses import REQUEST_PREFIX, WARNING_PREFIX
+from graft.statuses import IGNORED_KEY, REQUEST_PREFIX, WARNING_PREFIX
 
 MAX_QUESTION: Final = 4000  # characters
 MAX_LINE: Final = 200
@@ -153,7 +153,7 @@ def key_warning(plan: Plan, signal: str, value: Any, listener: Node | None = Non
     nodes = [listener] if listener is not None else [node for node, name in _waits(plan) if name == signal]
     for node in nodes:
         if node.returns is not None and (text := describe_misspellings(find_misspellings_by_type(node.returns, value))):
-            return f"; {WARNING_PREFIX}the message has a key that is ignored: {text[-MAX_LINE:]}"
+            return f"; {WARNING_PREFIX}{IGNORED_KEY}: {text[-MAX_LINE:]}"
     return ""
 
 
