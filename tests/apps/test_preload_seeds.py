@@ -4,6 +4,7 @@ import copy
 import pickle
 import random
 import secrets
+from functools import partial
 
 import pytest
 
@@ -57,3 +58,37 @@ def test_a_derived_numpy_generator_is_seeded_again_only_if_its_source_would_be(m
     state.find_bit_generators([generator])
     state.reseed()
     assert (generator.random_raw() != before.random_raw()) == (seed is None)
+
+
+@pytest.mark.parametrize("seed", [1, None])
+@pytest.mark.parametrize("kind", ["PCG64", "PCG64DXSM", "Philox"])
+@pytest.mark.parametrize(
+    "derive",
+    [
+        lambda kind, sequence: kind(sequence()).spawn(1)[0].jumped(),
+        lambda kind, sequence: assign_numpy_state(kind(sequence().spawn(3)[2].spawn(2)[1])),
+        lambda kind, sequence: kind(sequence(pool_size=8)).jumped(),
+    ],
+    ids=["spawned and jumped", "spawned twice and assigned", "larger pool"],
+)
+def test_a_source_decides_even_if_its_seed_sequence_is_gone(monkeypatch, derive, kind, seed):
+    module = pytest.importorskip("numpy.random")
+    state = RandomState()
+    with state.watching_seeds():
+        monkeypatch.setattr(module.bit_generator, "randbits", secrets.randbits)
+        generator = derive(getattr(module, kind), partial(module.SeedSequence, seed))
+    before = copy.deepcopy(generator)
+    state.find_bit_generators([generator])
+    state.reseed()
+    assert (generator.random_raw() != before.random_raw()) == (seed is None)
+
+
+def test_a_copy_of_an_earlier_state_of_the_global_generator_is_seeded_again():
+    state = RandomState()
+    with state.watching_seeds():
+        earlier = random.getstate()
+        random.random()
+        generator = random.Random()
+        generator.setstate(earlier)
+    state.reseed()
+    assert generator.getstate() != earlier
