@@ -25,7 +25,7 @@ from graft.config.sources import Keys, Origin, read_file
 from graft.errors import InvalidConfig
 from graft.executors.context import ExecutorContext
 from graft.executors.interface import Executor
-from graft.executors.registry import BUILT_IN, CHEAPEST, load_type, type_names
+from graft.executors.registry import BUILT_IN, CHEAPEST, is_built_in, load_type, type_names
 from graft.plan import Plan
 from graft.plan.placement import EXECUTOR_NAME, LOCAL_EXECUTORS, external_executors, misspelled_local
 from graft.utilities.suggestions import did_you_mean
@@ -78,7 +78,7 @@ def find_executor(
         InvalidConfig: If the executor is unknown or its settings are invalid.
     """
     definition = _find(name, project, member or {}, environ)
-    if definition.common.type != CHEAPEST:
+    if not _is_cheapest(definition.common.type):
         return definition
     common = definition.common
     choices = []
@@ -140,7 +140,7 @@ def member_violations(settings: Settings) -> Iterator[Violation]:
     for name, table in settings.executors.items():
         definition, violations = _structure(("executors", name), table, None)
         yield from violations
-        if definition is not None and definition.common.type == CHEAPEST:
+        if definition is not None and _is_cheapest(definition.common.type):
             for other in definition.settings.executors:
                 choice = settings.executors.get(other)
                 if not isinstance(choice, Mapping) or choice.get("type", other) == CHEAPEST:
@@ -202,13 +202,17 @@ def _structure(path: Keys, table: Any, file: Path | None) -> tuple[ExecutorDefin
     for key in (key for key in table if key not in known):
         hint = did_you_mean(key, known) or f"expected one of {', '.join(known)}"
         violations.append(Violation((key,), f"unknown setting for type `{type_name}`", hint))
-    if type_name == CHEAPEST and common is not None and settings is not None:
+    if _is_cheapest(type_name) and common is not None and settings is not None:
         violations += _cheapest_violations(common, settings.executors)
     if common is None or violations:
         return None, [evolve(violation, path=(*path, *violation.path)) for violation in violations]
     store = common.store if not common.store or "://" in common.store else _absolute(common.store, file)
     python = _absolute(common.python, file) if "/" in common.python else common.python
     return ExecutorDefinition(name, evolve(common, type=type_name, store=store, python=python), settings, file), []
+
+
+def _is_cheapest(type_name: str) -> bool:
+    return type_name == CHEAPEST and is_built_in(type_name)
 
 
 def _cheapest_violations(common: ExecutorSettings, names: tuple[str, ...]) -> Iterator[Violation]:

@@ -18,7 +18,8 @@ if TYPE_CHECKING:
 
 GROUP: Final = "graft.executors"
 CHEAPEST: Final = "cheapest"
-BUILT_IN: Final = (CHEAPEST, "dask", "kubernetes", "slurm")  # modules of this package
+RESERVED: Final = ("dask", "kubernetes", "slurm")  # built in since plug-ins exist
+BUILT_IN: Final = (CHEAPEST, *RESERVED)  # modules of this package
 
 
 class ExecutorType(Protocol):
@@ -39,9 +40,16 @@ def type_names() -> list[str]:
     return sorted({*BUILT_IN, *_plugins()})
 
 
+def is_built_in(name: str) -> bool:
+    """Return whether `name` selects a built-in type. A plug-in keeps a name that a later release has also chosen."""
+    if name in RESERVED:
+        return True
+    return name in BUILT_IN and name not in _plugins()
+
+
 def load_type(name: str) -> ExecutorType:
     """Import a type. Raises InvalidConfig if it is unknown or broken."""
-    if name in BUILT_IN:
+    if is_built_in(name):
         return cast(ExecutorType, import_module(f"{__package__}.{name}"))
     entry = _plugins().get(name)
     if entry is None:

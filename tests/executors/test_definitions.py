@@ -8,6 +8,7 @@ from graft.config import load
 from graft.config.rendering import render
 from graft.errors import InvalidConfig
 from graft.executors.definitions import find_executor, member_violations
+from graft.executors.registry import load_type
 from tests.support.plugins import install_plugins
 
 PLUGIN = """
@@ -81,3 +82,14 @@ def test_a_member_has_only_its_own_executors(project):
     file.write_text('[executors.process]\ntype = "batch"')
     with pytest.raises(InvalidConfig, match=r"member.toml:2: .* reserved"):
         load([file], check=member_violations)
+
+
+@pytest.mark.parametrize("head", ["[executors.cheapest]\n", '[executors.hpc]\ntype = "cheapest"\n'])
+def test_a_plugin_keeps_its_name_when_a_release_adds_a_built_in_type(project, head):
+    install_plugins(project.parent / "site", cheapest="batch_plugin", slurm="batch_plugin")
+    (file := project / "graft.toml").write_text(head + 'queue = "spot"\nhourly_cost = 2')
+    executors = load([file], check=member_violations).settings.executors
+    (name,) = executors
+    assert find_executor(name, project=project).settings.queue == "spot"
+    assert find_executor(name, project=None, member=executors).settings.queue == "spot"
+    assert load_type("slurm").__name__ == "graft.executors.slurm"  # It was built in from the start.
