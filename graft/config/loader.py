@@ -36,6 +36,7 @@ class Sources:
     environ: Mapping[str, str] = field(factory=dict)
     flags: Mapping[str, Any] = field(factory=dict)
     host_name: str = ""
+    check: Callable[[Settings], Iterable[Violation]] = field(default=lambda settings: (), eq=False)
 
 
 @frozen
@@ -79,10 +80,10 @@ def load(
         Unreachable: If a URL is temporarily unavailable.
     """
     name = socket.gethostname().partition(".")[0] if host_name is None else host_name
-    return read(Sources(tuple(map(str, files)), dict(environ or {}), dict(flags or {}), name), check)
+    return read(Sources(tuple(map(str, files)), dict(environ or {}), dict(flags or {}), name, check))
 
 
-def read(sources: Sources, check: Callable[[Settings], Iterable[Violation]] = lambda settings: ()) -> Loaded:
+def read(sources: Sources) -> Loaded:
     reads = [
         *(read_file(name, sources.environ) for name in sources.files),
         read_environment(sources.environ, TOP_LEVEL_KEYS),
@@ -96,7 +97,7 @@ def read(sources: Sources, check: Callable[[Settings], Iterable[Violation]] = la
     problems += [locate(violation, origins) for violation in violations]
     valid = _drop_invalid(tree, violations) if settings is None else settings
     if valid is not None:
-        more = [*(independent_violations(valid) if problems else contradictions(valid)), *check(valid)]
+        more = [*(independent_violations(valid) if problems else contradictions(valid)), *sources.check(valid)]
         problems += [locate(violation, origins) for violation in more]
     if settings is None or problems:
         raise config_error(problems)

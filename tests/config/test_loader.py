@@ -21,6 +21,7 @@ from graft.config.namespaces import namespace_settings
 from graft.config.rendering import as_json, render
 from graft.config.units import format_duration, format_size
 from graft.errors import InvalidConfig, Unreachable, UsageError
+from graft.executors.definitions import member_violations
 from graft.plan.actions import SLOTS
 
 Write = Callable[[str, str], str]
@@ -351,6 +352,14 @@ def test_reload_rejects_an_invalid_file(write: Write) -> None:
     loaded = load([file], host_name="h")
     write("g.toml", "[resources]\ntotal = 'x'\n")
     with pytest.raises(InvalidConfig):
+        reload(loaded)
+
+
+def test_reload_repeats_the_checks_of_the_start(write: Write) -> None:
+    file = write("g.toml", "[resources]\ntotal = 1\n")
+    loaded = load([file], host_name="h", check=member_violations)
+    write("g.toml", "[resources]\ntotal = 2\n[executors.hpc]\ntype = 'pbs'\n")
+    with pytest.raises(InvalidConfig, match="unknown executor type"):
         reload(loaded)
 
 
