@@ -565,7 +565,7 @@ def format_signature(name: str, function: Any) -> str:
     signature = inspect.signature(function)
     parts: list[str] = []
     for parameter in signature.parameters.values():
-        if parameter.name in ("self", "cls"):
+        if parameter.name in ("self", "cls") or parameter.name.startswith("_"):
             continue
         if parameter.kind is parameter.KEYWORD_ONLY and not any(part.startswith("*") for part in parts):
             parts.append("*")

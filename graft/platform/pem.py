@@ -31,9 +31,10 @@ class PemText:
     """The contents of a PEM file, which may be invalid. Formatting does not reveal them."""
 
     text: str = field(repr=False)
+    name: str = field(default="<PEM text>", kw_only=True, eq=False)  # for messages, such as the path it was read from
 
     def __str__(self) -> str:
-        return "<PEM text>"
+        return self.name
 
 
 PemSource: TypeAlias = Path | PemText

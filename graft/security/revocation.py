@@ -7,12 +7,13 @@ from __future__ import annotations
 
 import errno
 from contextlib import suppress
+from datetime import datetime
 from typing import TYPE_CHECKING, Final
 
 from graft.platform.pem import PemSource, PemText, read_pem
 
 if TYPE_CHECKING:
-    from cryptography.x509 import CertificateRevocationList
+    from cryptography.x509 import CertificateRevocationList, Name
 
 CRL_HEADER: Final = b"-----BEGIN X509 CRL-----"
 
@@ -33,6 +34,11 @@ def extract_crls(source: PemSource) -> PemText:
     from cryptography.hazmat.primitives.serialization import Encoding
 
     return PemText("".join(crl.public_bytes(Encoding.PEM).decode() for crl in read_crls(source)))
+
+
+def find_current_issuers(lists: list[CertificateRevocationList], now: datetime) -> set[Name]:
+    """Return the CAs that have a list which is valid at `now`."""
+    return {crl.issuer for crl in lists if crl.last_update_utc <= now <= (crl.next_update_utc or now)}
 
 
 class RevokedCertificates:

@@ -1,7 +1,8 @@
 """TLS contexts for servers and clients, reloaded when their files change.
 
 A reload closes only the connections of revoked peers, so a renewal interrupts no streams. While the files are
-inconsistent, as in the middle of a renewal, the previous context stays in use.
+inconsistent, as in the middle of a renewal, the previous context stays in use. A member checks its files
+further, in `graft.security.reloading`.
 
 Peers are authenticated by the identity in their certificate, not by host name. One CA signs both members and clients,
 but only a certificate with `serverAuth` and the `member` role may serve. Set `verify_hostname` to check the host name
@@ -107,15 +108,19 @@ def misplaced_crl_warning(files: TlsFiles) -> str:
 
 @define
 class Contexts:
-    """A cached SSL context that checks its files for changes at most once every `check_seconds`."""
+    """A cached SSL context that checks its files for changes at most once every `check_seconds`.
+
+    With `accepted`, it loads what that function returns instead of `files`.
+    """
 
     files: TlsFiles
     purpose: ssl.Purpose
     protocols: Sequence[str] = (HTTP2,)
     check_seconds: float = 1.0
     clock: Callable[[], float] = time.monotonic
+    accepted: Callable[[], TlsFiles] | None = field(default=None, kw_only=True)
     _context: ssl.SSLContext | None = field(default=None, init=False)
-    _fingerprint: tuple[WriteStamp, ...] = field(default=(), init=False)
+    _loaded: tuple[TlsFiles, tuple[WriteStamp, ...]] | None = field(default=None, init=False)
     _checked_at: float = field(default=0.0, init=False)
     _revoked: RevokedCertificates | None = field(default=None, init=False)
     _logged_problem: str = field(default="", init=False)
@@ -133,13 +138,14 @@ class Contexts:
         if self._context is not None and now - self._checked_at < self.check_seconds:
             return self._context
         self._checked_at = now
+        files = self.files if self.accepted is None else self.accepted()
         try:
-            fingerprint = self.files.fingerprint()
-            if self._context is None or fingerprint != self._fingerprint:
-                if self.files.crl is not None:
-                    self._revoked = RevokedCertificates(self.files.crl)
-                self._context = self.files.context(self.purpose, self.protocols)
-                self._fingerprint = fingerprint
+            version = (files, files.fingerprint())
+            if version != self._loaded:
+                if files.crl is not None:
+                    self._revoked = RevokedCertificates(files.crl)
+                self._context = files.context(self.purpose, self.protocols)
+                self._loaded = version
             self._logged_problem = ""
         except OSError as error:
             if self._context is None:
@@ -209,10 +215,11 @@ class ServerSecurity:
 
     files: TlsFiles
     cluster: str = ""
+    accepted: Callable[[], TlsFiles] | None = field(default=None, kw_only=True)
     contexts: Contexts = field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self.contexts = Contexts(self.files, ssl.Purpose.CLIENT_AUTH, (HTTP2, FILES))
+        self.contexts = Contexts(self.files, ssl.Purpose.CLIENT_AUTH, (HTTP2, FILES), accepted=self.accepted)
 
 
 @define
@@ -223,10 +230,11 @@ class ClientSecurity:
     cluster: str = ""
     verify_hostname: bool = False
     protocol: str = HTTP2
+    _accepted: Callable[[], TlsFiles] | None = field(default=None, kw_only=True, alias="_accepted")  # for members
     contexts: Contexts = field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self.contexts = Contexts(self.files, ssl.Purpose.SERVER_AUTH, (self.protocol,))
+        self.contexts = Contexts(self.files, ssl.Purpose.SERVER_AUTH, (self.protocol,), accepted=self._accepted)
 
     def current(self) -> ssl.SSLContext:
         """Return the context for a new connection. Raises UsageError if the files have never loaded."""

@@ -24,9 +24,9 @@ pytestmark = pytest.mark.skipif(not shutil.which("openssl"), reason="needs the o
 
 
 class Authority:
-    def __init__(self, directory):
+    def __init__(self, directory, cluster="demo"):
         self.directory = directory
-        self.issued = generate_dev_certificates(directory, "demo", ["a", "b"])
+        self.issued = generate_dev_certificates(directory, cluster, ["a", "b"])
         self.crl = directory / "ca.crl"
         self.member = evolve(self.issued.members["a"], crl=self.crl)
         (directory / "index.txt").touch()

@@ -94,8 +94,15 @@ groups:
         expr: graft_certificate_expires_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of {{ $labels.instance }} expires soon"
+          summary: "A certificate or revocation list of {{ $labels.instance }} expires soon"
           runbook: docs/reference/alerts.md#graftcertificateexpiring
+      - alert: GraftRevocationListRejected
+        expr: graft_revocation_list_rejected == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has rejected a revocation list, whose revocations are not in force"
+          runbook: docs/reference/alerts.md#graftrevocationlistrejected
       - alert: GraftTracesDropped
         expr: increase(graft_traces_dropped_total[15m]) > 0
         labels: {severity: warning}

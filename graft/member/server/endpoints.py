@@ -63,6 +63,10 @@ PROCESS_METRICS: Final[tuple[Reading[MemberProcess], ...]] = (
         lambda serving: {} if (at := serving.certificate_expires_at()) is None else at.timestamp(),
     ),
     Reading(
+        Gauge("graft_revocation_list_rejected", "Whether the member has rejected its new CRL."),
+        lambda serving: serving.is_crl_rejected(),
+    ),
+    Reading(
         Gauge("graft_standby_lag_seconds", "Age of a standby's recovery point; +Inf if unknown.", ("peer",)),
         lambda serving: {id: lag.seconds for id, lag in _standby_lags(serving)},
     ),

@@ -31,6 +31,7 @@ from graft.platform.system import SystemEntropy
 from graft.raft.messages import Message
 from graft.security.certificate_check import check_certificate
 from graft.security.expiry import expires_at, expiry_warning
+from graft.security.reloading import AcceptedFiles
 from graft.security.tls import TlsFiles, misplaced_crl_warning
 from graft.service.audit.trail import AuditTrail
 from graft.statuses import HOSTS_FAIL
@@ -106,7 +107,7 @@ class MemberProcess:
         self.settings, self.identity, self.log = settings, identity, log
         self.member: ClusterMember | None = None
         self.server: Server | None = None
-        self.tls: TlsFiles | None = None
+        self.tls: AcceptedFiles | None = None
         self.monitor = Monitor(settings)
         self.archiver: LogArchiver | None = None
         self.pipeline: Pipeline | None = None
@@ -187,22 +188,32 @@ class MemberProcess:
     def certificate_expires_at(self) -> datetime | None:
         if self.tls is None:
             return None
-        return expires_at(self.tls.certificate, authority=self.tls.authority, crl=self.tls.crl)
+        files = self.tls.current()
+        return expires_at(files.certificate, authority=files.authority, crl=files.crl)
+
+    def is_crl_rejected(self) -> bool:
+        if self.tls is None:
+            return False
+        self.tls.current()  # Without connections, nothing else looks at the files.
+        return self.tls.is_crl_rejected
 
     def warnings(self) -> tuple[str, ...]:
         """Return process-level warnings for `graft status`."""
-        file_warning = "" if self.files is None else self.files.warning
-        crl_warning = "" if self.tls is None else misplaced_crl_warning(self.tls)
-        return tuple(filter(None, (self._certificate_warning(), crl_warning, file_warning)))
+        warnings = []
+        if self.tls is not None:
+            files = self.tls.current()
+            warnings += [self.tls.warning, self._certificate_warning(files)]
+            warnings.append(misplaced_crl_warning(self.tls.configured))
+        if self.files is not None:
+            warnings.append(self.files.warning)
+        return tuple(filter(None, warnings))
 
-    def _certificate_warning(self) -> str:
-        if self.tls is None:
-            return ""
+    def _certificate_warning(self, files: TlsFiles) -> str:
         try:
-            check_certificate(self.tls, self.settings.service_name, self.identity.member)
+            check_certificate(files, self.settings.service_name, self.identity.member)
         except GraftError as error:  # existing connections survive, which would hide the problem
             return f"the TLS files cannot be used for new connections: {error.message}"
-        return expiry_warning(self.tls.certificate, authority=self.tls.authority, crl=self.tls.crl)
+        return expiry_warning(files.certificate, authority=files.authority, crl=files.crl)
 
     async def warn_daily(self) -> None:
         while True:

@@ -71,10 +71,10 @@ from graft.observability.audit import REMOVED, TOKENS_CHANGED, Audit, AuditRecor
 from graft.platform.clocks import boottime
 from graft.platform.system import SystemClock, SystemEntropy
 from graft.raft.driver import Founding
-from graft.security.certificate_check import check_certificate
 from graft.security.encryption import KEY_FILE, SecretCipher
 from graft.security.keys import keyring_of
 from graft.security.keys.variables import hide_master_key
+from graft.security.reloading import AcceptedFiles
 from graft.security.tls import ClientSecurity, ServerSecurity
 from graft.service.audit.requests import with_audit
 from graft.service.audit.trail import AuditTrail
@@ -152,10 +152,12 @@ async def open_member_process(
         limits = transport_limits(settings)
         files = tls_files(settings)
         name = settings.service_name
+        client: ClientSecurity | None = None
+        security: ServerSecurity | None = None
         if files is not None:
-            check_certificate(files, name, identity.member)
-            serving.tls = files
-        client = None if files is None else ClientSecurity(files, name)
+            serving.tls = AcceptedFiles(files, name, identity.member)
+            client = ClientSecurity(files, name, _accepted=serving.tls.current)
+            security = ServerSecurity(files, name, accepted=serving.tls.current)
         hub = PeerHub(
             identity.member,
             serving.receive,
@@ -169,7 +171,7 @@ async def open_member_process(
         async with open_server(
             serving.dispatch.services(),
             listen=listeners(settings, directory, has_custom_transport=relay is not None),
-            security=None if files is None else ServerSecurity(files, name),
+            security=security,
             limits=limits,
             peers=hub,
             health=serving.health,

@@ -117,10 +117,11 @@ async def test_member_warns_about_certificates_and_missing_artifacts(tmp_path: P
                 (warning,) = (await client.status()).warnings
                 shutil.copy(tmp_path / "certs/operator.crt", tmp_path / "certs/ca.crt")  # an operator error
                 members["a"].files.missing = 3
-                mistake, lacks = (await client.status()).warnings
+                mistake, expiry, lacks = (await client.status()).warnings
             metrics = numbers((await get(members["a"].http_addresses[0], "/metrics"))[1])
     assert "a.crt expires at " in warning
-    assert "cannot be used for new connections: " in mistake
+    assert "ca.crt, keeping the previous contents: " in mistake
+    assert expiry == warning
     assert lacks == "a is fetching missing artifacts from other members: 3"
     assert warning in field.lines
     end = (made + timedelta(days=10)).timestamp()

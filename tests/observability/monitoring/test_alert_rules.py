@@ -52,6 +52,10 @@ def denials(values, instance="a"):
     return {f'graft_denials_total{{job="graft",instance="{instance}"}}': values}
 
 
+def rejected_list(values):
+    return {'graft_revocation_list_rejected{job="graft",instance="a"}': values}
+
+
 TWO = member("a", leads=1) | member("b")
 THREE = TWO | member("c")
 PARKED_RUN = blocked("parked", "1x60") | {'graft_runs_parked{job="graft",flow="order"}': "1x60"}
@@ -76,6 +80,8 @@ SCENARIOS = {
     "denials burst across members": (THREE | denials("0x27 60x30") | denials("0x27 60x30", "b"), 30, ["DenialsBurst"]),
     "denials trickle": (THREE | denials("0+10x60"), 30, []),
     "denials stop and the member restarts": (THREE | denials("0x5 500x21 0x30"), 30, []),
+    "a revocation list is rejected": (THREE | rejected_list("0x10 1x50"), 30, ["RevocationListRejected"]),
+    "a list is read while it is written": (THREE | rejected_list("0x29 1 0x30"), 30, []),
     "a run is parked": (THREE | PARKED_RUN, 30, ["RunsParked"]),
     "a step of another flow is parked too": (
         THREE | PARKED_RUN | blocked("parked", "1x60", "other"),
@@ -99,7 +105,7 @@ def test_the_queries_of_the_dashboard_are_valid(tmp_path):
 @pytest.mark.parametrize(
     ("series", "minute", "alerts"),
     [
-        pytest.param(*case, id=name, marks=() if "denials" in name else pytest.mark.release)
+        pytest.param(*case, id=name, marks=() if "denials" in name or "revocation" in name else pytest.mark.release)
         for name, case in SCENARIOS.items()
     ],
 )
