@@ -312,6 +312,7 @@ class RunView(RunSummary):
         templates: The plans of the calls among its steps.
         left_out: In a brief view, the number of successful calls omitted from `steps`.
         file_warnings: The first few steps that have used a file which stayed on another member, each in a sentence.
+        condition_warnings: The first few conditions in which text such as "false" has counted as true.
         stays: The members that its steps prefer because of their files, each with the reason.
         contested_signal: The first signal that several of its sub-flows have waited for at once, if there is one.
         exception: The stored form of the exception that an async flow has raised, if that is the run's `error`.
@@ -342,12 +343,13 @@ class RunView(RunSummary):
     failure_warning: str = field(default="", kw_only=True)
     file_warnings: tuple[str, ...] = field(default=(), kw_only=True)
     stays: tuple[str, ...] = field(default=(), kw_only=True)
+    condition_warnings: tuple[str, ...] = field(default=(), kw_only=True)
 
     @property
     def warnings(self) -> tuple[str, ...]:
-        """The warnings about failures, signals, cleanup that did not run and missing files, and the notices."""
+        """The warnings about failures, signals, skipped cleanup, missing files and conditions, and the notices."""
         warnings = (self.failure_warning, self.signal_warning, self.cleanup_warning, *self.file_warnings)
-        return tuple(filter(None, (*warnings, *self.notices)))
+        return tuple(filter(None, (*warnings, *self.condition_warnings, *self.notices)))
 
     @property
     def cleanup_warning(self) -> str:

@@ -193,7 +193,7 @@ async def _report(
     try:
         if as_json:
             out_json(result_record(final, code))
-            for text in (*final.file_warnings, *skipped_target_warnings(final)):
+            for text in (*final.file_warnings, *final.condition_warnings, *skipped_target_warnings(final)):
                 warn(text)
             print_blockers(blockers, flags=flags, persistent=persistent)
         elif code == exit_codes.INTERRUPTED:

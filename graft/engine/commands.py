@@ -124,6 +124,7 @@ class Decision(msgspec.Struct, frozen=True, array_like=True):
     For a loop, `number` is the iteration count. `priority` and the concurrency `key` apply to steps that proceed.
     `flow_key` is set if an async flow calls a flow that has `concurrency`, and only from `RULES` 10 on.
     `limits` holds the values of `Node.computed_limits`, which only plans of cluster version 14 have.
+    `warning` reports text that has counted as true. Rules before `CONDITION_WARNING_RULES` ignore it.
     """
 
     scope: int
@@ -138,6 +139,7 @@ class Decision(msgspec.Struct, frozen=True, array_like=True):
     key: str = ""
     flow_key: str | None = None
     limits: LimitValues = ()
+    warning: str = ""
 
 
 class FirstSignal(NamedTuple):

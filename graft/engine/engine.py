@@ -159,7 +159,7 @@ from graft.engine.registries import (
 )
 from graft.engine.registries.cache import Row
 from graft.engine.registries.deployments import NO_PLAN
-from graft.engine.replay_rules import FAIR_RULES, KEY_CHOICE_RULES
+from graft.engine.replay_rules import CONDITION_WARNING_RULES, FAIR_RULES, KEY_CHOICE_RULES
 from graft.engine.scheduler import admission, coalescing, pools, queue_timeout, ranking, staying
 from graft.engine.scheduler.placement import explain_queued
 from graft.engine.scheduler.wait_index import PARKED, QUESTIONS, SLEEPS
@@ -170,6 +170,7 @@ from graft.plan import Concurrency, decode, plan_hash
 from graft.plan.named_queues import AppQueue
 from graft.statuses import DEADLINE, EXPIRED, FINAL, INTERNAL, SLEPT, TOTAL_TIMEOUT
 
+MAX_CONDITION_WARNINGS: Final = 5  # of one run, so that its record stays small
 MAX_KNOWN_IDS: Final = 4096
 OTHER_GENERATION: Final = "the run has another generation"
 TICK_MS: Final = 10_000
@@ -380,6 +381,8 @@ class Engine:
         """Apply decisions, ignoring those that are obsolete."""
         s = self.state
         for decision in decisions:
+            if decision.warning and s.meta.rules >= CONDITION_WARNING_RULES:
+                self._add_condition_warning(run, decision.warning)
             if decision.ordinal == NONE:
                 scope = s.scopes.get((run.no, decision.scope))
                 if scope is not None:
@@ -389,6 +392,12 @@ class Engine:
                 if step is not None and step.status == "ready":
                     steps.apply_decision(s, step, decision)
             scopes.run_agenda(s)
+
+    def _add_condition_warning(self, run: Run, warning: str) -> None:
+        # A notice would keep the run in the inbox and from retention, although the flow may be correct.
+        if warning not in run.condition_warnings and len(run.condition_warnings) < MAX_CONDITION_WARNINGS:
+            self.state.edit(run)
+            run.condition_warnings += (warning,)
 
     def _fire(self, due: list[tuple[int, int, int, int]], wall: bool) -> str | None:
         s = self.state

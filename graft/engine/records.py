@@ -448,6 +448,7 @@ class Run(Record):
     stores_files: bool = False  # under `STAYING_RULES`: its journal refers to stored files
     file_rewrites: int = 0  # the number of `RewriteFiles` that have taken effect
     earlier_changes: int = 0  # how many entries precede its latest success, or come from another run
+    condition_warnings: tuple[str, ...] = ()  # the first few about text that has counted as true
 
     def has_left_unread(self, id: str) -> bool:
         """Return whether the run has finished without reading or passing on the message with this id."""

@@ -323,5 +323,8 @@ WINNING_RETURN_RULES: Final = 13
 
 # Version 14
 
+CONDITION_WARNING_RULES: Final = 14
+"""A run records a warning if text such as "false" counts as true in a condition."""
+
 STAYING_RULES: Final = 14
 """The steps of a new run prefer the member that has files which cannot follow it."""

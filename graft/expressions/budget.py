@@ -19,6 +19,9 @@ from graft.errors import BudgetExceeded, ExpressionError
 
 MAX_VALUE_DEPTH = 100
 
+Warn = Callable[[str], None]
+"""A receiver of the warnings in `graft.expressions.conditions`."""
+
 UNREAD: Final[Any] = object()
 """The sentinel for a variable that has not been looked up yet."""
 
@@ -36,10 +39,11 @@ DEFAULT_BUDGET = Budget()
 class Meter:
     """The state of one evaluation: its variable lookup, variable slots and remaining budget."""
 
-    __slots__ = ("budget", "has_tags", "lookup", "operations", "size", "slots")
+    __slots__ = ("budget", "has_tags", "lookup", "operations", "size", "slots", "warn")
 
-    def __init__(self, lookup: Callable[[str], Any], budget: Budget, slots: int) -> None:
+    def __init__(self, lookup: Callable[[str], Any], budget: Budget, slots: int, warn: Warn | None = None) -> None:
         self.lookup = lookup
+        self.warn = warn
         self.budget = budget
         self.slots = [UNREAD] * slots
         self.operations = budget.max_operations

@@ -12,9 +12,10 @@ from typing import Any
 from graft.errors import ExpressionError
 from graft.expressions.budget import Meter
 from graft.expressions.compiler import Compiler, Run, with_location
+from graft.expressions.conditions import holds
 from graft.expressions.operators import iterate
 from graft.expressions.trees import Tree, walk
-from graft.expressions.typed_operands import is_true, stored
+from graft.expressions.typed_operands import stored
 from graft.plan.tags import view
 from graft.plan.types import kind
 
@@ -77,7 +78,7 @@ def _compile(
     for names, items, conditions in generators:
         run_items = compiler.compile(items)
         slots = compiler.bind(names)
-        parts.append((slots, items, run_items, [compiler.compile(condition) for condition in conditions]))
+        parts.append((slots, items, run_items, [(compiler.compile(test), test) for test in conditions]))
     body = emitter()
     compiler.names = scope
     # Overestimate: charge each loop for the whole comprehension.
@@ -88,7 +89,13 @@ def _compile(
 
 
 def _loop(
-    slots: tuple[int, ...], items: Tree, run_items: Run, conditions: list[Run], body: Emit, operations: int, size: int
+    slots: tuple[int, ...],
+    items: Tree,
+    run_items: Run,
+    conditions: list[tuple[Run, Tree]],
+    body: Emit,
+    operations: int,
+    size: int,
 ) -> Emit:
     single = slots[0] if len(slots) == 1 else None
     if not slots:
@@ -107,8 +114,8 @@ def _loop(
                 variables[single] = item
             else:
                 _unpack(variables, slots, view(item), items)
-            for condition in conditions:
-                if not is_true(condition(meter)):
+            for condition, tree in conditions:
+                if not holds(meter, condition(meter), tree):
                     break
             else:
                 body(meter, result)

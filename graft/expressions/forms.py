@@ -9,6 +9,7 @@ from graft.errors import AbsentValue, ExpressionError
 from graft.expressions import operators
 from graft.expressions.budget import UNREAD, Meter
 from graft.expressions.compiler import FAILURES, CompileForm, Compiler, Run, with_location
+from graft.expressions.conditions import TESTING_FUNCTIONS, check_arguments, holds
 from graft.expressions.functions import FUNCTIONS
 from graft.expressions.text import spec_problem, to_formatted, to_text
 from graft.expressions.trees import COMPARE, Tree
@@ -101,7 +102,7 @@ def _unary(compiler: Compiler, tree: Tree) -> Run:
     _, op, inner = tree
     operand = compiler.compile(inner)
     if op == "not":
-        return lambda meter: not is_true(operand(meter))
+        return lambda meter: not holds(meter, operand(meter), inner)
     operate = with_tags("unary", {"-": operators.negate, "+": operators.unary_plus}[op])
 
     def unary(meter: Meter) -> Any:
@@ -216,12 +217,14 @@ def _and(compiler: Compiler, tree: Tree) -> Run:
     first, *rest = _compile_operands(compiler, tree[1:])
     if len(rest) == 1:
         second = rest[0]
-        return lambda meter: second(meter) if is_true(value := first(meter)) else value
+        return lambda meter: second(meter) if holds(meter, value := first(meter), tree[1]) else value
 
     def both(meter: Meter) -> Any:
         value = first(meter)
-        for operand in rest:
-            value = operand(meter) if is_true(value) else value
+        for tested, operand in zip(tree[1:], rest, strict=False):
+            if not holds(meter, value, tested):
+                break
+            value = operand(meter)
         return value
 
     return both
@@ -244,7 +247,7 @@ def _or(compiler: Compiler, tree: Tree) -> Run:
 
 def _if(compiler: Compiler, tree: Tree) -> Run:
     condition, then, otherwise = (compiler.compile(part) for part in tree[1:])
-    return lambda meter: then(meter) if is_true(condition(meter)) else otherwise(meter)
+    return lambda meter: then(meter) if holds(meter, condition(meter), tree[1]) else otherwise(meter)
 
 
 def _list(compiler: Compiler, tree: Tree) -> Run:
@@ -329,9 +332,20 @@ def _call(compiler: Compiler, tree: Tree) -> Run:
     keywords = [(key, compiler.compile(value)) for key, value in keyword_trees]
     if function.call is None:
         return _default(*arguments)
+    if name in TESTING_FUNCTIONS and len(arguments) == 1:
+        arguments = [_tested_argument(name, arguments[0], argument_trees[0])]
     if not keywords and len(arguments) == 1:
         return _call_one(with_tags(name, function.call), arguments[0], tree)
     return _call_many(with_tags(name, function.call), arguments, keywords, tree)
+
+
+def _tested_argument(function: str, argument: Run, tree: Tree) -> Run:
+    def tested(meter: Meter) -> Any:
+        value = argument(meter)
+        check_arguments(meter, function, (value,), (tree,))
+        return value
+
+    return tested
 
 
 def _default(value: Run, otherwise: Run) -> Run:

@@ -15,6 +15,7 @@ from graft.errors import AbsentValue, ExpressionError
 from graft.expressions import operators
 from graft.expressions.budget import Meter
 from graft.expressions.compiler import FAILURES, Compiler, Run, with_location
+from graft.expressions.conditions import TESTING_FUNCTIONS, check_arguments
 from graft.expressions.dates import COMPARISONS, check_wall_clock_order
 from graft.expressions.functions import DATE_FUNCTIONS
 from graft.expressions.python_values import decode, encode
@@ -77,6 +78,8 @@ def compile_operation(compiler: Compiler, tree: Tree) -> Run:
     first, *others = map(compiler.compile, operand_trees)
     keywords = {key: compiler.compile(value) for key, value in inner[3]} if inner[0] == "call" else {}
     apply = with_tags(name, lambda meter, *values, **options: _apply(meter, name, list(values), types, options))
+    # A Decimal or an enum member is stored as text, but is not tested as text.
+    is_tested = name in TESTING_FUNCTIONS and not types[0].rich_names & {"Decimal", "enum", "key"}
 
     def run(meter: Meter) -> Any:
         values = [first(meter)]
@@ -89,6 +92,8 @@ def compile_operation(compiler: Compiler, tree: Tree) -> Run:
             if is_logic and is_true(values[0]) is (name == "bit_or"):  # a guard, as in `(x != None) & x.ready`
                 return values[0]
             raise
+        if is_tested:
+            check_arguments(meter, name, values, operand_trees)
         options = {key: value(meter) for key, value in keywords.items()}
         try:
             with decimal.localcontext(_CONTEXT):

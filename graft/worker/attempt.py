@@ -405,9 +405,9 @@ class RunningAttempt:
         try:
             program = self.assignment.programs[tree]
             if self.payloads is None or not program.variables:
-                value = program(self._stored_variable)
+                value = program(self._stored_variable, warn=self.warn)
             else:
-                value = InputLoader(self.payloads.read).evaluate(program, self._stored_variable)
+                value = InputLoader(self.payloads.read).evaluate(program, self._stored_variable, warn=self.warn)
             return value if self.assignment.node.kind == "python" else exported(value)
         except ExpressionError as error:
             raise StepFailure("expression", error.message, error.hint or "") from None

@@ -12,7 +12,7 @@ from typing import Any, Final
 import msgspec
 
 from graft.errors import BudgetExceeded
-from graft.expressions.budget import DEFAULT_BUDGET, Budget
+from graft.expressions.budget import DEFAULT_BUDGET, Budget, Warn
 from graft.expressions.program import Program
 from graft.expressions.trees import Tree, children
 from graft.plan.spilled import INLINE_BYTES, MARK, Read, decode_stored, expand, is_spilled, load
@@ -36,6 +36,7 @@ class InputLoader:
         *,
         forwards: bool = False,
         on_large: Callable[[], None] | None = None,
+        warn: Warn | None = None,
     ) -> Any:
         """Evaluate a program. With `forwards`, the result may contain references.
 
@@ -55,7 +56,7 @@ class InputLoader:
         scale = 1
         while True:
             try:
-                return program(loading_lookup, _scaled_budget(scale))
+                return program(loading_lookup, _scaled_budget(scale), warn)
             except BudgetExceeded:
                 previous, scale = scale, BUDGETS_PER_MIB * self._size // INLINE_BYTES
                 if self._size <= INLINE_BYTES or scale <= previous:

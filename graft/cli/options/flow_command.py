@@ -54,7 +54,28 @@ class RunCommand(SectionedCommand):
             if not is_help_only:
                 raise
             ctx.meta[PROBLEM] = error
-        return super().parse_args(ctx, args)
+        args, texts = self._split_bool_values(ctx, args)
+        rest = super().parse_args(ctx, args)
+        ctx.params.update(texts)
+        return rest
+
+    def _split_bool_values(self, ctx: click.Context, args: list[str]) -> tuple[list[str], dict[str, str]]:
+        """Remove the values from arguments like `--deploy=false`, and return them by the name of their option.
+
+        Click accepts either a flag or a value. Its optional value would take the next argument, too.
+        """
+        options = [option for option in ctx.meta.get(FLAGS, NO_FLAGS).options if option.is_flag]
+        words = list(args)
+        texts: dict[str, str] = {}
+        for index in _option_indexes(args, self.get_params(ctx)):
+            flag, equals, text = args[index].partition("=")
+            for option in options:
+                if equals and flag in option.opts:
+                    words[index] = flag
+                    texts[option.name] = text
+                elif flag in (*option.opts, *option.secondary_opts):  # the last occurrence wins
+                    texts.pop(option.name, None)
+        return words, texts
 
     def _requests_help(self, ctx: click.Context, args: list[str]) -> bool:
         """Return whether `args` contain a help flag, other than as the value of another option."""
@@ -187,13 +208,17 @@ def first_positional(args: Sequence[str], options: Sequence[click.Parameter]) ->
 
 
 def _options_in(args: Sequence[str], options: Sequence[click.Parameter]) -> Iterator[str]:
-    """Yield `args` without the values of options."""
+    """Return `args` without the values of options."""
+    return (args[index] for index in _option_indexes(args, options))
+
+
+def _option_indexes(args: Sequence[str], options: Sequence[click.Parameter]) -> Iterator[int]:
     takes_value = _takes_value(options)
-    rest = iter(args)
-    for arg in rest:
+    rest = enumerate(args)
+    for index, arg in rest:
         if arg == "--":
             return
-        yield arg
+        yield index
         if takes_value.get(arg):
             next(rest, None)
 

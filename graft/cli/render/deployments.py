@@ -58,7 +58,7 @@ def _status_lines(trigger: TriggerView) -> Iterator[str]:
     always = [*trigger.firings[:1], *[event for event in trigger.deliveries if event.outcome == "rejected"][:1]]
     for event in (event for rank, event in enumerate(events) if rank < MAX_LISTED_FIRINGS or event in always):
         outcome = event.outcome + (f" {event.repeats + 1} times" if event.repeats else "")
-        result = ": ".join(filter(None, (outcome, event.run_id or event.reason)))
+        result = ": ".join(filter(None, (outcome, event.run_id, event.reason)))
         yield "  " + "  ".join(filter(None, (formatting.timestamp(event.at), event.event, result)))
 
 

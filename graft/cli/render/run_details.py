@@ -113,6 +113,7 @@ RENDERED_FIELDS: Final = OMITTED | {
     "is_queued",
     "failure_warning",
     "file_warnings",
+    "condition_warnings",
     "stays",
 }
 """Run fields that are rendered separately, and so are omitted from the generic list."""

@@ -428,6 +428,7 @@ class TreeBuilder:
             unread_signals=tuple(answer.to for answer in unread if addressee(answer) is None),
             contested_signal=run.contested_signal,
             file_warnings=run.file_warnings,
+            condition_warnings=run.condition_warnings,
             stays=_describe_holders(self.scopes[0]) if self.scopes else (),
             notices=tuple(describe_notice(self._paths, run, notice) for notice in run.notices),
             failure_warning=failure_warning(self._view, self._paths, run),

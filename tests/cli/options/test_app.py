@@ -158,7 +158,7 @@ def test_status_with_run_argument_suggests_show(graft: Graft) -> None:
     assert (result.code, "`graft show RUN` shows a run" in result.err) == (2, True)
 
 
-@pytest.mark.parametrize("words", [("--b", "false"), ("--b=false",), ("--b", "No"), ("--no-b=true",)])
+@pytest.mark.parametrize("words", [("--b", "false"), ("--b", "No"), ("--no-b=true",)])
 def test_a_flag_takes_no_value(graft: Graft, words: tuple[str, ...]) -> None:
     Path("flow.toml").write_text("[params.b]\ntype = 'bool'\ndefault = true\n[nodes.a]\nvalue = '${ params.b }'")
     result = graft("run", "flow.toml", *words)

@@ -218,6 +218,16 @@ async def test_ignored_delivery_does_not_use_up_its_id(triggers):
     assert await triggers.texts() == ["a"]
 
 
+@pytest.mark.parametrize(
+    ("when", "expected"), [("bool(trigger.body.go)", "started"), ("not trigger.body.go", "ignored")]
+)
+async def test_a_firing_warns_of_text_that_counts_as_true(triggers, when, expected):
+    await triggers.deploy(TOKEN + f"when = '{when}'", FLOW)
+    assert await outcome(triggers, body=b'{"go": "false", "text": "a"}') == expected
+    [firing] = (await triggers.status()).firings
+    assert 'warning: `trigger.body.go` was the text "false"' in firing.reason
+
+
 async def test_ignored_delivery_needs_no_id(triggers):
     rule = "when = \"'id' in trigger.body\"\ndelivery_id = '${ trigger.body.id }'"
     await triggers.deploy(TOKEN + rule, FLOW)

@@ -41,6 +41,7 @@ from graft.engine.records import NONE
 from graft.engine.replay_rules import CALL_KEY_RULES
 from graft.errors import ExpressionError, InvalidParams, StorageError, UsageError
 from graft.expressions import Program, ProgramCache, compile_tree, render
+from graft.expressions.budget import Warn
 from graft.expressions.dataflow import NO_DATAFLOW, PlanDataflow, StepDataflow
 from graft.plan import Block, ErrorRecord, ForEach, Node, Plan, Tree
 from graft.plan.actions import FailAction, FlowAction, SleepAction, UntilAction, ValueAction, WaitAction
@@ -66,14 +67,18 @@ _encode = msgspec.json.Encoder().encode
 
 
 def item_keys(
-    items: list[Any] | dict[str, Any], name: str, program: Program, lookup: Callable[[str], Any]
+    items: list[Any] | dict[str, Any],
+    name: str,
+    program: Program,
+    lookup: Callable[[str], Any],
+    warn: Warn | None = None,
 ) -> list[str]:
     """Evaluate `program` with each item bound to `name`. Raises ExpressionError for an invalid or duplicate key."""
     indexes: dict[str, int | str] = {}
     outside = cache(lookup)  # the same for every item
     for index, item in items.items() if isinstance(items, dict) else enumerate(items):
         own = {name: item, "index": index}
-        key = program(lambda variable, own=own: own[variable] if variable in own else outside(variable))  # type: ignore[misc]
+        key = program(lambda variable, own=own: own[variable] if variable in own else outside(variable), warn=warn)  # type: ignore[misc]
         key = plain(key)
         text = str(key) if isinstance(key, (str, int)) and not isinstance(key, bool) else ""
         if not text:
@@ -173,6 +178,7 @@ class Decider:
                 raise
             problem = ExpressionError(f"a large value cannot be read or stored: {error.message}", hint=error.hint)
             decision = self._failure(effect, problem, hidden)
+        decision = _with_warning(decision, node, programs, hidden)
         return replace(decision, number=iterations) if node is not None and ordinal == NONE else decision
 
     def _loading_programs(self, graph: PlanGraph, *, redacts: bool) -> LoadingPrograms:
@@ -218,14 +224,14 @@ class Decider:
         undecided = [ordinal for ordinal in block.sources if needs_decision(block.nodes[ordinal], 0)]
         if not undecided or len(undecided) > MAX_INITIAL or any(param.secret for param in block.block.params):
             return ()
-        lookup, programs = (
-            StartLookup(self._values, graph, run_id, params),
-            self._loading_programs(graph, redacts=False),
-        )
+        lookup = StartLookup(self._values, graph, run_id, params)
         decisions: list[Decision] = []
         for ordinal in undecided:
+            node = block.nodes[ordinal]
+            programs = self._loading_programs(graph, redacts=False)
             with suppress(NotKnownYet, NeedsThread, ExpressionError, InvalidValue):
-                decisions.append(self._decide_step(Decide((0, 0, ordinal), 1), block.nodes[ordinal], lookup, programs))
+                decision = self._decide_step(Decide((0, 0, ordinal), 1), node, lookup, programs)
+                decisions.append(_with_warning(decision, node, programs, lookup.secrets()))
         return tuple(decisions) if sum(len(decision.data or b"") for decision in decisions) <= MAX_INITIAL_BYTES else ()
 
     def _decide_step(self, effect: Decide, node: Node, lookup: Lookup, programs: LoadingPrograms) -> Decision:
@@ -245,7 +251,7 @@ class Decider:
             return self._timeout_result(effect, node, node.action, programs[node.action.default](lookup))
         if isinstance(node.action, WaitAction) and (verdict := self._check_signal(effect, node)) is not None:
             return verdict
-        if effect.level == 0 and node.when is not None and not view(programs[node.when](lookup)):
+        if effect.level == 0 and node.when is not None and not programs.holds(node.when, lookup):
             return Decision(scope, ordinal, "skip", reason=f"{WHEN_FALSE}{render(node.when)}"[:200])
         if node.layer(effect.level) == "loop":
             return Decision(scope, ordinal, "go")
@@ -323,7 +329,7 @@ class Decider:
         """Decide whether a loop is done. Attach an error if it is not, and has no iterations left."""
         run, no, _ = effect.key
         assert node.repeat is not None, "only loops conclude with a node"
-        if view(programs[node.repeat.until](lookup)):
+        if programs.holds(node.repeat.until, lookup):
             return Decision(no, NONE, "done")
         scope = self._values.scope(run, no)
         if scope.created < scope.total:
@@ -343,7 +349,9 @@ class Decider:
         if for_each.each_key is not None:
             program = programs.compiled[for_each.each_key]  # its inputs are loaded once, not for each item
             loaded = programs.load(items) if for_each.name in program.variables else items
-            keys = item_keys(loaded, for_each.name, program, lambda name: programs.load(lookup(name)))
+            keys = item_keys(
+                loaded, for_each.name, program, lambda name: programs.load(lookup(name)), programs.warnings.append
+            )
             if (hidden := lookup.secrets()) and any(redactor_of(hidden).text(key) != key for key in keys):
                 raise InvalidValue(
                     ErrorRecord("expression", "`each_key` must not contain a secret, because keys appear in paths")
@@ -403,6 +411,14 @@ class Decider:
         if errors:
             raise InvalidValue(ErrorRecord("expression", f"invalid params for flow `{block.name}`", "; ".join(errors)))
         return params
+
+
+def _with_warning(decision: Decision, node: Node | None, programs: LoadingPrograms, hidden: frozenset[str]) -> Decision:
+    """Add the first warning of a decision's expressions. It names the node, so that a map's items share it."""
+    if not programs.warnings:
+        return decision
+    subject = "outputs" if node is None else node.name
+    return replace(decision, warning=redactor_of(hidden).message(f"{subject}: {programs.warnings[0]}"))
 
 
 def _check_depth(data: bytes, label: str) -> bytes:

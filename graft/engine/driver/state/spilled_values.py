@@ -16,8 +16,10 @@ from graft.engine.commands import Decision
 from graft.engine.driver.state.map_items import spill_items
 from graft.errors import ExpressionError
 from graft.expressions import ProgramCache, Tree
+from graft.expressions.conditions import describe_false_text
 from graft.plan.quantities import render_size
 from graft.plan.spilled import INLINE_BYTES, MARK, MAX_EVALUATED_BYTES, spill, spill_fields
+from graft.plan.tags import view
 from graft.worker.spilled_inputs import InputLoader
 
 Variables = Callable[[str], Any]
@@ -43,14 +45,21 @@ class LoadingPrograms:
 
     def __init__(self, programs: ProgramCache, blobs: DecisionBlobs | None, *, may_spill: bool, redacts: bool) -> None:
         self.compiled, self._blobs, self._may_spill, self._redacts = programs, blobs, may_spill, redacts
+        self.warnings: list[str] = []  # about text that has counted as true
 
     def __getitem__(self, tree: Tree) -> Callable[[Variables], Any]:
-        return lambda lookup: self._loader().evaluate(self.compiled[tree], lookup, on_large=self._leave_loop)
+        return lambda lookup: self._evaluate(tree, lookup, forwards=False)
+
+    def holds(self, condition: Tree, lookup: Variables) -> bool:
+        """Return whether a condition is true."""
+        value = view(self._evaluate(condition, lookup, forwards=False))
+        if warning := describe_false_text(value, condition):
+            self.warnings.append(warning)
+        return bool(value)
 
     def forward(self, tree: Tree, lookup: Variables) -> Any:
         """Evaluate an expression for storage. What it only passes on stays a reference, unless it must be redacted."""
-        forwards = not self._redacts
-        return self._loader().evaluate(self.compiled[tree], lookup, forwards=forwards, on_large=self._leave_loop)
+        return self._evaluate(tree, lookup, forwards=not self._redacts)
 
     def load(self, value: Any) -> Any:
         """See `InputLoader.load`."""
@@ -59,6 +68,11 @@ class LoadingPrograms:
     def open(self, value: Any) -> Any:
         """See `InputLoader.open`."""
         return self._loader().open(value)
+
+    def _evaluate(self, tree: Tree, lookup: Variables, *, forwards: bool) -> Any:
+        return self._loader().evaluate(
+            self.compiled[tree], lookup, forwards=forwards, on_large=self._leave_loop, warn=self.warnings.append
+        )
 
     def _leave_loop(self) -> None:
         if self._may_spill:

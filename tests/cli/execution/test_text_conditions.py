@@ -1,0 +1,122 @@
+"""Text such as "false" counts as true in a condition, and the run warns of it."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+FLOW = """
+[params.release]
+default = true
+
+[nodes.changed]
+run = "echo %s"
+
+[nodes.deploy]
+%s
+"""
+GUARDED = 'when = "changed.out and params.release"\nrun = "touch deployed"'
+WARNING = '`changed.out` was the text "false", which counts as true'
+
+
+def test_printed_false_deploys_with_a_warning(graft, write):
+    write("flow.toml", FLOW % ("false", GUARDED))
+    result = graft("run", "flow.toml", "--id", "r")
+    assert result.code == 0, result.err
+    assert Path("deployed").exists()
+    assert f"warning: deploy: {WARNING}" in result.err
+    assert 'returns = "bool"' in result.err
+    assert WARNING in graft("show", "r").out
+    assert "deploy" not in graft("inbox").out
+
+
+def test_the_recommended_fix_skips_the_step(graft, write):
+    write("flow.toml", (FLOW % ("false", GUARDED)).replace("[nodes.deploy]", 'returns = "bool"\n[nodes.deploy]'))
+    result = graft("run", "flow.toml")
+    assert (result.code, "warning" in result.err, Path("deployed").exists()) == (0, False, False)
+
+
+@pytest.mark.parametrize(
+    "keys",
+    [
+        'when = "not changed.out"\nvalue = 1',
+        'repeat = { until = "changed.out and params.release", max = 2 }\nrun = "true"',
+        "for_each = [1, 2, 3]\nvalue = '${ 1 if changed.out else 2 }'",
+        "for_each = '${ [n for n in [1, 2] if changed.out] }'\nvalue = 1",
+        "run = 'true'\nenv = { MODE = \"${ 'live' if changed.out else 'dry' }\" }",
+        "value = 1\n[outputs]\nmode = '${ 1 if changed.out else 2 }'",
+    ],
+)
+def test_every_place_of_a_condition_warns_once(graft, write, keys):
+    write("flow.toml", FLOW % ("false", keys))
+    result = graft("run", "flow.toml", "--quiet")
+    assert (result.code, result.err.count(WARNING)) == (0, 1), result.err
+
+
+@pytest.mark.parametrize("keys", ['when = "params.flag"', 'repeat = { until = "params.flag", max = 2 }'])
+def test_an_untyped_value_as_the_whole_condition_warns(graft, write, keys):
+    write("flow.toml", f"[params.flag]\ntype = 'any'\n[nodes.a]\nrun = 'true'\n{keys}")
+    result = graft("run", "flow.toml", "--flag", '"0"', "--json")
+    assert json.loads(result.out.splitlines()[-1])["status"] == "succeeded"
+    assert result.err.count('warning: a: `params.flag` was the text "0"') == 1
+
+
+@pytest.mark.parametrize(
+    ("printed", "keys"),
+    [
+        ("main.c", GUARDED),
+        ("", GUARDED),
+        ("false", "when = \"changed.out != ''\"\nvalue = 1"),
+        ("0", "value = \"${ changed.out or '5' }\""),
+    ],
+)
+def test_other_uses_of_text_do_not_warn(graft, write, printed, keys):
+    write("flow.toml", FLOW % (printed, keys))
+    result = graft("run", "flow.toml")
+    assert (result.code, "warning" in result.err) == (0, False), result.err
+
+
+@pytest.mark.parametrize(
+    ("name", "arguments", "expected"),
+    [
+        ("deploy", ["--deploy=false"], False),
+        ("deploy", ["--no-deploy", "--deploy=True"], True),
+        ("deploy", ["--deploy=true", "--no-deploy"], False),
+        ("deploy", ["--deploy=0", "--deploy"], True),
+        ("go_live", ["--go_live=no"], False),
+        ("cache", ["--cache=false"], False),  # `--no-cache` belongs to `graft run`
+    ],
+)
+def test_a_bool_param_takes_a_value(graft, write, name, arguments, expected):
+    write("flow.toml", f"params.{name}.type = 'bool'\nnodes.a.value = 1\noutputs.v = '${{ params.{name} }}'")
+    result = graft("run", "flow.toml", *arguments)
+    assert json.loads(result.out) == {"v": expected}, result.err
+
+
+@pytest.mark.parametrize("text", ["", "flase"])
+def test_a_bool_param_rejects_other_text(graft, write, text):
+    write("flow.toml", "params.deploy.default = true\nnodes.a.value = 1")
+    result = graft("run", f"--deploy={text}", "flow.toml")
+    assert (result.code, "expected bool (true or false)" in result.err) == (2, True), result.err
+
+
+def test_the_value_of_another_option_is_not_a_bool_param(graft, write):
+    write("flow.toml", "params = { go.default = true, s.default = '' }\nnodes.a.value = 1\noutputs.v = '${ params }'")
+    assert json.loads(graft("run", "flow.toml", "--s", "--go=false").out) == {"v": {"go": True, "s": "--go=false"}}
+
+
+@pytest.mark.parametrize("condition", ["changed & release", "fn.any([changed])"])
+def test_a_python_dag_warns(graft, write, condition):
+    write(
+        "dag.py",
+        f"""
+        from graft import flow, fn, shell
+
+        @flow
+        def ship(release: bool = True):
+            changed = shell("echo false")
+            shell("touch deployed").when({condition})
+        """,
+    )
+    result = graft("run", "dag.py:ship")
+    assert (result.code, result.err.count('the text "false", which counts as true')) == (0, 1), result.err
