@@ -395,7 +395,7 @@ class _Compiler:
 
     def open_toml(self, flow: FlowDecl, path: Path, target: str, at: At) -> OpenedFlow | None:
         if problem := check_readable(path):
-            hint = None if target.endswith(".toml") else 'use a path ending in ".toml", or `file.py:flow`'
+            hint = None if target.lower().endswith(".toml") else 'use a path ending in ".toml", or `file.py:flow`'
             expected = "a flow file path relative to this file"
             flow.report.error("GR401", problem[1], at, expected=expected, suggestion=hint)
             return None

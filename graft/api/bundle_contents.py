@@ -274,7 +274,7 @@ def single_file(path: Path) -> BundleContents:
 
 def collect_files(base: Path, plan: Plan, flow_file: Path | None = None) -> BundleContents:
     """Collect and hash the files of the flow in `base`, which is its directory or its file. Raises UsageError."""
-    if base.suffix in (".py", ".toml") and base.is_file():
+    if base.suffix.lower() in (".py", ".toml") and base.is_file():
         base, flow_file = base.parent, base
     base = base.resolve()
     if not base.is_dir():

@@ -98,7 +98,7 @@ class LazyGroup(click.Group):
 
 def unknown_command(name: str) -> UsageError:
     """Return an error that suggests the closest command or alias."""
-    if name.endswith((".toml", ".py")):
+    if name.lower().endswith((".toml", ".py")):
         return UsageError(f"unknown command `{name}`", hint=f"did you mean `graft run {name}`?")
     close = closest(name, COMMANDS)
     guess = ALIASES.get(name) or (close[0] if close else None)

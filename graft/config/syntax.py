@@ -19,6 +19,7 @@ from typing import Any
 
 from attrs import frozen
 
+from graft.utilities.confusables import describe_json_error, describe_yaml_space
 from graft.utilities.toml_parser import TomlError, parse_toml
 
 Path = tuple[str, ...]
@@ -131,7 +132,8 @@ def _parse_yaml(text: str) -> ParsedFile:
         documents = list(yaml.compose_all(text, Loader=yaml.SafeLoader))
     except yaml.MarkedYAMLError as error:
         line = error.problem_mark.line + 1 if error.problem_mark else 0
-        raise ConfigSyntaxError(f"not valid YAML: {error.problem or error.context}", line) from None
+        reason = "; ".join(filter(None, (error.problem or error.context, describe_yaml_space(text))))
+        raise ConfigSyntaxError(f"not valid YAML: {reason}", line) from None
     except yaml.YAMLError as error:
         raise ConfigSyntaxError(f"not valid YAML: {error}") from None
     if len(documents) > 1:
@@ -169,6 +171,8 @@ class _YamlReader:
             line = key.start_mark.line + 1
             if key.id != "scalar":
                 raise ConfigSyntaxError("expected a string as the key", line)
+            if key.style is None and (space := describe_yaml_space(key.value, line)):
+                raise ConfigSyntaxError(space, line)
             if key.value in table:
                 raise ConfigSyntaxError(f"duplicate key `{key.value}`", line)
             self.lines.setdefault((*path, key.value), line)
@@ -178,6 +182,9 @@ class _YamlReader:
     def _scalar(self, node: Any) -> Any:
         if node.style is not None:  # a quoted or block scalar
             return node.value
+        line = node.start_mark.line + 1
+        if space := describe_yaml_space(node.value.strip(), line):  # It was meant as a table or a list.
+            raise ConfigSyntaxError(space, line)
         return next((make(node.value) for pattern, make in _YAML_SCALARS if pattern.fullmatch(node.value)), node.value)
 
 
@@ -198,7 +205,7 @@ def _parse_json(text: str) -> ParsedFile:
     try:
         tree = json.loads(text, parse_constant=reject_constant, object_pairs_hook=reject_duplicates)
     except json.JSONDecodeError as error:
-        raise ConfigSyntaxError(f"not valid JSON: {error.msg}", error.lineno) from None
+        raise ConfigSyntaxError(describe_json_error(error), error.lineno) from None
     lines: dict[Path, int] = {}
     _walk_json(text, 0, (), lines)
     return ParsedFile(tree, lines)

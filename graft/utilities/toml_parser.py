@@ -13,6 +13,8 @@ from typing import Any, Final
 
 import tomli
 
+from graft.utilities.confusables import describe_confusable
+
 _VERSION: Final = tuple(int(number) for number in re.findall(r"\d+", tomli.__version__)[:3])
 READS_TOML_1_1: Final = _VERSION >= (2, 4)
 _LIMITS_KEY_PARTS: Final = _VERSION >= (2, 4, 1)
@@ -31,6 +33,8 @@ class TomlError(ValueError):
         self.offset = offset
         self.line = text.count("\n", 0, offset) + 1
         self.hint = "" if READS_TOML_1_1 else _upgrade_hint(reason, text, offset)
+        if confusable := describe_confusable(text[offset : offset + 1]):
+            self.hint = f"found {confusable}"
         super().__init__(f"{message}; {self.hint}" if self.hint else message)
 
 

@@ -8,8 +8,9 @@ from pathlib import Path
 import pytest
 
 from graft.errors import InvalidFlow
+from graft.utilities.confusables import CONFUSABLES
 from graft_dsl import Diagnostic, compile_file, compile_text, explain
-from graft_dsl.grammar.foreign_syntax import ADVICE, CONFUSABLES, SYNONYMS
+from graft_dsl.grammar.foreign_syntax import ADVICE, SYNONYMS
 from graft_dsl.grammar.keys import MODIFIERS, TOP_LEVEL_KEYS
 from graft_dsl.grammar.translations import TRANSLATIONS
 from graft_dsl.kinds import KINDS
@@ -69,6 +70,20 @@ def test_synonym_is_preferred_over_a_similar_spelling(key: str) -> None:
         ("image = 'debian'", "docker run"),
         ("memory = '4GiB'", "resources = { cpu = 2, memory"),
         ("limits = { cpu = 1 }", "`resources`"),
+        ("strategy = { matrix = {} }", "`matrix`"),
+        ("secrets = 'inherit'", "`[secrets]`"),
+        ("steps = []", "`nodes`"),
+        ("deps = ['b']", 'needs = ["b"]'),
+        ("desc = 'x'", "`doc`"),
+        ("sources = ['*.c']", '"file:src/*.c"'),
+        ("generates = ['a.out']", "output_path"),
+        ("ignore_error = true", 'on_failure = "continue"'),
+        ("dotenv = ['.env']", "--env-file"),
+        ("env_file = '.env'", "--env-file"),
+        ("extends = 'base'", "`use`"),
+        ("healthcheck = {}", "`ready`"),
+        ("watch = true", "[[triggers]]"),
+        ("user = 'root'", "docker run"),
     ],
 )
 def test_keys_of_other_tools(key: str, suggestion: str) -> None:
@@ -154,6 +169,28 @@ def test_confusable_character_is_identified_in_expressions(char: str) -> None:
 def test_confusable_characters_are_allowed_in_strings() -> None:
     every = "".join(CONFUSABLES.keys() - {"\r"})
     assert list_diagnostics(f"[nodes.a]\nvalue = '''{every}'''\n[nodes.b]\nvalue = '''${{ len('{every}') }}'''") == []
+
+
+@pytest.mark.parametrize(
+    ("text", "suggestion"),
+    [
+        ("env = { A = 'b' }", "[defaults.run]"),
+        ("permissions = 'read-all'", "`[secrets]`"),
+        ("vars = { A = 'b' }", "`[params]`"),
+        ("on.push = {}", "[[triggers]]"),
+        ("on.schedule = {}", "[[schedules]]"),
+        ("defaults.run.env_file = '.env'", "--env-file"),
+        ("concurrency.group = 'a'", "`key`"),
+        ("concurrency.cancel-in-progress = true", 'when_full = "cancel_running"'),
+        ("params.p = { type = 'string', options = ['a'] }", "`values`"),
+        ("params.p = { type = 'string', required = true }", "`default`"),
+        ("nodes.b.cmds = ['make', 'make test']", "one command per line"),
+        ("nodes.b = { run = 'x', services.db = { run = 'x', ready = 'x', healthcheck = {} } }", "`ready`"),
+    ],
+)
+def test_keys_of_other_tools_in_other_tables(text: str, suggestion: str) -> None:
+    (diagnostic,) = list_diagnostics(f"{text}\nnodes.a.run = 'true'")
+    assert suggestion in (diagnostic.suggestion or "")
 
 
 def test_utf_16_is_detected(tmp_path: Path) -> None:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from graft.expressions.functions import FUNCTIONS
 from graft.expressions.trees import NODE_FIELDS
-from graft_dsl.grammar.foreign_syntax import find_confusable
+from graft.utilities.confusables import find_confusable
 from graft_dsl.grammar.translations import STATUS_FUNCTIONS
 
 Rejection = tuple[str, str | None]

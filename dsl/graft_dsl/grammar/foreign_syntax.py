@@ -7,6 +7,7 @@ from graft.plan.actions import KINDS
 SYNONYMS: dict[str, str] = {
     "depends_on": "needs",
     "depends": "needs",
+    "deps": "needs",
     "dependencies": "needs",
     "after": "needs",
     "requires": "needs",
@@ -19,6 +20,8 @@ SYNONYMS: dict[str, str] = {
     "unless": "when",
     "command": "run",
     "cmd": "run",
+    "cmds": "run",
+    "entrypoint": "run",
     "script": "run",
     "bash": "run",
     "sh": "run",
@@ -37,6 +40,7 @@ SYNONYMS: dict[str, str] = {
     "max_attempts": "retry",
     "retry_delay": "retry",
     "foreach": "for_each",
+    "for": "for_each",
     "map": "for_each",
     "with_items": "for_each",
     "loop": "for_each",
@@ -54,7 +58,13 @@ SYNONYMS: dict[str, str] = {
     "input": "stdin",
     "tags": "labels",
     "description": "doc",
+    "desc": "doc",
+    "summary": "doc",
     "help": "doc",
+    "extends": "use",
+    "restart": "retry",
+    "mem_limit": "resources",
+    "platforms": "runs_on",
     "returns_type": "returns",
     "steps": "nodes",
     "tasks": "nodes",
@@ -75,6 +85,7 @@ SYNONYMS: dict[str, str] = {
     "on_error": "on_failure",
     "continue_on_error": "on_failure",
     "allow_failure": "on_failure",
+    "ignore_error": "on_failure",
     "parameters": "params",
     "default": "defaults",
     "result": "outputs",
@@ -87,11 +98,13 @@ TEARDOWN = f"for cleanup that always runs, put the node under {FINALLY_HEADER}, 
 _MACHINE = 'reserve machine resources: resources = { cpu = 2, memory = "4GiB", gpu = 1 }'
 _KINDS = f"use the kind as the key: {', '.join(KINDS[:-1])} or {KINDS[-1]}"
 _SCHEDULE = 'add a top-level [[schedules]] table with cron = "0 6 * * *" and tz = "Europe/Amsterdam"'
+_TRIGGERS = "add a top-level [[triggers]] table with `webhook`, `file` or `flow`"
+_SECRET = 'declare it in `[secrets]` and pass it in: env = { TOKEN = "${ secrets.TOKEN }" }'
 ADVICE: dict[str, str] = {
     "while": """loop with `repeat = { until = "CONDITION", every = "30s", max = 100 }`""",
     "schedule": _SCHEDULE,
     "cron": _SCHEDULE,
-    "triggers": "add a top-level [[triggers]] table with `webhook`, `file` or `flow`",
+    **dict.fromkeys(("triggers", "watch"), _TRIGGERS),
     "keep_going": "set `fail_fast = false` on the flow, a group or a map",
     "always": TEARDOWN,
     "else": "add a second node with the opposite `when`",
@@ -103,7 +116,7 @@ ADVICE: dict[str, str] = {
     ),
     **{key: f"for a Slurm job, set `executor_options.{key}`" for key in ("partition", "account")},
     **dict.fromkeys(
-        ("sidecars", "daemon", "background"),
+        ("sidecars", "daemon", "background", "healthcheck", "ports", "expose"),
         "declare a server on the `run` step that uses it: `[nodes.STEP.services.NAME]`, with `run` and `ready`",
     ),
     "name": "the table header names the node: `[nodes.NAME]`; use `doc` for a description",
@@ -111,9 +124,40 @@ ADVICE: dict[str, str] = {
     **dict.fromkeys(("cpu", "cpus", "memory", "mem", "threads", "gpu", "gpus"), _MACHINE),
     "type": _KINDS,
     "kind": _KINDS,
-    "secret": 'declare it in `[secrets]` and pass it in: env = { TOKEN = "${ secrets.TOKEN }" }',
+    **dict.fromkeys(("secret", "secrets"), _SECRET),
+    "permissions": "Graft issues no token to steps; declare your own in `[secrets]`",
+    "strategy": "set `matrix`, `fail_fast` and `max_parallel` directly on the node",
+    "outputs": 'print JSON and set `output = "json"`; other nodes read `NODE.out.FIELD`',
+    **dict.fromkeys(("dotenv", "env_file"), "pass the file to the command: `graft run FLOW --env-file .env`"),
+    "sources": 'list the files in the cache key: cache = { key = ["inputs", "code", "file:src/*.c"], ttl = "1d" }',
+    "generates": 'declare the files as the result: output = "files", output_path = "build/*.o"',
+    **dict.fromkeys(
+        ("status", "preconditions"), 'run the test in a node with `returns = "bool"`, and read its result in `when`'
+    ),
+    "defer": TEARDOWN,
+    "task": "list the other node in `needs`, or call another file with `flow`",
+    "prompt": 'add a node with `wait = "approval"` and `ask`, and list it in `needs`',
+    **dict.fromkeys(("set", "shopt"), 'pass the options to the shell: shell = ["bash", "-euo", "pipefail", "-c"]'),
+    **dict.fromkeys(
+        ("volumes", "networks", "user", "container_name"),
+        "a step is not a container; pass this as an option of `docker run` in its command",
+    ),
 }
 """Hints for foreign keys that have no direct equivalent."""
+
+TOP_LEVEL_ADVICE: dict[str, str] = {
+    "services": "a service belongs to the `run` step that uses it: `[nodes.STEP.services.NAME]`",
+    **dict.fromkeys(("env", "environment"), "set `env` on a node, or for every `run` node under `[defaults.run]`"),
+    **dict.fromkeys(("vars", "variables"), "declare them in `[params]`, each with a `default`"),
+}
+"""Hints for foreign keys that mean something else on a node."""
+
+EVENT_ADVICE: dict[str, str] = {
+    "schedule": _SCHEDULE,
+    "workflow_dispatch": "remove it: `graft run` starts any flow, and `[params]` declares its inputs",
+    **dict.fromkeys(("push", "pull_request", "release", "workflow_run"), _TRIGGERS),
+}
+"""Hints for the events of GitHub Actions, whose `on` starts a run. Graft's `on` reacts to one."""
 
 RESOURCE_SYNONYMS: dict[str, str] = {
     **dict.fromkeys(("cpus", "cores", "processors", "threads"), "cpu"),
@@ -130,21 +174,6 @@ VARIABLES: dict[str, str] = {
 }
 """Hints for foreign variable names in expressions."""
 
-CONFUSABLES: dict[str, tuple[str, str]] = {
-    **dict.fromkeys("\u00a0\u202f\u2007", ("a no-break space", "write an ordinary space")),
-    **dict.fromkeys("\u200b\u200c\u200d\u2060", ("an invisible zero-width character", "remove it")),
-    "\ufeff": ("a byte order mark inside the text", "remove it"),
-    "\u3000": ("a wide space", "write an ordinary space"),
-    **dict.fromkeys("“”„‟«»″", ("a typographic quote", 'write a straight quote, `"`')),
-    **dict.fromkeys("‘’‚‛′", ("a typographic quote", "write a straight quote, `'`")),
-    **dict.fromkeys("–—−‐‑", ("a typographic dash", "write a hyphen, `-`")),
-    "…": ("an ellipsis", "write three dots"),
-    "×": ("a multiplication sign", "write `*`"),
-    "＝": ("a wide equals sign", "write `=`"),
-    "\r": ("a carriage return", "save the file with Unix line ends"),
-}
-"""Confusable Unicode character -> (description, hint)."""
-
 FOREIGN_TEMPLATE = (
     r"(?<!\$)\{\{\s*((?:params|inputs|vars|env|steps|tasks|needs|secrets|item|run|outputs)\b[^{}]*?)\s*\}\}"
 )
@@ -153,10 +182,3 @@ FOREIGN_TEMPLATE = (
 
 def normalize_key(key: str) -> str:
     return key.lower().replace("-", "_")
-
-
-def find_confusable(text: str, at: int = 0) -> tuple[str, str, int] | None:
-    """Return the description, hint and offset of the first confusable character at or after `at`."""
-    return next(
-        ((*CONFUSABLES[char], offset) for offset, char in enumerate(text[at:], at) if char in CONFUSABLES), None
-    )

@@ -135,6 +135,7 @@ CONCURRENCY = Fields(
         "max_queue": KeySpec(Integer(0), "the queue length beyond which new ones are rejected"),
     },
     example='{ key = "${ params.env }", limit = 1 }',
+    elsewhere={"group": "use `key`", "cancel-in-progress": 'use `when_full = "cancel_running"`'},
 )
 
 COMMON: tuple[Modifier, ...] = (

@@ -185,6 +185,9 @@ _SERVICE = Fields(
     },
     example='{ run = "./serve", ready = "./ping" }',
     elsewhere={
+        "command": "use `run`",
+        "healthcheck": "use `ready`, a command that succeeds once the server is ready",
+        "environment": "set `env` on the step, which shares it with its services",
         "image": "a service is a command: install the server on the worker, and start it in `run`",
         **dict.fromkeys(("port", "ports"), "the worker chooses a free port, and passes it as $SERVICE_<NAME>_PORT"),
         **{key: f"set `{key}` on the step, which shares it with its services" for key in ("env", "cwd")},

@@ -690,7 +690,7 @@ class FlowFile:
     is_enqueueable = False
 
     def __init__(self, name: str) -> None:
-        if not name.endswith(".toml"):
+        if not name.lower().endswith(".toml"):
             raise Misuse(f'"{name}" is not a flow file', 'pass a ".toml" file, or import the Python flow')
         caller = Path(call_site().code.co_filename)
         self.path = (caller.parent if caller.is_file() else Path.cwd()) / name  # a notebook cell has no file

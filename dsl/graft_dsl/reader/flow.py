@@ -17,7 +17,7 @@ from graft_dsl.checks.resources import read_concurrency, read_pools
 from graft_dsl.declarations import BROKEN, MAPPING, BlockDecl, Expr, FlowDecl, NodeDecl, ParamDecl, SecretDecl
 from graft_dsl.diagnostics import At, DiagnosticReport, Part
 from graft_dsl.grammar.executors import EXECUTOR_OPTIONS
-from graft_dsl.grammar.foreign_syntax import ADVICE, SYNONYMS, normalize_key
+from graft_dsl.grammar.foreign_syntax import ADVICE, EVENT_ADVICE, SYNONYMS, TOP_LEVEL_ADVICE, normalize_key
 from graft_dsl.grammar.keys import (
     HOOKS,
     MODIFIERS,
@@ -163,8 +163,7 @@ class _FlowReader:
         guess = _synonym(key, TOP_LEVEL_KEYS) or (
             f"nodes.{key}" if is_node else self.report.closest(key, TOP_LEVEL_KEYS)
         )
-        if key == "services":
-            hint = "a service belongs to the `run` step that uses it: `[nodes.STEP.services.NAME]`"
+        if hint := TOP_LEVEL_ADVICE.get(key):
             self.values.report_unknown_key(key, TOP_LEVEL_KEYS, (key,), "at the top level", help=hint)
             return
         if guess is None and key in (*KINDS, *MODIFIERS):
@@ -244,7 +243,9 @@ class _FlowReader:
             if event in HOOKS.keys:
                 self.attach(run, event, entry, self.flow.outside)
             else:
-                self.values.report_unknown_key(event, HOOKS.keys, ("on", event), "in `on`")
+                self.values.report_unknown_key(
+                    event, HOOKS.keys, ("on", event), "in `on`", help=EVENT_ADVICE.get(event)
+                )
         self.flow.hooks = run.attached
 
     def check_name(self, name: str, at: At, noun: str, problem: str | None, part: Part = "key") -> None:
@@ -292,9 +293,8 @@ class _FlowReader:
             shape = inner_shape(KINDS[kind], key)
         elif modifier is None:
             known = [m.name for m in MODIFIERS.values() if m.default != "never"]
-            self.values.report_unknown_key(
-                key, known, at, where, _synonym(key, known) or self.report.closest(key, known)
-            )
+            guess = _synonym(key, known) or self.report.closest(key, known)
+            self.values.report_unknown_key(key, known, at, where, guess, _foreign_key_hint(key, guess, value))
             return None
         elif modifier.default == "never" or (kind is None and modifier.default == "kind"):
             allowed = "; use `[defaults.KIND]`" if modifier.default == "kind" else ""
@@ -577,7 +577,12 @@ def _synonym(key: str, known: Iterable[str]) -> str | None:
 
 def _foreign_key_hint(key: str, guess: str | None, value: Any) -> str | None:
     """Return a hint for another tool's key, if renaming it is not enough."""
-    if guess is not None and guess == SYNONYMS.get(normalize_key(key)):
-        translate = TRANSLATIONS.get(normalize_key(key))
-        return None if translate is None else translate(value)
-    return ADVICE.get(normalize_key(key)) if guess is None or normalize_key(key) in ADVICE else None
+    name = normalize_key(key)
+    if name not in SYNONYMS:
+        return ADVICE.get(name)
+    if guess == SYNONYMS[name]:
+        return TRANSLATIONS[name](value) if name in TRANSLATIONS else None
+    if guess is None or guess.startswith("nodes."):
+        return None
+    # The guess is only spelled similarly, such as `uses` for `steps`.
+    return f"Graft calls this `{SYNONYMS[name]}`, which cannot be used here"

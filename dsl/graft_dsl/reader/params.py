@@ -68,9 +68,11 @@ def _known_keys(values: ValueReader, table: dict[str, Any], at: At) -> list[str]
                 "help": "doc",
                 "enum": "values",
                 "choices": "values",
+                "options": "values",
                 "regex": "pattern",
             }.get(key)
-            values.report_unknown_key(key, PARAM.keys, (*at, key), f"in {_describe(at)}", guess)
+            hint = "remove it: a param is required unless it has a `default`" if key == "required" else None
+            values.report_unknown_key(key, PARAM.keys, (*at, key), f"in {_describe(at)}", guess, hint)
     return keys
 
 

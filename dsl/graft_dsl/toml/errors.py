@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
+from graft.utilities.confusables import find_confusable
 from graft.utilities.toml_parser import TomlError
 from graft_dsl.diagnostics import At, DiagnosticReport, NoteAt
-from graft_dsl.grammar.foreign_syntax import find_confusable
 from graft_dsl.suggest import quoted
 from graft_dsl.toml.large_integers import report_large
 from graft_dsl.toml.locations import Offset, TomlSource

@@ -6,7 +6,7 @@ with a built-in option, such as `--id`, can be set only in `--params-file`.
 
 Syntax by type::
 
-    bool         `--force`, `--no-force`
+    bool         `--force`, `--no-force`, `--force=false`
     list[T]      comma-separated or repeated; `[…]` and `{…}` are parsed as JSON
     record, any  JSON
     optional T   as T, or `null`
@@ -30,11 +30,13 @@ from graft.plan.quantities import render_measure
 from graft.plan.types import kind, read_json
 from graft.plan.validators import validators_in
 from graft.use_cases.files import read_stdin, read_text
+from graft.utilities.confusables import describe_json_error
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
 
 _PREFIX = "flow_param_"
+_FORMAT_HINT = "a params file is TOML when its name ends in .toml, YAML for .yaml or .yml, else JSON"
 
 
 class FlowOption(click.Option):
@@ -133,25 +135,29 @@ def read_params_file(
     else:
         path = Path(name)
         text = read_text(path)
+    suffix = path.suffix.lower()
     try:
         text = text.removeprefix("\ufeff")  # byte order mark
-        if path.suffix.lower() in (".yaml", ".yml"):
+        if suffix in (".yaml", ".yml"):
             from graft.cli.options.yaml_params import parse_yaml_params
 
             table = parse_yaml_params(text, params, input_types)
         else:
-            table = _toml(text) if path.suffix == ".toml" else read_json(text, wrappers=1)
+            table = _toml(text) if suffix == ".toml" else read_json(text, wrappers=1)
     except RecursionError:
         raise UsageError(f"{path} is nested too deeply") from None
     except ValueError as error:
-        reason = "an integer has too many digits" if "set_int_max_str_digits" in str(error) else error
-        raise UsageError(
-            f"{path}: {reason}",
-            hint="a params file is TOML when its name ends in .toml, YAML for .yaml or .yml, else JSON",
-        ) from None
+        hint = None if suffix in (".toml", ".yaml", ".yml", ".json") else _FORMAT_HINT
+        raise UsageError(f"{path}: {_describe_error(error)}", hint=hint) from None
     if not isinstance(table, dict):
         raise UsageError(f"{path}: expected a table of parameters, got {kind(table)}")
     return table
+
+
+def _describe_error(error: ValueError) -> str:
+    if isinstance(error, json.JSONDecodeError):
+        return f"{describe_json_error(error)} (at line {error.lineno}, column {error.colno})"
+    return "an integer has too many digits" if "set_int_max_str_digits" in str(error) else str(error)
 
 
 def _toml(text: str) -> dict[str, Any]:
@@ -171,7 +177,8 @@ def _joined(flag: str, values: Sequence[str]) -> list[Any]:
         try:
             parsed = read_json(text)
         except ValueError as error:
-            raise UsageError(f"{flag}: {error}", hint="a value that begins with [ or { is read as JSON") from None
+            hint = "a value that begins with [ or { is read as JSON"
+            raise UsageError(f"{flag}: {_describe_error(error)}", hint=hint) from None
         items += parsed if isinstance(parsed, list) else [parsed]
     return items
 

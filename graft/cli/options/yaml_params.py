@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from graft.plan import Param
 from graft.plan.types import head
+from graft.utilities.confusables import describe_yaml_space
 
 MAX_EXPANSION: Final = 100_000  # values that aliases may add
 _TAG: Final = "tag:yaml.org,2002:"
@@ -35,6 +36,7 @@ def parse_yaml_params(text: str, params: Iterable[Param], input_types: Iterable[
         root = loader.get_single_node()
     except yaml.MarkedYAMLError as error:
         reason = ", ".join(filter(None, (error.context, error.problem)))
+        reason = "; ".join(filter(None, (reason, describe_yaml_space(text))))
         raise ValueError(f"line {error.problem_mark.line + 1}: {reason}") from None
     except yaml.YAMLError as error:
         raise ValueError(str(error).partition("\n")[0]) from None
@@ -83,6 +85,8 @@ class _Reader:
             return [self.value(item, type_[1] if type_[0] == "list" else "any") for item in node.value]
         if node.tag != _UNQUOTED:
             return node.value
+        if head(type_) in ("record", "table", "list"):
+            _check_spaces(node, node.value.strip())
         if node.value in _NULL:
             return None
         return _scalar(node) if head(type_) in ("any", "union", "int", "float", "bool") else node.value
@@ -94,6 +98,8 @@ class _Reader:
         for key, value in node.value:
             if key.id != "scalar":
                 raise _error(key, "expected a string as the key")
+            if key.tag == _UNQUOTED and fields and key.value not in fields:
+                _check_spaces(key, key.value)
             if key.value in table:
                 raise _error(key, f"duplicate key `{key.value}`")
             if (key.tag, key.value) != (_UNQUOTED, "<<"):
@@ -104,6 +110,12 @@ class _Reader:
                     raise _error(source, "only a mapping can be merged with `<<`")
                 merged = self.value(source, type_) | merged
         return merged | table
+
+
+def _check_spaces(node: Any, text: str) -> None:
+    """Reject what YAML has read as text only because a space is not an ordinary one."""
+    if space := describe_yaml_space(text, node.start_mark.line + 1):
+        raise ValueError(space)
 
 
 def _scalar(node: Any) -> Any:

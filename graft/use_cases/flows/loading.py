@@ -42,7 +42,7 @@ def locate_flow(target: str) -> tuple[Path, Path]:
 
 def is_flow_file(word: str) -> bool:
     """Return whether an argument is a flow file rather than the name of a flow or schedule."""
-    return word.partition(":")[0].endswith((".toml", ".py"))
+    return word.partition(":")[0].lower().endswith((".toml", ".py"))
 
 
 def is_deployed_name(target: str) -> bool:

@@ -67,7 +67,7 @@ def load_mocks(file: str | Path) -> RecordedMocks:
 
 def save_mocks(file: str, mocks: RecordedMocks) -> None:
     """Write a mocks file. Raises UsageError."""
-    if not file.endswith(".json"):  # also protects a flow file that is named by mistake
+    if not file.lower().endswith(".json"):  # also protects a flow file that is named by mistake
         raise UsageError(f"the mocks file {file} must end in .json", hint="for example, --save-mocks mocks.json")
     data = msgspec.json.format(msgspec.json.encode(mocks)) + b"\n"
     if len(data) > MAX_BYTES:

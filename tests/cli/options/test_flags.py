@@ -61,7 +61,7 @@ def test_parsing_defers_type_conversion(args: list[str], expected: dict[str, Any
 
 
 def test_malformed_json_list_is_rejected() -> None:
-    with pytest.raises(UsageError, match=r"--regions: Expecting"):
+    with pytest.raises(UsageError, match=r"--regions: not valid JSON"):
         parse(build_flags(PARAMS, OWN), "--regions", "[ams")
 
 
@@ -163,7 +163,7 @@ def test_params_files(write: Any, monkeypatch: pytest.MonkeyPatch) -> None:
         assert read_params_file(str(write("d.toml", beginning + "n = 3"))) == {"n": 3}
     with pytest.raises(UsageError, match=r"b\.toml: Invalid value"):
         read_params_file(str(write("b.toml", "n = ")))
-    with pytest.raises(UsageError, match=r"b\.json: Expecting value"):
+    with pytest.raises(UsageError, match=r"b\.json: not valid JSON: Expecting value"):
         read_params_file(str(write("b.json", "[")))
     with pytest.raises(UsageError, match="expected a table of parameters, got list"):
         read_params_file(str(write("c.json", "[]")))

@@ -66,4 +66,4 @@ SUFFIXES = {".mmd": "mermaid", ".mermaid": "mermaid", ".dot": "dot", ".gv": "dot
 
 
 def format_of(output: str | None) -> str:
-    return "text" if output is None else SUFFIXES.get(Path(output).suffix, "text")
+    return "text" if output is None else SUFFIXES.get(Path(output).suffix.lower(), "text")
