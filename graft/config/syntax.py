@@ -19,7 +19,7 @@ from typing import Any
 
 from attrs import frozen
 
-from graft.utilities.confusables import describe_json_error, describe_yaml_space
+from graft.utilities.confusables import describe_json_error, describe_yaml_space, starts_line
 from graft.utilities.toml_parser import TomlError, parse_toml
 
 Path = tuple[str, ...]
@@ -183,7 +183,7 @@ class _YamlReader:
         if node.style is not None:  # a quoted or block scalar
             return node.value
         line = node.start_mark.line + 1
-        if space := describe_yaml_space(node.value.strip(), line):  # It was meant as a table or a list.
+        if starts_line(node.start_mark) and (space := describe_yaml_space(node.value.strip(), line)):
             raise ConfigSyntaxError(space, line)
         return next((make(node.value) for pattern, make in _YAML_SCALARS if pattern.fullmatch(node.value)), node.value)
 

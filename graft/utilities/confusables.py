@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from typing import Any
 
 CONFUSABLES: dict[str, tuple[str, str]] = {
     **dict.fromkeys("\u00a0\u202f\u2007", ("a no-break space", "write an ordinary space")),
@@ -50,6 +51,11 @@ def describe_json_error(error: json.JSONDecodeError) -> str:
         found = f"U+{ord(char):04X}"
     reason = error.msg.removesuffix(" at").removesuffix(" starting")
     return f"not valid JSON: {reason}, found {describe_confusable(char) or found}"
+
+
+def starts_line(mark: Any) -> bool:
+    """Return whether a YAML node is the first on its line. A value that follows its key cannot be meant as a table."""
+    return not mark.buffer[mark.pointer - mark.column : mark.pointer].strip()
 
 
 def describe_yaml_space(text: str, first_line: int = 1) -> str:

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from graft.plan import Param
 from graft.plan.types import head
-from graft.utilities.confusables import describe_yaml_space
+from graft.utilities.confusables import describe_yaml_space, starts_line
 
 MAX_EXPANSION: Final = 100_000  # values that aliases may add
 _TAG: Final = "tag:yaml.org,2002:"
@@ -85,7 +85,7 @@ class _Reader:
             return [self.value(item, type_[1] if type_[0] == "list" else "any") for item in node.value]
         if node.tag != _UNQUOTED:
             return node.value
-        if head(type_) in ("record", "table", "list"):
+        if head(type_) in ("record", "table", "list") and starts_line(node.start_mark):
             _check_spaces(node, node.value.strip())
         if node.value in _NULL:
             return None

@@ -4,6 +4,8 @@ import json
 
 import pytest
 
+from graft.config.syntax import _parse_yaml
+
 FLOW = """
 params.n.default = 1
 params.tags = { type = "list[string]", default = [] }
@@ -80,3 +82,7 @@ def test_a_settings_file(graft, write, name, text):
     result = graft("config", "check", name)
     assert SPACE in result.err
     assert f"{name}:2" in result.err or "line 2" in result.err
+
+
+def test_a_setting_that_follows_its_key_may_contain_a_no_break_space():
+    assert _parse_yaml("name: note:\xa0x").tree == {"name": "note:\xa0x"}
