@@ -153,6 +153,7 @@ JOB_PREFIX: Final = "job "  # followed by the id and state of an external job
 JOB_NEVER_STARTED: Final = "the job never started"  # prefix of an error's title
 POD_DELETED: Final = "the Pod was deleted while its Job remains"  # in the title of an `executor.failed`
 OUTAGE_PREFIX: Final = "cannot reach the executor "  # follows the state of a job and a colon
+RESENT: Final = "an equal message from before the run was retried or upgraded is delivered too, so both count"
 WARNING_PREFIX: Final = "warning: "  # in the reason of a step that has succeeded; followed by its first warning
 IGNORED_KEY: Final = "the message has a key that is ignored"  # prefix of a warning
 PARKED: Final = "parked"  # the label of a run that its code cannot continue; not a stored status

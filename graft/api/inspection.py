@@ -343,6 +343,7 @@ class RetryEffect:
         unawaited: Those of the `children` that have not been awaited so far, and may never be.
         dropped_messages: A description of each signal or request that the flow has received, and does not get again.
         warning: What would be the `refusal`, if the run was cancelled and so needs no force.
+        repeated_messages: A description of each signal or request that the flow or one of the `children` gets again.
     """
 
     rerun: tuple[str, ...]
@@ -354,11 +355,15 @@ class RetryEffect:
     unawaited: tuple[str, ...] = ()
     dropped_messages: tuple[str, ...] = ()
     warning: str = ""
+    repeated_messages: tuple[str, ...] = ()
 
 
 @frozen
 class RetryQuery(Inspection[RetryEffect]):
-    """A query for the effect of retrying a finished run, optionally from the step `path`."""
+    """A query for the effect of retrying a finished run, optionally from the step `path`.
+
+    For a run that an exception has parked, the result has only `repeated_messages`.
+    """
 
     name = "retry"
     result = RetryEffect

@@ -33,6 +33,7 @@ from graft.use_cases.bulk_operations import (
     count_early_starts,
     select_runs,
 )
+from graft.use_cases.environment_checks import changed_variables, describe_environment
 from graft.use_cases.interrupts import Interrupts
 from graft.use_cases.unknown_filters import describe_unknown_filters
 
@@ -80,6 +81,8 @@ def act_on_matching(
         return exit_codes.SUCCEEDED
     if not (as_json or is_direct):
         _print_preview(selection)
+    if action.verb == "retry" and (names := changed_variables(location, selection.runs)):
+        warn(f"the retry would use {describe_environment(names)}")
     if not plan_only and (is_direct or selector.yes or (not as_json and _confirm(selection))):
         return _apply(selection, location, as_json=as_json, is_direct=is_direct)
 

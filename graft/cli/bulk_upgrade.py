@@ -33,16 +33,17 @@ if TYPE_CHECKING:
 
     from graft.api.protocol import Service
     from graft.use_cases.analysis.stale_steps import Policy
+    from graft.use_cases.location import Location
     from graft_dsl import Compiled
 
 
 @frozen
 class BulkCommand:
-    """The options of the command. `flags` select the location in the commands that it suggests."""
+    """The options of the command."""
 
     keep: tuple[str, ...]
     reason: str
-    flags: str
+    location: Location
     plan_only: bool
     as_json: bool
     policy: Policy = None
@@ -80,10 +81,10 @@ class BulkCommand:
             elif result.outcome in (UPGRADED, REFUSED):
                 out(plain_text("\n  ".join((f"{result.run_id}: {labels[result.outcome]}", *result.notes))))
 
-        upgrade = BulkUpgrade(service, target, self.keep, self.reason, self.flags, self.plan_only, self.policy)
+        upgrade = BulkUpgrade(service, target, self.keep, self.reason, self.location, self.plan_only, self.policy)
         await upgrade.upgrade_all(run_ids, report)
         totals = ", ".join(f"{counts[outcome]} {label}" for outcome, label in labels.items() if counts[outcome])
         note(f"{counted(len(run_ids), 'unfinished run')}: {totals}" if totals else "no unfinished runs")
         if counts[UPGRADED] and not self.plan_only and not service.is_remote and target and target.directory:
-            note(f"no process is running them: `graft resume RUN{self.flags}` continues one")
+            note(f"no process is running them: `graft resume RUN{self.location.flags}` continues one")
         return exit_codes.FAILED if counts[REFUSED] else exit_codes.SUCCEEDED

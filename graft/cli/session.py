@@ -119,6 +119,7 @@ async def attach_to_run(
     flags: str = "",
     persistent: bool = True,
     verbosity: Verbosity = DEFAULT,
+    upgrade_command: str = "",
 ) -> int:
     """Follow a run, print its summary and return the exit code.
 
@@ -128,6 +129,7 @@ async def attach_to_run(
         since: Show the events after this one. A remote run can advance before it is followed.
         flags: The location flags to append to suggested commands.
         persistent: False for an ephemeral run, which later commands cannot refer to.
+        upgrade_command: The command to suggest instead of a retry, if the flow has changed.
     """
     interrupts.exit_text = detached_text(engine, run_id, flags, persistent=persistent) + "\n"
     with _hint_on_disconnect(run_id, flags):
@@ -164,6 +166,7 @@ async def attach_to_run(
             flags=flags,
             persistent=persistent,
             verbosity=verbosity,
+            upgrade_command=upgrade_command,
         )
         if engine.is_remote and final.plan.hooks and code != exit_codes.INTERRUPTED:  # an owner waits before it exits
             await wait_for_remote_hooks(engine, run_id, opened_at or 0, interrupts, note)
@@ -181,6 +184,7 @@ async def _report(
     flags: str,
     persistent: bool,
     verbosity: Verbosity,
+    upgrade_command: str,
 ) -> int:
     """Print how a followed run has ended or what holds it up, and return the command's exit code."""
     blockers = blockers if code in (exit_codes.WAITING, exit_codes.UNCERTAIN) else []
@@ -200,7 +204,16 @@ async def _report(
             note(detached_text(engine, final.run_id, flags, persistent=persistent))
             interrupts.exit_text = ""  # a forced exit must not repeat it
         else:
-            print_summary(final, own_code, tails, misses, flags=flags, persistent=persistent, verbosity=verbosity)
+            print_summary(
+                final,
+                own_code,
+                tails,
+                misses,
+                flags=flags,
+                persistent=persistent,
+                verbosity=verbosity,
+                upgrade_command=upgrade_command,
+            )
             print_blockers(blockers, flags=flags, persistent=persistent)
         if engine.is_remote and code != exit_codes.INTERRUPTED:  # An owner reports them when it exits.
             await _mention_started_runs(engine, final)

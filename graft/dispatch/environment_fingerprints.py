@@ -27,6 +27,23 @@ ENVIRONMENTS: Final = "environments"
 INTERPRETER: Final = "the Python interpreter"
 DIGEST_BYTES: Final = 3
 
+SYSTEMD_VARIABLES: Final = frozenset(
+    (
+        *("SYSTEMD_EXEC_PID", "MAINPID", "MAINPIDFDID", "MANAGERPID", "MANAGERPIDFDID", "NOTIFY_SOCKET", "FDSTORE"),
+        *("LISTEN_PID", "LISTEN_PIDFDID", "LISTEN_FDS", "LISTEN_FDNAMES", "WATCHDOG_PID", "WATCHDOG_USEC"),
+        *("MEMORY_PRESSURE_WATCH", "MEMORY_PRESSURE_WRITE", "SERVICE_RESULT", "EXIT_CODE", "EXIT_STATUS"),
+        *("TRIGGER_UNIT", "TRIGGER_PATH", "TRIGGER_TIMER_REALTIME_USEC", "TRIGGER_TIMER_MONOTONIC_USEC"),
+        *("MONITOR_SERVICE_RESULT", "MONITOR_EXIT_CODE", "MONITOR_EXIT_STATUS", "MONITOR_INVOCATION_ID"),
+        *("MONITOR_UNIT", "DEBUG_INVOCATION"),
+    )
+)
+"""Variables that describe one start of a unit. They are not session variables, which the cache ignores too."""
+
+
+def counts_as_change(name: str) -> bool:
+    """Return whether two environments differ if this variable does."""
+    return name not in SYSTEMD_VARIABLES and not is_session_variable(name)
+
 
 def root_run_id(run_id: str) -> str:
     """Return the id of the run whose environment applies: a hook shares that of the run that triggered it."""
@@ -68,7 +85,7 @@ class Fingerprint(msgspec.Struct, frozen=True):
     def differences(self, environment: CallerEnvironment) -> list[str]:
         """Return the names of the variables that are changed, added or missing in `environment`."""
         changed = self.digests.items() ^ Fingerprint.of(environment, self.salt).digests.items()
-        return sorted({name for name, _ in changed if not is_session_variable(name)})
+        return sorted({name for name, _ in changed if counts_as_change(name)})
 
 
 class FingerprintFiles:

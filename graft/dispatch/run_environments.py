@@ -273,6 +273,20 @@ class RunEnvironments(Stage, MemberObserver):
         is_idle = not any(step.member for step in self._host.engine.state.steps_of_run(run.no))
         return operation == "retry" and is_idle and not is_remote
 
+    def changes_on_server(self, run_ids: Iterable[str], namespace: str) -> list[str]:
+        """Return the names of the variables that a remote retry or upgrade would change for any local run."""
+        from graft.worker.hosts.environment import host_environment
+
+        settings = self._hosts.settings.for_namespace(namespace)
+        variables = host_environment(os.environ, settings.pass_environment, settings.environment, None)
+        server = replace(CallerEnvironment.capture(), variables=variables)
+        names: set[str] = set()
+        for run_id in run_ids:
+            fingerprint = self._fingerprints.read(run_id)
+            if fingerprint is not None and self.rebinds("retry", run_id, is_remote=True):
+                names.update(fingerprint.differences(server))
+        return sorted(names)
+
     def keeps_server_environment(self, run: Run) -> bool:
         """Return whether a run stays in the server's environment when a local command resumes it.
 

@@ -727,8 +727,8 @@ class CallerSession:
             except RunConflict as error:
                 if not path and error.code != ErrorCode.SAME_PLAN:
                     raise
-        if lines := await describe_python_changes(self._service, view):
-            await _notify("\n".join([f"warning: run {view.run_id} keeps its code", *lines]))
+        if notice := await describe_python_changes(self._service, view):
+            await _notify("\n".join([f"warning: run {view.run_id} keeps its code", *notice.lines]))
         return await self.submit(Retry(view.run_id, path, force=force))
 
     async def recover(self, program: Program) -> list[str]:

@@ -25,6 +25,7 @@ from graft.ids import StepKey
 from graft.plan.actions import WaitAction
 from graft.plan.spilled import INLINE_BYTES
 from graft.plan.tags import escape_input
+from graft.service.resent_messages import ResentMessages
 from graft.statuses import FINAL, REQUEST_PREFIX
 
 
@@ -61,8 +62,9 @@ def check_size(signal: str, value: bytes, max_result_bytes: int | None) -> None:
 class AnswerValidator:
     """A validator that turns requests into `WaitAnswer` records."""
 
-    def __init__(self, values: Values, paths: Paths) -> None:
+    def __init__(self, values: Values, paths: Paths, resent: ResentMessages) -> None:
         self._values, self._paths = values, paths
+        self._resent = resent
 
     def approval(self, run: Run, path: str, data: Any, by: str, roles: frozenset[str] | None) -> WaitAnswer:
         wait, key, path = self._find_approval(run, path)
@@ -85,7 +87,8 @@ class AnswerValidator:
             node = self._paths.node(self._values.scope(*listener[:2]), listener[2])
             check_data(node, name, data)
         value = encode_message(data, changed_fields, plan, run.base)
-        return WaitAnswer((run.no, NONE, NONE), value, name, warning=key_warning(plan, name, data, node))
+        warning = key_warning(plan, name, data, node) + self._resent.check(run, name, value)
+        return WaitAnswer((run.no, NONE, NONE), value, name, warning=warning)
 
     def signal_to(self, key: StepKey, path: str, data: Any) -> WaitAnswer:
         """Validate a signal for one specific step."""

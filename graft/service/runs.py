@@ -80,6 +80,7 @@ from graft.service.queries.waits import WaitInspector
 from graft.service.queue_pauses import QueuePauses
 from graft.service.receipts import Receipts
 from graft.service.release_moves import check_move_approvals, check_move_replay, current_base
+from graft.service.resent_messages import ResentMessages
 from graft.service.resolution import DID, DID_NOT, REMAINING_STEPS, validate_resolution
 from graft.service.schedules import ScheduleOperations
 from graft.service.starts import StartOperations
@@ -129,7 +130,7 @@ class Runs(RunReader):
         self.quotas = Quotas(host)
         self.outcomes = OutcomeReader(host, self._is_log_empty)
         self._starts = StartOperations(host, self._plans, self._deliver)
-        self._answers = AnswerValidator(host.values, host.paths)
+        self._answers = AnswerValidator(host.values, host.paths, ResentMessages(host.view, host.values))
         self.deployment_operations = DeploymentOperations(host, self._plans)
         self.queue_pauses = QueuePauses(host)
         self.schedule_operations = ScheduleOperations(host, self._plans, self.start_run)

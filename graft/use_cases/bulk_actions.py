@@ -13,6 +13,7 @@ from graft.reasons import parse_reason
 from graft.service.resolution import ADD_RESULT_HINT, DID, DID_NOT, REMAINING_STEPS
 from graft.statuses import BAD, FINAL, MANUAL
 from graft.use_cases.analysis.retry_preview import check_retry, read_for_retry, read_retry_effect
+from graft.use_cases.analysis.rewind_warnings import read_rewind_warnings
 from graft.use_cases.analysis.stale_steps import retry_warnings
 from graft.use_cases.bulk_operations import DONE, LEFT_TO_STARTER, BulkAction, RunResult
 from graft.use_cases.retries import retry_on_version
@@ -201,10 +202,12 @@ def retry_action(
     async def apply(service: Service, run: RunSummary) -> RunResult:
         if await joint_retries.includes(service, run):
             return RunResult(run.run_id, LEFT_TO_STARTER)
+        view = await service.get(run.run_id, brief=True)
+        warnings = [f"run {run.run_id}: {text}" for text in await read_rewind_warnings(service, view, None)]
         if run.app and not live and version is None:
-            # This saves reading the run, which has no files that could be stale.
+            # This saves reading all steps of the run, which has no files that could be stale.
             await service.submit(Retry(run.run_id, None, reason, force, generation=run.generation))
-            return RunResult(run.run_id, DONE)
+            return RunResult(run.run_id, DONE, warnings=warnings)
         kept = await retry_on_version(
             service,
             run.run_id,
@@ -216,7 +219,7 @@ def retry_action(
             policy=policy,
             generation=run.generation,
         )
-        return RunResult(run.run_id, DONE, warnings=list(retry_warnings(kept, run.run_id, flags)))
+        return RunResult(run.run_id, DONE, warnings=[*warnings, *retry_warnings(kept, run.run_id, flags)])
 
     finished = comparison("status", "in", UNSUCCESSFUL) if unsuccessful else FAILING
     return BulkAction(

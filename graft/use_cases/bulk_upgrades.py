@@ -11,6 +11,7 @@ from attrs import frozen
 from graft.errors import Denied, ErrorCode, GraftError, RunConflict, UnknownRun
 from graft.plan.apps import split_app_base
 from graft.statuses import FINAL
+from graft.use_cases.environment_checks import environment_warning
 from graft.use_cases.live_checks import FATAL_ERRORS
 from graft.use_cases.recovery import check_upgrade, upgrade_run
 
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
     from graft.api.runs import RunView
     from graft.plan import Plan
     from graft.use_cases.analysis.stale_steps import Policy
+    from graft.use_cases.location import Location
 
 UPGRADED: Final = "upgraded"
 UNCHANGED: Final = "unchanged"
@@ -51,13 +53,13 @@ class UpgradeResult:
 
 @frozen
 class BulkUpgrade:
-    """An upgrade to `target`, or else of each run to the current release of its app. `flags` select the location."""
+    """An upgrade to `target`, or else of each run to the current release of its app."""
 
     service: Service
     target: UpgradeTarget | None
     keep: tuple[str, ...]
     reason: str
-    flags: str
+    location: Location
     is_preview: bool
     policy: Policy = None
 
@@ -83,7 +85,9 @@ class BulkUpgrade:
             )
             if self.is_preview:
                 notes += [line.strip() for line in describe_upgrade(view, target.plan, self.keep, stale.reasons)[1:]]
-            notes += [f"warning: {text}" for text in retry_warnings(stale.kept, run_id, self.flags)]
+            notes += [f"warning: {text}" for text in retry_warnings(stale.kept, run_id, self.location.flags)]
+        if self.is_preview and (warning := environment_warning(self.location, view, "upgrade")):
+            notes.append(f"warning: {warning}")
 
         arguments = (self.service, run_id, target.plan, target.base, self.keep)
         if not self.is_preview:

@@ -1,4 +1,4 @@
-"""What `graft retry` reports about a Python flow that was edited after its run started."""
+"""What `graft retry` reports about a flow that was edited after its run started."""
 
 from __future__ import annotations
 
@@ -8,9 +8,11 @@ from collections.abc import Iterator
 from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
+from shlex import quote
 from typing import TYPE_CHECKING
 
 import trio
+from attrs import frozen
 
 from graft.api.bundles import split_base
 from graft.errors import GraftError
@@ -22,10 +24,9 @@ from graft.plan.migration import align_plan
 from graft.plan.placement import with_executor
 from graft.platform.files import read_file
 from graft.reasons import parse_reason
-from graft.use_cases.analysis.changes import MAX_FLOWS, bundled_files
+from graft.use_cases.analysis.changes import MAX_FLOWS, bundled_files, changed_flow
 from graft.use_cases.analysis.exclusions import as_selected
 from graft.use_cases.analysis.outline import walk_nodes
-from graft.use_cases.analysis.retry_preview import upgrade_hint
 from graft.use_cases.flows.loading import compile_flow
 from graft.use_cases.flows.pinning import project_modules
 from graft.usercode.by_value.files import is_by_value
@@ -39,17 +40,39 @@ if TYPE_CHECKING:
     from graft.api.runs import RunView
 
 
-async def describe_python_changes(source: RunReader, run: RunView) -> list[str]:
+@frozen
+class FlowNotice:
+    """The lines that say why a retry does not use the current flow, and the command that does, if there is one."""
+
+    lines: tuple[str, ...]
+    command: str = ""
+
+
+def _edit_notice(run: RunView, file: str, flow: str, fixed: str = "plan") -> FlowNotice:
+    """Report that a retry ignores the edit to `file`, and suggest an upgrade to `flow`."""
+    command = f"graft upgrade {run.run_id} --to {quote(flow)}"
+    problem = f"  {file} has changed, but a retry uses the run's existing {fixed}"
+    return FlowNotice((problem, f"    to use the current file: {command}"), command)
+
+
+def describe_file_changes(run: RunView) -> FlowNotice | None:
+    """Return a notice if the run's flow file no longer matches its plan."""
+    file = changed_flow(run)
+    return None if file is None else _edit_notice(run, os.path.relpath(file), os.path.relpath(file))
+
+
+async def describe_python_changes(source: RunReader, run: RunView) -> FlowNotice | None:
     """Return a notice if a retry would not use the current flow. A bundle is compared with the working directory."""
     if split_app_base(run.flow_base) is not None:
-        return []  # A retry moves the run of an app to the current release.
+        return None  # A retry moves the run of an app to the current release.
     actions = (node.action for _, node, _ in walk_nodes(run.plan, run.plan.root))
     targets = {action.target for action in actions if isinstance(action, PythonAction)}
     if any(map(is_by_value, targets)):
-        return [
+        lines = (
             "  its tasks were sent from a script or notebook, and a retry uses those copies",
             f"    to upgrade it to edited tasks, call `graft.get_run({run.run_id!r}, FLOW).retry()` there",
-        ]
+        )
+        return FlowNotice(lines)
     if split_base(run.flow_base) is None and any(map(is_async, run.plan.blocks)):
         return await _describe_pinned(source, run)
     below = run.flow_base.partition("/")[2] or "."
@@ -58,10 +81,10 @@ async def describe_python_changes(source: RunReader, run: RunView) -> list[str]:
         if not trio.lowlevel.in_trio_run():  # `--plan` reads a data directory without an event loop
             return _describe(run, targets, bundled)
         return await trio.to_thread.run_sync(_describe, run, targets, bundled)
-    return []
+    return None
 
 
-async def _describe_pinned(source: RunReader, run: RunView) -> list[str]:
+async def _describe_pinned(source: RunReader, run: RunView) -> FlowNotice | None:
     """Report a module that was edited since the run was started or last upgraded, which is when it was pinned."""
     pinned_at = run.started_at
     if run.upgrades:
@@ -70,7 +93,7 @@ async def _describe_pinned(source: RunReader, run: RunView) -> list[str]:
     return _describe_edited(run, pinned_at)
 
 
-def _describe_edited(run: RunView, pinned_at: int) -> list[str]:
+def _describe_edited(run: RunView, pinned_at: int) -> FlowNotice | None:
     base, function = Path(run.flow_base), run.plan.root.nodes[-1].action
     with suppress(OSError):
         modules = project_modules(run.plan, base)
@@ -78,17 +101,17 @@ def _describe_edited(run: RunView, pinned_at: int) -> list[str]:
             flow = function.target if is_async(run.plan.root) and isinstance(function, PythonAction) else "FLOW"
             if (file := source_of(flow, base)) is not None and file.parent == base:
                 flow = f"{os.path.relpath(file)}:{flow.partition(':')[2]}"
-            return upgrade_hint(run, os.path.relpath(edited[0]), flow, "code")
-    return []
+            return _edit_notice(run, os.path.relpath(edited[0]), flow, "code")
+    return None
 
 
-def _describe(run: RunView, targets: set[str], bundled: dict[str, str]) -> list[str]:
+def _describe(run: RunView, targets: set[str], bundled: dict[str, str]) -> FlowNotice | None:
     base = Path.cwd() if split_base(run.flow_base) else Path(run.flow_base)
     task_files = {file for target in targets if (file := source_of(target, base)) and file.is_relative_to(base)}
     files = task_files.union(sorted(base.glob("*.py"))[:MAX_FLOWS])
     matches = [(file, name) for file in files for name in _flows_in(file, run.name)]
     if len(matches := [match for match in matches if match[0] in task_files] or matches) != 1:
-        return []
+        return None
     file, name = matches[0]
     target = f"{'.'.join(file.relative_to(base).with_suffix('').parts)}:{name}"
     flow = f"{os.path.relpath(file)}:{name}" if file.parent == base else target
@@ -96,12 +119,12 @@ def _describe(run: RunView, targets: set[str], bundled: dict[str, str]) -> list[
     if split_base(run.flow_base):
         digests = {os.path.relpath(module, base): sha256(read_file(module)).hexdigest() for module in modules}
         edited = [path for path, digest in digests.items() if bundled.get(path, digest) != digest]
-        return upgrade_hint(run, edited[0], flow, "plan and files") if edited else []
+        return _edit_notice(run, edited[0], flow, "plan and files") if edited else None
     edited = [os.path.relpath(module) for module in modules if module.stat().st_ctime * 1000 > run.started_at]
     # Any other file may be a script that runs the flow when it is imported.
     if not edited or (file in task_files and _has_same_plan(run, flow)):
-        return []
-    return upgrade_hint(run, edited[0], flow)
+        return None
+    return _edit_notice(run, edited[0], flow)
 
 
 def _flows_in(file: Path, name: str) -> Iterator[str]:

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import os
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Literal
 
 from msgspec.structs import replace
 
 from graft.api.operations import Cancel, Dismiss, Operation, Pause, Upgrade
-from graft.dispatch.environment_fingerprints import Fingerprint, FingerprintFiles, name_of
+from graft.dispatch.environment_fingerprints import Fingerprint, FingerprintFiles, counts_as_change, name_of
 from graft.errors import RunConflict, UsageError
 from graft.formatting import join_names
 from graft.namespaces import stored_name
@@ -29,16 +29,18 @@ from graft.use_cases.environment_changes import (
 )
 from graft.usercode.environments import ENV_FILE_VARIABLE
 from graft.usercode.environments.flow_base import base_directory
-from graft.worker.hosts.caller import CallerEnvironment, is_session_variable
+from graft.worker.hosts.caller import CallerEnvironment
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader, Service
-    from graft.api.runs import RunView
+    from graft.api.runs import RunSummary, RunView
     from graft.client import Client
     from graft.plan import Plan
     from graft.use_cases.location import Location
 
 ENVIRONMENTS_SINCE: Final = 11  # a local owner with a lower cluster version ignores the caller's environment
+
+Continuation = Literal["retry", "upgrade", "resume"]
 
 
 class EnvironmentChecks:
@@ -88,24 +90,17 @@ class EnvironmentChecks:
             if withheld:
                 self._notify(f"run {run_id} continues without {join_names(withheld)}, as it was started")
             if names := before.differences(caller):
-                self._notify(
-                    f"warning: run {run_id} continues in this command's environment, "
-                    f"which differs in {join_names(names)}"
-                )
+                self._notify(f"warning: run {run_id} continues in {describe_environment(names)}")
 
     def _with_env_files(self, paths: str, operation: Operation) -> CallerEnvironment:
         """Return this command's environment plus the run's `.env` files. Raises UsageError if one is unreadable."""
-        from graft.use_cases.env_files import read_env_files
-
         try:
-            variables = read_env_files(paths.split(os.pathsep)) | {ENV_FILE_VARIABLE: paths}
+            return _add_env_files(self._caller, paths)
         except UsageError as error:
             if isinstance(operation, (Pause, Cancel, Dismiss)) or os.environ.get(ACCEPT_VARIABLE) == "1":
                 return self._caller
             hint = f"restore the file, pass another with --env-file, or set {ACCEPT_VARIABLE}=1 to do without"
             raise UsageError(f"run {operation.run_id} needs its env file: {error.message}", hint=hint) from None
-        added = {os.fsencode(name): os.fsencode(value) for name, value in variables.items()}
-        return replace(self._caller, variables=added | self._caller.variables)
 
     def _fingerprint(self, run_id: str) -> Fingerprint | None:
         return self._fingerprints.read(stored_name(self._location.namespace, run_id))
@@ -165,7 +160,58 @@ class EnvironmentChecks:
             self._notify("  to use yours, wait for that process to exit, or select another directory with --data")
 
 
-async def copy_warning(reader: RunReader, location: Location, run_id: str) -> str:
+def _add_env_files(caller: CallerEnvironment, paths: str) -> CallerEnvironment:
+    from graft.use_cases.env_files import read_env_files
+
+    variables = read_env_files(paths.split(os.pathsep)) | {ENV_FILE_VARIABLE: paths}
+    added = {os.fsencode(name): os.fsencode(value) for name, value in variables.items()}
+    return replace(caller, variables=added | caller.variables)
+
+
+def describe_environment(names: list[str]) -> str:
+    """Name all changed variables, because a shortened list could omit the one that matters."""
+    return f"this command's environment, which differs in {', '.join(names)}"
+
+
+def changed_variables(location: Location, run_ids: Iterable[str], *, skip_bound: bool = False) -> list[str]:
+    """Return the names of the variables that would change for any of the local runs if this process continued them.
+
+    With `skip_bound`, omit the runs whose environment the current owner has. Only a retry replaces that of a live run.
+    """
+    if location.is_remote:
+        return []
+    fingerprints = FingerprintFiles(Path(location.data))
+    own = CallerEnvironment.capture()
+    owner = read_lock_owner(Path(location.data, LOCK)) if skip_bound else None
+    names: set[str] = set()
+    for run_id in run_ids:
+        fingerprint = fingerprints.read(stored_name(location.namespace, run_id))
+        if fingerprint is None or (owner is not None and owner.pid == fingerprint.owner_pid and owner.is_alive()):
+            continue
+        caller = own
+        if fingerprint.env_files and ENV_FILE_VARIABLE not in os.environ:
+            # The variables of an unreadable file count as missing.
+            with suppress(UsageError):
+                caller = _add_env_files(own, os.fsdecode(fingerprint.env_files))
+        names.update(fingerprint.differences(caller))
+    return sorted(names)
+
+
+def environment_warning(location: Location, run: RunSummary, operation: Continuation) -> str:
+    """Return the warning about the `changed_variables` of a run for a preview, or ""."""
+    skip_bound = operation != "retry" and run.status not in FINAL and not run.is_interrupted
+    names = changed_variables(location, [run.run_id], skip_bound=skip_bound)
+    return f"the {operation} would use {describe_environment(names)}" if names else ""
+
+
+async def preview_warnings(reader: RunReader, location: Location, run_id: str, operation: Continuation) -> list[str]:
+    """Return the warnings about the directory and the variables with which this command would continue a run."""
+    copy = await _copy_warning(reader, location, run_id)
+    changes = environment_warning(location, await reader.summary(run_id), operation)
+    return [text for text in (copy, changes) if text]
+
+
+async def _copy_warning(reader: RunReader, location: Location, run_id: str) -> str:
     """Return a warning if the project has been copied with its data directory, and a run would work in the original."""
     if location.is_remote:
         return ""
@@ -202,4 +248,4 @@ def _differences_from_owner(data: str) -> list[str]:
     if owner is None or not owner.is_alive() or not (theirs := initial_variables(owner.pid)):
         return []
     names = {os.fsdecode(name) for name, _ in initial_variables(os.getpid()).items() ^ theirs.items()}
-    return sorted(name for name in names if not is_session_variable(name))
+    return sorted(name for name in names if counts_as_change(name))

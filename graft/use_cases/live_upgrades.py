@@ -37,6 +37,7 @@ class UpgradeCheck:
         message: The reason for a verdict other than `replays`, such as the call at which the replay diverges.
         hint: More about a refusal, or "".
         changes: If only a sub-flow is async, the effect on the other steps, as `graft upgrade` prints it.
+        changed_variables: The names of the environment variables that would differ from those that the run has had.
     """
 
     version: int
@@ -45,6 +46,7 @@ class UpgradeCheck:
     message: str = ""
     hint: str = ""
     changes: tuple[str, ...] = ()
+    changed_variables: tuple[str, ...] = ()
 
 
 def is_upgradable(run: RunView) -> bool:

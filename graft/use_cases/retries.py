@@ -35,7 +35,7 @@ from graft.use_cases.analysis.retry_preview import (
     read_for_retry,
     read_retry_effect,
 )
-from graft.use_cases.analysis.rewind_warnings import rewind_warnings
+from graft.use_cases.analysis.rewind_warnings import read_rewind_warnings, rewind_warnings
 from graft.use_cases.analysis.upgrade_preview import plan_migration
 from graft.use_cases.data_directory import find_step
 from graft.use_cases.run_versions import read_versions, uses_version
@@ -297,7 +297,7 @@ async def _try_restart(service: Service, run_id: str, reason: str, nodes: list[s
 
 @frozen
 class PreparedRetry:
-    """The planned actions of `graft retry`."""
+    """The planned actions of `graft retry`. If they ignore a change to the flow, `upgrade_command` would use it."""
 
     run_id: str
     path: str | None
@@ -305,6 +305,7 @@ class PreparedRetry:
     description: list[str]
     stale: StaleSteps
     warnings: Sequence[str] = ()
+    upgrade_command: str = ""
 
 
 async def prepare_retry(
@@ -312,7 +313,7 @@ async def prepare_retry(
 ) -> PreparedRetry:
     """Resolve the names on a command line, and describe the retry. Raises RunConflict if there is nothing to retry."""
     from graft.use_cases.analysis.stale_steps import describe_changes, stale_in_retry
-    from graft.use_cases.changed_flows import describe_python_changes
+    from graft.use_cases.changed_flows import describe_file_changes, describe_python_changes
 
     run_id = await resolve_run_id(reader, run)
     path = None if step is None else find_step(await reader.get(run_id, around=step), step)
@@ -327,16 +328,25 @@ async def prepare_retry(
     effect = await read_retry_effect(reader, view, path)
     stale = await stale_in_retry(reader, view, path, policy)
     lines = describe_retry(view, path, effect, [change.step for change in stale.rerun])
+    notice = describe_file_changes(view)
+    lines += notice.lines if notice else ()
     lines += (f"  stale, so it runs again: {text}" for text in describe_changes(stale.rerun))
     versions = await read_versions(reader, view)
+    upgrade_command = ""
     if versions.can_upgrade:
+        upgrade_command = f"graft retry {run_id} --upgrade{flags}"
         command = f"graft retry {run_id}{f' --from {quote(path)}' if path else ''} --upgrade{flags}"
         lines += [f"  {versions.describe(view.name)}", f"    to use version {versions.current}: {command}"]
     if versions.new_release:
         lines.append(f"  moves to the current release, {versions.new_release}")
     if not (versions.can_upgrade and versions.own):  # otherwise the edits have probably been deployed
-        lines += await describe_python_changes(reader, view)
-    return PreparedRetry(run_id, path, None, lines, stale, list(rewind_warnings(effect)))
+        python_notice = await describe_python_changes(reader, view)
+        lines += python_notice.lines if python_notice else ()
+        notice = notice or python_notice
+    if notice and notice.command:
+        upgrade_command = notice.command + flags
+    warnings = list(rewind_warnings(effect)) if effect else await read_rewind_warnings(reader, view, path)
+    return PreparedRetry(run_id, path, None, lines, stale, warnings, upgrade_command)
 
 
 def _describe_preview(run: RunView, preview: RetryPreview) -> Iterator[str]:

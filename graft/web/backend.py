@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
@@ -51,6 +51,12 @@ class Backend(Protocol):
 
     def writing(self, caller: Caller) -> AbstractAsyncContextManager[Service]:
         """Open a service that reflects every acknowledged write. Runs continue after it is closed."""
+
+    def changed_variables(self, caller: Caller, run_ids: Iterable[str], *, skip_bound: bool = False) -> list[str]:
+        """Return the names of the variables that a write would change for any of the runs, as far as that is known.
+
+        `skip_bound` is for a write that leaves a live run in the environment that it has.
+        """
 
     async def status(self) -> ClusterStatus | None:
         """Return the status of the cluster, even without a quorum, or None for a local data directory."""

@@ -26,6 +26,9 @@ class EngineBackend:
 
     reading = writing
 
+    def changed_variables(self, caller, run_ids, *, skip_bound=False):
+        return []
+
     async def status(self):
         return None
 

@@ -109,6 +109,7 @@ def print_summary(
     flags: str = "",
     persistent: bool = True,
     verbosity: Verbosity,
+    upgrade_command: str = "",
 ) -> None:
     """Print the summary. Suggested commands end with `flags`, and are omitted unless the run is `persistent`."""
     paint = Paint.of(sys.stderr)
@@ -145,9 +146,24 @@ def print_summary(
     if hidden > 0:
         note(paint(f"\n… {hidden} more error{'s' * (hidden != 1)}", "dim"))
     if persistent:
-        _print_commands([*_other_run_commands(view, flags), *next_commands(view, code, flags)], paint)
+        commands = next_commands(view, code, flags)
+        if upgrade_command:
+            commands = list(_with_upgrade(commands, view.run_id, upgrade_command, flags))
+        _print_commands([*_other_run_commands(view, flags), *commands], paint)
     if view.outputs:
         out_value(formatting.pretty_json(displayed(view.outputs)))
+
+
+def _with_upgrade(commands: list[tuple[str, str]], run_id: str, upgrade: str, flags: str) -> Iterator[tuple[str, str]]:
+    """Replace the suggestion of a retry, which would ignore the changed flow again, with the command `upgrade`."""
+    for command, description in commands:
+        if command == f"graft retry {run_id}{flags}":
+            yield upgrade, f"{description} (uses the changed flow)"
+            continue
+        yield command, description
+        # This preview stays, because that of an upgrade does not name the handlers that have run.
+        if command == f"graft retry {run_id} --plan{flags}":
+            yield upgrade, "then continue with the changed flow"
 
 
 def _print_commands(hints: Sequence[tuple[str, str]], paint: Paint) -> None:

@@ -7,7 +7,6 @@ retry keeps.
 
 from __future__ import annotations
 
-import os
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from shlex import quote
@@ -41,7 +40,7 @@ from graft.use_cases.analysis.outline import (
     run_nodes,
     topological_order,
 )
-from graft.use_cases.analysis.rewind_warnings import rewind_warnings
+from graft.use_cases.analysis.rewind_warnings import read_rewind_warnings, rewind_warnings
 from graft.use_cases.analysis.unschedulable import is_unplaceable
 
 if TYPE_CHECKING:
@@ -297,7 +296,7 @@ def describe_retry(
     """Describe a retry that also reruns the `stale` steps. Raises RunConflict if there is nothing to retry."""
     check_retry(view, path)
     if view.is_parked_by_exception:
-        return [f"retry {view.run_id} ({view.name}): continues from {path or 'the exception'}", *_file_changed(view)]
+        return [f"retry {view.run_id} ({view.name}): continues from {path or 'the exception'}"]
     if view.status not in FINAL:
         waiting = [step for step in parked_steps(view) if path in (None, step.path)]
         actions = []
@@ -305,7 +304,7 @@ def describe_retry(
             actions.append(f"resets the attempts of {join_names(parked)}")
         if held := [step.path for step in waiting if step.reason == AWAITS_THREAD]:
             actions.append(f"starts {join_names(held)}, although a thread may still be running")
-        return [f"retry {view.run_id} ({view.name}): {'; '.join(actions)}", *_file_changed(view)]
+        return [f"retry {view.run_id} ({view.name}): {'; '.join(actions)}"]
     scopes = list(reopened_scopes(view, path, effect, stale=stale))
     root, undone = scopes[0], undone_steps(view.steps)
     rerun = [step for step in _rerun_steps(root) if not step.is_confirmed]
@@ -337,7 +336,7 @@ def describe_retry(
         lines.append(f"  is refused: {effect.refusal}; {effect.remedy}")
     else:
         lines += _handlers_warning(view, scopes)
-    return lines + _file_changed(view)
+    return lines
 
 
 def _confirmed_steps(scopes: Sequence[ReopenedScope]) -> list[str]:
@@ -379,19 +378,6 @@ def _handlers_warning(view: RunView, scopes: list[ReopenedScope]) -> list[str]:
     ]
 
 
-def _file_changed(view: RunView) -> list[str]:
-    file = changed_flow(view)
-    return [] if file is None else upgrade_hint(view, os.path.relpath(file), os.path.relpath(file))
-
-
-def upgrade_hint(view: RunView, file: str, flow: str, fixed: str = "plan") -> list[str]:
-    """Report that a retry ignores the edit to `file`, and suggest an upgrade to `flow`."""
-    return [
-        f"  {file} has changed, but a retry uses the run's existing {fixed}",
-        f"    to use the current file: graft upgrade {view.run_id} --to {quote(flow)}",
-    ]
-
-
 def _rerun_steps(root: ReopenedScope) -> list[StepView]:
     """Return the top-level steps that rerun, excluding undos."""
     return [step for step in root.steps if root.is_opened(step) and not _is_internal(step)]
@@ -429,6 +415,7 @@ class RetryPreview:
         run_version: The one that the run uses now, likewise.
         current_version: The current version of the flow, if it is deployed.
         children: The ids of the first 200 failed descendants that are retried too, once their parents await them.
+        changed_variables: The names of the environment variables that would differ from those that the run has had.
     """
 
     generation: int
@@ -444,6 +431,7 @@ class RetryPreview:
     current_version: int | None = None
     children: list[str] = Factory(list)
     children_count: int = 0
+    changed_variables: list[str] = Factory(list)
 
 
 @frozen
@@ -487,6 +475,8 @@ async def preview_retry(
             parked = [step for step in parked if not any(is_in_step(step, node) for node in gone)]
             parked += migration.interrupted
         generation, warnings = view.generation + bool(migration), [] if migration else list(_edit_warning(view))
+        if migration is None:
+            warnings += map(_as_sentence, await read_rewind_warnings(reader, view, path))
         return RetryPreview(generation, parked[:MAX_PATHS], len(parked), [], 0, warnings, removed)
     effect = await read_retry_effect(reader, view, path)
     scopes = list(reopened_scopes(view, path, effect, migration.changed if migration else None, stale))
@@ -546,8 +536,7 @@ def _warnings(view: RunView, scopes: Sequence[ReopenedScope], effect: RetryEffec
         yield f"This retry is refused: {effect.refusal}. To continue, {effect.remedy}."
     elif undone:
         yield f"{join_names(list(handlers))} may have reversed {join_names(undone)}, which will not run again."
-    for warning in rewind_warnings(effect):
-        yield f"{warning[0].upper()}{warning[1:]}."
+    yield from map(_as_sentence, rewind_warnings(effect))
     if effect is not None and effect.kept_later:
         yield (
             f"These steps followed the failure, and keep their results if they are called again with equal arguments: "
@@ -558,6 +547,10 @@ def _warnings(view: RunView, scopes: Sequence[ReopenedScope], effect: RetryEffec
     reopened = (step for scope in scopes for step in scope.steps if step.path in scope.inside)
     if loops := [step.path for step in reopened if (step.rounds or 0) > len(step.children)]:
         yield f"Older iterations of {join_names(loops)} are not listed. All after a rerun iteration run again."
+
+
+def _as_sentence(text: str) -> str:
+    return f"{text[0].upper()}{text[1:]}."
 
 
 def _edit_warning(view: RunView) -> Iterator[str]:

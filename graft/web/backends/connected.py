@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Final
 
@@ -17,6 +17,7 @@ from graft.client import Client
 from graft.errors import GraftError
 from graft.security.grants import roles_in
 from graft.service.local import visible_inbox
+from graft.use_cases.environment_checks import changed_variables
 from graft.use_cases.location import Location
 from graft.use_cases.server_client import check_move_to_server
 from graft.web.backend import Caller
@@ -69,6 +70,9 @@ class ConnectedBackend:
         yield with_overrides(self.service, inbox=inbox, submit=submit)
 
     reading = writing
+
+    def changed_variables(self, caller: Caller, run_ids: Iterable[str], *, skip_bound: bool = False) -> list[str]:
+        return changed_variables(self.location, run_ids, skip_bound=skip_bound)
 
     async def status(self) -> ClusterStatus | None:
         return None if self.cluster is None else await self.cluster.status()

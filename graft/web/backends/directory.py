@@ -6,7 +6,7 @@ this process's environment. Runs therefore outlive `graft ui`, and other command
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 
@@ -21,6 +21,7 @@ from graft.service.upgrades import check_approvals, check_async_approvals
 from graft.use_cases.analysis.outline import has_async_flow
 from graft.use_cases.connection import Notify
 from graft.use_cases.detached_client import open_detached
+from graft.use_cases.environment_checks import changed_variables
 from graft.use_cases.location import Location
 from graft.use_cases.shared_reads import SharedReads
 from graft.web.backend import Caller
@@ -45,6 +46,9 @@ class DirectoryBackend:
     async def find_token(self, id: str, is_fresh: bool) -> TokenView | None:
         async with self._reads.open(is_fresh=is_fresh) as reader:
             return next((token for token in await reader.tokens() if token.id == id), None)
+
+    def changed_variables(self, caller: Caller, run_ids: Iterable[str], *, skip_bound: bool = False) -> list[str]:
+        return changed_variables(self._location, run_ids, skip_bound=skip_bound)
 
     async def status(self) -> None:
         return None

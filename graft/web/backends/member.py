@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager, nullcontext
 from functools import partial
 
@@ -54,6 +54,10 @@ class MemberBackend:
         run_id = stored_name(service.namespace, operation.run_id)
         async with self._host.environments.request(operation_name(operation), run_id, None):
             await service.submit(operation)
+
+    def changed_variables(self, caller: Caller, run_ids: Iterable[str], *, skip_bound: bool = False) -> list[str]:
+        stored_ids = (stored_name(caller.namespace, run_id) for run_id in run_ids)
+        return self._host.environments.changes_on_server(stored_ids, caller.namespace)
 
     async def status(self) -> ClusterStatus:
         return await self._host.membership.status()

@@ -50,7 +50,7 @@ from graft.web.routes.runs import (
     Where,
     naming_parameters,
 )
-from graft.web.routing import Route
+from graft.web.routing import Call, Route
 from graft.web.version_files import open_version_files
 
 COUNTED_PAGES: Final = 5
@@ -123,12 +123,14 @@ class RetryMatches:
     Attributes:
         groups: Their numbers, largest first.
         ended_before: The time just after the last of them ended, or 0. Pass the maximum of all parts to the retry.
+        changed_variables: The names of the environment variables that a retry would change for any of them.
     """
 
     count: int
     groups: list[FailureGroup]
     ended_before: int
     next_cursor: str | None
+    changed_variables: list[str]
 
 
 @frozen(kw_only=True)
@@ -167,22 +169,22 @@ class RetryMatchingResult:
 
 
 async def get_retry_preview(
-    reader: RunReader, run_id: str, path: StepPath | None = None, version: TargetVersion | None = None
+    call: Call, reader: RunReader, run_id: str, path: StepPath | None = None, version: TargetVersion | None = None
 ) -> RetryPreview:
     """Show which steps a retry, or a rerun from `path`, would run again, and whether another version is current."""
     async with open_version_files(reader) as find_stale:
-        return await _preview(reader, run_id, path, version, find_stale)
+        return await _preview(call, reader, run_id, path, version, find_stale)
 
 
 async def get_bulk_retry_preview(
-    reader: RunReader, run_id: RunIds, version: TargetVersion | None = None
+    call: Call, reader: RunReader, run_id: RunIds, version: TargetVersion | None = None
 ) -> BulkRetryPreview:
     """Show what a retry of several runs would do."""
     items, failed = [], []
     async with open_version_files(reader) as find_stale:
         for id in dict.fromkeys(run_id):
             try:
-                items.append(RunRetryPreview(id, await _preview(reader, id, None, version, find_stale)))
+                items.append(RunRetryPreview(id, await _preview(call, reader, id, None, version, find_stale)))
             except GraftError as error:
                 failed.append(BulkFailure(id, to_problem(error), is_blocked=False))
             await trio.lowlevel.checkpoint()  # a reader in this process never yields
@@ -190,11 +192,12 @@ async def get_bulk_retry_preview(
 
 
 async def _preview(
-    reader: RunReader, run_id: str, path: str | None, version: int | None, find_stale: FindStale
+    call: Call, reader: RunReader, run_id: str, path: str | None, version: int | None, find_stale: FindStale
 ) -> RetryPreview:
     run = await read_for_retry(reader, run_id, path)
     target = None if version is None else await find_target(reader, run, path, version, find_stale)
-    return await preview_on_version(reader, run, path, target)
+    preview = await preview_on_version(reader, run, path, target)
+    return evolve(preview, changed_variables=call.backend.changed_variables(call.caller, [run.run_id]))
 
 
 async def retry_run(service: Service, run_id: str, body: RetryRequest) -> None:
@@ -220,6 +223,7 @@ async def _retry(service: Service, run_id: str, request: RetryRequest, find_stal
 
 
 async def count_retry_matching(
+    call: Call,
     reader: RunReader,
     name: FlowName = "",
     status: RunStatus | None = None,
@@ -253,7 +257,8 @@ async def count_retry_matching(
         with naming_parameters():
             selection = await select_runs(reader, action, filters.query(), below, COUNTED_PAGES)
     groups = [FailureGroup(*group, count) for group, count in selection.counts.most_common()]
-    return RetryMatches(len(selection.runs), groups, selection.ended_before, encode_cursor(selection.below))
+    names = call.backend.changed_variables(call.caller, selection.runs)
+    return RetryMatches(len(selection.runs), groups, selection.ended_before, encode_cursor(selection.below), names)
 
 
 async def retry_matching(service: Service, body: RetryMatchingRequest) -> RetryMatchingResult:

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from attrs import frozen
+from attrs import evolve, frozen
 from msgspec import Meta
 
 from graft.api.deployments import MAX_VERSION_NUMBER
 from graft.api.protocol import Service
 from graft.use_cases.live_upgrades import UpgradeCheck, check_live_upgrade, submit_live_upgrade
 from graft.web.routes.operations import ACT
-from graft.web.routing import Route
+from graft.web.routing import Call, Route
 from graft.web.version_files import open_version_files
 
 
@@ -30,13 +30,16 @@ class UpgradeRequest:
     reason: str = ""
 
 
-async def check_run_upgrade(service: Service, run_id: str, body: UpgradeCheckRequest) -> UpgradeCheck:
+async def check_run_upgrade(call: Call, service: Service, run_id: str, body: UpgradeCheckRequest) -> UpgradeCheck:
     """Replay an unfinished async run with a deployed version, as `graft upgrade --plan` does. The run is unchanged.
 
     This executes the flow's code, and needs the same permissions as the upgrade.
     """
     async with open_version_files(service) as find_stale:
-        return await check_live_upgrade(service, run_id, body.version, find_stale)
+        check = await check_live_upgrade(service, run_id, body.version, find_stale)
+    run = await service.summary(run_id)
+    names = call.backend.changed_variables(call.caller, [run_id], skip_bound=not run.is_interrupted)
+    return evolve(check, changed_variables=tuple(names))
 
 
 async def upgrade_run(service: Service, run_id: str, body: UpgradeRequest) -> None:

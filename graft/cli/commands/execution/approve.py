@@ -179,16 +179,19 @@ async def _send(
 ) -> str:
     """Submit an operation, and return the id of its run. With `start`, that is never a prefix."""
     from graft.api.deployed_flows import submit_with_start
+    from graft.use_cases.analysis.rewind_warnings import warning_if_resent
 
     def report_wait(run_id: str) -> None:
         note(f"run {run_id} has closed the signal {operation.name}: waiting for it to finish, to start the next run")
 
     if start is not None:
         await check(engine, operation.run_id)
-        return await submit_with_start(engine, operation, *start, on_wait=report_wait)
+        async with warning_if_resent(engine, operation.run_id, note):
+            return await submit_with_start(engine, operation, *start, on_wait=report_wait)
     run_id = await resolve_run_id(engine, operation.run_id, answer_id(operation))
     await check(engine, run_id)
-    await engine.submit(evolve(operation, run_id=run_id))
+    async with warning_if_resent(engine, run_id, note):
+        await engine.submit(evolve(operation, run_id=run_id))
     return run_id
 
 

@@ -71,7 +71,7 @@ def resume(
     """
     with Interrupts() as interrupts:
         if plan_only:
-            for line in read(location, lambda source: _preview(source, run, stale, location.flags)):
+            for line in read(location, lambda source: _preview(source, run, stale, location)):
                 note(line)
             return exit_codes.SUCCEEDED
         from graft.cli.session import attach_to_run, resume_other_runs, run_with_service, warn_of_stale_steps
@@ -130,13 +130,16 @@ async def _follow_started(
     return next(filter(None, codes.values()), exit_codes.SUCCEEDED)
 
 
-async def _preview(source: RunReader, run: str | None, policy: Policy, flags: str) -> list[str]:
+async def _preview(source: RunReader, run: str | None, policy: Policy, location: Location) -> list[str]:
     from graft.use_cases.analysis.stale_steps import retry_warnings, stale_in_resume
+    from graft.use_cases.environment_checks import preview_warnings
 
     view = await source.get(await choose_run_to_resume(source, run, note))
     lines = [] if view.status in FINAL else describe_resume(view)
     changes = await stale_in_resume(source, view.run_id, policy)
-    lines += (f"warning: {text}" for text in retry_warnings(changes, view.run_id, flags))
+    lines += (f"warning: {text}" for text in retry_warnings(changes, view.run_id, location.flags))
+    if view.status not in FINAL:
+        lines += (f"warning: {text}" for text in await preview_warnings(source, location, view.run_id, "resume"))
     descendants = await RelatedRuns(source).descendants([view.run_id], view.started_at)
     if started := [other.run_id for other in descendants if other.is_interrupted]:
         lines.append(f"resume the runs that {view.run_id} started: {join_names(started)}")
@@ -230,18 +233,18 @@ def retry(
     prepare = partial(prepare_retry, run=run, step=from_node, upgrade=upgrade, flags=location.flags, policy=stale)
     with Interrupts() as interrupts:
         if plan_only:
-            from graft.use_cases.environment_checks import copy_warning
+            from graft.use_cases.environment_checks import preview_warnings
 
             preview = read(location, prepare)
-            if warning := read(location, partial(copy_warning, location=location, run_id=preview.run_id)):
-                warn(warning)
             for line in preview.description:
                 note(line)
             _print_warnings(preview, preview.stale.kept, location.flags)
+            for text in read(location, lambda source: preview_warnings(source, location, preview.run_id, "retry")):
+                warn(text)
             return exit_codes.SUCCEEDED
         from graft.cli.session import attach_to_run, resume_if_interrupted, run_with_service
 
-        opened: list[str] = []  # holds the run id once the retry is accepted
+        opened: list[PreparedRetry] = []  # holds the retry once it is accepted
 
         async def body(engine: Service) -> int:
             since: int | None = None
@@ -255,18 +258,19 @@ def retry(
                     engine, prepared.run_id, prepared.path, reason, prepared.target, force=force, stale=prepared.stale
                 )
                 _print_warnings(prepared, [*prepared.stale.kept, *ignored], location.flags)
-                opened.append(prepared.run_id)
+                opened.append(prepared)
             else:
-                await resume_if_interrupted(engine, opened[0])
+                await resume_if_interrupted(engine, opened[0].run_id)
             return await attach_to_run(
                 engine,
-                opened[0],
+                opened[0].run_id,
                 interrupts,
                 as_json=as_json,
                 wait=not no_wait,
                 since=since,
                 flags=location.flags,
                 verbosity=verbosity,
+                upgrade_command=opened[0].upgrade_command,
             )
 
         return run_with_service(location.accepting_environment(), interrupts, body)

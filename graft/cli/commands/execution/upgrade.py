@@ -20,7 +20,7 @@ from graft.cli.render.terminal import note, warn
 from graft.errors import UsageError
 from graft.plan.apps import split_app_base
 from graft.plan.calls import is_async
-from graft.statuses import MANUAL
+from graft.statuses import FINAL, MANUAL
 from graft.use_cases.data_directory import find_step
 from graft.use_cases.flows.bundles import prepare_base
 from graft.use_cases.flows.executors import choose_executor
@@ -37,7 +37,7 @@ from graft.use_cases.recovery import (
 from graft.use_cases.runs import last_event, resolve_run_id
 
 if TYPE_CHECKING:
-    from graft.api.protocol import Service
+    from graft.api.protocol import RunReader, Service
     from graft.api.runs import RunView
     from graft.use_cases.analysis.stale_steps import Policy
     from graft_dsl import Compiled
@@ -122,6 +122,8 @@ def upgrade(
             since: int | None = None
             if not moved:
                 run_id = await resolve_run_id(engine, run)
+                if plan_only:
+                    await _warn_of_environment(engine, location, run_id)
                 since = await request.submit(engine, await engine.get(run_id))
                 if plan_only:
                     return exit_codes.SUCCEEDED
@@ -224,7 +226,8 @@ class _UpgradeRequest:
             base = await flow.prepare_base(engine, view.plan.executor)
             plan = await plan_for_cluster(engine, flow.compiled.plan, warn)
 
-        warnings = await read_rewind_warnings(engine, view, path)
+        # Unlike a retry, the upgrade of a parked run does not go back past a message that the flow has handled.
+        warnings = await read_rewind_warnings(engine, view, path) if view.status in FINAL else []
         since = await last_event(engine, run_id)
         if self.plan_only:
             move = await check_upgrade(engine, run_id, plan, base, self.keep, path=path, force=self.force)
@@ -254,7 +257,7 @@ def _upgrade_all(
     from graft.cli.bulk_upgrade import BulkCommand
     from graft.cli.session import run_with_service
 
-    command = BulkCommand(keep, reason, location.flags, plan_only, as_json, policy)
+    command = BulkCommand(keep, reason, location, plan_only, as_json, policy)
 
     async def body(engine: Service) -> int:
         if flow is None:
@@ -265,9 +268,21 @@ def _upgrade_all(
 
 
 def _print_preview(location: Location, run: str, compiled: Compiled, keep: tuple[str, ...], policy: Policy) -> int:
-    for line in read(location, lambda source: preview_upgrade(source, run, compiled, keep, location.flags, policy)):
-        note(line)
+    async def preview(source: RunReader) -> None:
+        run_id = await resolve_run_id(source, run)
+        for line in await preview_upgrade(source, run_id, compiled, keep, location.flags, policy):
+            note(line)
+        await _warn_of_environment(source, location, run_id)
+
+    read(location, preview)
     return exit_codes.SUCCEEDED
+
+
+async def _warn_of_environment(source: RunReader, location: Location, run_id: str) -> None:
+    from graft.use_cases.environment_checks import environment_warning
+
+    if warning := environment_warning(location, await source.summary(run_id), "upgrade"):
+        warn(warning)
 
 
 def _load_target(location: Location, name: str, *, allow_outside: bool, no_bundle: bool) -> Compiled:

@@ -47,8 +47,8 @@ class Loader:
         stored = store.get("meta", HASH_KEY)
         engine.restore(store.bounds().applied, 0 if stored is None else int.from_bytes(stored, "big"))
 
-    def load_finished(self, run: int) -> None:
-        """Load a finished run into an empty engine, to try an operation on it without affecting the real one."""
+    def load_copy(self, run: int) -> None:
+        """Load a finished or parked run into an empty engine, to try an operation without affecting the real one."""
         self._engine.load(("meta", data) for data in [self._view.get("meta", b"engine")] if data is not None)
         self._load_runs(run, run)
 

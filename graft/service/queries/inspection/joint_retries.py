@@ -17,8 +17,9 @@ from graft.engine.records import Run, Step
 from graft.engine.replay_rules import JOINT_RETRY_RULES
 from graft.errors import Denied, RunConflict
 from graft.namespaces import unqualified
-from graft.service.queries.inspection.retries import check_cleanup, retry_effect
+from graft.service.queries.inspection.retries import check_cleanup, parked_retry_effect, retry_effect
 from graft.service.queries.inspection.states import Checkpoint, RunState
+from graft.statuses import FINAL
 
 MAX_LISTED: Final = 5
 CHILD_HINT: Final = (
@@ -102,13 +103,21 @@ def combine_refusals(own_refusal: RunConflict | None, children: Sequence[Retried
 
 async def joint_retry_effect(state: RunState, path: str, checkpoint: Checkpoint) -> RetryEffect:
     """Return the effect of a retry on a run and its descendants. Raises RunConflict or UnknownRun."""
+    if state.run.status not in FINAL:
+        return parked_retry_effect(state, path)
     effect = retry_effect(state, path)
     children = await retried_children(state, path, checkpoint)
+    messages = list(effect.repeated_messages)
+    for child in children:
+        child_effect = retry_effect(RunState(state.view, state.values, child.run), "")
+        messages += (f"{text} of run {unqualified(child.run.id)}" for text in child_effect.repeated_messages)
+        await checkpoint()
     if refusal := combine_refusals(None, children):
         problems = filter(None, (effect.refusal, refusal.message))
         effect = evolve(effect, refusal="; ".join(problems), remedy=CHILD_HINT)
     return evolve(
         effect,
+        repeated_messages=tuple(messages),
         children=tuple(unqualified(child.run.id) for child in children),
         unawaited=tuple(unqualified(child.run.id) for child in children if not child.is_awaited),
     )

@@ -23,9 +23,12 @@ from attrs import evolve
 
 from graft.api.inspection import RetryEffect
 from graft.engine import Engine
+from graft.engine.commands import RetryRun
 from graft.engine.driver.state.interaction import stored_request
 from graft.engine.driver.state.loader import Loader
 from graft.engine.driver.state.paths import Paths
+from graft.engine.operations import parking
+from graft.engine.operations.redelivery import Wait, list_waits
 from graft.engine.operations.reopen import next_generation
 from graft.engine.records import NONE, UNDO, BufferedAnswer, Scope, Step
 from graft.engine.state import State
@@ -34,6 +37,7 @@ from graft.errors import RunConflict, unknown_step
 from graft.formatting import join_names
 from graft.plan.calls import describe_signal
 from graft.plan.validators import is_validator
+from graft.reasons import parse_reason
 from graft.service.queries.inspection.states import RunState
 from graft.statuses import BAD, FINAL, REOPENED, REQUEST_PREFIX
 
@@ -72,9 +76,8 @@ def retry_effect(state: RunState, path: str) -> RetryEffect:
         raise unknown_step(f"run {run.id} has no step {path[:200]}")
     if start is not None and (start[2] == UNDO or paths.subject(*start) != start):
         raise RunConflict(f"{path} undoes or checks another step", hint="name that step instead")
-    engine = Engine()
-    Loader(engine, state.view).load_finished(run.no)
-    copy = engine.state
+    copy = _copy_run(state)
+    waits = list_waits(copy, copy.runs[run.no])
     before = [step for step in copy.steps_of_run(run.no) if not step.earlier and step.ordinal != UNDO]
     before = [step for step in before if copy.scope_of(step).of == NONE]
     started = {key_of(step) for step in before if _has_started_work(copy, step)}
@@ -114,14 +117,42 @@ def retry_effect(state: RunState, path: str) -> RetryEffect:
         refusal, remedy = _refusal(paths, cleanups, exposed, unknown, drawn)
     messages = tuple(_describe_message(state, step, message) for step, message in dropped if message is not None)
     effect = RetryEffect(tuple(rerun), tuple(reopened), tuple(kept_later), dropped_messages=messages)
+    effect = evolve(effect, repeated_messages=_repeated_messages(state, copy, waits))
     if run.status == "cancelled" and remedy != PAST_MESSAGES:
         return evolve(effect, warning=refusal)
     return evolve(effect, refusal=refusal, remedy=remedy)
 
 
+def parked_retry_effect(state: RunState, path: str) -> RetryEffect:
+    """Return the messages that the retry of a parked run delivers again. Raises RunConflict for any other run."""
+    run = state.run
+    copy = _copy_run(state)
+    scope = parking.parked_scope(copy, run.no)
+    if scope is None:
+        raise RunConflict(f"run {run.id} has not finished")
+    waits = list_waits(copy, copy.runs[run.no])
+    start = state.values.paths.find(run.no, path) if path else None
+    parking.retry(copy, scope, RetryRun(*(start or (run.no, NONE, NONE))))
+    return RetryEffect((), (), repeated_messages=_repeated_messages(state, copy, waits))
+
+
+def _copy_run(state: RunState) -> State:
+    engine = Engine()
+    Loader(engine, state.view).load_copy(state.run.no)
+    return engine.state
+
+
+def _repeated_messages(state: RunState, copy: State, waits: list[Wait]) -> tuple[str, ...]:
+    """Describe the messages of `waits` that the retry of `copy` has returned to the mailbox."""
+    buffered = {answer.number for answer in copy.runs[state.run.no].buffered_answers}
+    return tuple(
+        _describe_message(state, step, message) for step, message in waits if message and message.number in buffered
+    )
+
+
 def _describe_message(state: RunState, wait: Step, message: BufferedAnswer) -> str:
     """Name a message. Of a signal's id, only a digest is stored."""
-    details = [message.why, f"received by {state.values.paths.path(*key_of(wait))}"]
+    details = [parse_reason(message.why).before_warning, f"received by {state.values.paths.path(*key_of(wait))}"]
     if (request := stored_request(state.view, wait.run, message.number)) is not None:
         details.insert(0, f"id {request[1].removeprefix(REQUEST_PREFIX)}")
     return f"{describe_signal(message.to)} ({', '.join(details)})"

@@ -37,9 +37,20 @@ function Paths({ title, tone, paths, count }: { title: string; tone: Tone; paths
   );
 }
 
+export function ChangedVariables({ names }: { names?: readonly string[] }) {
+  if (!names?.length) return null;
+  return (
+    <Notice tone="warning">
+      <strong>The environment has changed.</strong> The remaining steps would use that of the process that serves this
+      page, which differs in <span className="mono">{names.join(", ")}</span>.
+    </Notice>
+  );
+}
+
 export function RetryEffects({ preview }: { preview: Preview }) {
   return (
     <>
+      <ChangedVariables names={preview.changed_variables} />
       <Paths title="Will run" tone="active" paths={preview.rerun} count={preview.rerun_count} />
       <Paths title="Runs retried with it" tone="active" paths={preview.children} count={preview.children_count} />
       <Paths title="Results kept" tone="neutral" paths={preview.kept} count={preview.kept_count} />

@@ -7,7 +7,7 @@ import { changesUrl } from "../../flows/Versions";
 import { forRun, type Run } from "../resources";
 import "./actions.css";
 import { readReason, ReasonField, useRunRequest } from "./forms";
-import { ONCE } from "./RetryPreview";
+import { ChangedVariables, ONCE } from "./RetryPreview";
 
 type Check = Schemas["UpgradeCheck"];
 
@@ -84,6 +84,7 @@ export function UpgradeDialog({ run, onClose }: { run: Run; onClose: () => void 
       {isPending && <Loading rows={2} />}
       {error && <Notice tone="danger">{error.message}</Notice>}
       {check && <Verdict check={check} />}
+      <ChangedVariables names={check?.changed_variables} />
       {!!check?.changes?.length && <pre className="upgrade-changes mono small">{check.changes.join("\n")}</pre>}
       {check && check.verdict !== "refused" && <ReasonField />}
     </ActionDialog>

@@ -3,7 +3,7 @@ import { Async, Button, Dialog, Table } from "../../components";
 import { useFlows } from "../../flows/queries";
 import { formatCount, humanize, plural } from "../../lib/format";
 import { readReason, ReasonField } from "../../run/actions/forms";
-import { VersionChoice } from "../../run/actions/RetryPreview";
+import { ChangedVariables, VersionChoice } from "../../run/actions/RetryPreview";
 import {
   type FailureGroup,
   type Progress,
@@ -81,6 +81,7 @@ function Confirmation({ filter, onConfirm, onClose }: Props & { onConfirm: (prog
           )
         }
       </Async>
+      <ChangedVariables names={query.data?.changedVariables} />
       <label className="row">
         <input type="checkbox" checked={unsuccessful} onChange={(event) => setUnsuccessful(event.target.checked)} />
         Include cancelled, dismissed, handled and superseded runs

@@ -20,6 +20,7 @@ export interface Matches {
   groups: FailureGroup[];
   /** Runs that fail from this time on were not counted, and are not retried. */
   endedBefore: number;
+  changedVariables: string[];
 }
 
 export const countPage = (filter: RetryFilter, signal: AbortSignal, cursor?: string) =>
@@ -27,6 +28,7 @@ export const countPage = (filter: RetryFilter, signal: AbortSignal, cursor?: str
 
 async function countMatches(filter: RetryFilter, signal: AbortSignal): Promise<Matches> {
   const groups = new Map<string, FailureGroup>();
+  const variables = new Set<string>();
   let count = 0;
   let endedBefore = 0;
   let cursor: string | undefined;
@@ -34,13 +36,15 @@ async function countMatches(filter: RetryFilter, signal: AbortSignal): Promise<M
     const page = await countPage(filter, signal, cursor);
     count += page.count;
     endedBefore = Math.max(endedBefore, page.ended_before);
+    for (const name of page.changed_variables) variables.add(name);
     for (const group of page.groups) {
       const key = JSON.stringify([group.name, group.status, group.error_type]);
       groups.set(key, { ...group, count: group.count + (groups.get(key)?.count ?? 0) });
     }
     cursor = page.next_cursor ?? undefined;
   } while (cursor);
-  return { count, groups: [...groups.values()].toSorted((one, other) => other.count - one.count), endedBefore };
+  const largestFirst = [...groups.values()].toSorted((one, other) => other.count - one.count);
+  return { count, groups: largestFirst, endedBefore, changedVariables: [...variables].toSorted() };
 }
 
 /** Count the runs once, so that the user confirms exactly those that are shown. */
