@@ -1,4 +1,4 @@
-"""The warnings about the retry of an async flow. Unlike its preview, they do not need the engine's modules."""
+"""The warnings about a retry's messages and cleanup. Unlike its preview, they do not need the engine's modules."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
+from graft.api.protocol import run_id_of
 from graft.errors import GraftError
 from graft.formatting import join_names
 from graft.statuses import FINAL, RESENT, WARNING_PREFIX
@@ -53,7 +54,7 @@ async def warning_if_resent(reader: RunReader, run: str, notify: Callable[[str],
     query = None
     # The run may not exist yet, and a sender may not be allowed to read it.
     with suppress(GraftError):
-        summary = await reader.summary(run)
+        summary = await reader.summary(await run_id_of(reader, run))
         if summary.generation > 1:
             latest = await reader.inspect(EventQuery(summary.run_id, reverse=True, limit=1))
             cursor = max((event.seq for event in latest.events), default=0)

@@ -82,7 +82,7 @@ def test_the_retry_of_a_parent_names_the_messages_of_its_child(graft, write, tmp
     parent = """
     @flow
     async def parent() -> list[int]:
-        child = await graft.start(order, run_id="child")
+        child = await graft.astart(order, id="child")
         await child.signal("paid", 200)
         return await child.result()
     """

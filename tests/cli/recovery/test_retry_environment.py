@@ -1,6 +1,9 @@
 """Every preview of a retry or an upgrade names the variables that have changed, and never their values."""
 
 import pytest
+import trio
+
+from tests.support.web_cluster import web_cluster
 
 FLOW = """
     [nodes.gate]
@@ -67,3 +70,19 @@ def test_the_variables_of_systemd_are_no_change(graft, write, monkeypatch):
         monkeypatch.setenv(name, "200")
     assert "environment" not in graft("retry", "r", "--plan").err
     assert "environment" not in graft("retry", "r").err
+
+
+@pytest.mark.release
+def test_a_server_compares_a_local_run_with_its_configured_environment(graft, write, tmp_path, monkeypatch):
+    async def preview():
+        async with cluster.api("local") as api:
+            return (await api.get("/runs/r/retry-preview")).json()
+
+    write("flow.toml", FLOW)
+    monkeypatch.setenv("STAGE", "test")
+    assert graft("run", "flow.toml", "--id", "r", "--data", "local").code == 1
+    with web_cluster(tmp_path, ["local"]) as cluster:
+        names = trio.run(preview)["changed_variables"]
+    # The server has both variables, but does not pass STAGE to its steps.
+    assert "STAGE" in names
+    assert "PATH" not in names
