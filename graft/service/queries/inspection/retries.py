@@ -39,7 +39,7 @@ from graft.plan.calls import describe_signal
 from graft.plan.validators import is_validator
 from graft.reasons import parse_reason
 from graft.service.queries.inspection.states import RunState
-from graft.statuses import BAD, FINAL, REOPENED, REQUEST_PREFIX
+from graft.statuses import BAD, FINAL, INTERRUPTED, REOPENED, REQUEST_PREFIX
 
 PAST_CLEANUP: Final = (
     "rerun from the step that it reversed (--from NODE), or force the retry if it reversed none (--force)"
@@ -130,6 +130,12 @@ def parked_retry_effect(state: RunState, path: str) -> RetryEffect:
     scope = parking.parked_scope(copy, run.no)
     if scope is None:
         raise RunConflict(f"run {run.id} has not finished")
+    # The copy has no indexes. Of those, a rewind needs only the live steps, as long as it queues nothing.
+    copy.runs[run.no].paused = INTERRUPTED
+    copy.children = {key: {} for key in copy.scopes}
+    for step in copy.steps_of_run(run.no):
+        if step.status not in FINAL:
+            copy.children[run.no, step.scope][step.ordinal] = None
     waits = list_waits(copy, copy.runs[run.no])
     start = state.values.paths.find(run.no, path) if path else None
     parking.retry(copy, scope, RetryRun(*(start or (run.no, NONE, NONE))))
