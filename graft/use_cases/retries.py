@@ -345,7 +345,7 @@ async def prepare_retry(
         notice = notice or python_notice
     if notice and notice.command:
         upgrade_command = notice.command + flags
-    warnings = list(rewind_warnings(effect)) if effect else await read_rewind_warnings(reader, view, path)
+    warnings = list(rewind_warnings(view, effect)) if effect else await read_rewind_warnings(reader, view, path)
     return PreparedRetry(run_id, path, None, lines, stale, warnings, upgrade_command)
 
 

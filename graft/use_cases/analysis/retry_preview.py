@@ -536,7 +536,7 @@ def _warnings(view: RunView, scopes: Sequence[ReopenedScope], effect: RetryEffec
         yield f"This retry is refused: {effect.refusal}. To continue, {effect.remedy}."
     elif undone:
         yield f"{join_names(list(handlers))} may have reversed {join_names(undone)}, which will not run again."
-    yield from map(_as_sentence, rewind_warnings(effect))
+    yield from map(_as_sentence, rewind_warnings(view, effect))
     if effect is not None and effect.kept_later:
         yield (
             f"These steps followed the failure, and keep their results if they are called again with equal arguments: "

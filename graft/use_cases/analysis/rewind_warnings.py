@@ -23,8 +23,11 @@ DROP_BY_RETRY: Final = (
 DROP_BY_REJECTION: Final = "if a bad one parks the run, `graft inbox` shows the `graft reject` command that drops it"
 
 
-def rewind_warnings(effect: RetryEffect | None, how_to_drop: str = DROP_BY_RETRY) -> Iterator[str]:
-    """Yield what the retry of an async flow must report even if it is quiet."""
+def rewind_warnings(view: RunView, effect: RetryEffect | None, how_to_drop: str = DROP_BY_RETRY) -> Iterator[str]:
+    """Yield what a retry must report even if it is quiet. Only that of an async flow has an `effect`."""
+    # A retry that drops a message also drops the later ones.
+    if view.status in FINAL and view.unread_signals and not (effect and effect.dropped_messages):
+        yield f"the retry keeps the unread signal {join_names(view.unread_signals)}, so do not send it again"
     if effect is not None and effect.warning:
         yield f"{effect.warning}; if so, retry from that step instead (--from NODE)"
     if effect is not None and effect.dropped_messages:
@@ -42,8 +45,8 @@ async def read_rewind_warnings(reader: RunReader, view: RunView, path: str | Non
     if is_parked or (view.status in FINAL and has_async_flow(view.plan)):
         with suppress(GraftError):
             effect: RetryEffect = await reader.inspect(RetryQuery(view.run_id, path or ""))
-            return list(rewind_warnings(effect, DROP_BY_REJECTION if is_parked else DROP_BY_RETRY))
-    return []
+            return list(rewind_warnings(view, effect, DROP_BY_REJECTION if is_parked else DROP_BY_RETRY))
+    return list(rewind_warnings(view, None))
 
 
 @asynccontextmanager

@@ -112,3 +112,25 @@ def test_a_failed_retry_of_a_changed_flow_recommends_an_upgrade(graft, write, fi
     summary = graft("retry", "r", "--data", "runs").err.partition("graft show r")[2]
     assert f"graft upgrade r --to {flow} --data runs" in summary
     assert "graft retry" not in summary
+
+
+def test_a_retry_names_the_signals_that_are_still_unread(graft, write):
+    nodes = "gate.wait = 'approval'\nfail = { run = 'false', needs = ['gate'] }\n"
+    write("flow.toml", f"[nodes]\n{nodes}x = {{ wait = 'signal', signal = 'pay', needs = ['fail'] }}")
+    assert graft("run", "flow.toml", "--id", "r").code == 3
+    assert graft("signal", "r", "pay", "5").code in (0, 3)
+    assert graft("approve", "r/gate").code == 1
+    for command in ("retry r --plan", "retry r --quiet"):
+        assert "keeps the unread signal pay" in graft(*command.split()).err
+
+
+def test_an_async_flow_gets_its_unread_signal_after_a_retry(graft, write, tmp_path):
+    write("flow.py", ORDER.replace("paid = []", 'paid = [await book(await signal("go", returns=int))]'))
+    (tmp_path / "down").touch()
+    assert graft("run", "flow.py:order", "--id", "r").code == 3
+    graft("signal", "r", "paid", "50")
+    assert graft("signal", "r", "go", "150").code == 1
+    (tmp_path / "down").unlink()
+    retry = graft("retry", "r")
+    assert "keeps the unread signal paid" in retry.err
+    assert retry.code == 0
