@@ -30,7 +30,7 @@ from graft.plan import decode, encode
 from graft.plan.error_types import InvalidErrorType, canonical_pattern, matches
 from graft.plan.patterns import MatchLimitExceeded, PatternError, compile_pattern
 from graft.plan.types import assignable, parse_type, problems, render_type
-from graft.programs.tracing import inspection
+from graft.programs.dag_builder import inspection
 from graft.storage.segment_log import SALT_BYTES, find_frame, is_intact, read_frame
 from graft.transport import peers
 from graft.worker.inputs import trees_of

@@ -7,7 +7,7 @@ whose change is recorded, and its events reach the run only with its result.
 A step's result is an envelope around pydantic-ai's JSON. Any other value has come from a mock, a check or
 `graft resolve`, and is taken for the return value of the tool or the text of the model.
 
-Each step is annotated with its place in the conversation (`graft.agent_notes`), which the web UI displays.
+Each step is annotated with its place in the conversation (`graft.agent_step_records`), which the web UI displays.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 import msgspec
 
 import graft
-from graft.agent_notes import AGENT_LABEL, ENVELOPE_KEY, MAX_TEXT, ROLE_LABEL, Note, RequestPart, Role, call_key
+from graft.agent_step_records import AGENT_LABEL, ENVELOPE_KEY, MAX_TEXT, ROLE_LABEL, Note, RequestPart, Role, call_key
 from graft.async_flows import current as current_flow
 from graft.async_flows.loop import InlineExecutor
 from graft.async_flows.specs import Annotation

@@ -552,7 +552,7 @@ class StepResult:
         why_ran: For a cached node, the reason for the cache miss.
         gave: The step's update to the flow's shared state, as JSON.
         dependencies: For a result that is in the cache, a digest of each file that it depends on, by `KIND:PATH`.
-        note: For a step of an agent, its `graft.agent_notes.Note` as JSON, or "".
+        note: For a step of an agent, its `graft.agent_step_records.Note` as JSON, or "".
     """
 
     status: str

@@ -31,8 +31,8 @@ from graft.sdk.arguments import Data, Server, location_arguments
 from graft.sdk.recorded_starts import Recorder
 from graft.sdk.start_context import StartHook, check_start_hook
 from graft.sdk.waiters import BLOCKING, EVENT_LOOP, Waiter, complete
-from graft.use_cases.enqueued_calls import EnqueuedCall
-from graft.use_cases.location import Location
+from graft.use_cases.app_testing.enqueued_calls import EnqueuedCall
+from graft.use_cases.connections.location import Location
 from graft.utilities.aliases import RenamedMembers
 from graft_dsl.python.app_flows import AppFlowDecorator
 from graft_dsl.python.app_tasks import AppTaskDecorator, TaskFlow, name_in_app

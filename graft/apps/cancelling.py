@@ -20,7 +20,7 @@ from graft.sdk.handles import AsyncRun
 from graft.sdk.in_steps import confine
 from graft.sdk.outbox import table
 from graft.sdk.waiters import Waiter
-from graft.use_cases.location import Location, LocationArguments
+from graft.use_cases.connections.location import Location, LocationArguments
 
 FindToken = Callable[[Waiter, str], Awaitable[str]]
 

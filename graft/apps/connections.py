@@ -15,10 +15,10 @@ from graft.sdk.calls import session_at
 from graft.sdk.waiters import EVENT_LOOP
 from graft.storage import LOCK, held_by, read_lock_owner
 from graft.storage.owner_socket import short_path
-from graft.use_cases.connection import with_detached
-from graft.use_cases.data_directory import is_served
-from graft.use_cases.location import Location
-from graft.use_cases.succession import replace_older_daemon
+from graft.use_cases.connections.connection import with_detached
+from graft.use_cases.connections.data_directory import is_served
+from graft.use_cases.connections.location import Location
+from graft.use_cases.connections.succession import replace_older_daemon
 from graft.version import __version__
 from graft.worker.hosts import app_wire
 

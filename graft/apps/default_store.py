@@ -17,7 +17,7 @@ from graft.client import Client
 from graft.errors import GraftError
 from graft.formatting import counted
 from graft.storage.owner_socket import short_path
-from graft.use_cases.location import Location
+from graft.use_cases.connections.location import Location
 
 QUERY_SECONDS: Final = 2.0  # by which the warning may delay the worker's exit
 

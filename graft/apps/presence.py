@@ -29,8 +29,8 @@ from graft.sdk.arguments import resolve_location
 from graft.sdk.calls import session_at
 from graft.sdk.processes import engines
 from graft.sdk.waiters import BLOCKING, Waiter
-from graft.use_cases.current_namespace import current_namespace
-from graft.use_cases.location import DEFAULT_DATA_DIRECTORY, Location
+from graft.use_cases.connections.current_namespace import current_namespace
+from graft.use_cases.connections.location import DEFAULT_DATA_DIRECTORY, Location
 from graft.usercode.active_simulations import lifespans
 
 if TYPE_CHECKING:

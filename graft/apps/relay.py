@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from graft.programs.records import Program
     from graft.sdk.outbox.session import RelayedStart
     from graft.sdk.recorded_starts import Recorder
-    from graft.use_cases.location import Location
+    from graft.use_cases.connections.location import Location
     from graft_dsl.python.steps import FlowFunction
 
 POLL_SECONDS: Final = 0.2

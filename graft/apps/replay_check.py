@@ -32,8 +32,8 @@ from graft.plan.spilled import MAX_JSON_BYTES, decode_stored
 from graft.plan.task_runs import APP_MODULE, STAR_ARGS, STAR_KWARGS, takes_all_params
 from graft.service.replay_checks import judge_trials
 from graft.storage.blobs import BlobDirectory
+from graft.use_cases.bulk.live_checks import check_runs, unfinished_app_runs
 from graft.use_cases.flows.values import download_blob
-from graft.use_cases.live_checks import check_runs, unfinished_app_runs
 from graft.usercode import ArgumentProblem, PythonFunction, TargetProblem
 from graft.usercode.forwarders import forwarding_check
 from graft.usercode.task_params import task_params

@@ -17,7 +17,7 @@ LOG_FORMAT: Final = "%(asctime)s %(levelname)s %(name)s: %(message)s"
 
 
 class StopRequests(Protocol):
-    """A source of requests to stop, such as `graft.use_cases.interrupts.Interrupts`."""
+    """A source of requests to stop, such as `graft.use_cases.connections.interrupts.Interrupts`."""
 
     def listen(self, on_first: Callable[[], None], on_second: Callable[[], None]) -> None:
         """Replace the callbacks for the first and the second request."""

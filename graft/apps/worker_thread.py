@@ -25,7 +25,7 @@ from graft.errors import GraftError, UsageError
 from graft.platform.interpreter import can_run_trio_thread
 from graft.platform.mounts import network_storage_warning
 from graft.sdk.waiters import BLOCKING, Waiter, is_trio
-from graft.use_cases.location import Location, LocationArguments
+from graft.use_cases.connections.location import Location, LocationArguments
 from graft.utilities.exception_groups import first_error
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ from typing import Any, Literal, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from graft.agent_notes import NOTE_ARGUMENT
+from graft.agent_step_records import NOTE_ARGUMENT
 from graft.async_flows.exceptions import FlowError, position_of
 from graft.async_flows.flow_run import Ending, FlowRun
 from graft.async_flows.peers.recording import describe_operation

@@ -92,7 +92,7 @@ class Closure(NamedTuple):
 
 
 class Annotation(NamedTuple):
-    """An agent's description of a step (`graft.agent_notes`). It is recorded, but does not identify the call."""
+    """An agent's description of a step (`graft.agent_step_records`). It is recorded, but does not identify the call."""
 
     labels: tuple[tuple[str, str], ...]
     note: str

@@ -31,7 +31,7 @@ from graft.plan.calls import FORM_LABEL
 from graft.plan.signature import Signature
 from graft.plan.sim_settings import Simulation
 from graft.plan.types import render_type
-from graft.programs.tracing import build_in_process, inspection, python_target
+from graft.programs.dag_builder import build_in_process, inspection, python_target
 from graft.statuses import REQUEST_PREFIX
 from graft.usercode.annotations import form_tree, type_tree
 from graft.usercode.by_value.loading import sent_as

@@ -18,12 +18,12 @@ import trio
 from graft import formatting
 from graft.api.operations import Approve, Reject
 from graft.cli.render.terminal import Paint, is_terminal, note, warn
-from graft.engine.driver.state.reasons import display_reason
+from graft.engine.driver.state.reason_formatting import display_reason
 from graft.errors import Denied, GraftError, InvalidParams, RunConflict
 from graft.plan.actions import WaitAction
 from graft.plan.types import render_type
 from graft.use_cases.analysis.outline import node_at, run_nodes
-from graft.use_cases.interrupts import Interrupts
+from graft.use_cases.connections.interrupts import Interrupts
 from graft.utilities.safe_text import plain_text
 
 if TYPE_CHECKING:

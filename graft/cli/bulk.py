@@ -21,7 +21,7 @@ from graft.errors import RunConflict
 from graft.formatting import counted, join_names, timestamp
 from graft.statuses import BAD, FINAL
 from graft.use_cases.analysis.run_filter import blocked_runs_filter, combine_filters, waiting_reasons
-from graft.use_cases.bulk_operations import (
+from graft.use_cases.bulk.runner import (
     DONE,
     LEFT_TO_STARTER,
     REFUSED,
@@ -33,15 +33,15 @@ from graft.use_cases.bulk_operations import (
     count_early_starts,
     select_runs,
 )
-from graft.use_cases.environment_checks import changed_variables, describe_environment
-from graft.use_cases.interrupts import Interrupts
-from graft.use_cases.unknown_filters import describe_unknown_filters
+from graft.use_cases.bulk.unknown_filters import describe_unknown_filters
+from graft.use_cases.connections.interrupts import Interrupts
+from graft.use_cases.run_environment.checks import changed_variables, describe_environment
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader, Service
     from graft.api.runs import RunSummary
     from graft.cli.options.run_filters import Selector
-    from graft.use_cases.location import Location
+    from graft.use_cases.connections.location import Location
 
 
 def act_on_matching(

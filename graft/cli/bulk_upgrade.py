@@ -14,7 +14,8 @@ from graft.api import exit_codes
 from graft.cli.render.terminal import note, out, out_json, warn
 from graft.formatting import counted
 from graft.plan.apps import split_app_base
-from graft.use_cases.bulk_upgrades import (
+from graft.use_cases.bulk.live_checks import unfinished_app_runs, unfinished_runs
+from graft.use_cases.bulk.upgrades import (
     FINISHED,
     REFUSED,
     UNCHANGED,
@@ -25,7 +26,6 @@ from graft.use_cases.bulk_upgrades import (
 )
 from graft.use_cases.flows.deployments import flow_directory
 from graft.use_cases.flows.validated_params import plan_for_cluster
-from graft.use_cases.live_checks import unfinished_app_runs, unfinished_runs
 from graft.utilities.safe_text import plain_text
 
 if TYPE_CHECKING:
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
     from graft.api.protocol import Service
     from graft.use_cases.analysis.stale_steps import Policy
-    from graft.use_cases.location import Location
+    from graft.use_cases.connections.location import Location
     from graft_dsl import Compiled
 
 

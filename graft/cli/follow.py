@@ -31,13 +31,13 @@ from graft.cli.render.terminal import (
     supports_unicode,
     to_json,
 )
-from graft.engine.driver.state.reasons import display_reason
+from graft.engine.driver.state.reason_formatting import display_reason
 from graft.errors import GraftError, RunConflict
 from graft.plan.placement import external_executors
 from graft.platform.wall_clock import now_ms
 from graft.reasons import parse_reason
 from graft.statuses import FINAL, MANUAL
-from graft.use_cases.interrupts import Interrupts
+from graft.use_cases.connections.interrupts import Interrupts
 
 if TYPE_CHECKING:
     from graft.api.logs import LogLine

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from graft.api import exit_codes
 from graft.api.json_records import exit_code, walk_steps
 from graft.cli.render.board import Board
-from graft.engine.driver.state.reasons import display_reason
+from graft.engine.driver.state.reason_formatting import display_reason
 from graft.plan.calls import is_async
 from graft.platform.wall_clock import now_ms
 from graft.statuses import FINAL, MANUAL

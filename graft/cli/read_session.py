@@ -15,9 +15,9 @@ from graft.cli.render.terminal import flush
 from graft.errors import GraftError
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.platform.wall_clock import now_ms
-from graft.use_cases.data_directory import require_data_directory
-from graft.use_cases.location import Location
-from graft.use_cases.stored_runs import StoredRuns
+from graft.use_cases.connections.data_directory import require_data_directory
+from graft.use_cases.connections.location import Location
+from graft.use_cases.connections.stored_runs import StoredRuns
 from graft.utilities.coroutines import Suspended, run_sync
 
 FLUSH_TIMEOUT_SECONDS = 2.0  # time to wait for recent writes, which the owner flushes four times per second

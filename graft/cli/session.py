@@ -27,17 +27,17 @@ from graft.formatting import counted, join_names
 from graft.plan.placement import external_executors
 from graft.platform.terminal import terminal_variables
 from graft.reasons import parse_reason
-from graft.use_cases.connection import Body, run_in_loop, wait_for_remote_hooks, with_detached, with_service
+from graft.use_cases.connections.connection import Body, run_in_loop, wait_for_remote_hooks, with_detached, with_service
+from graft.use_cases.connections.data_directory import require_data_directory
+from graft.use_cases.connections.interrupts import Interrupts
+from graft.use_cases.connections.location import Location
 from graft.use_cases.cooperation.related_runs import (
     RelatedRuns,
     describe_unfinished,
     resume_interrupted,
     resume_related,
 )
-from graft.use_cases.data_directory import require_data_directory
-from graft.use_cases.interrupts import Interrupts
-from graft.use_cases.location import Location
-from graft.use_cases.runs import generation_started_at, last_event, last_resumed_at
+from graft.use_cases.operations.runs import generation_started_at, last_event, last_resumed_at
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from graft.cli.read_session import open_sources, run_until_interrupted
 from graft.cli.render.terminal import Paint, clear, flush, is_terminal, out
 from graft.errors import NoQuorum, Unreachable, UsageError
-from graft.use_cases.location import Location
+from graft.use_cases.connections.location import Location
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader

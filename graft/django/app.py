@@ -54,8 +54,8 @@ if TYPE_CHECKING:
     from graft.apps.relay import Relay
     from graft.sdk.batches.calls import Calls
     from graft.sdk.handles import AsyncRun
-    from graft.use_cases.enqueued_calls import EnqueuedCall
-    from graft.use_cases.location import Location
+    from graft.use_cases.app_testing.enqueued_calls import EnqueuedCall
+    from graft.use_cases.connections.location import Location
     from graft.worker.python.invocation import AroundStep
     from graft_dsl.python.steps import FlowFunction
 

@@ -41,7 +41,7 @@ from graft.sdk.outbox.table import find_payload, recipient_at
 from graft.sdk.simulations import is_simulated
 from graft.sdk.waiters import BLOCKING, complete
 from graft.statuses import FINAL
-from graft.use_cases.location import Location
+from graft.use_cases.connections.location import Location
 from graft.usercode import Context
 from graft.usercode.calling_step import running_step
 from graft.usercode.forwarders import forwarder

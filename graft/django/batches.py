@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from graft.programs.records import Program
     from graft.sdk.handles import AsyncRun
     from graft.sdk.waiters import Waiter
-    from graft.use_cases.location import Location
+    from graft.use_cases.connections.location import Location
     from graft_dsl.python.steps import FlowFunction
 
 

@@ -12,7 +12,7 @@ from attrs import evolve
 from graft.api.django_calls import DjangoCall
 from graft.django.task_targets import import_task
 from graft.plan.task_runs import STAR_ARGS, STAR_KWARGS
-from graft.use_cases.enqueued_calls import EnqueuedCall
+from graft.use_cases.app_testing.enqueued_calls import EnqueuedCall
 
 
 def describe_django_call(recorded: EnqueuedCall) -> EnqueuedCall:

@@ -22,7 +22,7 @@ from graft.reasons import parse_reason
 from graft.sdk.calls import session_at
 from graft.sdk.waiters import BLOCKING, complete
 from graft.statuses import FINAL
-from graft.use_cases.location import Location
+from graft.use_cases.connections.location import Location
 from graft.usercode.raised_exceptions import as_raised
 from graft.utilities.safe_text import shorten
 

@@ -33,7 +33,7 @@ from graft.usercode.active_simulations import simulations
 if TYPE_CHECKING:
     from graft.programs.records import Program
     from graft.sdk.session import CallerSession
-    from graft.use_cases.location import Location
+    from graft.use_cases.connections.location import Location
     from graft_dsl.python.steps import FlowFunction
 
 MAX_LISTED_RUNS: Final = 5

@@ -3,7 +3,7 @@
 Only the runs in memory are visited. Shelved ones catch up when they wake (`graft.engine.suspicion`).
 
 A restore applies the same command, since a backup lacks everything after it. The stored reasons name a forced failover
-in both cases, and `graft.engine.driver.state.reasons` rewords them for display.
+in both cases, and `graft.engine.driver.state.reason_formatting` rewords them for display.
 
 The operator has confirmed that the old members are stopped, so their attempts leave no orphans. No member is live
 afterwards, and nothing can start until one registers.

@@ -21,7 +21,7 @@ from graft.plan.actions import PythonAction
 from graft.plan.params import params_read
 from graft.plan.signature import Signature
 from graft.plan.task_runs import ALL_PARAMS_ENTRY, APP_MODULE, target_name
-from graft.programs.tracing import inspection
+from graft.programs.dag_builder import inspection
 from graft.usercode.functions import inspect_function
 from graft.usercode.task_params import TaskParams, task_params
 from graft_dsl.compiler import Compiled, compile_documents

@@ -1,5 +1,6 @@
-"""The test's side of `App.settle`, `App.advance` and eager starts. `graft.use_cases.settling` has the engine's side.
+"""The test's side of `App.settle`, `App.advance` and eager starts.
 
+`graft.use_cases.app_testing.settling` has the engine's side.
 The loops are here because only this process can relay the outbox, to which any task may add rows.
 """
 
@@ -22,8 +23,8 @@ if TYPE_CHECKING:
     from graft.api.runs import RunView
     from graft.sdk.recorded_starts import Recorder
     from graft.sdk.session import CallerSession
-    from graft.use_cases.enqueued_calls import EnqueuedCall
-    from graft.use_cases.location import Location
+    from graft.use_cases.app_testing.enqueued_calls import EnqueuedCall
+    from graft.use_cases.connections.location import Location
 
 MAX_EAGER_SKIPS: Final = 100
 """The most waits that one eager start skips, since a flow may sleep in an endless loop."""

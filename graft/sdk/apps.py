@@ -14,7 +14,7 @@ from graft.namespaces import validate_namespace
 from graft.plan.apps import split_app_base
 from graft.programs.records import Program
 from graft.sdk.arguments import resolve_location
-from graft.use_cases.location import Location, LocationArguments
+from graft.use_cases.connections.location import Location, LocationArguments
 from graft_dsl.python.steps import FlowFunction
 
 if TYPE_CHECKING:

@@ -21,8 +21,8 @@ from graft.namespaces import validate_namespace
 from graft.plan.calls import signal_text
 from graft.plan.durations import Duration, argument_seconds
 from graft.plan.peers import ALIAS_PREFIX
-from graft.use_cases.current_namespace import current_namespace
-from graft.use_cases.location import DEFAULT_DATA_DIRECTORY, Location, LocationArguments
+from graft.use_cases.connections.current_namespace import current_namespace
+from graft.use_cases.connections.location import DEFAULT_DATA_DIRECTORY, Location, LocationArguments
 from graft.values.defaults import changed_fields
 from graft.values.json_data import to_json
 from graft_dsl.python.recording import in_async_flow, recording

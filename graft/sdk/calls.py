@@ -25,8 +25,8 @@ from graft.sdk.messages import Call, NoResponse
 from graft.sdk.processes import EngineProcess, engines, notify
 from graft.sdk.simulations import check_not_simulated
 from graft.sdk.waiters import Mailbox, Waiter
-from graft.use_cases.data_directory import has_scheduler
-from graft.use_cases.location import Location
+from graft.use_cases.connections.data_directory import has_scheduler
+from graft.use_cases.connections.location import Location
 from graft.usercode.calling_step import running_step
 
 if TYPE_CHECKING:

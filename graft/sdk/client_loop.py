@@ -17,8 +17,8 @@ from graft.sdk.messages import IDLE_SECONDS, NeedsEngine, ReplyKind, caller_erro
 from graft.sdk.session import CallerSession
 from graft.security.keys import awaits_encryption
 from graft.storage.owner_socket import short_path
-from graft.use_cases.location import RETRY_SECONDS, Location
-from graft.use_cases.server_client import ServerClient
+from graft.use_cases.connections.location import RETRY_SECONDS, Location
+from graft.use_cases.connections.server_client import ServerClient
 
 CLOSE_SECONDS: Final = RETRY_SECONDS  # for the calls that change something, once the caller has shut down
 

@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 from graft.sdk.call_queue import CallQueue, PendingCall
 from graft.sdk.messages import Call, Deliver, caller_error, shut_down_error
 from graft.storage.lock import SOCKET_NAME
-from graft.use_cases.location import Location
+from graft.use_cases.connections.location import Location
 
 
 class Endpoint(NamedTuple):

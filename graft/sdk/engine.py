@@ -39,10 +39,10 @@ from graft.sdk.messages import (
     receive_message,
 )
 from graft.sdk.session import CallerSession, Reply
-from graft.use_cases.connection import HOOK_SECONDS, OwnerService, run_in_loop, with_service
-from graft.use_cases.installation import has_installation_changed
-from graft.use_cases.interrupts import Interrupts
-from graft.use_cases.location import Location
+from graft.use_cases.connections.connection import HOOK_SECONDS, OwnerService, run_in_loop, with_service
+from graft.use_cases.connections.installation import has_installation_changed
+from graft.use_cases.connections.interrupts import Interrupts
+from graft.use_cases.connections.location import Location
 from graft.utilities.exception_groups import first_error, raise_unwrapped
 from graft.worker.hosts.__main__ import take_channel
 

@@ -12,7 +12,7 @@ from graft.sdk.arguments import run_name
 from graft.sdk.functions import _start
 from graft.sdk.handles import AsyncRun, Run
 from graft.sdk.waiters import BLOCKING, EVENT_LOOP, Waiter, complete
-from graft.use_cases.location import LocationArguments
+from graft.use_cases.connections.location import LocationArguments
 from graft.usercode.task_params import task_params
 from graft_dsl.python.app_tasks import TaskFlow
 from graft_dsl.python.recording import in_async_flow

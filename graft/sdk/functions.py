@@ -53,9 +53,9 @@ from graft.sdk.simulations import check_not_simulated, is_simulated
 from graft.sdk.start_context import capture_context
 from graft.sdk.transfers import transfer_space
 from graft.sdk.waiters import BLOCKING, EVENT_LOOP, Waiter, complete
-from graft.use_cases.data_directory import LAST
+from graft.use_cases.connections.data_directory import LAST
+from graft.use_cases.connections.location import Location, LocationArguments
 from graft.use_cases.flows.executors import EXECUTOR_VARIABLE, choose_executor
-from graft.use_cases.location import Location, LocationArguments
 from graft.usercode.active_simulations import simulations
 from graft.usercode.calling_step import calling_run
 from graft.usercode.start_warnings import call_site, warn_of_absorbed_start, warn_of_other_params

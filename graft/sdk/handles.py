@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from graft.sdk.loading import LoadedFlow
     from graft.sdk.session import CallerSession
     from graft.storage.blobs.buffers import Blobs
-    from graft.use_cases.location import Location
+    from graft.use_cases.connections.location import Location
 
     # The default keeps a plain `Run` a complete annotation. `typing` supports defaults only since Python 3.13.
     R = typing_extensions.TypeVar("R", covariant=True, default=Any)

@@ -21,7 +21,7 @@ from graft.sdk.arguments import resolve_location
 from graft.sdk.calls import session_at
 from graft.sdk.simulations import check_not_simulated
 from graft.sdk.waiters import Waiter
-from graft.use_cases.location import Location, LocationArguments
+from graft.use_cases.connections.location import Location, LocationArguments
 from graft.usercode.calling_step import StepRun, calling_run, running_step, thread_owner
 from graft.usercode.start_warnings import warn_of_repeated_start
 

@@ -27,8 +27,8 @@ from graft_dsl.python.app_tasks import AppTask
 from graft_dsl.python.steps import FlowFile, FlowFunction
 
 if TYPE_CHECKING:
+    from graft.use_cases.connections.location import LocationArguments
     from graft.use_cases.flows.app_flows import AppFlow
-    from graft.use_cases.location import LocationArguments
     from graft_dsl import Compiled
 
 Flow = FlowFunction | AppTask[..., Any] | FlowFile | str | os.PathLike[str]

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from graft.api.starts import Message
     from graft.plan.queueing import Queueing
     from graft.programs.exceptions import RunFailed
-    from graft.use_cases.location import Location
+    from graft.use_cases.connections.location import Location
 
 CALL: Final = b"c"  # on the control socket, along with the socket of a new connection
 RETIRE: Final = b"r"  # on the control socket: exit as soon as there is no work

@@ -43,7 +43,7 @@ from graft.sdk.messages import (
     pop_message,
 )
 from graft.storage.lock import LOCK, read_lock_owner
-from graft.use_cases.location import Location
+from graft.use_cases.connections.location import Location
 
 MAX_WARM: Final = 3  # engines that stay alive without work
 DISCARD_SECONDS: Final = 5.0  # for a test's engine to close, before its process is killed instead of reused

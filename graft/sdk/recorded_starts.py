@@ -25,7 +25,7 @@ from graft.errors import RunConflict
 from graft.expressions.dataflow import uses_pickle
 from graft.plan.spilled import is_spilled, load
 from graft.programs.task_defaults import default_digests
-from graft.use_cases.enqueued_calls import EnqueuedCall
+from graft.use_cases.app_testing.enqueued_calls import EnqueuedCall
 from graft.use_cases.flows.values import payload_store
 from graft.values import Decoder
 

@@ -61,22 +61,22 @@ from graft.sdk.transfers import prepare_transfer
 from graft.statuses import BAD, FINAL
 from graft.storage.blobs.buffers import Blobs
 from graft.storage.directory import FILES
+from graft.use_cases.connections.data_directory import find_step
+from graft.use_cases.connections.location import Location
 from graft.use_cases.cooperation.related_runs import RelatedRuns, resume_all, resume_interrupted
-from graft.use_cases.data_directory import find_step
 from graft.use_cases.flows.bundles import prepare_base
 from graft.use_cases.flows.deployments import check_path_params
 from graft.use_cases.flows.executors import check_same_executor
 from graft.use_cases.flows.validated_params import OLD_CLUSTER, predates_validators
 from graft.use_cases.flows.values import download_payloads, earlier_params, load_params
-from graft.use_cases.location import Location
-from graft.use_cases.working_directory import directory_users, directory_warnings
+from graft.use_cases.run_environment.working_directory import directory_users, directory_warnings
 from graft.utilities.eager_waits import EagerSemaphore
 from graft.utilities.exception_groups import first_error
 
 if TYPE_CHECKING:
     from graft.sdk.reachability import Reachability
     from graft.use_cases.analysis.changes import FileChange
-    from graft.use_cases.settling import Settler
+    from graft.use_cases.app_testing.settling import Settler
 
 T = TypeVar("T")
 Reply = Callable[[ReplyKind, object], Awaitable[None]]
@@ -138,8 +138,8 @@ def _settler_for(service: Service, location: Location) -> Settler | None:
     """Return a settler if the service is the private engine of a test."""
     if not location.is_temporary:
         return None
-    from graft.use_cases.connection import OwnerService
-    from graft.use_cases.settling import Settler  # lazy: both import the engine
+    from graft.use_cases.app_testing.settling import Settler  # lazy: both import the engine
+    from graft.use_cases.connections.connection import OwnerService
 
     return Settler(service) if isinstance(service, OwnerService) else None
 
@@ -572,7 +572,7 @@ class CallerSession:
             await self._notify_once(f"warning: {text}")
 
     async def _warn_about_schedules(self, program: Program) -> None:
-        from graft.use_cases.schedules import unfired_schedules_warning
+        from graft.use_cases.operations.schedules import unfired_schedules_warning
 
         if (name := program.plan.name) not in self._checked_schedules:
             self._checked_schedules.add(name)
@@ -687,7 +687,7 @@ class CallerSession:
     async def _retry_dag(self, run_id: str, path: str | None, force: bool) -> None:
         """Retry a run with its own plan, and treat its stale steps as `graft retry` does without a terminal."""
         from graft.use_cases.analysis.stale_steps import read_stale_in_retry
-        from graft.use_cases.retries import submit_retry
+        from graft.use_cases.repairs.retries import submit_retry
 
         stale = await read_stale_in_retry(self._service, run_id, path)
         kept = list(stale.kept)
@@ -717,7 +717,7 @@ class CallerSession:
 
     async def _retry_async(self, view: RunView, path: str | None, program: Program | None, force: bool) -> None:
         """Retry with the current code of `program`. A rerun from `path` keeps the run's code if it has to."""
-        from graft.use_cases.changed_flows import describe_python_changes
+        from graft.use_cases.repairs.changed_flows import describe_python_changes
 
         if program is not None and (view.status in BAD or (not path and view.status != "succeeded")):
             program = evolve(program, plan=with_executor(program.plan, view.plan.executor))

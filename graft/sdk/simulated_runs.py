@@ -31,7 +31,7 @@ from graft.sdk.waiters import Waiter
 from graft.sim.flow.cooperation.library_calls import LibraryCalls, TaskStart
 from graft.sim.flow.cooperation.outbox import UncommittedStart
 from graft.sim.full.sandbox import current_call
-from graft.use_cases.location import Location, LocationArguments
+from graft.use_cases.connections.location import Location, LocationArguments
 from graft.usercode.active_simulations import lifespans, simulations
 from graft_dsl.python.steps import FlowFunction
 

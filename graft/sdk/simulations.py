@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import Final, NoReturn
 
 from graft.errors import UsageError
-from graft.use_cases.location import Location
+from graft.use_cases.connections.location import Location
 from graft.usercode.active_simulations import simulations
 
 _OPERATION: Final = "makes a call that would reach real runs"

@@ -27,7 +27,7 @@ from graft.sdk.tries import Tries
 from graft.sdk.waiters import Waiter
 from graft.security.keys import awaits_encryption
 from graft.storage.blobs.buffers import Blobs
-from graft.use_cases.location import Location
+from graft.use_cases.connections.location import Location
 
 
 async def send_start(

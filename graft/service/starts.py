@@ -35,7 +35,7 @@ from graft.engine.driver.host import Host
 from graft.engine.driver.state.answers import encode_message, key_warning, request_id, signal_name
 from graft.engine.driver.state.evaluation import concurrency_key
 from graft.engine.driver.state.paths import split_item
-from graft.engine.driver.state.reasons import plain_reason
+from graft.engine.driver.state.reason_formatting import plain_reason
 from graft.engine.driver.state.repeated_starts import ParamsMatch, compare_params, shares_defaults
 from graft.engine.effects import Applied
 from graft.engine.engine import RUN_LIMIT_HINT, TOO_MANY_RUNS, request_digest

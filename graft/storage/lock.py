@@ -158,8 +158,9 @@ def mark_scheduler(path: Path) -> None:
 
 
 def disown(path: Path, owner: LockOwner) -> None:
-    """Remove an owner's identity from the lock file, which asks a daemon to retire (`graft.use_cases.succession`).
+    """Remove an owner's identity from the lock file, which asks a daemon to retire.
 
+    See `graft.use_cases.connections.succession`.
     It keeps the lock. Other processes treat it like an owner on another host, so they probe that instead of its PID.
     """
     if read_lock_owner(path) == owner:

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from graft.testing.plans import FaultPlan, fault_plans
     from graft.testing.simulation import simulate
     from graft.testing.transport_contract import TransportContract
-    from graft.use_cases.enqueued_calls import EnqueuedCall
+    from graft.use_cases.app_testing.enqueued_calls import EnqueuedCall
     from graft.use_cases.simulation.other_flows import OtherRun
     from graft.use_cases.simulation.played_runs import StepCall
     from graft.use_cases.simulation.scripted_answers import Approval, Request, Signal
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 _MODULES = {
     "Approval": "graft.use_cases.simulation.scripted_answers",
     "Declined": "graft.sim.flow.models",
-    "EnqueuedCall": "graft.use_cases.enqueued_calls",
+    "EnqueuedCall": "graft.use_cases.app_testing.enqueued_calls",
     "ExecutorContract": "graft.testing.executor_contract",
     "FaultPlan": "graft.testing.plans",
     "FlowResult": "graft.sim.flow.world",

@@ -9,9 +9,9 @@ from typing import Final
 from attrs import frozen
 
 from graft.namespaces import DEFAULT_NAMESPACE
-from graft.use_cases.connection import Notify
-from graft.use_cases.data_directory import require_data_directory
-from graft.use_cases.location import Location
+from graft.use_cases.connections.connection import Notify
+from graft.use_cases.connections.data_directory import require_data_directory
+from graft.use_cases.connections.location import Location
 from graft.web.auth.local import LocalAccess
 from graft.web.backend import Backend
 from graft.web.backends.connected import ConnectedBackend

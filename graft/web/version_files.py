@@ -21,7 +21,7 @@ from graft.api.protocol import RunReader
 from graft.api.runs import RunView
 from graft.use_cases.analysis.deployment_changes import read_file
 from graft.use_cases.analysis.stale_steps import StaleSteps
-from graft.use_cases.retries import FindStale, VersionFiles
+from graft.use_cases.repairs.retries import FindStale, VersionFiles
 from graft.utilities.coroutines import run_sync
 
 

@@ -10,7 +10,7 @@ from textwrap import dedent
 
 import graft
 from graft.storage import LOCK, read_lock_owner
-from graft.use_cases.data_directory import has_owner
+from graft.use_cases.connections.data_directory import has_owner
 from tests.support.forking import forked
 from tests.support.terminals import Program, environment, graft_process
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until_sync

@@ -16,7 +16,7 @@ from graft.client import Client
 from graft.errors import UnknownFlow, UnknownRun
 from graft.storage import open_reader
 from graft.storage.owner_socket import short_path
-from graft.use_cases.stored_runs import StoredRuns
+from graft.use_cases.connections.stored_runs import StoredRuns
 from tests.apps.harness import release_directory
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until_sync
 

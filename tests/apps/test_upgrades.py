@@ -12,9 +12,9 @@ from graft.cli.read_session import stored_runs
 from graft.errors import Denied, RunConflict
 from graft.member.embedded.engine import open_embedded
 from graft.service.local import LocalService
-from graft.use_cases.detached_client import open_detached
-from graft.use_cases.live_upgrades import check_live_upgrade, submit_live_upgrade
-from graft.use_cases.retries import find_target, preview_on_version
+from graft.use_cases.connections.detached_client import open_detached
+from graft.use_cases.repairs.live_upgrades import check_live_upgrade, submit_live_upgrade
+from graft.use_cases.repairs.retries import find_target, preview_on_version
 from tests.apps.harness import release_directory
 from tests.support.commands import CommandResult
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until_sync

@@ -10,7 +10,7 @@ from graft import signal, task
 from graft.api.inspection import CallQuery
 from graft.cli import main
 from graft.plan.apps import REPLAY
-from graft.use_cases.shared_reads import SharedReads
+from graft.use_cases.connections.shared_reads import SharedReads
 from graft.worker.failures import StepFailure
 from tests.support.waiting import until_sync
 

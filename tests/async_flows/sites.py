@@ -16,7 +16,7 @@ from graft.api.validation import validate_values
 from graft.engine import invariants
 from graft.engine.commands import CLUSTER_VERSION
 from graft.engine.driver.orchestrator import Orchestrator
-from graft.programs.tracing import inspection
+from graft.programs.dag_builder import inspection
 from graft.statuses import FINAL
 from graft.values import Decoder
 from graft.worker.kinds import async_flows

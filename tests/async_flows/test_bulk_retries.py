@@ -9,9 +9,9 @@ from graft.api.operations import Dismiss, Retry
 from graft.api.run_query import RunQuery
 from graft.errors import Denied, RunConflict, Unreachable
 from graft.service.local import LocalService
-from graft.use_cases import bulk_operations
-from graft.use_cases.bulk_actions import dismiss_action, pause_action, retry_action, unpause_action
-from graft.use_cases.bulk_operations import BulkOperation, select_runs
+from graft.use_cases.bulk import runner as bulk_operations
+from graft.use_cases.bulk.actions import dismiss_action, pause_action, retry_action, unpause_action
+from graft.use_cases.bulk.runner import BulkOperation, select_runs
 from tests.async_flows.sites import local, probe, steady_clock  # noqa: F401
 from tests.support.waiting import until
 

@@ -16,7 +16,7 @@ from graft.engine.driver.successors import Successors
 from graft.engine.operations import handover
 from graft.errors import ErrorCode, RunConflict
 from graft.plan.deployment import RunRetention
-from graft.programs.tracing import inspection
+from graft.programs.dag_builder import inspection
 from graft.service.maintenance.retention import Pruner
 from graft.testing import play
 from graft_dsl.compiler import compile_documents

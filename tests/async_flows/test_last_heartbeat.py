@@ -7,7 +7,7 @@ import trio
 
 from graft import Param, Retry, flow, task
 from graft.engine.driver.orchestrator import Orchestrator
-from graft.programs.tracing import inspection
+from graft.programs.dag_builder import inspection
 from graft.testing import play
 from graft.worker.heartbeat import MAX_VALUE_BYTES
 from graft.worker.logs.store import StepLog

@@ -18,7 +18,7 @@ from graft import Param, flow, signal, task
 from graft.api.deployments import Deploy
 from graft.errors import InvalidParams
 from graft.plan import encode
-from graft.programs.tracing import inspection
+from graft.programs.dag_builder import inspection
 from graft.service.local import LocalService
 from graft_dsl.compiler import compile_documents
 from graft_dsl.python.builder import build_object

@@ -6,7 +6,7 @@ from graft import flow
 from graft.engine.driver import undeclared_pools
 from graft.engine.scheduler.type_limits import type_pools
 from graft.plan import DeclaredPool
-from graft.programs.tracing import inspection
+from graft.programs.dag_builder import inspection
 from graft.service.local import LocalService
 from graft.service.status import cluster_status
 from graft.use_cases.flows.cluster_pools import undeclared_pool_warnings

@@ -132,7 +132,7 @@ time.sleep(300)
 def test_owner_that_accepts_no_runs_is_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr("graft.use_cases.connection.START_SECONDS", 0.1)
+    monkeypatch.setattr("graft.use_cases.connections.connection.START_SECONDS", 0.1)
     monkeypatch.chdir(tmp_path)
     finished(tmp_path)
     owner = holding(tmp_path, "-c", HOLD)

@@ -21,7 +21,7 @@ from tests.bench.bench_deployed import CALLER, is_running, open_servers, run_bat
 from tests.bench.members import descendants
 from tests.bench.rounds import TWIN
 from tests.bench.trees import python_of, tree_of, version_check
-from tests.compatibility.releases import SIXTH
+from tests.compatibility.releases import V0_5_0
 from tests.support.waiting import until_sync
 
 
@@ -35,16 +35,16 @@ class System(NamedTuple):
 
 SYSTEMS: Final = {
     "library": System("Library", async_workloads.ASYNC),
-    "old-library": System(f"Library at {SIXTH}", async_workloads.ASYNC, release=SIXTH),
+    "old-library": System(f"Library at {V0_5_0}", async_workloads.ASYNC, release=V0_5_0),
     "deployed": System("Deployed", async_workloads.ASYNC, has_server=True),
-    "old-deployed": System(f"Deployed at {SIXTH}", async_workloads.ASYNC, has_server=True, release=SIXTH),
+    "old-deployed": System(f"Deployed at {V0_5_0}", async_workloads.ASYNC, has_server=True, release=V0_5_0),
     "restate": System("Restate", async_workloads.RESTATE, "restate"),
     "app": System("App", async_workloads.APP, "app", has_server=True),
-    "old-app": System(f"App at {SIXTH}", async_workloads.APP, "app", has_server=True, release=SIXTH),
+    "old-app": System(f"App at {V0_5_0}", async_workloads.APP, "app", has_server=True, release=V0_5_0),
     "local-app": System("Local app", async_workloads.APP, "app"),
     "dbos": System("DBOS", async_workloads.DBOS, "dbos"),
     "dag": System("DAG", async_workloads.DAG),
-    "old-dag": System(f"DAG at {SIXTH}", async_workloads.DAG, release=SIXTH),
+    "old-dag": System(f"DAG at {V0_5_0}", async_workloads.DAG, release=V0_5_0),
 }
 """In the order of their turns, so that systems that are compared run close together."""
 

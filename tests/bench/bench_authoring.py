@@ -19,7 +19,7 @@ from typing import Any
 from graft import flow, shell, task
 from graft.expressions import compile_tree
 from graft.lsp.server import LanguageServer
-from graft.programs.tracing import inspection
+from graft.programs.dag_builder import inspection
 from graft_dsl import compile_documents
 from graft_dsl.expressions import parse_expression
 from graft_dsl.python.documents import write_documents

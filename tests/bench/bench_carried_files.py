@@ -12,7 +12,7 @@ from pathlib import Path
 
 import trio
 
-from tests.compatibility.releases import SEVENTH, check_out, open_mixed_fleet
+from tests.compatibility.releases import V0_6_0, check_out, open_mixed_fleet
 from tests.support.servers import plan_of
 
 ROUNDS = 7
@@ -31,7 +31,7 @@ async def main(scratch):
     (flow / "README").write_text("text")
     async with AsyncExitStack() as stack:
         clients = []
-        for name, program in (("new", None), ("old", check_out(SEVENTH, scratch / "older"))):
+        for name, program in (("new", None), ("old", check_out(V0_6_0, scratch / "older"))):
             (scratch / name).mkdir()
             fleet = await stack.enter_async_context(open_mixed_fleet(scratch / name))
             for member in "abc":

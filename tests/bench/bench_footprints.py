@@ -15,7 +15,7 @@ from pathlib import Path
 
 from graft.worker.cache.digests import SETTLED_NS
 from tests.bench.bench_shell_steps import spent
-from tests.compatibility.releases import SIXTH, check_out
+from tests.compatibility.releases import V0_5_0, check_out
 
 ROUNDS = 7
 ROOT = Path(__file__).parents[2]
@@ -49,7 +49,7 @@ def prepare(directory, flow, large):
 def main():
     with tempfile.TemporaryDirectory() as name:
         scratch = Path(name)
-        check_out(SIXTH, scratch / "previous")
+        check_out(V0_5_0, scratch / "previous")
         trees = (scratch / "previous", ROOT)
         with open(scratch / "large", "wb") as large:
             large.truncate(1 << 30)

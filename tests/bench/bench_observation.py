@@ -12,7 +12,7 @@ import tempfile
 from pathlib import Path
 
 from tests.bench.bench_shell_steps import spent
-from tests.compatibility.releases import SEVENTH, check_out
+from tests.compatibility.releases import V0_6_0, check_out
 
 ROUNDS = 5
 ROOT = Path(__file__).parents[2]
@@ -47,7 +47,7 @@ def main():
         steps = prepare(scratch / "steps", MANY_STEPS)
         print(f"for each step       {added_seconds(steps) / STEPS * 1e3:5.1f} ms")
         print(f"for each file call  {added_seconds(prepare(scratch / 'calls', MANY_CALLS)) / CALLS * 1e6:5.1f} µs")
-        check_out(SEVENTH, scratch / "older")
+        check_out(V0_6_0, scratch / "older")
         old = prepare(scratch / "old", MANY_STEPS)
         rounds = [(run(steps), run(old, tree=scratch / "older")) for _ in range(2 + 2 * ROUNDS)][2:]
         print(f"a fully cached run  {statistics.median(new[0] / old[0] for new, old in rounds):5.2f} times 0.6.0's")

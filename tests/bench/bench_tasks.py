@@ -43,7 +43,7 @@ from tests.bench.rounds import (
 )
 from tests.bench.trees import python_of, version_check
 from tests.chaos.fleet import free_port
-from tests.compatibility.releases import SIXTH
+from tests.compatibility.releases import V0_5_0
 from tests.support.postgresql import open_postgresql
 from tests.support.programs import find_program
 from tests.support.waiting import pause_sync, until_sync
@@ -95,7 +95,7 @@ _GRAFT: Final = System("Graft", task_workloads.GRAFT, open_graft, _GRAFT_WORKER,
 _CORES: Final = os.cpu_count() or 1
 
 SYSTEMS: Final = {
-    "old": _GRAFT._replace(title=f"Graft at {SIXTH}", open_server=partial(open_graft, release=SIXTH), release=SIXTH),
+    "old": _GRAFT._replace(title=f"Graft at {V0_5_0}", open_server=partial(open_graft, release=V0_5_0), release=V0_5_0),
     f"{TWIN}graft": _GRAFT._replace(title="Graft, twin"),
     "graft": _GRAFT,
     "dbos": System("DBOS, PostgreSQL", task_workloads.DBOS, open_database, _SERVE, 32, "dbos"),

@@ -18,7 +18,7 @@ from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS
 SHORT_WAITS = (
     "graft.cli.read_session.FLUSH_TIMEOUT_SECONDS",
     "graft.cli.render.step_output.DRAIN_SECONDS",
-    "graft.use_cases.stored_runs.OWNER_TIMEOUT_SECONDS",
+    "graft.use_cases.connections.stored_runs.OWNER_TIMEOUT_SECONDS",
 )
 """Limits after which a command settles for stale or incomplete output."""
 

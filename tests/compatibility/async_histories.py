@@ -25,11 +25,11 @@ import trio
 
 from tests.compatibility.make_fixture import pack
 from tests.compatibility.releases import (
-    FIFTH,
-    FOURTH,
     PREVIOUS,
-    SEVENTH,
-    SIXTH,
+    V0_3_0,
+    V0_4_0,
+    V0_5_0,
+    V0_6_0,
     check_out,
     open_mixed_fleet,
     unpack_archive,
@@ -117,10 +117,10 @@ CORRECTED = {
 """The results that differ for runs that 0.4.0 or a later release has started."""
 CORRECTED_OUTCOMES = OUTCOMES | {name: {"result": result} for name, result in CORRECTED.items()}
 EXPECTED = {
-    FOURTH: OUTCOMES,
-    FIFTH: CORRECTED_OUTCOMES | {"task_group": {"result": ["b", "c", "a", "caught"]}},
-    SIXTH: CORRECTED_OUTCOMES | {"task_group": {"result": ["a", "b", "c", "caught"]}},
-    SEVENTH: CORRECTED_OUTCOMES | {"task_group": {"result": ["a", "b", "c", "caught"]}},
+    V0_3_0: OUTCOMES,
+    V0_4_0: CORRECTED_OUTCOMES | {"task_group": {"result": ["b", "c", "a", "caught"]}},
+    V0_5_0: CORRECTED_OUTCOMES | {"task_group": {"result": ["a", "b", "c", "caught"]}},
+    V0_6_0: CORRECTED_OUTCOMES | {"task_group": {"result": ["a", "b", "c", "caught"]}},
     PREVIOUS: CORRECTED_OUTCOMES | {"task_group": {"result": ["a", "b", "c", "caught"]}},
 }
 """A task group cancels its tasks in an order that depends on the run's seed, so each recording has its own."""

@@ -4,22 +4,22 @@ import pytest
 
 from tests.compatibility.releases import (
     ENCRYPTED,
-    FIFTH,
-    FIRST,
-    FOURTH,
     KEY,
     KEY_VARIABLE,
     PREVIOUS,
-    SECOND,
-    SIXTH,
     STORED,
-    THIRD,
+    V0_1_0,
+    V0_1_0_FORMAT_1,
+    V0_2_0,
+    V0_3_0,
+    V0_4_0,
+    V0_5_0,
     check_out_once,
 )
 from tests.support.matrices import release_unless
 
 
-@pytest.fixture(params=release_unless(STORED, lambda name: name not in (FOURTH, FIFTH, SIXTH)))
+@pytest.fixture(params=release_unless(STORED, lambda name: name not in (V0_3_0, V0_4_0, V0_5_0)))
 def stored(request, monkeypatch):
     """The name of each fixture of stored data, with its master key in the environment."""
     if request.param == ENCRYPTED:
@@ -38,32 +38,32 @@ def program_of(request, tmp_path_factory):
 
 @pytest.fixture(scope="session")
 def first(program_of):
-    return program_of(FIRST)
+    return program_of(V0_1_0_FORMAT_1)
 
 
 @pytest.fixture(scope="session")
 def second(program_of):
-    return program_of(SECOND)
+    return program_of(V0_1_0)
 
 
 @pytest.fixture(scope="session")
 def third(program_of):
-    return program_of(THIRD)
+    return program_of(V0_2_0)
 
 
 @pytest.fixture(scope="session")
 def fourth(program_of):
-    return program_of(FOURTH)
+    return program_of(V0_3_0)
 
 
 @pytest.fixture(scope="session")
 def fifth(program_of):
-    return program_of(FIFTH)
+    return program_of(V0_4_0)
 
 
 @pytest.fixture(scope="session")
 def sixth(program_of):
-    return program_of(SIXTH)
+    return program_of(V0_5_0)
 
 
 @pytest.fixture(scope="session")

@@ -23,7 +23,7 @@ from pathlib import Path
 
 import trio
 
-from tests.compatibility.releases import FIRST, FIXTURES, KEY, KEY_VARIABLE, open_mixed_fleet
+from tests.compatibility.releases import FIXTURES, KEY, KEY_VARIABLE, V0_1_0_FORMAT_1, open_mixed_fleet
 from tests.support.waiting import until_sync
 
 RUNS = {"finished": 0, "failed": 1, "sleeping": 3, "crashed": None}  # exit codes of `graft run --no-wait`
@@ -103,7 +103,7 @@ def record_standalone(graft, flow_file):
 
 
 async def record_cluster(release, graft, flow_file):
-    retained = "storage.keep_log_entries" if release == FIRST else "storage.retain_entries"
+    retained = "storage.keep_log_entries" if release == V0_1_0_FORMAT_1 else "storage.retain_entries"
     program = ["env", "-u", "PYTHONPATH", graft]  # the fleet would put this tree on its path
     async with open_mixed_fleet(Path(), settings={retained: 100}) as fleet:
         for member in "abc":

@@ -17,19 +17,19 @@ import trio
 from tests.chaos.fleet import ROOT, Fleet
 from tests.support.forking.client import FORK_VARIABLE
 
-FIRST = "3d910dd"
-SECOND = "90d14b7c"
-THIRD = "316e125c"  # 0.2.0
-FOURTH = "9f098a2d"  # 0.3.0
-FIFTH = "6d3bb0f9"  # 0.4.0
-SIXTH = "8164c4e3b"  # 0.5.0
-SEVENTH = "fc98bd98e"  # 0.6.0
+V0_1_0_FORMAT_1 = "3d910dd"
+V0_1_0 = "90d14b7c"
+V0_2_0 = "316e125c"
+V0_3_0 = "9f098a2d"
+V0_4_0 = "6d3bb0f9"
+V0_5_0 = "8164c4e3b"
+V0_6_0 = "fc98bd98e"
 PREVIOUS = "08f1d27e1"  # 0.7.0
-RELEASES = (FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, PREVIOUS)
-VERSIONS = {THIRD: "0.2.0", FOURTH: "0.3.0", FIFTH: "0.4.0", SIXTH: "0.5.0", SEVENTH: "0.6.0", PREVIOUS: "0.7.0"}
-CLUSTER_VERSIONS = {SECOND: 10, THIRD: 11, FOURTH: 12, FIFTH: 13, SIXTH: 14, SEVENTH: 15, PREVIOUS: 16}
+RELEASES = (V0_1_0_FORMAT_1, V0_1_0, V0_2_0, V0_3_0, V0_4_0, V0_5_0, V0_6_0, PREVIOUS)
+VERSIONS = {V0_2_0: "0.2.0", V0_3_0: "0.3.0", V0_4_0: "0.4.0", V0_5_0: "0.5.0", V0_6_0: "0.6.0", PREVIOUS: "0.7.0"}
+CLUSTER_VERSIONS = {V0_1_0: 10, V0_2_0: 11, V0_3_0: 12, V0_4_0: 13, V0_5_0: 14, V0_6_0: 15, PREVIOUS: 16}
 PREVIOUS_PROTOCOL = 3  # This is `app_wire.VERSION` in the previous release.
-ENCRYPTED = f"{THIRD}-encrypted"
+ENCRYPTED = f"{V0_2_0}-encrypted"
 STORED = (*RELEASES, ENCRYPTED)  # the fixtures of stored data
 KEY_VARIABLE, KEY = "GRAFT_ENCRYPTION__KEY", "the-master-key-of-the-encrypted-fixture"
 FIXTURES = Path(__file__).parent / "fixtures"

@@ -10,7 +10,7 @@ import trio
 
 from graft import __version__
 from graft.engine.commands import CLUSTER_VERSION
-from tests.compatibility.releases import CLUSTER_VERSIONS, FIFTH, FOURTH, open_mixed_fleet
+from tests.compatibility.releases import CLUSTER_VERSIONS, V0_3_0, V0_4_0, open_mixed_fleet
 from tests.compatibility.test_rolling_upgrade import restart
 from tests.support.forking import graft_command
 from tests.support.waiting import until
@@ -180,7 +180,7 @@ class Load:
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("release", [FIFTH, FOURTH])
+@pytest.mark.parametrize("release", [V0_4_0, V0_3_0])
 async def test_async_runs_continue_throughout_a_rolling_upgrade(release, program_of, tmp_path):
     previous = program_of(release)
     (tmp_path / "project").mkdir()

@@ -3,7 +3,7 @@
 import pytest
 
 from graft.client import Start
-from tests.compatibility.releases import SEVENTH, check_out, open_mixed_fleet
+from tests.compatibility.releases import V0_6_0, check_out, open_mixed_fleet
 from tests.member.server.harness import FLOW
 from tests.support.servers import plan_of
 from tests.support.waiting import until
@@ -12,7 +12,7 @@ pytestmark = pytest.mark.release
 
 
 async def test_previous_release_follows_a_leader_that_compresses(tmp_path):
-    older = check_out(SEVENTH, tmp_path / "older")
+    older = check_out(V0_6_0, tmp_path / "older")
     # Member b must stay the leader although a busy machine stalls it.
     settings = {"engine.election_timeout": "10s", "engine.lease": "60s"}
     async with open_mixed_fleet(tmp_path, settings=settings) as fleet:

@@ -9,7 +9,7 @@ from graft import Client
 from graft.api.starts import Start
 from graft.errors import UsageError
 from graft.transport.methods import METHODS
-from tests.compatibility.releases import FIRST, open_mixed_fleet
+from tests.compatibility.releases import V0_1_0_FORMAT_1, open_mixed_fleet
 from tests.support.servers import open_engine, open_services, plan_of
 from tests.support.waiting import until
 
@@ -55,7 +55,7 @@ async def test_an_old_client_uses_the_adapters_and_is_refused_a_conflicting_call
         result = await trio.run_process([*first[:-2], "-c", OLD_CLIENT, address], capture_stdout=True)
         steps, refusal, *_ = result.stdout.decode().splitlines()
         assert steps == "b'1' None 2 waiting None"
-        assert f"this client runs Graft release {FIRST}" in refusal
+        assert f"this client runs Graft release {V0_1_0_FORMAT_1}" in refusal
         assert (await client.summary("r")).generation == 2
         assert any("not needed" in event.reason for event in await client.events("r"))
 
@@ -85,7 +85,7 @@ async def test_a_client_refuses_the_conflicting_replies_of_an_old_server(first, 
             lambda: client.cancel("r"),
             start_conflicting_run,
         ):
-            with pytest.raises(UsageError, match=FIRST):
+            with pytest.raises(UsageError, match=V0_1_0_FORMAT_1):
                 await call()
 
 
@@ -97,7 +97,7 @@ async def test_a_member_cannot_join_across_the_releases(first, old, tmp_path):
         fleet.start("a", first if old == "a" else None)
         await fleet.all_live()
         fleet.start("b", first if old == "b" else None)
-        await until(lambda: f"member {old} runs Graft release {FIRST}" in fleet.log("b"))
+        await until(lambda: f"member {old} runs Graft release {V0_1_0_FORMAT_1}" in fleet.log("b"))
         assert [member.id for member in await client.members()] == ["a"]
         assert "Traceback" not in fleet.log("a") + fleet.log("b")
 
@@ -111,7 +111,7 @@ async def test_a_member_upgraded_too_early_waits_for_the_others(first, tmp_path)
         await fleet.settled()
         fleet.kill("b")
         fleet.start("b")
-        await until(lambda: all(f"member {old} runs Graft release {FIRST}" in fleet.log("b") for old in "ac"))
+        await until(lambda: all(f"member {old} runs Graft release {V0_1_0_FORMAT_1}" in fleet.log("b") for old in "ac"))
         assert "joined the cluster" not in fleet.log("b").rpartition("listens on")[2]
         for member in "ac":
             fleet.kill(member)

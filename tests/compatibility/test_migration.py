@@ -16,7 +16,7 @@ from graft.errors import StoreCorrupt
 from graft.interfaces import TABLES, LogBounds
 from graft.storage import compact, open_reader, open_store, verify
 from graft.storage.lock import DirectoryLock
-from tests.compatibility.releases import FIRST, unpack_fixture
+from tests.compatibility.releases import V0_1_0_FORMAT_1, unpack_fixture
 from tests.support.terminals import Program, graft_process
 
 # Opens a directory and dies at the Nth write; a `pwrite` is torn in half.
@@ -48,7 +48,7 @@ open_reader(sys.argv[1])
 
 @pytest.fixture
 def data(tmp_path):
-    unpack_fixture(FIRST, tmp_path)
+    unpack_fixture(V0_1_0_FORMAT_1, tmp_path)
     return tmp_path / "standalone"
 
 

@@ -8,14 +8,14 @@ from graft.cli import main
 from graft.engine.commands import CLUSTER_VERSION
 from tests.compatibility.make_fixture import OUTPUTS, RUNS
 from tests.compatibility.releases import (
-    FIFTH,
-    FIRST,
-    FOURTH,
-    SECOND,
-    SEVENTH,
-    SIXTH,
     STORED,
-    THIRD,
+    V0_1_0,
+    V0_1_0_FORMAT_1,
+    V0_2_0,
+    V0_3_0,
+    V0_4_0,
+    V0_5_0,
+    V0_6_0,
     open_mixed_fleet,
     unpack_fixture,
 )
@@ -65,7 +65,7 @@ def restricted(actual, expected):
 def test_read_only_commands_print_what_the_release_printed(stored, graft, tmp_path):
     for line, output in unpack_fixture(stored, tmp_path).items():
         actual, expected = records(graft(f"{line} --json")), records(output)
-        if stored == FIRST:
+        if stored == V0_1_0_FORMAT_1:
             for record in expected:  # two changes of presentation that release 90d14b7c made
                 record.pop("seq", None)
                 if record.get("paused") == "interrupted":
@@ -94,7 +94,7 @@ def test_unfinished_runs_continue_without_repeating_steps(stored, data, graft, t
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "stored",
-    release_unless(STORED, lambda name: name not in (SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH)),
+    release_unless(STORED, lambda name: name not in (V0_1_0, V0_2_0, V0_3_0, V0_4_0, V0_5_0, V0_6_0)),
     indirect=True,
 )
 async def test_a_stopped_cluster_restarts_and_a_lagging_member_reaches_the_same_state(stored, tmp_path):

@@ -22,8 +22,8 @@ from graft.service.local import LocalService
 from graft.service.queries.history import open_history
 from graft.storage.blobs import BlobDirectory
 from graft.storage.owner_socket import short_path
+from graft.use_cases.connections.stored_runs import StoredRuns
 from graft.use_cases.flows.loading import compile_flow
-from graft.use_cases.stored_runs import StoredRuns
 from graft_dsl import compile_text
 from tests.support.servers import open_engine
 from tests.support.waiting import until

@@ -17,7 +17,7 @@ from graft.service.maintenance.directory_archive import extract_archive, write_a
 from graft.storage import open_store
 from graft.storage.blobs import BlobDirectory
 from graft.storage.lock import DirectoryLock
-from graft.use_cases.stored_runs import StoredRuns
+from graft.use_cases.connections.stored_runs import StoredRuns
 from graft_dsl import compile_file
 from tests.service.test_bundles import opened
 from tests.support.waiting import until
@@ -51,7 +51,7 @@ def test_a_write_lock_that_outlives_its_owner_is_reported_and_not_waited_for(tmp
 
 
 def test_a_follower_stops_when_the_owner_dies_although_another_took_over(tmp_path, monkeypatch):
-    monkeypatch.setattr("graft.use_cases.stored_runs.LINUX", False)
+    monkeypatch.setattr("graft.use_cases.connections.stored_runs.LINUX", False)
     monkeypatch.setattr(StoredRuns, "is_finished", lambda self, run_id: False)
     store = open_store(tmp_path)
     try:

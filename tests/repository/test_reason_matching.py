@@ -13,7 +13,7 @@ from graft.reasons import KINDS, SUBKINDS, Kind, Subkind
 GRAFT = Path(__file__).parents[2] / "graft"
 EXEMPT = {
     "reasons.py": "the parser",
-    "engine/driver/state/reasons.py": "rewords reasons for display",
+    "engine/driver/state/reason_formatting.py": "rewords reasons for display",
     "dispatch/jobs/runner.py": "the reasons of executors",
     "executors/": "the reasons of Kubernetes and Slurm",
     "service/attribution.py": "a user's `--reason`",

@@ -19,7 +19,7 @@ from graft.errors import InvalidParams, RunConflict
 from graft.plan.spilled import is_spilled
 from graft.plan.tags import TAG, escape_input
 from graft.plan.validators import has_validators
-from graft.programs.tracing import inspection
+from graft.programs.dag_builder import inspection
 from graft.sdk.loading import LoadedFlow
 from graft.sdk.params import prepare_params
 from graft.use_cases.flows.values import earlier_params, load_params

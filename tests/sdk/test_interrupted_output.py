@@ -12,8 +12,8 @@ from graft.sdk.loading import LoadedFlow
 from graft.sdk.messages import Call
 from graft.sdk.session import CallerSession
 from graft.service.local import LocalService
+from graft.use_cases.connections.location import Location
 from graft.use_cases.flows.loading import compile_flow
-from graft.use_cases.location import Location
 
 
 class LostAfterOneLine(LocalService):

@@ -14,7 +14,7 @@ import pytest
 import graft
 from graft.errors import GraftError, InvalidFlow
 from graft.storage import LOCK, read_lock_owner
-from graft.use_cases.data_directory import has_owner
+from graft.use_cases.connections.data_directory import has_owner
 from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.slow

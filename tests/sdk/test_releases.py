@@ -16,9 +16,9 @@ from graft.member.embedded.engine import open_embedded
 from graft.sdk.loading import LoadedFlow
 from graft.sdk.session import CallerSession
 from graft.service.local import LocalService
-from graft.use_cases.data_directory import has_owner
+from graft.use_cases.connections.data_directory import has_owner
+from graft.use_cases.connections.location import Location
 from graft.use_cases.flows.loading import compile_flow
-from graft.use_cases.location import Location
 from tests.support.forking import forked, graft_command
 from tests.support.waiting import until, until_sync
 

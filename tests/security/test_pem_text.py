@@ -18,7 +18,7 @@ from graft.security.certs import generate_dev_certificates
 from graft.security.expiry import expires_at
 from graft.security.https import HttpsSecurity
 from graft.use_cases.cluster.checks import check_certificates
-from graft.use_cases.location import Location
+from graft.use_cases.connections.location import Location
 
 INTACT = {
     "plain": str,

@@ -10,12 +10,12 @@ from graft.api.starts import Message, Start
 from graft.api.wire import pack, unpack
 from graft.errors import ErrorCode, GraftError, RunConflict, UnknownRun, UsageError
 from graft.plan.deployment import RunRetention
-from graft.programs.tracing import inspection
+from graft.programs.dag_builder import inspection
 from graft.service.local import LocalService
 from graft.statuses import FINAL
 from graft.use_cases.analysis.explanation import explain_run, explain_step, read_awaited
 from graft.use_cases.analysis.retry_preview import parked_steps
-from graft.use_cases.runs import prune_runs
+from graft.use_cases.operations.runs import prune_runs
 from graft_dsl.compiler import compile_documents
 from graft_dsl.python.builder import build_object
 from tests.async_flows.sites import local, probe, site, steady_clock  # noqa: F401

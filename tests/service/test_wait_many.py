@@ -16,7 +16,7 @@ from graft.sdk import batched_waits, session
 from graft.sdk.messages import Call, Failure
 from graft.service import outcomes
 from graft.service.local import LocalService
-from graft.use_cases.location import Location
+from graft.use_cases.connections.location import Location
 from tests.support.servers import open_engine, open_services, plan_of
 from tests.support.waiting import until
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from graft.plan.signature import SignatureResolver
-from graft.programs.tracing import PythonTarget, build_in_process, inspection, python_target
+from graft.programs.dag_builder import PythonTarget, build_in_process, inspection, python_target
 from graft.usercode import signature
 from graft_dsl import Compiled, compile_documents, to_toml
 from graft_dsl.python.locations import WrittenDocument
@@ -21,7 +21,7 @@ INSPECTION = inspection()
 def _build(target: PythonTarget) -> dict[str, WrittenDocument]:
     """Build a flow under a time limit that a busy machine cannot reach."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("graft.programs.tracing.BUILD_SECONDS", SECONDS)
+        patch.setattr("graft.programs.dag_builder.BUILD_SECONDS", SECONDS)
         return build_in_process(target, SECONDS)
 
 

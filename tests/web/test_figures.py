@@ -20,7 +20,7 @@ from graft.use_cases.analysis import health
 from graft.use_cases.analysis.explanation import explain_run
 from graft.use_cases.analysis.failures import tolerated_errors
 from graft.use_cases.analysis.step_details import fetch_step_details
-from graft.use_cases.stored_runs import StoredRuns
+from graft.use_cases.connections.stored_runs import StoredRuns
 from tests.support.waiting import until
 from tests.support.web_api import open_api
 

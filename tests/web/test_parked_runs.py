@@ -12,7 +12,7 @@ from graft.cli.render.summary import next_commands
 from graft.engine.calls import MAX_REASON
 from graft.errors import RunConflict
 from graft.use_cases.flows.loading import compile_flow
-from graft.use_cases.recovery import preview_resolution
+from graft.use_cases.repairs.recovery import preview_resolution
 from tests.support.servers import open_services
 from tests.support.waiting import until
 from tests.support.web_api import as_user

@@ -5,7 +5,7 @@ from attrs import evolve
 
 from graft.api.deployed_flows import package_flow
 from graft.use_cases.flows.loading import compile_flow
-from graft.use_cases.retries import prepare_retry
+from graft.use_cases.repairs.retries import prepare_retry
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow

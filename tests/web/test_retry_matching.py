@@ -1,6 +1,6 @@
 """The retry of all the runs that match filters."""
 
-from graft.use_cases import bulk_operations
+from graft.use_cases.bulk import runner as bulk_operations
 from tests.support.web_api import as_user
 
 FAILS = "nodes.a.fail = 'no'\n"

@@ -9,8 +9,8 @@ from graft.api.deployed_flows import package_flow
 from graft.api.operations import Upgrade
 from graft.api.runs import is_in_step
 from graft.errors import Denied
+from graft.use_cases.analysis.file_diffs import MAX_COMPARED_LINES, MAX_DIFF_LINES, diff_texts
 from graft.use_cases.analysis.upgrade_preview import upgrade_effects
-from graft.use_cases.file_diffs import MAX_COMPARED_LINES, MAX_DIFF_LINES, diff_texts
 from graft.use_cases.flows.loading import compile_flow
 from graft.web.backend import Caller
 from graft.web.backends.directory import _submit

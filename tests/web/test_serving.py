@@ -14,8 +14,8 @@ from graft.config import load
 from graft.errors import GraftError, UsageError
 from graft.member.server.process import open_member_process
 from graft.storage import LOCK, read_lock_owner
-from graft.use_cases.data_directory import has_owner
-from graft.use_cases.location import Location
+from graft.use_cases.connections.data_directory import has_owner
+from graft.use_cases.connections.location import Location
 from graft.web.local import open_backend, open_local_web
 from graft.web.member import open_member_web
 from tests.member.server.harness import Field
@@ -95,8 +95,10 @@ def data(tmp_path, monkeypatch):
 
 @pytest.mark.slow
 async def test_local_actions_execute_in_the_right_environment_across_a_crash(data, monkeypatch):
-    monkeypatch.setattr("graft.use_cases.stored_runs.OWNER_TIMEOUT_SECONDS", 60)  # or reads may miss recent writes
-    monkeypatch.setattr("graft.use_cases.shared_reads.FLUSH_TIMEOUT_SECONDS", 60)
+    monkeypatch.setattr(
+        "graft.use_cases.connections.stored_runs.OWNER_TIMEOUT_SECONDS", 60
+    )  # or reads may miss recent writes
+    monkeypatch.setattr("graft.use_cases.connections.shared_reads.FLUSH_TIMEOUT_SECONDS", 60)
     async with open_ui(Location(str(data))) as (owner, viewer):
         assert list(await statuses(viewer)) == ["old"]
         assert (await viewer.post("/runs/old/cancel", json={})).status_code == 403

@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from graft.use_cases.location import Location
+from graft.use_cases.connections.location import Location
 from graft.worker.assignment import Timer
 from graft.worker.hosts import app_wire, wire
 

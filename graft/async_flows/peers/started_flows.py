@@ -31,11 +31,11 @@ from graft.plan import Plan, encode
 from graft.plan.apps import app_base
 from graft.plan.deployment import KEEP_ALL
 from graft.plan.signature import Signature
+from graft.programs.dag_builder import build_in_process, inspection, python_target
 from graft.programs.flow_files import find_flow
 from graft.programs.param_checks import param_types
 from graft.programs.results import ResultType
 from graft.programs.task_plans import compile_task
-from graft.programs.tracing import build_in_process, inspection, python_target
 from graft.usercode.importer import TargetProblem
 from graft.usercode.signatures import resolved_signature, signature
 from graft.values import Decoder

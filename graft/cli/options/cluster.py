@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, TypeVar
 from graft.cli.read_session import run_async
 from graft.cli.render.terminal import out, out_json
 from graft.errors import Unreachable
-from graft.use_cases.location import Location
+from graft.use_cases.connections.location import Location
 from graft.utilities.safe_text import plain_text
 
 if TYPE_CHECKING:

@@ -21,8 +21,8 @@ from graft.errors import TOO_OLD, Denied, Rejected, RunConflict, UnknownFlow, Un
 from graft.namespaces import validate_namespace
 from graft.plan.apps import split_app_base
 from graft.programs.flow_files import find_flow
-from graft.use_cases.current_namespace import NAMESPACE_VARIABLE, current_namespace
-from graft.use_cases.location import Location
+from graft.use_cases.connections.current_namespace import NAMESPACE_VARIABLE, current_namespace
+from graft.use_cases.connections.location import Location
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader

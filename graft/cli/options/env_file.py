@@ -18,7 +18,7 @@ def load_env_files(ctx: click.Context, paths: Sequence[str], *, show_warnings: b
     if not paths or ctx.resilient_parsing:
         return
     from graft.cli.render.terminal import warn
-    from graft.use_cases.env_files import read_env_files
+    from graft.use_cases.run_environment.env_files import read_env_files
 
     variables = read_env_files(paths, warn) if show_warnings else read_env_files(paths)
     variables[ENV_FILE_VARIABLE] = os.pathsep.join(map(os.path.abspath, paths))

@@ -21,8 +21,8 @@ from graft.cli.options.help_sections import SectionedCommand
 from graft.cli.options.location import NAMESPACE
 from graft.cli.options.params import Flags, build_flags, flag_name
 from graft.errors import GraftError, InvalidFlow, UsageError
+from graft.use_cases.connections.interrupts import Interrupts
 from graft.use_cases.flows.loading import ALLOW_OUTSIDE, compile_flow, is_deployed_name
-from graft.use_cases.interrupts import Interrupts
 from graft.usercode.environments import ENV_FILE_VARIABLE
 from graft.utilities.safe_text import plain_text
 from graft.worker.logs.records import capture_logging

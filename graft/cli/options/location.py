@@ -13,8 +13,8 @@ from click.core import ParameterSource
 from graft.cli.options.env_file import env_file_option
 from graft.errors import Unreachable, UsageError
 from graft.namespaces import DEFAULT_NAMESPACE, validate_namespace
-from graft.use_cases.current_namespace import NAMESPACE_VARIABLE
-from graft.use_cases.location import DEFAULT_DATA_DIRECTORY, Location, LocationArguments
+from graft.use_cases.connections.current_namespace import NAMESPACE_VARIABLE
+from graft.use_cases.connections.location import DEFAULT_DATA_DIRECTORY, Location, LocationArguments
 
 FROM_ENVIRONMENT = "this address comes from GRAFT_SERVER; run `unset GRAFT_SERVER` to work locally"
 

@@ -9,8 +9,8 @@ import click
 
 from graft.errors import GraftError
 from graft.namespaces import DEFAULT_NAMESPACE
-from graft.use_cases.data_directory import require_data_directory
-from graft.use_cases.location import DEFAULT_DATA_DIRECTORY, Location
+from graft.use_cases.connections.data_directory import require_data_directory
+from graft.use_cases.connections.location import DEFAULT_DATA_DIRECTORY, Location
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
@@ -135,7 +135,7 @@ def _steps_before(ctx: click.Context) -> list[str]:
     from graft.api.json_records import walk_steps
     from graft.cli.options.flow_command import COMPILED
     from graft.cli.read_session import read
-    from graft.use_cases.runs import find_run
+    from graft.use_cases.operations.runs import find_run
 
     if COMPILED in ctx.meta:
         return [node.name for node in ctx.meta[COMPILED].plan.root.nodes]

@@ -14,7 +14,7 @@ from graft.errors import NoQuorum, UsageError
 
 if TYPE_CHECKING:
     from graft.client import Client
-    from graft.use_cases.location import Location
+    from graft.use_cases.connections.location import Location
 
 F = TypeVar("F", bound=Callable[..., Any])
 

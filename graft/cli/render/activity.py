@@ -16,7 +16,7 @@ from graft.cli.render import styles
 from graft.cli.render.styles import Span
 from graft.cli.render.table import print_table
 from graft.cli.render.terminal import out
-from graft.engine.driver.state.reasons import display_reason
+from graft.engine.driver.state.reason_formatting import display_reason
 from graft.plan.quantities import render_amount
 from graft.statuses import FINAL, MANUAL, PARKED, PEER
 from graft.use_cases.cluster.members import member_health

@@ -19,7 +19,7 @@ from graft import formatting
 from graft.api.runs import WIDE_MAP, CallView, EventView, Idle, ItemsSucceeded, work_ms
 from graft.cli.render import styles
 from graft.cli.render.styles import Span
-from graft.engine.driver.state.reasons import display_reason
+from graft.engine.driver.state.reason_formatting import display_reason
 from graft.plan.calls import FUNCTION_NAME, is_function
 from graft.plan.undo_blocks import SUFFIX
 from graft.platform.wall_clock import now_ms

@@ -14,7 +14,7 @@ from graft.api.params import param_view
 from graft.api.timestamps import iso
 from graft.cli.render.plans import change_lines
 from graft.cli.render.styles import Span
-from graft.engine.driver.state.reasons import display_reason
+from graft.engine.driver.state.reason_formatting import display_reason
 from graft.plan import Param
 from graft.plan.apps import split_app_base
 from graft.use_cases.analysis.deployment_changes import VersionChange

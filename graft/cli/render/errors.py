@@ -118,7 +118,7 @@ _BOOLEANS = frozenset({"true", "false", "yes", "no", "on", "off", "0", "1"})
 def _message(error: GraftError) -> str:
     if not isinstance(error, RunConflict):
         return error.message
-    from graft.engine.driver.state.reasons import display_reason
+    from graft.engine.driver.state.reason_formatting import display_reason
 
     return display_reason(error.message)  # it quotes the engine's rejection
 

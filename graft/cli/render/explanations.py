@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from graft import formatting
 from graft.cli.render import styles
 from graft.cli.render.styles import Span
-from graft.engine.driver.state.reasons import display_reason
+from graft.engine.driver.state.reason_formatting import display_reason
 from graft.statuses import FINAL, MANUAL
 from graft.use_cases.analysis.causes import Cause
 from graft.use_cases.analysis.explanation import RunExplanation, StepExplanation, unfinished_ms

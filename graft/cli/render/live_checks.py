@@ -10,7 +10,7 @@ from graft.formatting import counted, join_names
 from graft.utilities.safe_text import plain_text
 
 if TYPE_CHECKING:
-    from graft.use_cases.live_checks import LiveReport
+    from graft.use_cases.bulk.live_checks import LiveReport
 
 VERDICTS: Final = {
     REPLAYED: "replayed",

@@ -20,7 +20,7 @@ from graft.api.runs import WIDE_MAP, Idle, work_ms
 from graft.cli.render import styles
 from graft.cli.render.board import Board, Line, label_of
 from graft.cli.render.styles import Span
-from graft.engine.driver.state.reasons import display_reason
+from graft.engine.driver.state.reason_formatting import display_reason
 from graft.reasons import parse_reason
 from graft.statuses import BETWEEN_ITERATIONS, CANCELLED_BY_FLOW, EXPIRED, FINAL, NOTHING_TO_UNDO, RESTARTED
 from graft.use_cases.analysis.outline import has_async_flow

@@ -12,7 +12,7 @@ from graft.api.json_records import run_record, step_records
 from graft.api.runs import RunView
 from graft.cli.render import styles
 from graft.cli.render.styles import Span
-from graft.engine.driver.state.reasons import display_reason
+from graft.engine.driver.state.reason_formatting import display_reason
 from graft.plan.undo_blocks import undone_path
 from graft.statuses import FINAL
 from graft.use_cases.analysis.replay_diff import DIFFERENT_RESULT, Comparison, Difference, collapse_items

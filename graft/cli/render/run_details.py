@@ -19,7 +19,7 @@ from graft.cli.render.board import Board, Line, Row, label_of, render_row
 from graft.cli.render.plans import format_params
 from graft.cli.render.styles import Span
 from graft.cli.render.summary import app_advice_lines, headline
-from graft.engine.driver.state.reasons import display_reason
+from graft.engine.driver.state.reason_formatting import display_reason
 from graft.plan.migration import short_hash
 from graft.plan.tags import displayed
 from graft.reasons import parse_reason

@@ -12,7 +12,7 @@ from graft.api.json_records import log_record, step_record
 from graft.api.timestamps import iso
 from graft.cli.render import styles
 from graft.cli.render.styles import Span
-from graft.engine.driver.state.reasons import display_reason
+from graft.engine.driver.state.reason_formatting import display_reason
 from graft.plan.actions import KIND_NAMES
 from graft.plan.tags import displayed
 from graft.statuses import PEER, STATUSES

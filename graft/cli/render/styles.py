@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from graft.cli.render.terminal import Paint, out
-from graft.engine.driver.state.reasons import display_title
+from graft.engine.driver.state.reason_formatting import display_title
 from graft.formatting import status_label
 from graft.ids import LOCAL_MEMBER
 from graft.statuses import STATUSES

@@ -22,7 +22,7 @@ from graft.cli.render import styles
 from graft.cli.render.github_groups import annotation, group
 from graft.cli.render.styles import Span
 from graft.cli.render.terminal import Paint, is_terminal, note, out_value, supports_unicode, width, wrap_text
-from graft.engine.driver.state.reasons import display_reason, display_title
+from graft.engine.driver.state.reason_formatting import display_reason, display_title
 from graft.errors import GraftError
 from graft.formatting import join_names, truncate
 from graft.plan import peers

@@ -24,7 +24,7 @@ from graft.engine.driver.state.evaluation import Decider, concurrency_key
 from graft.engine.driver.state.failed_children import is_failed_child, may_continue, unused_grant
 from graft.engine.driver.state.idempotency_keys import IdempotencyKeys
 from graft.engine.driver.state.interaction_reader import InteractionReader
-from graft.engine.driver.state.reasons import plain_reason
+from graft.engine.driver.state.reason_formatting import plain_reason
 from graft.engine.driver.state.repeated_starts import ParamsMatch, compare_params, shares_defaults
 from graft.engine.driver.state.run_ids import derived_run_id, unique_text
 from graft.engine.driver.state.secret_params import redactor_of

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from graft.sdk.handles import AsyncRun
     from graft.sdk.recorded_starts import PreparedStart, Recorder
     from graft.sdk.waiters import Waiter
-    from graft.use_cases.location import Location
+    from graft.use_cases.connections.location import Location
     from graft_dsl.python.steps import FlowFunction
 
 MAX_CHUNK_STARTS: Final = 500

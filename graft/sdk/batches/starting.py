@@ -28,8 +28,8 @@ from graft.sdk.recorded_starts import PreparedStart
 from graft.sdk.simulations import is_simulated
 from graft.sdk.start_context import capture_context
 from graft.sdk.waiters import Waiter
-from graft.use_cases.data_directory import LAST
-from graft.use_cases.location import Location, LocationArguments
+from graft.use_cases.connections.data_directory import LAST
+from graft.use_cases.connections.location import Location, LocationArguments
 from graft_dsl.python.prepared_calls import PreparedCall
 from graft_dsl.python.steps import FlowFunction
 

@@ -21,7 +21,7 @@ from graft.transport.limits import Limits
 
 if TYPE_CHECKING:
     from graft.security.tls import ClientSecurity
-    from graft.use_cases.location import Location
+    from graft.use_cases.connections.location import Location
 
 LIMITS: Final = Limits()
 MAX_IDLE_STREAMS: Final = 4  # for each location

@@ -54,7 +54,7 @@ from graft.transport.bare_http2 import BareCall
 from graft.transport.bare_messages import decode_message, encode_message
 from graft.transport.compatibility import start_error
 from graft.transport.framing import describe_excess
-from graft.use_cases.location import RETRY_SECONDS, Location
+from graft.use_cases.connections.location import RETRY_SECONDS, Location
 from graft.utilities.exception_groups import raise_unwrapped
 
 OUTCOME_SECONDS: Final = 1.0

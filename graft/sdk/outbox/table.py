@@ -23,7 +23,7 @@ from graft.sdk.database_drivers import LOCK_CREATION, Driver, TransactionError, 
 from graft.utilities.coroutines import run_sync
 
 if TYPE_CHECKING:
-    from graft.use_cases.location import Location
+    from graft.use_cases.connections.location import Location
 
 TABLE: Final = OUTBOX_TABLE
 BATCH_SIZE: Final = 100

@@ -23,7 +23,7 @@ from graft.sdk.waiters import BLOCKING, Waiter
 if TYPE_CHECKING:
     from graft.sdk.arguments import RunName
     from graft.sdk.handles import AsyncRun
-    from graft.use_cases.location import Location
+    from graft.use_cases.connections.location import Location
     from graft_dsl.python.steps import FlowFunction
 
 _ASYNC_HINT: Final = "`aenqueue` takes an async connection or session, and `enqueue` takes the others"

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 from attrs import evolve
 
-from graft.agent_notes import AGENT_LABEL, NOTE_ARGUMENT
+from graft.agent_step_records import AGENT_LABEL, NOTE_ARGUMENT
 from graft.api.run_query import CandidateRun, RunQuery
 from graft.api.runs import NO_INPUTS, ArtifactView, EventView, InboxItem, MapView, RunSummary, RunView, StepResult
 from graft.engine import Engine, Happened

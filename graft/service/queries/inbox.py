@@ -10,11 +10,11 @@ from typing import Final
 import msgspec
 from attrs import evolve
 
-from graft.agent_notes import AGENT_LABEL
+from graft.agent_step_records import AGENT_LABEL
 from graft.api.runs import BLOCKING_KINDS, END_CURSOR, InboxItem
 from graft.engine.contested_keys import concurrent_tasks
 from graft.engine.driver.state.paths import Paths
-from graft.engine.driver.state.reasons import display_reason
+from graft.engine.driver.state.reason_formatting import display_reason
 from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
 from graft.engine.operations.releases import awaits_code

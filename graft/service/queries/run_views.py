@@ -29,7 +29,7 @@ from graft.api.runs import (
 )
 from graft.engine.driver.state.interaction import discard_reason
 from graft.engine.driver.state.paths import Paths
-from graft.engine.driver.state.reasons import plain_reason
+from graft.engine.driver.state.reason_formatting import plain_reason
 from graft.engine.driver.state.secret_params import mask
 from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView

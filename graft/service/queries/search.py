@@ -18,7 +18,7 @@ from graft.api.django_calls import format_django_arguments
 from graft.api.run_query import FAILING, FIELDS, IS_SUSPECT, CandidateRun, RunDetails, RunQuery
 from graft.api.runs import error_type
 from graft.api.timestamps import iso
-from graft.engine.driver.state.reasons import brief_value, plain_reason
+from graft.engine.driver.state.reason_formatting import brief_value, plain_reason
 from graft.engine.driver.state.view import RunHead, StateView
 from graft.engine.records import Run, decode_record, run_key
 from graft.engine.state import State

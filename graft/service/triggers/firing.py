@@ -16,7 +16,7 @@ from graft.api.validation import validate_values
 from graft.engine.commands import AppendAudit, FireTrigger, ReportTrigger, StartRun, UpdateReceipts
 from graft.engine.driver.host import Host
 from graft.engine.driver.state.evaluation import concurrency_key
-from graft.engine.driver.state.reasons import display_reason, plain_reason
+from graft.engine.driver.state.reason_formatting import display_reason, plain_reason
 from graft.engine.driver.state.spilled_values import DecisionBlobs, LoadingPrograms, NeedsThread
 from graft.engine.engine import RUN_LIMIT_HINT, TOO_MANY_RUNS
 from graft.engine.records import DeployedVersion

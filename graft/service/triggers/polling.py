@@ -9,7 +9,7 @@ from typing import Final
 
 import trio
 
-from graft.engine.driver.state.reasons import plain_reason
+from graft.engine.driver.state.reason_formatting import plain_reason
 from graft.engine.records import Completion
 from graft.engine.registries.triggers import IGNORED, pending
 from graft.engine.suspects import is_suspect

@@ -1,6 +1,6 @@
 """Execution of real commands, which run to their end or their crash while the simulation waits.
 
-`command_tracer` lists a command's changes to files, and kills it before one. The proxy of a service announces its
+`command_crasher` lists a command's changes to files, and kills it before one. The proxy of a service announces its
 commits, as it does those of a function, and the HTTP proxy its requests. Files and other effects are numbered
 separately: `crash@file2` and `crash@2`.
 """
@@ -27,7 +27,7 @@ from graft.sim.flow.coverage import Gap
 from graft.sim.flow.interfaces import NotSimulated, NotTraceable
 from graft.sim.flow.task_faults import CRASH, FILE
 from graft.sim.full.calls import TaskCall
-from graft.sim.full.command_tracer import WRITING, Report, Request
+from graft.sim.full.command_crasher import WRITING, Report, Request
 from graft.sim.full.environment import RunEnvironment
 from graft.sim.full.http.proxy import CommandProxy
 from graft.sim.full.protection import denied_by_kernel, is_supervised
@@ -45,7 +45,7 @@ STILL_WAITING: Final = f"it is still waiting after {MAX_COMMAND_SECONDS} s"
 _TRACING_ERROR: Final = re.compile(rb"\bptrace\b")
 _TRACER: Final = (
     f"import sys; sys.path.append({str(Path(__file__).parents[3])!r}); "
-    "from graft.sim.full.command_tracer import main; main(*map(int, sys.argv[1:]))"
+    "from graft.sim.full.command_crasher import main; main(*map(int, sys.argv[1:]))"
 )
 
 

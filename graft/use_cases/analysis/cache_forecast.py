@@ -33,7 +33,7 @@ from graft.service.queries.history import open_history
 from graft.service.runs import Runs
 from graft.statuses import FINAL
 from graft.use_cases.analysis.outline import plan_path, walk
-from graft.use_cases.data_directory import require_data_directory
+from graft.use_cases.connections.data_directory import require_data_directory
 from graft.worker.cache.dependencies import changed_paths
 from graft.worker.cache.footprints import MISSING, Footprint, content_digest
 from graft.worker.files.access import AbandonFlag
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from graft.engine.driver.state.view import StateView
     from graft.plan import Node
     from graft.service.queries.history import RunReader
-    from graft.use_cases.location import Location
+    from graft.use_cases.connections.location import Location
 
 RESTORED: Final = "its output files would be restored"
 MAX_NEW_FILES: Final = 1000  # counted in one directory

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from graft.api.json_records import walk_steps
 from graft.api.runs import error_line
-from graft.engine.driver.state.reasons import plain_reason
+from graft.engine.driver.state.reason_formatting import plain_reason
 from graft.plan.undo_blocks import undone_path
 from graft.statuses import BAD
 from graft.use_cases.analysis.outline import node_at, plan_path, run_nodes

@@ -16,7 +16,7 @@ from graft.api.protocol import RunReader
 from graft.api.resources import QueueView
 from graft.api.run_query import FAILING, RunQuery
 from graft.api.runs import RunSummary
-from graft.engine.driver.state.reasons import plain_reason
+from graft.engine.driver.state.reason_formatting import plain_reason
 from graft.errors import TOO_OLD, Rejected, UnknownFlow, UsageError
 from graft.formatting import counted, duration
 from graft.statuses import BAD

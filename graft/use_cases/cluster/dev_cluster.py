@@ -26,7 +26,7 @@ from graft.security.encryption import KEY_FILE, make_key_file
 from graft.security.tls import ClientSecurity, TlsFiles
 from graft.storage.directory import OTHER_DIRECTORY_HINT
 from graft.storage.lock import DirectoryLock
-from graft.use_cases.location import Location
+from graft.use_cases.connections.location import Location
 from graft.usercode.environments.declarations import AUTOMATIC, SWITCH, is_switched_off
 from graft.usercode.environments.store import DIRECTORY_VARIABLE
 

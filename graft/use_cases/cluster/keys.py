@@ -10,7 +10,7 @@ from graft.api.membership import KeyStatus, MemberView
 from graft.client import Client
 from graft.errors import GraftError, UsageError
 from graft.service.maintenance.key_rotation import key_status, rotate_offline
-from graft.use_cases.location import Location
+from graft.use_cases.connections.location import Location
 
 KeyReport = dict[str, KeyStatus | GraftError]
 """The outcome for each member."""

@@ -10,10 +10,10 @@ from attrs import frozen
 from graft.errors import GraftError, UsageError
 from graft.plan import Plan
 from graft.plan.apps import app_base
-from graft.use_cases.location import LocationArguments
+from graft.use_cases.connections.location import LocationArguments
 
 if TYPE_CHECKING:
-    from graft.programs.tracing import PythonTarget
+    from graft.programs.dag_builder import PythonTarget
     from graft.usercode.forked_resolver import ForkedResolver
     from graft_dsl import Compiled
 

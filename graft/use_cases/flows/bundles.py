@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from graft.plan.calls import is_async
 from graft.plan.placement import external_executors
 from graft.plan.quantities import render_size
-from graft.use_cases.data_directory import is_served
+from graft.use_cases.connections.data_directory import is_served
 from graft.use_cases.flows.app_flows import refuse_app_flow
 from graft.usercode.environments.flow_base import CODE_BUNDLES_SINCE, FLOW_FILE_SINCE, with_flow_file
 from graft.usercode.environments.header import valid_header
@@ -18,7 +18,7 @@ from graft.usercode.environments.header import valid_header
 if TYPE_CHECKING:
     from graft.api.bundle_contents import BundleContents, SentBundle
     from graft.api.protocol import Service
-    from graft.use_cases.location import Location
+    from graft.use_cases.connections.location import Location
     from graft_dsl import Compiled
 
 MAX_LISTED: Final = 5  # skipped files, per reason

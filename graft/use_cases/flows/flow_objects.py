@@ -22,8 +22,8 @@ from attrs import evolve
 from graft.errors import GraftError
 from graft.plan import Plan, encode
 from graft.plan.corrections import without_corrections
+from graft.programs.dag_builder import inspection
 from graft.programs.task_plans import compile_task
-from graft.programs.tracing import inspection
 from graft.use_cases.flows.python_flows import flow_builder, lazy_inspector
 from graft.usercode.by_value.files import targets_in, without_digests
 from graft.usercode.by_value.origins import (

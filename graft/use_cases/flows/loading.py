@@ -11,8 +11,8 @@ from attrs import evolve
 
 from graft.errors import InvalidFlow, UsageError
 from graft.plan.calls import is_async
+from graft.programs.dag_builder import python_target
 from graft.programs.flow_files import TESTS_SUFFIX, find_flow
-from graft.programs.tracing import python_target
 from graft.use_cases.files import read_error
 from graft.use_cases.flows.app_flows import AppFlow, describe_app_flow
 from graft.use_cases.flows.flow_environments import check_subflow_headers, flow_environment

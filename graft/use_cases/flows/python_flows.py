@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from attrs import frozen
 
 from graft.errors import UsageError
-from graft.programs.tracing import (
+from graft.programs.dag_builder import (
     PythonTarget,
     build_in_process,
     python_target,

@@ -15,7 +15,7 @@ from attrs import frozen
 
 from graft.errors import UsageError
 from graft.plan.sim_settings import Services
-from graft.programs.tracing import python_target
+from graft.programs.dag_builder import python_target
 from graft.use_cases.files import read_text
 from graft.use_cases.flows.flow_objects import base_of
 from graft.use_cases.flows.loading import compile_flow

@@ -22,7 +22,7 @@ from attrs import frozen
 from graft.errors import GraftError, UsageError
 from graft.plan.sim_settings import Services
 from graft.platform.launcher import python_command
-from graft.programs.tracing import PythonTarget, python_target
+from graft.programs.dag_builder import PythonTarget, python_target
 from graft.sim.apps import load_django_project
 from graft.sim.flow.steps import task_name
 from graft.sim.full.protection import require_confinement, scratch_root

@@ -21,7 +21,7 @@ from typing import Any, Final
 from graft.errors import GraftError, UsageError
 from graft.plan.sim_settings import Services, is_service_variable
 from graft.platform.launcher import python_command
-from graft.programs.tracing import python_target
+from graft.programs.dag_builder import python_target
 from graft.sim.apps import load_django_project
 from graft.use_cases.flows.loading import compile_flow
 from graft.use_cases.simulation.app_settings import AppSettings

@@ -11,7 +11,7 @@ from attrs import Factory, evolve, field, frozen
 
 from graft.errors import GraftError, InvalidFlow, UsageError
 from graft.plan.sim_settings import OtherFlow, Simulation
-from graft.programs.tracing import python_target
+from graft.programs.dag_builder import python_target
 from graft.sim.full.protection import scratch_root
 from graft.sim.services.decoys import decoys
 from graft.sim.services.servers import provided_services

@@ -12,8 +12,8 @@ from attrs import frozen
 from graft.errors import UsageError
 from graft.plan.sim_settings import SERVICES, Services, is_service_variable
 from graft.platform.files import read_file
+from graft.programs.dag_builder import python_target
 from graft.programs.flow_files import find_flow
-from graft.programs.tracing import python_target
 from graft.usercode.importer import source_of
 from graft.utilities.syntax_trees import parse_module
 from graft.utilities.toml_parser import parse_toml

@@ -17,9 +17,9 @@ from graft.client import Client
 from graft.errors import GraftError
 from graft.security.grants import roles_in
 from graft.service.local import visible_inbox
-from graft.use_cases.environment_checks import changed_variables
-from graft.use_cases.location import Location
-from graft.use_cases.server_client import check_move_to_server
+from graft.use_cases.connections.location import Location
+from graft.use_cases.connections.server_client import check_move_to_server
+from graft.use_cases.run_environment.checks import changed_variables
 from graft.web.backend import Caller
 from graft.web.backends.overrides import with_overrides
 

@@ -13,7 +13,7 @@ from graft.client import Client
 from graft.member.server.web import WebHost
 from graft.namespaces import DEFAULT_NAMESPACE, stored_name
 from graft.service.local import LocalService
-from graft.use_cases.location import RETRY_SECONDS, Location
+from graft.use_cases.connections.location import RETRY_SECONDS, Location
 from graft.web.backend import Caller
 from graft.web.backends.connected import check_environment, list_members
 from graft.web.backends.overrides import with_overrides

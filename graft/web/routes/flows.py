@@ -16,8 +16,8 @@ from graft.api.validation import validate_alias
 from graft.errors import UnknownFlow
 from graft.plan.start_context import TRACEPARENT, TRACESTATE
 from graft.use_cases.analysis.deployment_changes import FlowSource, VersionChange, read_source, version_changes
+from graft.use_cases.analysis.file_diffs import FileDiff, diff_file
 from graft.use_cases.analysis.health import KnownFlow, flow_queues, known_flow, known_flows
-from graft.use_cases.file_diffs import FileDiff, diff_file
 from graft.web.records import Cursor, Limit, RunRow, StartedRun, paginate, run_row
 from graft.web.routing import Call, Route
 

@@ -45,8 +45,8 @@ from graft.use_cases.analysis.inspection.runs import run_detail, run_graph
 from graft.use_cases.analysis.inspection.steps import read_items, read_step
 from graft.use_cases.analysis.inspection.timeline import read_explanation, read_timeline
 from graft.use_cases.analysis.inspection.tree import read_shape
-from graft.use_cases.live_upgrades import is_upgradable
-from graft.use_cases.run_versions import read_versions
+from graft.use_cases.operations.run_versions import read_versions
+from graft.use_cases.repairs.live_upgrades import is_upgradable
 from graft.web.live import EVENT_STREAM, Coalescer, Update, event_stream, message
 from graft.web.records import Cursor, Limit
 from graft.web.routing import Call, Route

@@ -13,8 +13,8 @@ from graft.api.protocol import RunReader, Service
 from graft.errors import GraftError
 from graft.use_cases.analysis.retry_preview import RetryPreview, read_for_retry
 from graft.use_cases.analysis.run_filter import combine_filters, ended_before_filter
-from graft.use_cases.bulk_actions import retry_action
-from graft.use_cases.bulk_operations import (
+from graft.use_cases.bulk.actions import retry_action
+from graft.use_cases.bulk.runner import (
     DONE,
     LEFT_TO_STARTER,
     REFUSED,
@@ -23,7 +23,7 @@ from graft.use_cases.bulk_operations import (
     RunResult,
     select_runs,
 )
-from graft.use_cases.retries import FindStale, find_target, preview_on_version, retry_on_version
+from graft.use_cases.repairs.retries import FindStale, find_target, preview_on_version, retry_on_version
 from graft.web.problems import to_problem
 from graft.web.records import Cursor, RunStatus, decode_cursor, encode_cursor
 from graft.web.routes.operations import (

@@ -12,7 +12,7 @@ from graft.api.deployments import MAX_BACKFILL_BATCH, ScheduleView
 from graft.api.protocol import RunReader, Service
 from graft.errors import UnknownRun, UsageError
 from graft.plan.deployment import scheduled_run_id
-from graft.use_cases.schedules import backfill_times, find_schedule, to_declaration
+from graft.use_cases.operations.schedules import backfill_times, find_schedule, to_declaration
 from graft.web.problems import not_found
 from graft.web.records import Cursor, Limit, ReasonRequest, StartedRun, paginate
 from graft.web.routing import Route

@@ -9,7 +9,7 @@ from msgspec import Meta
 
 from graft.api.deployments import MAX_VERSION_NUMBER
 from graft.api.protocol import Service
-from graft.use_cases.live_upgrades import UpgradeCheck, check_live_upgrade, submit_live_upgrade
+from graft.use_cases.repairs.live_upgrades import UpgradeCheck, check_live_upgrade, submit_live_upgrade
 from graft.web.routes.operations import ACT
 from graft.web.routing import Call, Route
 from graft.web.version_files import open_version_files

@@ -37,7 +37,7 @@ from graft.worker.cache.installed import Software, optional_imports
 from graft.worker.cache.keys import CacheKey
 from graft.worker.cache.rules import Entry, PathUse, Record, Report, State, derive_record, is_modified
 from graft.worker.files.access import AbandonFlag
-from graft.worker.processes.tracer import TOO_MANY_FILES
+from graft.worker.processes.command_observer import TOO_MANY_FILES
 
 if TYPE_CHECKING:
     from graft.worker.attempt import RunningAttempt

@@ -1,4 +1,4 @@
-"""The observation of a cached command, from the journal of its tracer (`graft.worker.processes.tracer`).
+"""The observation of a cached command, from the journal of its tracer (`graft.worker.processes.command_observer`).
 
 The key covers what the command's text names, as far as the trace cannot replace that (`Coverage`). Which of the keys
 applies is known only once the command has run, so a lookup tries them all.

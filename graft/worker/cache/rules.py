@@ -30,8 +30,8 @@ _CONTENT_ACCESSES: Final = _WRITES | {"read", "use", "probe", "touch"}
 class PathUse:
     """The accesses of a step to one path, and what is there now that the step has ended."""
 
-    # The state at the first access of each kind, in order. For the kinds, see `graft.worker.processes.tracer` and
-    # `graft.worker.cache.accesses`.
+    # The state at the first access of each kind, in order. For the kinds, see
+    # `graft.worker.processes.command_observer` and `graft.worker.cache.accesses`.
     kinds: Mapping[str, State]
     now: State
     is_link: bool = False

@@ -57,7 +57,7 @@ if TYPE_CHECKING:  # importing typing takes another 5 ms
     from collections.abc import Callable
     from typing import Any
 
-    from graft.worker.processes.tracer import Tracer
+    from graft.worker.processes.command_observer import Tracer
 else:  # the C modules: their Python wrappers (enum, selectors) would double the start-up time
     import _signal as signal
     import _socket as socket
@@ -347,7 +347,7 @@ class Supervisor:
     ) -> None:
         """Start a program, and emit `started` or `failed`. `file_count` descriptors came with the request.
 
-        If there are `roots`, the program is traced (`graft.worker.processes.tracer`).
+        If there are `roots`, the program is traced (`graft.worker.processes.command_observer`).
         """
         files = self.descriptors.pop(0) if file_count else []
         heartbeat_fd = -1
@@ -648,7 +648,7 @@ def _start_traced(
     tracer = None
     try:
         if TYPE_CHECKING or __package__:
-            from graft.worker.processes.tracer import Tracer
+            from graft.worker.processes.command_observer import Tracer
         else:
             from tracer import Tracer
         tracer = Tracer(roots)

@@ -292,7 +292,7 @@ def test_invalid_options_are_rejected(graft: Graft, arguments: tuple[str, ...], 
 
 @pytest.fixture
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("graft.use_cases.location.RETRY_SECONDS", 0.2)
+    monkeypatch.setattr("graft.use_cases.connections.location.RETRY_SECONDS", 0.2)
 
 
 COMMANDS = [
@@ -374,7 +374,7 @@ def test_tls(graft: Graft, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
         assert "may not call Workflows/SendBundle, which requires the role author" in result.err
         assert "operator" not in result.err
         # A missing certificate, an untrusted client certificate, and an untrusted server.
-        monkeypatch.setattr("graft.use_cases.location.RETRY_SECONDS", 0.2)
+        monkeypatch.setattr("graft.use_cases.connections.location.RETRY_SECONDS", 0.2)
         for wrong in (
             [],
             flags(strange.clients["author"], made.authority),

@@ -69,7 +69,7 @@ def minority(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch: pytest.MonkeyPatch, write: Any) -> None:
-    monkeypatch.setattr("graft.use_cases.location.RETRY_SECONDS", 0.0)
+    monkeypatch.setattr("graft.use_cases.connections.location.RETRY_SECONDS", 0.0)
     write("say.toml", FLOW)
 
 

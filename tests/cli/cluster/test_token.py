@@ -9,8 +9,8 @@ import trio
 
 from graft.api.access import TokenView
 from graft.cli.commands.setup.token import _select
-from graft.use_cases.data_directory import has_owner
-from graft.use_cases.location import Location
+from graft.use_cases.connections.data_directory import has_owner
+from graft.use_cases.connections.location import Location
 from graft.web.local import open_backend, open_local_web
 from tests.support.waiting import until_sync
 

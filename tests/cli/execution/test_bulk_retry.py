@@ -9,7 +9,7 @@ import trio
 
 from graft.api.starts import Start
 from graft.member.embedded.engine import open_embedded
-from graft.use_cases.bulk_operations import BulkOperation
+from graft.use_cases.bulk.runner import BulkOperation
 from graft_dsl import compile_text
 
 FLOW = """

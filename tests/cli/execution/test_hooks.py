@@ -129,19 +129,19 @@ def test_hook_resumes_after_crash(graft: Graft, write: Any, tmp_path: Path) -> N
 def test_wait_for_hooks_is_bounded(graft: Graft, write: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     write("flow.toml", LINGERS)
     write("other.toml", "graft = 1\nname = 'other'\n[nodes.a]\nvalue = 1\n")
-    monkeypatch.setattr("graft.use_cases.connection.HOOK_SECONDS", 0.3)
+    monkeypatch.setattr("graft.use_cases.connections.connection.HOOK_SECONDS", 0.3)
     result = graft("run", "flow.toml", "--id", "one")
     assert result.code == 1
     assert "the hook one~1 has not finished: `graft resume` waits for it" in result.err
-    monkeypatch.setattr("graft.use_cases.connection.HOOK_SECONDS", 60)
+    monkeypatch.setattr("graft.use_cases.connections.connection.HOOK_SECONDS", 60)
     (tmp_path / "go").touch()
     assert graft("run", "other.toml").code == 0
     assert (tmp_path / "told").read_text() == "work\n"
 
 
 def test_run_does_not_wait_for_long_hook_backoff(graft: Graft, write: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("graft.use_cases.connection.HOOK_NOTICE_SECONDS", 60)  # ample for the first attempt
-    monkeypatch.setattr("graft.use_cases.connection.HOOK_SECONDS", 120)
+    monkeypatch.setattr("graft.use_cases.connections.connection.HOOK_NOTICE_SECONDS", 60)  # ample for the first attempt
+    monkeypatch.setattr("graft.use_cases.connections.connection.HOOK_SECONDS", 120)
     write("flow.toml", FAILS + '    [on.failure]\n    run = "exit 4"\n    retry = { initial = "1d", jitter = false }\n')
     result = graft("run", "flow.toml", "--id", "one")
     assert "the hook one~1 has not finished" in result.err

@@ -14,7 +14,7 @@ from graft.cli.read_session import read
 from graft.cli.render.run_details import run_lines
 from graft.cli.render.summary import next_commands, waiting_lines
 from graft.platform.system import user_name
-from graft.use_cases.location import Location
+from graft.use_cases.connections.location import Location
 from tests.support.commands import Graft
 from tests.support.plans import START, plan_of, run_of, step, task
 from tests.support.terminals import Program

@@ -592,7 +592,7 @@ def test_repeated_from_option_is_rejected(graft: Graft, write: Any) -> None:
 def test_unreachable_server_error_mentions_environment_variable(
     graft: Graft, write: Any, monkeypatch: pytest.MonkeyPatch, closed_port: str
 ) -> None:
-    monkeypatch.setattr("graft.use_cases.location.RETRY_SECONDS", 0.0)
+    monkeypatch.setattr("graft.use_cases.connections.location.RETRY_SECONDS", 0.0)
     write("flow.toml", 'graft = 1\nname = "far"\n[nodes.a]\nvalue = 1\n')
     monkeypatch.setenv("GRAFT_SERVER", closed_port)
     refused = graft("run", "flow.toml")

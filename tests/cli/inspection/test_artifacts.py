@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from graft.service.maintenance import blob_collector
-from graft.use_cases.artifacts import local_name
+from graft.use_cases.operations.artifacts import local_name
 from tests.support.background import background_server
 from tests.support.commands import Graft
 

@@ -13,7 +13,7 @@ import pytest
 
 from graft.errors import UnknownRun, UsageError
 from graft.platform.system import user_name
-from graft.use_cases.data_directory import match_run_id
+from graft.use_cases.connections.data_directory import match_run_id
 from tests.support.commands import Graft
 from tests.support.screens import golden, steady
 

@@ -12,7 +12,7 @@ import trio
 
 from graft.api.runs import RunSummary
 from graft.member.embedded.engine import open_embedded
-from graft.use_cases.runs import runs_to_prune
+from graft.use_cases.operations.runs import runs_to_prune
 from tests.support.background import background_server
 from tests.support.commands import Graft
 from tests.support.waiting import until

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from graft.use_cases.data_directory import has_owner
+from graft.use_cases.connections.data_directory import has_owner
 from tests.support.background import background_server
 from tests.support.commands import Graft
 from tests.support.terminals import graft_process

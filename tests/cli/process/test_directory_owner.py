@@ -20,9 +20,9 @@ from graft.api.protocol import Service
 from graft.errors import GraftError
 from graft.storage import read_lock_owner
 from graft.storage.lock import DirectoryLock
-from graft.use_cases import connection
-from graft.use_cases.connection import DAEMON_ATTEMPTS, LOG, START_SECONDS, with_detached
-from graft.use_cases.location import Location
+from graft.use_cases.connections import connection
+from graft.use_cases.connections.connection import DAEMON_ATTEMPTS, LOG, START_SECONDS, with_detached
+from graft.use_cases.connections.location import Location
 from tests.support.commands import Graft
 from tests.support.processes import marked
 from tests.support.terminals import Program, graft_process

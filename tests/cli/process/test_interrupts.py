@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from graft.cli.session import run_in_loop
-from graft.use_cases.interrupts import BOUNCE_SECONDS, Interrupts
+from graft.use_cases.connections.interrupts import BOUNCE_SECONDS, Interrupts
 
 
 class Bench:

@@ -8,7 +8,7 @@ from graft.use_cases.analysis.causes import find_causes
 from graft.use_cases.analysis.explanation import StepExplanation, explain_run
 from graft.use_cases.analysis.run_tree import RunTree
 from graft.use_cases.analysis.step_details import StepDetails
-from graft.use_cases.runs import describe_resume
+from graft.use_cases.operations.runs import describe_resume
 from tests.support.plans import mapped, plan_of, run_of, step, task
 
 PLAN = plan_of(task("a"), mapped("each"), task("b", "each"))

@@ -11,7 +11,7 @@ import pytest
 from graft.api.inspection import INCOMPATIBLE, RunCheck
 from graft.async_flows.replay.divergence import describe_mismatch
 from graft.plan import ErrorRecord
-from graft.use_cases.live_checks import summarize_checks
+from graft.use_cases.bulk.live_checks import summarize_checks
 from graft.usercode.loaded_modules import unload_directory
 from graft.usercode.pinned_code import use_code
 from tests.support.background import background_server

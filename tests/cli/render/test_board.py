@@ -17,7 +17,7 @@ from graft.cli.render.run_details import MAX_ITEMS, tree_lines
 from graft.errors import UsageError
 from graft.plan import Block, Plan, Repeat
 from graft.statuses import BETWEEN_ITERATIONS, INTERRUPTED
-from graft.use_cases.data_directory import find_step
+from graft.use_cases.connections.data_directory import find_step
 from tests.support.plans import START, History, error, flow_node, group, mapped, plan_of, run_of, sleep, step, task
 
 BLOCKS = (Block("group", "ship", (task("label"), task("handover", "label"))),)

@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import pytest
 
-from graft.engine.driver.state.reasons import display_reason, plain_reason
+from graft.engine.driver.state.reason_formatting import display_reason, plain_reason
 
 
 @pytest.mark.parametrize(

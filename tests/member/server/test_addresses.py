@@ -10,7 +10,7 @@ import trio
 
 from graft.errors import UsageError
 from graft.member.server import process
-from graft.use_cases.data_directory import has_owner
+from graft.use_cases.connections.data_directory import has_owner
 from tests.member.server.harness import Field
 from tests.support.waiting import pause, until
 

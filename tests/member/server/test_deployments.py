@@ -20,7 +20,7 @@ from graft.service.queries.history import open_history
 from graft.transport.compatibility import missing_method
 from graft.use_cases.analysis.deployment_changes import read_source
 from graft.use_cases.analysis.health import known_flows
-from graft.use_cases.stored_runs import StoredRuns
+from graft.use_cases.connections.stored_runs import StoredRuns
 from graft_dsl import compile_file
 from tests.member.server.harness import Field
 from tests.support.servers import open_engine, open_services

@@ -17,7 +17,7 @@ from graft.member.server import background, configuration
 from graft.member.server.recovery import preview_recovery, recover
 from graft.member.server.restore import Protection, restore
 from graft.use_cases.cluster.server_process import root_cause
-from graft.use_cases.data_directory import has_owner
+from graft.use_cases.connections.data_directory import has_owner
 from graft_dsl import compile_text
 from tests.member.server.harness import Field
 from tests.member.server.test_forced_failover import assert_cannot_start

@@ -11,7 +11,7 @@ import pytest
 from graft.api.starts import Start
 from graft.errors import Denied, RunConflict
 from graft.service.carried_files import release
-from graft.use_cases.artifacts import download_artifact, list_final_files, read_final_file
+from graft.use_cases.operations.artifacts import download_artifact, list_final_files, read_final_file
 from graft_dsl import compile_file
 from tests.member.server.harness import Field
 from tests.member.server.test_carried_files import READER, cluster, read_by  # noqa: F401

@@ -32,7 +32,7 @@ from graft.raft.driver import RaftDriver, sole_member
 from graft.storage import open_store
 from graft.use_cases.cluster.members import member_health, wait_until_ready
 from graft.use_cases.cluster.server_process import root_cause
-from graft.use_cases.data_directory import has_owner
+from graft.use_cases.connections.data_directory import has_owner
 from graft.worker import open_hosted_worker
 from graft_dsl import compile_text
 from tests.member.server.harness import FLOW, Field

@@ -16,7 +16,7 @@ from graft.security.tls import ServerSecurity
 from graft.transport.channel import open_channel
 from graft.transport.server import open_server
 from graft.use_cases.cluster import checks
-from graft.use_cases.location import Location
+from graft.use_cases.connections.location import Location
 from tests.member.server.harness import Field, lazy_hosts  # noqa: F401
 from tests.support.services import make_services
 from tests.transport.test_security import call

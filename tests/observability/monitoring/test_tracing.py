@@ -8,9 +8,9 @@ import pytest
 
 from graft.config import load
 from graft.errors import InvalidConfig, UsageError
-from graft.member.server.monitoring import tracing
+from graft.member.server.monitoring import trace_export as tracing
 from graft.member.server.monitoring.monitor import Monitor
-from graft.member.server.monitoring.tracing import DROPPED
+from graft.member.server.monitoring.trace_export import DROPPED
 from graft.use_cases.flows.loading import compile_flow
 from tests.member.server.harness import Field, steady_members  # noqa: F401
 from tests.support.http_server import answer, open_server

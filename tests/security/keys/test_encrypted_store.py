@@ -17,8 +17,8 @@ from graft.service.maintenance.backup_format import BackupEncoder, open_backup
 from graft.service.maintenance.key_rotation import key_status, rotate_offline
 from graft.storage import SnapshotDirectory, compact, open_reader, open_store, verify
 from graft.storage.encryption import StoreCipher
-from graft.use_cases.connection import CallerEnvironment, open_as_owner, with_detached
-from graft.use_cases.location import Location
+from graft.use_cases.connections.connection import CallerEnvironment, open_as_owner, with_detached
+from graft.use_cases.connections.location import Location
 
 MARKER = b"plaintext-marker"
 OLD, NEW = "o" * 32, "n" * 32

@@ -23,7 +23,7 @@ from graft.service.maintenance.early_removal import MIN_AGE_VARIABLE, EarlyRemov
 from graft.service.maintenance.removal_pacer import RemovalPacer
 from graft.service.maintenance.retention import Pruner
 from graft.service.metrics import collect_metrics
-from graft.use_cases.runs import find_run
+from graft.use_cases.operations.runs import find_run
 from tests.apps.attached import finished, open_standalone, open_workers
 from tests.member.cluster.members import open_cluster
 from tests.support.steady_clock import steady_clock  # noqa: F401

@@ -3,7 +3,7 @@
 import pytest
 
 from graft.errors import UsageError
-from graft.use_cases.env_files import read_env_files
+from graft.use_cases.run_environment.env_files import read_env_files
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ import pytest
 
 from graft.cli.options.yaml_params import parse_yaml_params
 from graft.errors import UsageError
-from graft.use_cases.env_files import read_env_files
+from graft.use_cases.run_environment.env_files import read_env_files
 from graft.usercode.environments.flow_base import base_directory, base_file, is_same_base, with_flow_file
 from graft.usercode.environments.header import Header, read_header
 from graft.usercode.environments.installed import Installation, Unsatisfied

@@ -34,7 +34,7 @@ from graft.apps.children.preload.telemetry import find_batch_processors
 from graft.apps.children.serving import serve_parent
 from graft.sdk.functions import shutdown
 from graft.security.keys.variables import without_master_key
-from graft.use_cases.interrupts import Interrupts
+from graft.use_cases.connections.interrupts import Interrupts
 from graft.worker.hosts.__main__ import install_signal_handlers
 from graft.worker.processes.process_table import TAG
 

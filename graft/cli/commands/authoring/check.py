@@ -17,7 +17,7 @@ from graft.errors import GraftError, InvalidFlow, UsageError
 from graft.plan.calls import is_async
 from graft.plan.partial_runs import whole_flow
 from graft.plan.validators import without_validators
-from graft.programs.tracing import PythonTarget, python_target
+from graft.programs.dag_builder import PythonTarget, python_target
 from graft.use_cases.flows.executors import executor_warnings
 from graft.use_cases.flows.loading import compile_flow, is_deployed_name, short_secret_warnings, with_diagnostics
 from graft.use_cases.flows.python_flows import lazy_inspector
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from graft.api.protocol import Service
     from graft.apps.app import App
     from graft.plan import Plan
-    from graft.use_cases.location import Location
+    from graft.use_cases.connections.location import Location
     from graft_dsl import Compiled
     from graft_dsl.diagnostics import Diagnostic
 
@@ -190,10 +190,10 @@ def _check_outbox(app: App, location: Location) -> list[RunCheck]:
 def _check_flow_runs(target: str, compiled: Compiled | None, location: Location) -> list[RunCheck]:
     """Replay a flow's unfinished runs on a member, with the `compiled` flow or else with their own code."""
     from graft.cli.session import run_with_service
+    from graft.use_cases.bulk.live_checks import MEMBER_CHECKS, check_runs, unfinished_runs
+    from graft.use_cases.connections.interrupts import Interrupts
     from graft.use_cases.flows.bundles import prepare_base
     from graft.use_cases.flows.validated_params import plan_for_cluster
-    from graft.use_cases.interrupts import Interrupts
-    from graft.use_cases.live_checks import MEMBER_CHECKS, check_runs, unfinished_runs
 
     checks: list[RunCheck] = []
 
@@ -214,7 +214,7 @@ def _check_flow_runs(target: str, compiled: Compiled | None, location: Location)
 def _show_report(target: str, checks: list[RunCheck], as_json: bool) -> int:
     """Print the verdicts on the unfinished runs, and return the exit code."""
     from graft.cli.render.live_checks import report_lines, report_record
-    from graft.use_cases.live_checks import summarize_checks
+    from graft.use_cases.bulk.live_checks import summarize_checks
 
     report = summarize_checks(checks)
     if as_json:

@@ -27,9 +27,9 @@ from graft.use_cases.analysis.explanation import (
     read_awaited,
     read_progress,
 )
-from graft.use_cases.data_directory import find_step
-from graft.use_cases.location import Location
-from graft.use_cases.runs import find_target
+from graft.use_cases.connections.data_directory import find_step
+from graft.use_cases.connections.location import Location
+from graft.use_cases.operations.runs import find_target
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

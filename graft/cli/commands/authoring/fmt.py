@@ -12,8 +12,8 @@ from graft.api import exit_codes
 from graft.cli.options.common import outside_option
 from graft.cli.render.terminal import Paint, note, out, out_document
 from graft.errors import GraftError, UsageError
+from graft.programs.dag_builder import python_target
 from graft.programs.flow_files import find_flow
-from graft.programs.tracing import python_target
 from graft.use_cases.files import read_stdin, read_text, replace_file
 from graft.use_cases.flows.loading import compile_flow
 

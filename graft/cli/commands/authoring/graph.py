@@ -17,10 +17,10 @@ from graft.plan.calls import is_async
 from graft.plan.partial_runs import whole_flow
 from graft.plan.validators import without_validators
 from graft.use_cases.analysis.run_tree import render_run
+from graft.use_cases.connections.location import Location
 from graft.use_cases.files import replace_file
 from graft.use_cases.flows.loading import compile_flow
-from graft.use_cases.location import Location
-from graft.use_cases.runs import find_run
+from graft.use_cases.operations.runs import find_run
 
 FORMATS = ("text", "mermaid", "dot", "svg", "json")
 

@@ -29,9 +29,9 @@ from graft.sim.flow.traffic import record_traffic
 from graft.sim.flow.world import FlowResult
 from graft.sim.full.protection import run_unconfined
 from graft.sim.tiers import TIERS
+from graft.use_cases.connections.location import Location
 from graft.use_cases.flows.flow_environments import restart_in_environment
 from graft.use_cases.flows.loading import locate_flow
-from graft.use_cases.location import Location
 from graft.use_cases.simulation.app_targets import list_app, split_app_flow
 from graft.use_cases.simulation.driver import SEEDS, SimulationOptions, SweepSummary, TierRuns, simulate
 from graft.use_cases.simulation.recorded_mocks import recording_notes, save_mocks

@@ -22,7 +22,7 @@ from graft.engine.records import CHAINS
 from graft.errors import UsageError
 from graft.observability.audit import EVENTS, OUTCOMES
 from graft.use_cases.analysis.audit import Entry, Head, Verifier, export_lines, latest_entries, parse_checkpoint
-from graft.use_cases.location import Location
+from graft.use_cases.connections.location import Location
 
 HEAD: Final = ("TIME", "USER", "NAMESPACE", "OUTCOME", "EVENT")
 MAX_PROBLEMS: Final = 20

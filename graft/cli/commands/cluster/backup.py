@@ -21,8 +21,8 @@ from graft.formatting import counted
 from graft.plan.quantities import render_size
 from graft.service.maintenance.backup_format import FileCounts, is_encrypted_backup, read_file_counts
 from graft.use_cases.cluster.backups import back_up_offline, download_backup, open_backup_file
-from graft.use_cases.data_directory import has_owner, owner_command, require_data_directory
-from graft.use_cases.location import Location
+from graft.use_cases.connections.data_directory import has_owner, owner_command, require_data_directory
+from graft.use_cases.connections.location import Location
 
 if TYPE_CHECKING:
     from graft.client import Client

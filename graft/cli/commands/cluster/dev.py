@@ -41,7 +41,7 @@ def command(members: int, data: str, restart: str) -> None:
         raise UsageError(f"--restart {restart!r}: {error}", hint="expected a duration such as 10s") from None
     from graft.cli.render.dev_cluster import show_cluster
     from graft.use_cases.cluster.dev_cluster import MemberProcess, run_dev
-    from graft.use_cases.location import Location
+    from graft.use_cases.connections.location import Location
     from graft.web.local import open_backend, open_local_web
 
     async def show(processes: list[MemberProcess], environment: Path, location: Location) -> None:

@@ -14,9 +14,9 @@ from graft.cli.render.terminal import note, out, out_json, warn
 from graft.errors import InvalidConfig
 from graft.platform.mounts import network_storage_warning
 from graft.use_cases.cluster.checks import check_directory, check_isolation, unlock_directory
-from graft.use_cases.data_directory import has_owner, require_data_directory
+from graft.use_cases.connections.data_directory import has_owner, require_data_directory
+from graft.use_cases.connections.location import DEFAULT_DATA_DIRECTORY
 from graft.use_cases.flows.executors import diagnose_executors
-from graft.use_cases.location import DEFAULT_DATA_DIRECTORY
 from graft.utilities.safe_text import plain_text
 
 MAX_SHOWN = 20

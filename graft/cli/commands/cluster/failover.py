@@ -11,7 +11,7 @@ from graft.cli.options.location import location_options
 from graft.cli.options.timeouts import parse_timeout
 from graft.cli.render.terminal import note, out, out_json
 from graft.use_cases.cluster.failover import fail_over
-from graft.use_cases.location import Location
+from graft.use_cases.connections.location import Location
 from graft.utilities.safe_text import plain_text
 
 

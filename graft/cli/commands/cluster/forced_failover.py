@@ -16,8 +16,8 @@ from graft.cli.options.recovery import STOPPED_AT_HINT, ProgressNotes, stopped_a
 from graft.cli.render.terminal import note, out, out_json
 from graft.errors import UsageError
 from graft.formatting import timestamp
-from graft.use_cases.interrupts import Interrupts
-from graft.use_cases.location import DEFAULT_DATA_DIRECTORY, Location
+from graft.use_cases.connections.interrupts import Interrupts
+from graft.use_cases.connections.location import DEFAULT_DATA_DIRECTORY, Location
 from graft.utilities.safe_text import plain_text
 
 if TYPE_CHECKING:

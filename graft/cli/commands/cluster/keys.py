@@ -16,8 +16,8 @@ from graft.cli.render.table import print_table
 from graft.cli.render.terminal import note, out_json
 from graft.errors import GraftError
 from graft.use_cases.cluster.keys import KeyReport, cluster_keys, directory_keys
-from graft.use_cases.data_directory import has_owner, require_data_directory
-from graft.use_cases.location import Location
+from graft.use_cases.connections.data_directory import has_owner, require_data_directory
+from graft.use_cases.connections.location import Location
 from graft.utilities.safe_text import plain_text
 
 COLUMNS = ("MEMBER", "MASTER KEY", "DATA KEY", "CREATED", "KEYS")

@@ -36,7 +36,7 @@ from graft.use_cases.analysis.cluster_upgrade import (
     upgrade_warnings,
 )
 from graft.use_cases.cluster.members import wait_until_ready
-from graft.use_cases.location import Location
+from graft.use_cases.connections.location import Location
 from graft.utilities.safe_text import plain_text
 
 if TYPE_CHECKING:

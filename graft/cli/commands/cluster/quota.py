@@ -11,8 +11,8 @@ from graft.api import exit_codes
 from graft.cli.options.location import location_options
 from graft.cli.render.terminal import out, out_json
 from graft.plan.quantities import render_size
-from graft.use_cases.interrupts import Interrupts
-from graft.use_cases.location import Location
+from graft.use_cases.connections.interrupts import Interrupts
+from graft.use_cases.connections.location import Location
 
 if TYPE_CHECKING:
     from graft.api.protocol import Service

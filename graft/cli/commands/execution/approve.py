@@ -22,10 +22,10 @@ from graft.errors import GraftError, RunConflict, UsageError
 from graft.plan.calls import choose_keys_hint
 from graft.reasons import parse_reason
 from graft.statuses import FINAL, MANUAL
-from graft.use_cases.data_directory import find_step
-from graft.use_cases.interrupts import Interrupts
-from graft.use_cases.location import DEFAULT_DATA_DIRECTORY, Location
-from graft.use_cases.runs import find_target, last_event, only_pending_approval, resolve_run_id
+from graft.use_cases.connections.data_directory import find_step
+from graft.use_cases.connections.interrupts import Interrupts
+from graft.use_cases.connections.location import DEFAULT_DATA_DIRECTORY, Location
+from graft.use_cases.operations.runs import find_target, last_event, only_pending_approval, resolve_run_id
 
 if TYPE_CHECKING:
     from graft.api.interaction import ReplyView

@@ -24,7 +24,7 @@ from graft.cli.read_session import read
 from graft.cli.render.deployments import describe_trigger, version_change_lines
 from graft.cli.render.styles import print_lines
 from graft.cli.render.terminal import Paint, note, out, out_json, warn
-from graft.engine.driver.state.reasons import display_reason
+from graft.engine.driver.state.reason_formatting import display_reason
 from graft.errors import UnknownFlow
 from graft.use_cases.analysis.deployment_changes import (
     VersionChange,
@@ -32,14 +32,14 @@ from graft.use_cases.analysis.deployment_changes import (
     schedule_warnings,
     version_changes,
 )
-from graft.use_cases.data_directory import is_served
+from graft.use_cases.connections.data_directory import is_served
+from graft.use_cases.connections.interrupts import Interrupts
+from graft.use_cases.connections.location import Location
 from graft.use_cases.flows.app_flows import refuse_app_flow
 from graft.use_cases.flows.bundles import check_project_executors, describe_skipped
 from graft.use_cases.flows.deployments import deploy_warnings, with_missing_modules
 from graft.use_cases.flows.executors import choose_executor
 from graft.use_cases.flows.loading import compile_flow
-from graft.use_cases.interrupts import Interrupts
-from graft.use_cases.location import Location
 
 if TYPE_CHECKING:
     from graft.client import Client

@@ -21,9 +21,9 @@ from graft.cli.options.run_filters import (
 from graft.cli.options.runs import runs_argument
 from graft.cli.render.terminal import note
 from graft.errors import RunConflict
-from graft.use_cases.interrupts import Interrupts
-from graft.use_cases.location import Location
-from graft.use_cases.runs import resolve_run_id
+from graft.use_cases.connections.interrupts import Interrupts
+from graft.use_cases.connections.location import Location
+from graft.use_cases.operations.runs import resolve_run_id
 
 if TYPE_CHECKING:
     from graft.api.protocol import Service
@@ -72,7 +72,7 @@ def command(runs: tuple[str, ...], selector: Selector, reason: str, as_json: boo
 
 def _dismiss_matching(selector: Selector, reason: str, location: Location, *, as_json: bool) -> int:
     from graft.cli.bulk import act_on_matching
-    from graft.use_cases.bulk_actions import dismiss_action
+    from graft.use_cases.bulk.actions import dismiss_action
 
     flow = selector.filters.flow
     is_direct = list(selector.filters.given) == ["--flow"] and not selector.waiting

@@ -32,9 +32,9 @@ from graft.errors import UsageError
 from graft.formatting import join_names
 from graft.use_cases.analysis.deployment_changes import read_source, replacement_warnings, version_changes
 from graft.use_cases.analysis.health import flow_failures
-from graft.use_cases.interrupts import Interrupts
-from graft.use_cases.location import Location
-from graft.use_cases.stored_runs import query_deliveries
+from graft.use_cases.connections.interrupts import Interrupts
+from graft.use_cases.connections.location import Location
+from graft.use_cases.connections.stored_runs import query_deliveries
 
 VERSION = click.IntRange(1, MAX_VERSION_NUMBER)
 SCHEDULER_HINT = "start one with `graft deploy FLOW --detach` or `graft serve`"

@@ -19,10 +19,10 @@ from graft.errors import ErrorCode, RunConflict, UsageError
 from graft.plan.calls import KEY_CHOICES
 from graft.plan.named_queues import check_queue
 from graft.statuses import FINAL, MANUAL
-from graft.use_cases.data_directory import find_step
-from graft.use_cases.interrupts import Interrupts
-from graft.use_cases.location import Location
-from graft.use_cases.runs import check_cancellable, check_pausable, find_target, resolve_run_id
+from graft.use_cases.connections.data_directory import find_step
+from graft.use_cases.connections.interrupts import Interrupts
+from graft.use_cases.connections.location import Location
+from graft.use_cases.operations.runs import check_cancellable, check_pausable, find_target, resolve_run_id
 
 if TYPE_CHECKING:
     from graft.api.protocol import Service
@@ -71,7 +71,7 @@ def pause(runs: tuple[str, ...], selector: Selector, reason: str, as_json: bool,
         return apply_to_runs(Pause, runs, reason, location, "paused")
 
     from graft.cli.bulk import act_on_matching
-    from graft.use_cases.bulk_actions import pause_action
+    from graft.use_cases.bulk.actions import pause_action
 
     for queue in selector.filters.queue:
         check_queue(queue)
@@ -111,7 +111,7 @@ def unpause(
         return apply_to_runs(Unpause, runs, reason, location, "unpaused")
 
     from graft.cli.bulk import act_on_matching
-    from graft.use_cases.bulk_actions import unpause_action
+    from graft.use_cases.bulk.actions import unpause_action
 
     is_direct = not selector.is_given
     if_empty = "no runs to unpause; only --reviewed selects those that are paused for review"
@@ -201,7 +201,7 @@ def cancel(
         return cancel_one(run, step_name, reason, location, as_json=as_json)
 
     from graft.cli.bulk import act_on_matching
-    from graft.use_cases.bulk_actions import cancel_action
+    from graft.use_cases.bulk.actions import cancel_action
 
     return act_on_matching(cancel_action(reason), selector, location, as_json=as_json)
 

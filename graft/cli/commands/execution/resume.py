@@ -24,16 +24,16 @@ from graft.cli.render.terminal import note, warn
 from graft.errors import UnknownRun, UsageError
 from graft.formatting import join_names
 from graft.statuses import FINAL, MANUAL
+from graft.use_cases.connections.interrupts import Interrupts
+from graft.use_cases.connections.location import Location
 from graft.use_cases.cooperation.related_runs import RelatedRuns
-from graft.use_cases.interrupts import Interrupts
-from graft.use_cases.location import Location
-from graft.use_cases.recovery import (
+from graft.use_cases.operations.runs import choose_run_to_resume, describe_resume, last_event
+from graft.use_cases.repairs.recovery import (
     conversion_warning,
     preview_resolution,
     resolve_step,
 )
-from graft.use_cases.retries import FindStale, PreparedRetry, VersionFiles, prepare_retry, submit_retry
-from graft.use_cases.runs import choose_run_to_resume, describe_resume, last_event
+from graft.use_cases.repairs.retries import FindStale, PreparedRetry, VersionFiles, prepare_retry, submit_retry
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader, Service
@@ -132,7 +132,7 @@ async def _follow_started(
 
 async def _preview(source: RunReader, run: str | None, policy: Policy, location: Location) -> list[str]:
     from graft.use_cases.analysis.stale_steps import retry_warnings, stale_in_resume
-    from graft.use_cases.environment_checks import preview_warnings
+    from graft.use_cases.run_environment.checks import preview_warnings
 
     view = await source.get(await choose_run_to_resume(source, run, note))
     lines = [] if view.status in FINAL else describe_resume(view)
@@ -233,7 +233,7 @@ def retry(
     prepare = partial(prepare_retry, run=run, step=from_node, upgrade=upgrade, flags=location.flags, policy=stale)
     with Interrupts() as interrupts:
         if plan_only:
-            from graft.use_cases.environment_checks import preview_warnings
+            from graft.use_cases.run_environment.checks import preview_warnings
 
             preview = read(location, prepare)
             for line in preview.description:
@@ -295,7 +295,7 @@ def _retry_matching(
     as_json: bool,
 ) -> int:
     from graft.cli.bulk import act_on_matching
-    from graft.use_cases.bulk_actions import retry_action
+    from graft.use_cases.bulk.actions import retry_action
 
     if_empty = ""
     if not (unsuccessful or selector.waiting):
@@ -400,7 +400,7 @@ def resolve(
         raise UsageError("--remaining requires --did-not, and takes no STEP or --result")
     if selector.is_bulk(has_runs=run is not None):
         from graft.cli.bulk import act_on_matching
-        from graft.use_cases.bulk_actions import resolve_action
+        from graft.use_cases.bulk.actions import resolve_action
 
         _reject_single_run_options({"--result": result, "--no-wait": no_wait})
         action = resolve_action(reason, had_effect=did, flags=location.flags)

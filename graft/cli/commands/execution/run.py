@@ -33,15 +33,15 @@ from graft.plan.targets import omitted_nodes
 from graft.plan.validators import has_validators
 from graft.platform.terminal import POST_MORTEM, terminal_variables
 from graft.platform.wall_clock import now_ms
-from graft.use_cases.data_directory import check_id
+from graft.use_cases.connections.data_directory import check_id
+from graft.use_cases.connections.interrupts import Interrupts
+from graft.use_cases.connections.location import Location
 from graft.use_cases.flows.bundles import prepare_base
 from graft.use_cases.flows.cluster_pools import undeclared_pool_warnings
 from graft.use_cases.flows.executors import EXECUTOR_VARIABLE, choose_executor, with_run_executor
 from graft.use_cases.flows.loading import short_secret_warnings
-from graft.use_cases.interrupts import Interrupts
-from graft.use_cases.location import Location
-from graft.use_cases.runs import find_finished_run
-from graft.use_cases.working_directory import directory_users, directory_warnings
+from graft.use_cases.operations.runs import find_finished_run
+from graft.use_cases.run_environment.working_directory import directory_users, directory_warnings
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader, Service
@@ -392,7 +392,7 @@ def _forecast_cache(
         return None
     from graft.api.bundles import absolute_base
     from graft.use_cases.analysis.cache_forecast import forecast_cache
-    from graft.use_cases.connection import run_in_loop
+    from graft.use_cases.connections.connection import run_in_loop
     from graft.usercode.environments.flow_base import with_flow_file
 
     base = absolute_base(compiled.base)

@@ -21,20 +21,20 @@ from graft.errors import UsageError
 from graft.plan.apps import split_app_base
 from graft.plan.calls import is_async
 from graft.statuses import FINAL, MANUAL
-from graft.use_cases.data_directory import find_step
+from graft.use_cases.connections.data_directory import find_step
+from graft.use_cases.connections.interrupts import Interrupts
+from graft.use_cases.connections.location import Location
 from graft.use_cases.flows.bundles import prepare_base
 from graft.use_cases.flows.executors import choose_executor
 from graft.use_cases.flows.loading import compile_flow, is_deployed_name
-from graft.use_cases.interrupts import Interrupts
-from graft.use_cases.location import Location
-from graft.use_cases.recovery import (
+from graft.use_cases.operations.runs import last_event, resolve_run_id
+from graft.use_cases.repairs.recovery import (
     check_upgrade,
     describe_upgrade_of,
     find_stale_steps,
     preview_upgrade,
     upgrade_run,
 )
-from graft.use_cases.runs import last_event, resolve_run_id
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader, Service
@@ -279,7 +279,7 @@ def _print_preview(location: Location, run: str, compiled: Compiled, keep: tuple
 
 
 async def _warn_of_environment(source: RunReader, location: Location, run_id: str) -> None:
-    from graft.use_cases.environment_checks import environment_warning
+    from graft.use_cases.run_environment.checks import environment_warning
 
     if warning := environment_warning(location, await source.summary(run_id), "upgrade"):
         warn(warning)

@@ -21,8 +21,8 @@ from graft.cli.render.terminal import flush, note
 from graft.errors import GraftError, UsageError
 from graft.platform import LINUX
 from graft.platform.system import tune_memory
-from graft.use_cases.interrupts import Interrupts
-from graft.use_cases.location import Location
+from graft.use_cases.connections.interrupts import Interrupts
+from graft.use_cases.connections.location import Location
 
 
 @click.command("worker")

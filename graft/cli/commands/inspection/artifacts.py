@@ -16,16 +16,16 @@ from graft.cli.read_session import read_or_stale
 from graft.cli.render.table import print_table
 from graft.cli.render.terminal import note, out, out_json
 from graft.plan.quantities import render_size
-from graft.use_cases.artifacts import (
+from graft.use_cases.connections.data_directory import find_step
+from graft.use_cases.connections.location import Location
+from graft.use_cases.operations.artifacts import (
     artifact_matches,
     choose_destinations,
     download_artifact,
     list_final_files,
     read_final_file,
 )
-from graft.use_cases.data_directory import find_step
-from graft.use_cases.location import Location
-from graft.use_cases.runs import find_target
+from graft.use_cases.operations.runs import find_target
 from graft.utilities.safe_text import plain_text
 
 if TYPE_CHECKING:

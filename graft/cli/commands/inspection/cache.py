@@ -16,8 +16,8 @@ from graft.cli.render.table import print_table
 from graft.cli.render.terminal import note, out_json
 from graft.errors import UsageError
 from graft.platform.wall_clock import now_ms
-from graft.use_cases.interrupts import Interrupts
-from graft.use_cases.location import Location
+from graft.use_cases.connections.interrupts import Interrupts
+from graft.use_cases.connections.location import Location
 
 if TYPE_CHECKING:
     from graft.api.protocol import Service

@@ -19,14 +19,14 @@ from graft.cli.render.activity import inbox_label, inbox_subject
 from graft.cli.render.styles import Span, print_lines
 from graft.cli.render.summary import parked_commands
 from graft.cli.render.terminal import note, out_json
-from graft.engine.driver.state.reasons import display_reason
+from graft.engine.driver.state.reason_formatting import display_reason
 from graft.engine.suspects import MAY_HAVE_RUN
 from graft.plan.app_problems import BLOCKED_SLOTS, REFUSED_ROWS
 from graft.plan.calls import KEY_CHOICES
 from graft.plan.types import parse_type
 from graft.platform.wall_clock import now_ms
 from graft.statuses import MAY_BE_UNDONE, NEEDS_KEYS, POSSIBLE_EFFECT, UNUSED_RESULT
-from graft.use_cases.location import Location
+from graft.use_cases.connections.location import Location
 
 if TYPE_CHECKING:
     from graft.api.runs import InboxItem

@@ -24,9 +24,9 @@ from graft.cli.render import styles
 from graft.cli.render.run_details import event_line
 from graft.cli.render.terminal import Paint, note, out, out_chunk, out_json, stop_when_output_closes
 from graft.platform.wall_clock import now_ms
-from graft.use_cases.data_directory import find_step
-from graft.use_cases.location import Location
-from graft.use_cases.runs import find_target, resolve_run_id, steps_on_removed_members
+from graft.use_cases.connections.data_directory import find_step
+from graft.use_cases.connections.location import Location
+from graft.use_cases.operations.runs import find_target, resolve_run_id, steps_on_removed_members
 from graft.utilities.safe_text import plain_text
 
 if TYPE_CHECKING:

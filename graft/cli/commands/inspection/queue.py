@@ -15,8 +15,8 @@ from graft.cli.read_session import read_or_stale
 from graft.cli.render.named_queues import named_queue_record, print_named_queues
 from graft.cli.render.terminal import note, out_json
 from graft.errors import UsageError
-from graft.use_cases.interrupts import Interrupts
-from graft.use_cases.location import Location
+from graft.use_cases.connections.interrupts import Interrupts
+from graft.use_cases.connections.location import Location
 
 if TYPE_CHECKING:
     from graft.api.protocol import Service

@@ -34,9 +34,9 @@ from graft.use_cases.analysis.outline import has_async_flow
 from graft.use_cases.analysis.recordings import read_recording
 from graft.use_cases.analysis.replay_diff import compare
 from graft.use_cases.analysis.replay_edits import parse_edit, resolve_step_name
-from graft.use_cases.data_directory import require_data_directory
-from graft.use_cases.location import Location
-from graft.use_cases.runs import find_run
+from graft.use_cases.connections.data_directory import require_data_directory
+from graft.use_cases.connections.location import Location
+from graft.use_cases.operations.runs import find_run
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader

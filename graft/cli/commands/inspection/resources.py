@@ -11,7 +11,7 @@ from graft.cli.read_session import read_or_stale
 from graft.cli.render.activity import RESOURCE_COLUMNS, resource_row
 from graft.cli.render.table import print_table
 from graft.cli.render.terminal import note, out_json
-from graft.use_cases.location import Location
+from graft.use_cases.connections.location import Location
 
 
 @click.command("resources")

@@ -14,9 +14,9 @@ from graft.cli.options.runs import runs_argument
 from graft.cli.render.terminal import note, out, out_json
 from graft.errors import UsageError
 from graft.platform.wall_clock import now_ms
-from graft.use_cases.interrupts import Interrupts
-from graft.use_cases.location import Location
-from graft.use_cases.runs import check_removable, prune_runs, remove_runs, resolve_run_id, runs_to_prune
+from graft.use_cases.connections.interrupts import Interrupts
+from graft.use_cases.connections.location import Location
+from graft.use_cases.operations.runs import check_removable, prune_runs, remove_runs, resolve_run_id, runs_to_prune
 
 if TYPE_CHECKING:
     from graft.api.protocol import Service

@@ -33,7 +33,7 @@ from graft.use_cases.analysis.run_filter import (
     sort_key,
     waiting_reasons,
 )
-from graft.use_cases.location import Location
+from graft.use_cases.connections.location import Location
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader

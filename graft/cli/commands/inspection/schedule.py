@@ -24,18 +24,24 @@ from graft.cli.read_session import read, read_or_stale
 from graft.cli.render.styles import Span, print_lines
 from graft.cli.render.table import print_table
 from graft.cli.render.terminal import note, out, out_json, warn
-from graft.engine.driver.state.reasons import display_reason
+from graft.engine.driver.state.reason_formatting import display_reason
 from graft.errors import UsageError
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.plan.quantities import render_duration
 from graft.platform.wall_clock import now_ms
 from graft.statuses import FINAL
-from graft.use_cases.data_directory import has_owner, has_scheduler, owner_command
+from graft.use_cases.connections.data_directory import has_owner, has_scheduler, owner_command
+from graft.use_cases.connections.interrupts import Interrupts
+from graft.use_cases.connections.location import Location
 from graft.use_cases.flows.bundles import prepare_base
 from graft.use_cases.flows.loading import compile_flow, is_deployed_name, is_flow_file
-from graft.use_cases.interrupts import Interrupts
-from graft.use_cases.location import Location
-from graft.use_cases.schedules import Backfill, backfill_times, choose_schedule, find_schedule, to_declaration
+from graft.use_cases.operations.schedules import (
+    Backfill,
+    backfill_times,
+    choose_schedule,
+    find_schedule,
+    to_declaration,
+)
 
 if TYPE_CHECKING:
     from graft.api.deployments import MomentView, ScheduleView

@@ -24,9 +24,9 @@ from graft.statuses import FINAL
 from graft.use_cases.analysis.assessments import assessment_fields, fetch_assessment
 from graft.use_cases.analysis.outline import node_at, run_nodes
 from graft.use_cases.analysis.step_details import StepDetails, fetch_step_details
-from graft.use_cases.data_directory import find_step
-from graft.use_cases.location import Location
-from graft.use_cases.runs import find_target
+from graft.use_cases.connections.data_directory import find_step
+from graft.use_cases.connections.location import Location
+from graft.use_cases.operations.runs import find_target
 
 if TYPE_CHECKING:
     from graft.api.runs import RunView, StepProgress

@@ -11,8 +11,8 @@ from graft.cli.options.location import location_options
 from graft.cli.options.runs import run_argument
 from graft.cli.read_session import read
 from graft.cli.render.terminal import flush, note, out_chunk, out_json
-from graft.use_cases.location import Location
-from graft.use_cases.runs import resolve_run_id
+from graft.use_cases.connections.location import Location
+from graft.use_cases.operations.runs import resolve_run_id
 from graft.utilities.safe_text import one_line
 
 POSITION = click.IntRange(0, MAX_OFFSET)

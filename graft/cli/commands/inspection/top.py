@@ -15,7 +15,7 @@ from graft.cli.render.table import table
 from graft.cli.render.terminal import Paint, supports_unicode, width
 from graft.cli.watch import watch_screen
 from graft.platform.wall_clock import now_ms
-from graft.use_cases.location import Location
+from graft.use_cases.connections.location import Location
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader

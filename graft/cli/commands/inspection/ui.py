@@ -10,8 +10,8 @@ from graft.cli.options.location import location_options
 from graft.cli.read_session import run_until_interrupted
 from graft.cli.render.terminal import flush, note, out
 from graft.errors import StorageError
-from graft.use_cases.data_directory import has_scheduler
-from graft.use_cases.location import Location
+from graft.use_cases.connections.data_directory import has_scheduler
+from graft.use_cases.connections.location import Location
 
 if TYPE_CHECKING:
     from graft.web.backend import Backend

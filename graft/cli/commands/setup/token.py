@@ -21,8 +21,8 @@ from graft.namespaces import DEFAULT_NAMESPACE
 from graft.plan.quantities import duration_ms
 from graft.security.grants import are_within, is_grant
 from graft.security.roles import USER_ROLES
-from graft.use_cases.interrupts import Interrupts
-from graft.use_cases.location import Location
+from graft.use_cases.connections.interrupts import Interrupts
+from graft.use_cases.connections.location import Location
 
 if TYPE_CHECKING:
     from graft.api.protocol import Service

@@ -23,7 +23,7 @@ from graft.engine.driver.state.answers import encode_question, stored_mismatch, 
 from graft.engine.driver.state.hooks import lookup_of
 from graft.engine.driver.state.map_items import encode_items
 from graft.engine.driver.state.paths import Paths
-from graft.engine.driver.state.reasons import brief_value, reason_of
+from graft.engine.driver.state.reason_formatting import brief_value, reason_of
 from graft.engine.driver.state.reassigned_keys import describe_reassigned_key
 from graft.engine.driver.state.secret_params import plaintext_secrets, redact_decision, redactor_of
 from graft.engine.driver.state.spilled_values import (

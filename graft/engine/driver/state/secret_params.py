@@ -15,7 +15,7 @@ from attrs import evolve
 from msgspec.structs import replace
 
 from graft.engine.commands import Decision
-from graft.engine.driver.state.reasons import reason_of
+from graft.engine.driver.state.reason_formatting import reason_of
 from graft.errors import ExpressionError
 from graft.plan import ErrorRecord, Param
 from graft.security.encryption import SecretCipher

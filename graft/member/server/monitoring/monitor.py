@@ -19,7 +19,7 @@ from graft.errors import UsageError
 from graft.member.cluster.member import ClusterMember
 from graft.member.server.monitoring.flow_metrics import FlowMetrics
 from graft.member.server.monitoring.spans import trace_id
-from graft.member.server.monitoring.tracing import DROPPED, Tracer
+from graft.member.server.monitoring.trace_export import DROPPED, Tracer
 from graft.namespaces import namespace_of, unqualified
 from graft.observability.instruments import Measurements, Registry
 from graft.observability.logs import RUN_LOGGER

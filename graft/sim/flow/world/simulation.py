@@ -14,7 +14,7 @@ from attrs import evolve
 
 from graft.engine import Applied, Happened, invariants
 from graft.engine.commands import Command
-from graft.engine.driver.state.reasons import display_title, plain_reason
+from graft.engine.driver.state.reason_formatting import display_title, plain_reason
 from graft.engine.records import NONE, Run
 from graft.engine.scheduler.admission import EXISTS
 from graft.errors import AbsentValue, UsageError

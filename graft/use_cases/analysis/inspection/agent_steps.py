@@ -1,4 +1,4 @@
-"""Recognition of the steps of agents, by what their integration has recorded (`graft.agent_notes`).
+"""Recognition of the steps of agents, by what their integration has recorded (`graft.agent_step_records`).
 
 The steps of earlier releases have no labels. They are recognized by the envelope around their results, or else
 by the form of the key that the integration gave them.
@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import msgspec
 
-from graft.agent_notes import AGENT_LABEL, ENVELOPE_KEY, ROLE_LABEL, Note
+from graft.agent_step_records import AGENT_LABEL, ENVELOPE_KEY, ROLE_LABEL, Note
 from graft.api.protocol import RunReader
 from graft.api.runs import RunView, StepResult
 from graft.errors import UnknownRun

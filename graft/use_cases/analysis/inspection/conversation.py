@@ -13,7 +13,7 @@ from typing import Any, Final, Literal
 
 from attrs import evolve, frozen
 
-from graft.agent_notes import ENVELOPE_KEY, MAX_TEXT, Note, call_key
+from graft.agent_step_records import ENVELOPE_KEY, MAX_TEXT, Note, call_key
 from graft.api.protocol import RunReader
 from graft.api.runs import RunView, StepResult, StepView
 from graft.errors import UnknownRun

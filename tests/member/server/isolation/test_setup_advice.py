@@ -8,7 +8,7 @@ import pytest
 from graft.cli.commands.inspection.schedule import environment_text
 from graft.transport.methods import describe_requirement
 from graft.use_cases.cluster.checks import check_isolation
-from graft.use_cases.location import Location
+from graft.use_cases.connections.location import Location
 
 
 @pytest.fixture

@@ -18,8 +18,8 @@ from graft.namespaces import stored_name
 from graft.platform.processes import initial_variables
 from graft.statuses import FINAL
 from graft.storage import LOCK, read_lock_owner
-from graft.use_cases.data_directory import is_served
-from graft.use_cases.environment_changes import (
+from graft.use_cases.connections.data_directory import is_served
+from graft.use_cases.run_environment.changes import (
     ACCEPT_VARIABLE,
     is_accepted,
     named_variables,
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from graft.api.runs import RunSummary, RunView
     from graft.client import Client
     from graft.plan import Plan
-    from graft.use_cases.location import Location
+    from graft.use_cases.connections.location import Location
 
 ENVIRONMENTS_SINCE: Final = 11  # a local owner with a lower cluster version ignores the caller's environment
 
@@ -161,7 +161,7 @@ class EnvironmentChecks:
 
 
 def _add_env_files(caller: CallerEnvironment, paths: str) -> CallerEnvironment:
-    from graft.use_cases.env_files import read_env_files
+    from graft.use_cases.run_environment.env_files import read_env_files
 
     variables = read_env_files(paths.split(os.pathsep)) | {ENV_FILE_VARIABLE: paths}
     added = {os.fsencode(name): os.fsencode(value) for name, value in variables.items()}

@@ -18,8 +18,8 @@ from graft.statuses import FINAL
 from graft.use_cases.analysis.outline import has_async_flow
 from graft.use_cases.analysis.stale_steps import retry_warnings
 from graft.use_cases.analysis.upgrade_preview import describe_upgrade
-from graft.use_cases.recovery import check_upgrade, upgrade_run
-from graft.use_cases.retries import FindStale, Target, read_target
+from graft.use_cases.repairs.recovery import check_upgrade, upgrade_run
+from graft.use_cases.repairs.retries import FindStale, Target, read_target
 
 if TYPE_CHECKING:
     from graft.api.protocol import Service

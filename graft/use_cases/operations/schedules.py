@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from graft.api.protocol import Service
     from graft.api.runs import RunSummary
     from graft.plan.deployment import DeclaredSchedule
-    from graft.use_cases.location import Location
+    from graft.use_cases.connections.location import Location
     from graft_dsl import Compiled
 
 Report = Callable[["RunSummary", bool], None]  # a finished or blocked run, and whether it existed before the backfill
@@ -158,7 +158,7 @@ class Backfill:
 
 async def unfired_schedules_warning(service: Service, location: Location, flow: str, declared: Sequence[str]) -> str:
     """Return a warning if nothing will start the scheduled runs of a flow, or an empty string."""
-    from graft.use_cases.data_directory import has_scheduler
+    from graft.use_cases.connections.data_directory import has_scheduler
 
     stored = [schedule for schedule in await service.schedules() if schedule.flow == flow]
     remedies = []

@@ -15,14 +15,14 @@ from graft.statuses import BAD, FINAL, MANUAL
 from graft.use_cases.analysis.retry_preview import check_retry, read_for_retry, read_retry_effect
 from graft.use_cases.analysis.rewind_warnings import read_rewind_warnings
 from graft.use_cases.analysis.stale_steps import retry_warnings
-from graft.use_cases.bulk_operations import DONE, LEFT_TO_STARTER, BulkAction, RunResult
-from graft.use_cases.retries import retry_on_version
+from graft.use_cases.bulk.runner import DONE, LEFT_TO_STARTER, BulkAction, RunResult
+from graft.use_cases.repairs.retries import retry_on_version
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader, Service
     from graft.api.runs import RunSummary
     from graft.use_cases.analysis.stale_steps import Policy
-    from graft.use_cases.retries import FindStale
+    from graft.use_cases.repairs.retries import FindStale
 
 UNSUCCESSFUL: Final = sorted({*BAD, "cancelled"})
 

@@ -16,8 +16,8 @@ from graft.plan.peers import ALIAS_PREFIX
 from graft.platform.wall_clock import now_ms
 from graft.reasons import parse_reason
 from graft.statuses import FINAL, INTERRUPTED, MANUAL
+from graft.use_cases.connections.data_directory import LAST, match_run_id
 from graft.use_cases.cooperation.related_runs import RelatedRuns
-from graft.use_cases.data_directory import LAST, match_run_id
 
 if TYPE_CHECKING:
     from graft.api.runs import RunSummary, RunView, StepView
@@ -226,7 +226,7 @@ def describe_resume(view: RunView) -> list[str]:
     total = len(steps) + items
     lines = [f"resume {view.run_id} ({view.name}): {done} of {total} steps have already finished"]
     if view.paused == MANUAL:
-        from graft.engine.driver.state.reasons import display_reason
+        from graft.engine.driver.state.reason_formatting import display_reason
 
         lines.append(f"  it was {display_reason(view.reason)}")
     jobs = {step.path for step in steps if parse_reason(step.reason).kind == "job"}

@@ -1,4 +1,4 @@
-"""Previewing and applying operations that recover a run: resolve and upgrade. See also `graft.use_cases.retries`."""
+"""Previewing and applying operations that recover a run: resolve and upgrade. See also `retries`."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ from graft.use_cases.analysis.outline import block_of, node_at, plan_path, run_n
 from graft.use_cases.analysis.retry_preview import parked_steps
 from graft.use_cases.analysis.run_tree import RunTree
 from graft.use_cases.analysis.upgrade_preview import describe_upgrade
-from graft.use_cases.data_directory import find_step
-from graft.use_cases.runs import find_target, resolve_run_id
+from graft.use_cases.connections.data_directory import find_step
+from graft.use_cases.operations.runs import find_target, resolve_run_id
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader, Service
@@ -100,7 +100,7 @@ def _check_missing_result(view: RunView, path: str) -> str:
 async def resolve_step(
     engine: Service, run_id: str, path: str, *, had_effect: bool, result: str | None, reason: str
 ) -> None:
-    from graft.engine.driver.state.reasons import display_reason
+    from graft.engine.driver.state.reason_formatting import display_reason
 
     view = await engine.get(run_id)
     if view.paused and parse_reason(view.reason).subkind == "may_be_undone":

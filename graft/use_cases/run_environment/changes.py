@@ -21,7 +21,7 @@ from graft.statuses import FINAL
 if TYPE_CHECKING:
     from graft.api.runs import RunView, StepView
     from graft.plan import Block, Node, Plan
-    from graft.use_cases.location import Location
+    from graft.use_cases.connections.location import Location
 
 ACCEPT_VARIABLE: Final = "GRAFT_ACCEPT_ENVIRONMENT"
 

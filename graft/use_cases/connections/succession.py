@@ -25,13 +25,13 @@ from graft.errors import GraftError, Unreachable, UsageError
 from graft.namespaces import namespace_of
 from graft.service.queries.history import RunReader, open_history
 from graft.storage.lock import LOCK, LockOwner, disown, read_lock_owner, reserve_lock
-from graft.use_cases.connection import Notify, read_daemon_log, spawn_daemon
-from graft.use_cases.data_directory import owner_command
-from graft.use_cases.stored_runs import open_owner
+from graft.use_cases.connections.connection import Notify, read_daemon_log, spawn_daemon
+from graft.use_cases.connections.data_directory import owner_command
+from graft.use_cases.connections.stored_runs import open_owner
 from graft.version import __version__
 
 SUCCESSOR: Final = "successor"
-"""The `COMMAND` of such a daemon (`graft.use_cases.daemon`)."""
+"""The `COMMAND` of such a daemon (`graft.use_cases.connections.daemon`)."""
 
 POLL_SECONDS: Final = 0.25
 FLUSH_SECONDS: Final = 10.0  # for the stored state to catch up with the old daemon's log

@@ -1,7 +1,7 @@
 """The background process that `graft COMMAND --detach`, or the worker of an app, starts.
 
-Its command line is `python -m graft.use_cases.daemon DIRECTORY LOCK COMMAND`. LOCK is an inherited file descriptor
-whose lock prevents other commands from spawning a second daemon during start-up.
+Its command line is `python -m graft.use_cases.connections.daemon DIRECTORY LOCK COMMAND`. LOCK is an inherited file
+descriptor whose lock prevents other commands from spawning a second daemon during start-up.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from graft.plan.apps import split_app_base
 from graft.statuses import INTERRUPTED
 from graft.storage import LOCK, read_lock_owner
 from graft.storage.lock import SOCKET_NAME
-from graft.use_cases.connection import (
+from graft.use_cases.connections.connection import (
     POLL_SECONDS,
     cancel_on_interrupt,
     hand_over_workers,
@@ -33,10 +33,10 @@ from graft.use_cases.connection import (
     open_owner_service,
     run_in_loop,
 )
-from graft.use_cases.installation import has_installation_changed
-from graft.use_cases.interrupts import Interrupts
-from graft.use_cases.location import Location
-from graft.use_cases.succession import SUCCESSOR, retire_older_daemon
+from graft.use_cases.connections.installation import has_installation_changed
+from graft.use_cases.connections.interrupts import Interrupts
+from graft.use_cases.connections.location import Location
+from graft.use_cases.connections.succession import SUCCESSOR, retire_older_daemon
 from graft.worker.hosts.caller import CallerEnvironment
 
 IDLE_SECONDS: Final = 5.0

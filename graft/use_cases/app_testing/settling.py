@@ -21,7 +21,7 @@ from graft.statuses import BAD, BETWEEN_ITERATIONS, CHECK_DELAYED, DEADLINE
 
 if TYPE_CHECKING:
     from graft.engine.records import Run
-    from graft.use_cases.connection import OwnerService
+    from graft.use_cases.connections.connection import OwnerService
 
 FIRST_POLL_SECONDS: Final = 0.001
 MAX_POLL_SECONDS: Final = 0.02

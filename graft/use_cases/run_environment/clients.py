@@ -14,8 +14,8 @@ from graft.client.operations import submit
 from graft.plan import Plan
 from graft.plan.apps import split_app_base
 from graft.plan.deployment import DeclaredSchedule, RunRetention
-from graft.use_cases.environment_checks import EnvironmentChecks
-from graft.use_cases.location import Location
+from graft.use_cases.connections.location import Location
+from graft.use_cases.run_environment.checks import EnvironmentChecks
 from graft.worker.hosts.caller import CallerEnvironment
 
 

@@ -37,9 +37,9 @@ from graft.use_cases.analysis.retry_preview import (
 )
 from graft.use_cases.analysis.rewind_warnings import read_rewind_warnings, rewind_warnings
 from graft.use_cases.analysis.upgrade_preview import plan_migration
-from graft.use_cases.data_directory import find_step
-from graft.use_cases.run_versions import read_versions, uses_version
-from graft.use_cases.runs import resolve_run_id
+from graft.use_cases.connections.data_directory import find_step
+from graft.use_cases.operations.run_versions import read_versions, uses_version
+from graft.use_cases.operations.runs import resolve_run_id
 
 if TYPE_CHECKING:
     from graft.api.deployments import Deploy
@@ -313,7 +313,7 @@ async def prepare_retry(
 ) -> PreparedRetry:
     """Resolve the names on a command line, and describe the retry. Raises RunConflict if there is nothing to retry."""
     from graft.use_cases.analysis.stale_steps import describe_changes, stale_in_retry
-    from graft.use_cases.changed_flows import describe_file_changes, describe_python_changes
+    from graft.use_cases.repairs.changed_flows import describe_file_changes, describe_python_changes
 
     run_id = await resolve_run_id(reader, run)
     path = None if step is None else find_step(await reader.get(run_id, around=step), step)

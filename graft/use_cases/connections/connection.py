@@ -47,12 +47,12 @@ from graft.storage import LOCK, held_by, read_lock_owner
 from graft.storage.failures import translate
 from graft.storage.lock import SOCKET_NAME
 from graft.storage.owner_socket import has_socket, short_path
+from graft.use_cases.connections.data_directory import has_owner
+from graft.use_cases.connections.interrupts import Interrupts
+from graft.use_cases.connections.location import Location
 from graft.use_cases.cooperation.departure import Departure
 from graft.use_cases.cooperation.resumer import PeerResumer
-from graft.use_cases.data_directory import has_owner
-from graft.use_cases.environment_checks import EnvironmentChecks
-from graft.use_cases.interrupts import Interrupts
-from graft.use_cases.location import Location
+from graft.use_cases.run_environment.checks import EnvironmentChecks
 from graft.worker.hosts.caller import CallerEnvironment
 from graft.worker.logs.descriptors import private_streams
 
@@ -274,7 +274,7 @@ async def with_service(
 
 
 async def _with_server(location: Location, body: Body) -> int:
-    from graft.use_cases.server_client import ServerClient
+    from graft.use_cases.connections.server_client import ServerClient
 
     async with ServerClient(location) as client:
         return await body(client)
@@ -300,7 +300,7 @@ async def _connect_to_owner(
     data = Path(location.data)
     if not has_socket(data):  # checked first, to avoid importing gRPC
         raise Unreachable(f"{data} has no socket", address=f"unix:{data / SOCKET_NAME}", sent=False)
-    from graft.use_cases.environment_clients import SocketClient
+    from graft.use_cases.run_environment.clients import SocketClient
 
     with short_path(data) as path:
         async with SocketClient(path, location, caller, notify, for_schedules=for_schedules) as client:
@@ -489,7 +489,7 @@ def spawn_daemon(data: Path, command: str) -> subprocess.Popen[bytes] | None:
         arguments = [os.fspath(data.absolute()), str(lock.fileno()), command]
         child = start_python(
             "-m",
-            "graft.use_cases.daemon",
+            "graft.use_cases.connections.daemon",
             *arguments,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from graft.errors import UnknownRun, UsageError
 from graft.ids import RUN_ID
-from graft.use_cases.location import DEFAULT_DATA_DIRECTORY
+from graft.use_cases.connections.location import DEFAULT_DATA_DIRECTORY
 from graft.utilities.suggestions import closest
 
 if TYPE_CHECKING:

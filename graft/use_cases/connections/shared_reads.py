@@ -14,8 +14,8 @@ from graft.namespaces import DEFAULT_NAMESPACE
 from graft.platform.wall_clock import now_ms
 from graft.service.queries.history import RunReader, history_of, replay_unapplied, share_caches
 from graft.storage import LOCK, DiskReader, open_reader, read_lock_owner
-from graft.use_cases.data_directory import require_data_directory
-from graft.use_cases.stored_runs import (
+from graft.use_cases.connections.data_directory import require_data_directory
+from graft.use_cases.connections.stored_runs import (
     POLL_SECONDS,
     StoredRuns,
     open_owner,

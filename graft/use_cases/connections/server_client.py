@@ -6,8 +6,8 @@ from graft.api.operations import CONTINUING, Operation, operation_name
 from graft.api.protocol import Service
 from graft.client import Client
 from graft.errors import RunConflict
-from graft.use_cases.environment_changes import ACCEPT_VARIABLE, is_accepted, tasks_after
-from graft.use_cases.location import Location
+from graft.use_cases.connections.location import Location
+from graft.use_cases.run_environment.changes import ACCEPT_VARIABLE, is_accepted, tasks_after
 
 
 class ServerClient(Client):

@@ -11,7 +11,7 @@ from attrs import Factory, evolve, field, frozen
 
 from graft.errors import UsageError
 from graft.namespaces import DEFAULT_NAMESPACE
-from graft.use_cases.current_namespace import NAMESPACE_VARIABLE, current_namespace
+from graft.use_cases.connections.current_namespace import NAMESPACE_VARIABLE, current_namespace
 
 if TYPE_CHECKING:
     from graft.client import Client

@@ -13,10 +13,10 @@ from graft.api.protocol import Service
 from graft.client import Client
 from graft.client.streams import open_background_nursery
 from graft.storage.owner_socket import short_path
-from graft.use_cases.connection import POLL_SECONDS, START_SECONDS, Notify, with_detached
-from graft.use_cases.data_directory import has_owner, require_data_directory
-from graft.use_cases.environment_clients import SocketClient
-from graft.use_cases.location import Location
+from graft.use_cases.connections.connection import POLL_SECONDS, START_SECONDS, Notify, with_detached
+from graft.use_cases.connections.data_directory import has_owner, require_data_directory
+from graft.use_cases.connections.location import Location
+from graft.use_cases.run_environment.clients import SocketClient
 from graft.worker.hosts.caller import CallerEnvironment
 
 

@@ -18,7 +18,7 @@ from graft.platform import LINUX
 from graft.platform.wall_clock import now_ms
 from graft.service.reader import StateReader
 from graft.storage.lock import LOCK, read_lock_owner
-from graft.use_cases.data_directory import has_owner, has_scheduler, stopped_at
+from graft.use_cases.connections.data_directory import has_owner, has_scheduler, stopped_at
 from graft.worker.processes.open_files import raise_file_limit
 
 if TYPE_CHECKING:

@@ -13,7 +13,7 @@ from pathlib import Path
 from graft.plan import Plan
 from graft.plan.actions import ExecAction, PythonAction, RunAction
 from graft.plan.records import FILES
-from graft.use_cases.environment_changes import remaining_tasks
+from graft.use_cases.run_environment.changes import remaining_tasks
 
 
 def directory_users(plan: Plan) -> dict[str, str]:

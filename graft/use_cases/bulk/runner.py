@@ -1,4 +1,4 @@
-"""The selection of many runs by a query, and the application of one action to them (`graft.use_cases.bulk_actions`).
+"""The selection of many runs by a query, and the application of one action to them (`graft.use_cases.bulk.actions`).
 
 The query is read twice, a page at a time: for the preview, and again just before each page is acted on. A run is acted
 on only if it matches both times, and at most once. That spares the runs that have started or failed since the preview,

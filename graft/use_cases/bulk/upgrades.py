@@ -11,16 +11,16 @@ from attrs import frozen
 from graft.errors import Denied, ErrorCode, GraftError, RunConflict, UnknownRun
 from graft.plan.apps import split_app_base
 from graft.statuses import FINAL
-from graft.use_cases.environment_checks import environment_warning
-from graft.use_cases.live_checks import FATAL_ERRORS
-from graft.use_cases.recovery import check_upgrade, upgrade_run
+from graft.use_cases.bulk.live_checks import FATAL_ERRORS
+from graft.use_cases.repairs.recovery import check_upgrade, upgrade_run
+from graft.use_cases.run_environment.checks import environment_warning
 
 if TYPE_CHECKING:
     from graft.api.protocol import Service
     from graft.api.runs import RunView
     from graft.plan import Plan
     from graft.use_cases.analysis.stale_steps import Policy
-    from graft.use_cases.location import Location
+    from graft.use_cases.connections.location import Location
 
 UPGRADED: Final = "upgraded"
 UNCHANGED: Final = "unchanged"

@@ -1,0 +1,1 @@
+"""The support for an app's own tests."""

@@ -1,0 +1,1 @@
+"""Operations on all runs that match a query."""

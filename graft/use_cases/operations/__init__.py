@@ -1,0 +1,1 @@
+"""Everyday operations on runs, artifacts and schedules that take several calls to the service."""

@@ -1,0 +1,1 @@
+"""Retries, upgrades and resolutions of one run."""

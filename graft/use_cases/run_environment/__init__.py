@@ -1,0 +1,1 @@
+"""The variables and the working directory that a local run takes from the command that starts or continues it."""
