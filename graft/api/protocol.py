@@ -5,7 +5,7 @@ implementation                      protocol     backed by
 ==================================  ===========  ================================================================
 `graft.service.local.LocalService`  `Service`    the engine in this process; all validation happens here
 `graft.Client`                      `Service`    the `LocalService` of another process, over gRPC
-`StoredRuns` in `graft.use_cases`  `RunReader`  a data directory; never suspends, so it needs no event loop
+`StoredRuns` in `graft.use_cases`   `RunReader`  a data directory; never suspends, so it needs no event loop
 ==================================  ===========  ================================================================
 
 `graft.Client` documents each method; a docstring here adds what differs between the implementations.

@@ -10,11 +10,8 @@ from tests.support.tiers import QUICK, ROOT
 # The packages whose quick tests are not in a directory of the same name.
 TESTED_BY = {
     "django": "tests/apps/test_django_app.py",
-    "lsp": "tests/cli/authoring/test_lsp_dependencies.py",
     "programs": "tests/end_to_end",
     "testing": "tests/sim/test_mock_runs.py",
-    "use_cases": "tests/cli/recovery/test_resolve.py",
-    "utilities": "tests/api/test_eager_waits.py",
 }
 PACKAGES = sorted(file.parent.name for file in ROOT.glob("graft/*/__init__.py"))
 
