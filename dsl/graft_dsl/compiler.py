@@ -229,7 +229,8 @@ def inspect_text(text: str, *, filename: str, base: Path, allow_outside: bool = 
 @contextmanager
 def _gc_disabled() -> Iterator[None]:
     """Disable the cyclic GC, which would take half of the compile time and free nothing."""
-    if enabled := gc.isenabled():  # otherwise another thread may be about to enable it
+    enabled = gc.isenabled()
+    if enabled:  # otherwise another thread may be about to enable it
         gc.disable()
     try:
         yield
@@ -251,7 +252,7 @@ def analyze_flow(flow: FlowDecl, python: SignatureResolver | None) -> None:
     check_flow(flow, signatures)
     report_ineffective_rules(flow)
     check_simulation(flow)
-    if acyclic:
+    if acyclic:  # These checks follow the edges, and a cycle has already been reported.
         check_targets(flow)
         for block in flow.blocks():
             report_unreachable(flow, block)
@@ -308,8 +309,10 @@ class _Compiler:
             _, diagnostics = self.read(source, report, key, base, stem)
             if any(diagnostic.severity == "error" for diagnostic in diagnostics):
                 raise InvalidFlow(render(diagnostics), tuple(diagnostics))
-            self.done[-1].has_other_files = bool(self.shared) or any(isinstance(path, str) for path in self.flows)
-            return Compiled(build_plan(self.done[::-1]), base, self.done[-1], tuple(diagnostics))
+            # A flow is done only after its sub-flows, so the root is last. The plan needs callers first.
+            root = self.done[-1]
+            root.has_other_files = bool(self.shared) or any(isinstance(path, str) for path in self.flows)
+            return Compiled(build_plan(self.done[::-1]), base, root, tuple(diagnostics))
 
     def read(
         self, source: TomlSource | PythonSource, report: DiagnosticReport, key: str, base: Path, stem: str
@@ -338,15 +341,16 @@ class _Compiler:
         document = parse_document(source, report) if isinstance(source, TomlSource) else source.read(report)
         if document is None:
             return None
-        if self.splice is not None and report is self.reports[0]:
-            document = {**document, SIM: self.splice.apply_to(document.get(SIM))}
+        splice = self.splice if report is self.reports[0] else None  # It applies only to the root flow.
+        if splice is not None:
+            document = {**document, SIM: splice.apply_to(document.get(SIM))}
         includes = Includes(self.reports, self.shared, source, report, base, self.border)
         document = includes.merged_into(document)
         flow = read_flow(document, source, report, base, stem)
-        if self.splice is not None and report is self.reports[0]:
-            flow.may_start_runs = self.splice.may_start_runs
-            flow.app_module = self.splice.app_module
-            flow.shared_mocks = self.splice.shared_mocks
+        if splice is not None:
+            flow.may_start_runs = splice.may_start_runs
+            flow.app_module = splice.app_module
+            flow.shared_mocks = splice.shared_mocks
         flow.has_python_operators |= not isinstance(source, TomlSource)
         for node in flow.nodes():
             if node.kind == "flow" and "flow" in node.keys:
@@ -366,8 +370,11 @@ class _Compiler:
             if key not in self.flows:
                 self.flows[key] = self.load_flow(*open_python_flow(siblings, target), flow.base, "flow")
             return self.flows[key]
-        path, at = flow.base / target, (*node.at, "flow")
-        real = os.path.realpath(path) if "\0" not in target else target
+
+        path = flow.base / target
+        at = (*node.at, "flow")
+        real = os.path.realpath(path) if "\0" not in target else target  # `realpath` raises on a null byte
+        # A file enters `flows` only once it is loaded, so one that is still on the stack includes itself.
         if real in self.flows:
             return self.flows[real]
         if any(real == opened for opened, *_ in self.stack):
@@ -377,15 +384,15 @@ class _Compiler:
             expected = f"at most {MAX_INCLUDES} levels"
             flow.report.error("GR403", "sub-flows are nested too deeply", at, expected=expected)
             return None
-        if (
-            self.border is not None
-            and (file := file_of(target))
-            and self.border.rejects(file, flow.base, at, flow.report)
-        ):
-            return None
-        loaded = (
-            self.open_python(flow, target, at) if is_python_flow(target) else self.open_toml(flow, path, target, at)
-        )
+        if self.border is not None and (file := file_of(target)):
+            is_outside = self.border.rejects(file, flow.base, at, flow.report)  # also reports the error
+            if is_outside:
+                return None
+
+        if is_python_flow(target):
+            loaded = self.open_python(flow, target, at)
+        else:
+            loaded = self.open_toml(flow, path, target, at)
         if loaded is None:
             return None
         self.stack.append((real, target, node, flow))

@@ -151,7 +151,9 @@ def _note_wait(count: int) -> None:
 
 
 def _apply(selection: RunSelection, location: Location, *, as_json: bool, is_direct: bool) -> int:
+    """Apply the action to the selected runs, report the outcomes, and return the exit code."""
     action = selection.action
+    # The progress is stored outside `body`, which is called again if the owner of the data directory exits.
     operation = BulkOperation(selection, _note_wait)
     counts = Counter[str]()
     starters: dict[str, None] = {}
@@ -190,13 +192,13 @@ def _apply(selection: RunSelection, location: Location, *, as_json: bool, is_dir
         except Exception:
             note(remedy)
             raise
-        finally:
+        finally:  # After an error, the user still needs to know how many runs were changed.
             if not is_direct or counts[SKIPPED]:
                 note(_describe_counts(selection, counts, list(starters), is_minimum=operation.may_have_done_more))
             if counts[REFUSED] and action.refusal_note:
                 note(action.refusal_note)
         code = exit_codes.SUCCEEDED
-        if not service.is_remote:
+        if not service.is_remote:  # The runs execute in this process, so they stop when it exits.
             interrupts.note = f"`graft resume RUN{location.flags}` continues each of the unfinished runs"
             interrupts.exit_text = f"{interrupts.note}\n"
             code = _report_local_runs(await operation.wait_for_local_runs(service), location.flags)

@@ -123,7 +123,8 @@ class PlainScreen:
 
     def __init__(self, board: Board, run_id: str, origin_ms: int, verbosity: Verbosity) -> None:
         self._paint = Paint.of(sys.stderr)
-        self._board, self._quiet = board, verbosity.quiet
+        self._board = board
+        self._quiet = verbosity.quiet
         self._events = PlainLines(board, run_id, origin_ms, self._write, verbose=verbosity.verbose)
         self._queue = OutputQueue(sys.stderr, lambda lines: note("\n".join(lines)))
 
@@ -158,11 +159,13 @@ class LiveScreen:
     def __init__(self, board: Board, run_id: str, origin_ms: int, verbosity: Verbosity) -> None:
         from graft.cli.render.live import LiveTree
 
-        self._board, self._verbose = board, verbosity.verbose
+        self._board = board
+        self._verbose = verbosity.verbose
         self._above: list[list[Span]] = []
         self._events = PlainLines(board, run_id, origin_ms, self._above.append, verbose=True)
         self._terminal = NonblockingTerminal(sys.stderr)
-        color, unicode = Paint.of(sys.stderr).on, supports_unicode(sys.stderr)
+        color = Paint.of(sys.stderr).on
+        unicode = supports_unicode(sys.stderr)
         self.tree = LiveTree(board, run_id, cast("IO[str]", self._terminal), color=color, unicode=unicode)
 
     @contextmanager
@@ -242,7 +245,9 @@ async def follow(
     `wait`, timers do not count as blocking; steps that need a user always do. With `show_finished`, events are shown
     even if the run has already finished. The run is not blocked while any of the `others` may let it continue.
     """
-    event_count = sum(event.seq <= after for event in await engine.events(run.run_id)) if as_json and after else 0
+    event_count = 0
+    if as_json and after:  # JSON events are numbered from the start of the run, as in `graft events`.
+        event_count = sum(event.seq <= after for event in await engine.events(run.run_id))
     origin_ms = now_ms() if after else run.started_at
     screen, shown = choose_screen(
         board, run.run_id, verbosity, as_json=as_json, origin_ms=origin_ms, event_count=event_count
@@ -252,9 +257,10 @@ async def follow(
     follower.others = others or follower.others
     if verbosity.logs == ALL:
         follower.stream_output(printed_since, in_groups=in_groups)
+    interrupted = False
     with shown:
-        is_over = run.status in FINAL and not show_finished
-        interrupted = False if is_over else await follower.run(after, interrupts)
+        if run.status not in FINAL or show_finished:
+            interrupted = await follower.run(after, interrupts)
     final = await engine.get(run.run_id, brief=True)
     return final, exit_codes.INTERRUPTED if interrupted else exit_code(final)
 
@@ -281,6 +287,12 @@ def _outages(view: RunView) -> dict[str, str]:
 
 
 class _Follower:
+    """The tasks that display one run, until one of two scopes is cancelled.
+
+    `_done` means that the run has finished or is blocked, and the remaining step output is still printed. `_stop`
+    means a second Ctrl-C, and skips that too. The first Ctrl-C only cancels the run, whose clean-up is then followed.
+    """
+
     def __init__(
         self, engine: Service, run_id: str, board: Board, screen: Screen, wait: bool, *, brief: bool = False
     ) -> None:
@@ -288,7 +300,8 @@ class _Follower:
         self._run_id = run_id
         self._board = board
         self._screen = screen
-        self._wait, self._brief = wait, brief
+        self._wait = wait
+        self._brief = brief
         self._cancel_requested = trio.Event()
         self._stop = trio.CancelScope()
         self._done = trio.CancelScope()
@@ -315,9 +328,10 @@ class _Follower:
 
     async def run(self, after: int, interrupts: Interrupts) -> bool:
         """Follow the run, and return whether a second Ctrl-C stopped it."""
+        # The listeners are called from a signal handler, where only `run_sync_soon` may touch Trio.
         later = trio.lowlevel.current_trio_token().run_sync_soon
         interrupts.listen(lambda: later(self._cancel_requested.set), lambda: later(self._stop.cancel))
-        if interrupts.count:
+        if interrupts.count:  # Ctrl-C came before the listeners were set.
             self._cancel_requested.set()
         if self._board.paused == MANUAL:
             self._report_paused()
@@ -384,13 +398,16 @@ class _Follower:
             await self._engine.submit(Cancel(self._run_id))
 
     async def _refresh(self) -> None:
+        """Draw each frame, and stop following once the board has been idle and the service confirms a block."""
         idle_since: float | None = None
         is_active = False  # confirmed since the last event
         while True:
             self._show(lambda screen: screen.draw())
             await trio.sleep(FRAME_SECONDS)
             if self._changed or not self._seems_blocked():
-                self._changed, idle_since, is_active = False, None, False
+                self._changed = False
+                idle_since = None
+                is_active = False
             elif idle_since is None:
                 idle_since = trio.current_time()
             elif trio.current_time() - idle_since >= (RECHECK_SECONDS if is_active else IDLE_SECONDS):
@@ -398,7 +415,8 @@ class _Follower:
                     self._done.cancel()
                 elif is_active:
                     self._report_others(self.others.notice)
-                idle_since, is_active = trio.current_time(), True
+                idle_since = trio.current_time()
+                is_active = True
 
     def _report_others(self, text: str) -> None:
         if text != self._notice and not self._cancel_requested.is_set():
@@ -431,7 +449,8 @@ class _Follower:
             is_stuck = self._board.queued and counts["running"] == self._board.functions and not self._board.paused
             reason = await self._queue_reason() if is_stuck or self._board.root.status == "queued" else ""
             if reason != reported and not self._cancel_requested.is_set():
-                reported, spans = reason, [(reason, "yellow")] if reason else []
+                reported = reason
+                spans = [(reason, "yellow")] if reason else []
                 self._show(partial(_notify, spans))
 
     async def _poll_outages(self) -> None:

@@ -133,13 +133,22 @@ async def attach_to_run(
     """
     interrupts.exit_text = detached_text(engine, run_id, flags, persistent=persistent) + "\n"
     with _hint_on_disconnect(run_id, flags):
-        known = 0 if fresh else since
-        after = await last_event(engine, run_id) if known is None else known
+        # The position is read before the state. In the other order, an event between the two reads would be missed.
+        if fresh:
+            after = 0
+        elif since is not None:
+            after = since
+        else:
+            after = await last_event(engine, run_id)
         run, board = await _initial_state(engine, run_id, new_plan if fresh else None)
         if not persistent and (executors := ", ".join(external_executors(board.plan))):
             note(f"warning: if this --ephemeral run is killed, its jobs on {executors} will be left running")
         opened_at = None if since is None else await generation_started_at(engine, run_id, since)
         others = OtherRuns(engine, wait=wait, flags=flags)
+        printed_since: int | None = None
+        if not fresh:  # The output of earlier executions is not repeated.
+            printed_since = opened_at or await last_resumed_at(engine, run_id)
+
         follow_run = partial(follow, as_json=as_json, wait=wait, verbosity=verbosity, others=others)
         final, code = await follow_run(
             engine,
@@ -148,14 +157,16 @@ async def attach_to_run(
             after,
             interrupts,
             show_finished=new_plan is not None or since is not None,
-            printed_since=None if fresh else opened_at or await last_resumed_at(engine, run_id),
+            printed_since=printed_since,
         )
         while code == exit_codes.WAITING and wait and not as_json and can_prompt():
             after = await last_event(engine, run_id)
-            if not await _prompt(engine, [final, *others.blockers], interrupts):
+            is_answered = await _prompt(engine, [final, *others.blockers], interrupts)
+            if not is_answered:
                 break
             run, board = await _initial_state(engine, run_id)
             final, code = await follow_run(engine, run, board, after, interrupts, show_finished=True)
+
         code = await _report(
             engine,
             final,
@@ -188,6 +199,7 @@ async def _report(
 ) -> int:
     """Print how a followed run has ended or what holds it up, and return the command's exit code."""
     blockers = blockers if code in (exit_codes.WAITING, exit_codes.UNCERTAIN) else []
+    # An uncertain blocker decides the exit code, but the summary still describes this run's own state.
     own_code = code
     if any(exit_code(blocker) == exit_codes.UNCERTAIN for blocker in blockers):
         code = exit_codes.UNCERTAIN

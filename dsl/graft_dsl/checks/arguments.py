@@ -32,7 +32,7 @@ def check_arguments(
     word = "parameter" if node.flow is None else "param"
     for name, expr in items.items():
         if name not in parameters and not accepts_extra:
-            checks.typing.type_of(block, node, expr)
+            checks.typing.type_of(block, node, expr)  # The value may have errors of its own.
             guess = report.closest(name, parameters)
             report.error(
                 "GR302",
@@ -50,6 +50,8 @@ def check_arguments(
     if arguments is not None:
         arguments.tree = ("dict", *((("const", name), argument.tree) for name, argument in items.items()))
     missing = [name for name, (_, required) in parameters.items() if required and name not in items]
+    # A `with` that was written but not read has already been reported. An on-demand node runs only when another step
+    # adds it, which can pass the missing arguments.
     if missing and (arguments is not None or "with" not in node.written) and not node.is_on_demand:
         hint = f'with = {{ {missing[0]} = "${{ … }}" }}'
         report.error(

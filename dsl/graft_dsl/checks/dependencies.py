@@ -348,6 +348,8 @@ def _components(
     low: dict[int, int] = {}
     path: list[NodeDecl] = []
     on_path: set[int] = set()
+    # `work` replaces the call stack, which a long chain of nodes would overflow. Each entry holds a node and its
+    # remaining edges: `break` descends along an edge, and the loop's `else` returns from the node.
     for start in rest:
         work: list[tuple[NodeDecl, Iterator[NodeDecl]]] = [] if id(start) in preorder else [(start, iter(()))]
         while work:

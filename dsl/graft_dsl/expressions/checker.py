@@ -559,12 +559,14 @@ def facts(condition: Tree, truth: bool) -> frozenset[Tree]:
         return facts(condition[2][0], truth)
     if form == "unary" and condition[1] == "not":
         return facts(condition[2], not truth)
+    # Only a true `and` or a false `or` tells the value of every operand.
     if (form == "and" and truth) or (form == "or" and not truth):
         return frozenset().union(*(facts(child, truth) for child in condition[1:]))
     if form == "compare" and len(condition[2]) == 1:
         op, right = condition[2][0]
         if right == ("const", None) and op == ("!=" if truth else "=="):
             return frozenset({condition[1]})
+        # The fact is always written with `==`, so that a false `!=` gives the same one.
         if right == ("const", "succeeded") and op == ("==" if truth else "!="):
             return frozenset({("compare", condition[1], (("==", right),))})
     return frozenset()

@@ -158,8 +158,10 @@ def _order(rows: list[list[Vertex]]) -> None:
 
 
 def _positions(rows: list[list[Vertex]]) -> None:
+    """Set each vertex's `x` near the mean of its neighbors, with the left edge of the drawing at 0."""
     for row in rows:
         _position_row(row, [0.0] * len(row))
+    # A sweep aligns each row only with the one that it has just left, so the direction alternates.
     for sweep in range(SWEEPS):
         downward = sweep % 2 == 0
         for row in rows if downward else reversed(rows):

@@ -311,6 +311,7 @@ class _Importer:
     # Jobs
 
     def _job(self, key: str, job: dict[str, Any]) -> dict[str, Any]:
+        """Translate a job to a group of its steps, or to a single node if its only step can take the job's keys."""
         table: Path = ("nodes", self._names[key])
         strategy = _without_nulls(job.get("strategy"))
         is_tolerated = self._read_flag(job, "continue-on-error", table)

@@ -78,24 +78,30 @@ def lowered(operand: Operand) -> str:
 
 def comparison(left: Operand, symbol: str, right: Operand) -> str:
     """Translate a comparison. Raises Untranslatable if it needs a conversion that flows do not have."""
-    if symbol in ("==", "!=") and left.is_literal:
+    if symbol in ("==", "!=") and left.is_literal:  # The cases below look for a literal only on the right.
         left, right = right, left
     if left.is_literal and right.is_literal:
         return json.dumps(_holds(left.values[0], symbol, right.values[0]))
     if left.kind == "status" and right.is_literal:
         statuses = [status for status, name in _RESULTS.items() if _holds(name, symbol, right.values[0])]
         return f"{left.text} == {statuses[0]!r}" if len(statuses) == 1 else f"{left.text} in {statuses}"
-    left, right = as_value(left), as_value(right)
+    return _compare_values(as_value(left), symbol, as_value(right))
+
+
+def _compare_values(left: Operand, symbol: str, right: Operand) -> str:
+    """Translate a comparison of operands that are not statuses, trying the exact translations first."""
     kinds = {left.kind, right.kind}
     if kinds == {"string"}:
         return f"{lowered(left)} {symbol} {lowered(right)}"
     if kinds == {"number"} or (kinds == {"bool"} and symbol in ("==", "!=")):
         return f"{left.text} {symbol} {right.text}"
+    # The types differ or are unknown. With a literal, GitHub's conversion can be applied now instead of at run time.
     if left.values and right.is_literal:
         matching = (value for value in left.values if _holds(value, symbol, right.values[0]))
         encoded = sorted({json.dumps(value, ensure_ascii=False, separators=(",", ":")) for value in matching})
         return f"json({left.text}) in {encoded}" if encoded else "false"
     if left.kind == "number" and right.is_literal:
+        # A literal that is not a number converts to NaN, for which only `!=` holds.
         number = _number(right.values[0])
         return f"{left.text} {symbol} {number}" if math.isfinite(number) else json.dumps(symbol == "!=")
     # A value whose type is known only at run time fails the step if it does not fit.

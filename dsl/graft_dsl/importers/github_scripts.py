@@ -21,6 +21,7 @@ def _contexts(script: str) -> list[str]:
     contexts: list[str] = []
     stack = ["("]
     documents: list[re.Match[str]] = []
+    # `contexts` is also the cursor, so appending to it skips an escaped character or a whole here-document.
     while (index := len(contexts)) < len(script):
         char, context = script[index], stack[-1]
         previous = script[index - 1] if index else "\n"
@@ -36,6 +37,7 @@ def _contexts(script: str) -> list[str]:
                 stack.append(char)
             elif previous != "<" and (document := _HERE_DOCUMENT.match(script, index)):
                 documents.append(document)
+        # The body of a here-document starts on the line after its `<<`, and one line may open several.
         while char == "\n" and documents:
             quote, word = documents.pop(0).groups()
             end = re.compile(rf"^\s*{word}$", re.MULTILINE).search(script, len(contexts))

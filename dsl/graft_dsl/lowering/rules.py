@@ -91,6 +91,7 @@ def resolve_operation(name: str, types: tuple[PythonType, ...], strict: bool) ->
         return _bitwise(name, types)
     if name in ARITHMETIC:
         return _arithmetic(name, types, strict)
+    # Bytes come before the general rules, which would see their stored form. In `a in b`, the container is last.
     if strict and "bytes" in types[-1 if name in COMPARE else 0].names and (resolution := _on_bytes(name, types)):
         return resolution
     if name in ("in", "not in") or (name == "count" and len(types) == 2):
@@ -100,14 +101,29 @@ def resolve_operation(name: str, types: tuple[PythonType, ...], strict: bool) ->
     if strict and name in ("min", "max", "any", "all") and len(types) == 1 and _is_scalar(types[0]):
         raise UnsupportedOperation(name, types)
     if name in ("min", "max", "sorted"):
-        item = iterated_type(types[0]) if len(types) == 1 else either(types)
-        decoded = [generic("list", item)] if len(types) == 1 else [item] * len(types)
-        result = generic("list", item) if name == "sorted" else item
-        return Resolution(result, decoded if _compares_decoded(name, [item], strict) else ())
+        return _ordering(name, types, strict)
     if name in ("bool", "any", "all", "count"):
-        tested = types[0] if name == "bool" else iterated_type(types[0])
-        return Resolution(INT if name == "count" else BOOL, types if _tests_decoded(name, tested, strict) else ())
+        return _truth_test(name, types, strict)
     return _other(name, types, strict)
+
+
+def _ordering(name: str, types: Types, strict: bool) -> Resolution:
+    """Resolve `min`, `max` or `sorted`, of one collection or of several arguments."""
+    if len(types) == 1:
+        item = iterated_type(types[0])
+        decoded = [generic("list", item)]
+    else:
+        item = either(types)
+        decoded = [item] * len(types)
+    result = generic("list", item) if name == "sorted" else item
+    return Resolution(result, decoded if _compares_decoded(name, [item], strict) else ())
+
+
+def _truth_test(name: str, types: Types, strict: bool) -> Resolution:
+    """Resolve `bool` of a value, or `any`, `all` or `count` of the items of a collection."""
+    tested = types[0] if name == "bool" else iterated_type(types[0])
+    result = INT if name == "count" else BOOL
+    return Resolution(result, types if _tests_decoded(name, tested, strict) else ())
 
 
 def _is_scalar(type_: PythonType) -> bool:
@@ -214,6 +230,7 @@ def _case(name: str, members: Types, strict: bool) -> Resolution:
         return Resolution(STR)
     rich = names - JSON_NAMES - {"Flag"}
     is_python = bool(rich) and (strict or bool(rich & {"Decimal", "date", "datetime"}))
+    # Python itself decides whether the operation exists and what it returns. A type without a sample raises KeyError.
     try:
         result = ARITHMETIC[name](
             *(_SAMPLES[(member.args[0] if member.name == "key" else member).name] for member in members)
@@ -239,6 +256,7 @@ def _bitwise(name: str, types: Types) -> Resolution:
     if all(type_.names <= {"dict", "Any"} for type_ in types) and any(member.label for member in both.members):
         raise UnsupportedOperation(name, types)  # a Counter takes the minimum or the maximum of its counts
     if "set" in both.names and both.names <= {"set", "Any"}:
+        # Called only to raise if the members cannot be compared. Sets are always decoded.
         _compares_decoded("==", types, True)
         return Resolution(generic("set", part_type(both)), [both, both])
     if all(type_.names & {"int", "bool", "Flag", "Any"} for type_ in types) and both.names != {"bool"}:

@@ -420,35 +420,21 @@ class _Writer:
         return tables
 
     def node(self, node: RecordedNode, at: KeyPath) -> dict[str, Any]:
-        self.block, self.current = node.block, node
+        """Convert a step to its table: its kind and arguments, its options, its edges, and then its inner steps."""
+        self.block = node.block
+        self.current = node
         self.places[at] = self._positions.locate(node.site)
         table: dict[str, Any] = {}
         rest = node.kwargs
         if node.kind == "python":
-            table["python"] = self.target(node.payload, at)
-            signature = self.signatures[table["python"]] = self.inspection.signature_of(node.payload.function)
-            arguments, rest = self.arguments(node, signature, at)
-            operands = {operand.path[0] for operand in signature.untyped_operands}
-            for name, argument in arguments.items():
-                with self.keeping_types(name in operands and self.holds_decimal(argument[0])):
-                    self.write_arguments(table, {name: argument}, node.site, at)
-            self.record_arguments(node.payload, {name: value for name, (value, _) in arguments.items()}, at)
+            rest = self.write_task_call(table, node, at)
         elif node.kind == "flow":
-            table["flow"] = self.names[id(node.payload)]
-            called = node.payload if isinstance(node.payload, FlowFile) else node.payload.flow
-            params = tuple((name, None, False) for name in called.params or ())
-            arguments, rest = self.arguments(node, Signature(params, None), at)
-            self.calls[id(node)] = {name: value for name, (value, _) in arguments.items()}
-            if isinstance(called, FlowFile):
-                self.record_arguments(None, self.calls[id(node)], at)
-            typed = () if isinstance(called, FlowFile) else declared_types(called)["params"].args
-            declared = {name for name, type_ in zip(called.params or (), typed, strict=False) if type_.rich_names}
-            for name, argument in arguments.items():
-                with self.keeping_types(name not in declared):
-                    self.write_arguments(table, {name: argument}, node.site, at)
+            rest = self.write_flow_call(table, node, at)
         elif node.kind != "nodes":
             with self.keeping_types(node.kind == "value"):
                 rest = self.write_kind(table, node, at)
+
+        # The call's options take precedence over the decorator's (`keys`), and chained methods over both.
         for key, value in rest.items():
             self.modifier(table, key.rstrip("_"), Argument(value, node.site, key), at)
         for key, option in node.keys.items():
@@ -456,7 +442,59 @@ class _Writer:
                 self.modifier(table, key, option, at)
         for key, option in node.overrides.items():
             self.modifier(table, key, option, at)
-        table |= {"as": node.item_alias} if node.item_alias else {}
+        if node.item_alias:
+            table["as"] = node.item_alias
+        self.report_node_problems(table, node, at)
+
+        if node.catches:
+            self.catches(table, node, at)
+        if id(node) in self.needs:
+            self.write_needs(table, node, at)
+        # Inner steps come last, because converting them replaces `block` and `current`.
+        if node.kind == "nodes":
+            table["nodes"] = self.nodes(node.inner.nodes if node.inner is not None else [], (*at, "nodes"))
+            if node.inner is not None and node.inner.finals:
+                table["finally"] = self.nodes(node.inner.finals, (*at, "finally"))
+        return table
+
+    def write_task_call(self, table: dict[str, Any], node: RecordedNode, at: KeyPath) -> dict[str, Any]:
+        """Write a task's name and arguments, and return the remaining keyword arguments."""
+        table["python"] = self.target(node.payload, at)
+        signature = self.signatures[table["python"]] = self.inspection.signature_of(node.payload.function)
+        arguments, rest = self.arguments(node, signature, at)
+        operands = {operand.path[0] for operand in signature.untyped_operands}
+        for name, argument in arguments.items():
+            with self.keeping_types(name in operands and self.holds_decimal(argument[0])):
+                self.write_arguments(table, {name: argument}, node.site, at)
+        self.record_arguments(node.payload, {name: value for name, (value, _) in arguments.items()}, at)
+        return rest
+
+    def write_flow_call(self, table: dict[str, Any], node: RecordedNode, at: KeyPath) -> dict[str, Any]:
+        """Write a sub-flow's name and arguments, and return the remaining keyword arguments."""
+        table["flow"] = self.names[id(node.payload)]
+        called = node.payload if isinstance(node.payload, FlowFile) else node.payload.flow
+        params = tuple((name, None, False) for name in called.params or ())
+        arguments, rest = self.arguments(node, Signature(params, None), at)
+        self.calls[id(node)] = {name: value for name, (value, _) in arguments.items()}
+        if isinstance(called, FlowFile):
+            self.record_arguments(None, self.calls[id(node)], at)
+        typed = () if isinstance(called, FlowFile) else declared_types(called)["params"].args
+        declared = {name for name, type_ in zip(called.params or (), typed, strict=False) if type_.rich_names}
+        for name, argument in arguments.items():
+            with self.keeping_types(name not in declared):
+                self.write_arguments(table, {name: argument}, node.site, at)
+        return rest
+
+    def write_needs(self, table: dict[str, Any], node: RecordedNode, at: KeyPath) -> None:
+        """Add the edges from `.after()` to those that the `needs` option names."""
+        needs = table.setdefault("needs", [])
+        for name, option in self.needs[id(node)].items():
+            if name not in needs:
+                self.places[(*at, "needs", len(needs))] = self._positions.locate(option.site, option.argument)
+                needs.append(name)
+
+    def report_node_problems(self, table: dict[str, Any], node: RecordedNode, at: KeyPath) -> None:
+        """Report the problems that show only once all options of a step have been written."""
         for warning in {str(warning): warning for warning in self.ambiguous.pop(id(node), ())}.values():
             self.report(warning, at, "warning")
         if node.kind == "wait" and self.inspection.has_rules(node.kwargs.get("returns")):
@@ -466,19 +504,6 @@ class _Writer:
         if node.must_repeat and "repeat" not in table:
             hint = "call `.repeat(until=…, max=…)` on it after the `with` block"
             self.report(Misuse(f"the scope `{node.name}` has `carry`, but does not repeat", hint, code="GR608"), at)
-        if node.catches:
-            self.catches(table, node, at)
-        if id(node) in self.needs:
-            needs = table.setdefault("needs", [])
-            for name, option in self.needs[id(node)].items():
-                if name not in needs:
-                    self.places[(*at, "needs", len(needs))] = self._positions.locate(option.site, option.argument)
-                    needs.append(name)
-        if node.kind == "nodes":
-            table["nodes"] = self.nodes(node.inner.nodes if node.inner is not None else [], (*at, "nodes"))
-            if node.inner is not None and node.inner.finals:
-                table["finally"] = self.nodes(node.inner.finals, (*at, "finally"))
-        return table
 
     def holds_decimal(self, value: Any) -> bool:
         """Return whether a literal, or the casts in an expression, declare a Decimal."""
@@ -585,6 +610,7 @@ class _Writer:
                 self.report(warning, at, "warning")
         if isinstance(spec, Configured):
             spec = {"python": spec.target} | {key.rstrip("_"): value for key, value in spec.keywords.items()}
+        # A check receives the arguments of what it checks: the undo in which it is nested, or else the step's task.
         if at[-1] == "undo":
             spec = self.with_declared_effect(spec, at)
         elif at[:-1] in self.undo_functions:
@@ -597,6 +623,7 @@ class _Writer:
             function = spec.function.function if isinstance(spec.function, Task) else spec.function
             signature = self.inspection.signature_of(function)
             own, rest = self.arguments(spec, signature, at)
+            # `.undo(f)` without arguments passes the step's result, which an interrupted step does not have.
             for name, type_, _ in signature.params if spec.args_optional else ():
                 if name in own and own[name][0] is spec.args[0]:
                     own[name] = (_or_default(spec.args[0], function, name, type_), own[name][1])
@@ -680,6 +707,8 @@ class _Writer:
         return ""
 
     def _value(self, shape: Shape, value: Any, at: KeyPath) -> Any:
+        """Convert a step or an expression, or else a constant as its key's shape requires. Raises Misuse."""
+        # Where a key takes a name, a step stands for its name and not for its result.
         if isinstance(value, Planned) and isinstance(_scalar_shape(shape), Name):
             visible = (node for block in visible_blocks(self.block) for node in (*block.nodes, *block.finals))
             namesakes = (node for node in visible if node.name == value._node.name)
@@ -722,6 +751,7 @@ class _Writer:
                 return render_duration(round(value.total_seconds() * 1000))
             case Duration() | DurationTemplate() if type(value) in (int, float) and 0 <= value < float("inf"):
                 return render_duration(round(value * 1000))
+        # Anything else is written as plain data. The reader reports it if it does not fit the shape, as for TOML.
         is_template = not isinstance(shape, LITERAL)
         if is_template and (match := _find_template(value)) is not None:
             self.problems.append(

@@ -474,7 +474,9 @@ def template(text: str, /, *values: Any, **named: Any) -> Any:
 
         template("Order {id}: {total:.2f}", id=order.id, total=order.total)
     """
-    formatter, parts, count = string.Formatter(), list[Tree](), 0
+    formatter = string.Formatter()
+    parts: list[Tree] = []
+    count = 0
     try:
         fields = list(formatter.parse(text))
     except ValueError as error:
@@ -490,8 +492,9 @@ def template(text: str, /, *values: Any, **named: Any) -> Any:
             )
         if "._" in field:  # `{0.__init__.__globals__…}` would expose the whole process
             raise Misuse("template fields cannot start with `_`", "pass the value itself", code="GR107")
-        if not field or field[0] in ".[":
-            field, count = f"{count}{field}", count + 1
+        if not field or field[0] in ".[":  # `get_field` does not number fields such as `{}` and `{.id}` itself
+            field = f"{count}{field}"
+            count += 1
         try:
             tree = tree_of(formatter.get_field(field, values, named)[0])
         except (LookupError, ValueError):

@@ -193,6 +193,8 @@ def resolve_variable(
     """Return the expression for a read of the variable `name` under `key` of `node`."""
     nodes = [] if node is None else [node, *enclosing_scopes(node.block)]
     binders = [other for other in nodes if other.binds(name, key if other is node else "")]
+    # `binders` is innermost first. A flow file would use the first, but a Python variable may have been read further
+    # out, and then keeps the meaning that it had there.
     binder = next(iter(binders), None)
     if isinstance(name, ScopedName):
         origin = next((scope for scope in enclosing_scopes(name.block) if scope.binds(name)), None)
@@ -206,6 +208,7 @@ def resolve_variable(
     if binder is not binders[-1] and (isinstance(name, UnobservedName) or not getattr(name, "is_observed", True)):
         text = f"this `{name}` is that of `{binder.name}`, even if it was assigned in `{binders[-1].name}`"
         warn(Misuse(text, f'write `expression("{name}")` instead of `{name}`', code="GR609"))
+    # An inner scope hides the variable of an outer one. An outer index is passed on by a step, and an item is renamed.
     if name == "index":
         return ("var", "index") if binder is binders[0] else field_of(_index_step(flow, binder, nodes), "out")._tree
     if binder is not binders[0]:

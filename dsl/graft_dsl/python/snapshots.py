@@ -21,6 +21,7 @@ def snapshot(value: Any, copies: dict[int, Any] | None = None, depth: int = 0) -
         return value
     if isinstance(value, type):  # The metaclass of a msgspec struct would pass for a record class.
         return value
+    # A mutable copy is registered before its parts are copied, so that shared parts stay shared and cycles end.
     copies = {} if copies is None else copies
     if id(value) in copies:
         return copies[id(value)]
@@ -35,6 +36,7 @@ def snapshot(value: Any, copies: dict[int, Any] | None = None, depth: int = 0) -
         return container
     if kind in ("record", "object"):
         instance = copies[id(value)] = copy.copy(value)
+        # Both setters also work on frozen records.
         assign = msgspec.structs.force_setattr if isinstance(value, msgspec.Struct) else object.__setattr__
         for name, part in field_values(value).items():
             if (copied := snapshot(part, copies, depth + 1)) is not part:

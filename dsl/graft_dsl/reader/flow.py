@@ -427,45 +427,43 @@ class _FlowReader:
         self.values.leaves = leaves
 
     def read_modifier(self, node: NodeDecl, key: str, value: Any, block: BlockDecl) -> None:
-        kind, at = node.kind, (*node.at, key)
+        """Read a key other than the node's kind, unless it is unknown or not allowed on this node."""
+        kind = node.kind
+        at = (*node.at, key)
         modifier = MODIFIERS.get(key)
         if modifier is None:
             self.report_unknown_key(node, key, at)
         elif node.of is not None and kind in KINDS and not _is_attached_key(node, key):
-            known = [name for name in keys_of(kind) if _is_attached_key(node, name)]
-            where = "hook" if node.at[0] == "on" else quoted(node.name)
-            self.report.error(
-                "GR022",
-                f"{quoted(key)} cannot be used in {'an' if node.name == 'undo' else 'a'} {where}",
-                at,
-                part="key",
-                expected=f"only {format_names([kind, *known], 'and', limit=30)}",
-            )
-        elif kind in modifier.kinds or kind == BROKEN:
-            if key == "finally":
-                self.read_group(node, value, at, block)
-            elif isinstance(modifier.shape, AttachedNode):
-                self.attach(node, key, value, block)
-            elif isinstance(modifier.shape, Matrix):
-                self.expand_matrix(node, value, at)
-            elif isinstance(modifier.shape, Form):
-                if isinstance(value, dict):
-                    self.read_param_table(value, at, "a field", node.keys.setdefault(key, {}))
-                else:
-                    self.values.report_wrong_type(modifier.shape, value, at)
-            else:
-                self.values.key, self.values.kind = key, kind
-                read = self.values.read(modifier.shape, value, at)
-                if read is not INVALID:
-                    node.keys[key] = read
-                if modifier.requires is not None and not self.has_key(node, modifier.requires):
-                    self.report.error("GR023", f"{quoted(key)} requires `{modifier.requires}`", at, part="key")
-                if key == "fail_fast" and kind not in ("nodes", BROKEN) and not node.is_mapped:
-                    owner = "the sub-flow itself" if kind == "flow" else "the flow; in TOML, above the first table"
-                    problem = "`fail_fast` requires a group, `for_each` or `matrix`"
-                    self.report.error("GR023", problem, at, part="key", suggestion=f"set it on {owner}")
-        else:
+            self.report_unattachable(node, key, at)
+        elif kind not in modifier.kinds and kind != BROKEN:  # Without a valid kind, the value is still checked.
             self.report_misplaced(modifier, _describe_kind(kind), at)
+        elif key == "finally":
+            self.read_group(node, value, at, block)
+        elif isinstance(modifier.shape, AttachedNode):
+            self.attach(node, key, value, block)
+        elif isinstance(modifier.shape, Matrix):
+            self.expand_matrix(node, value, at)
+        elif isinstance(modifier.shape, Form):
+            if isinstance(value, dict):
+                self.read_param_table(value, at, "a field", node.keys.setdefault(key, {}))
+            else:
+                self.values.report_wrong_type(modifier.shape, value, at)
+        else:
+            self.values.key = key
+            self.values.kind = kind
+            read = self.values.read(modifier.shape, value, at)
+            if read is not INVALID:
+                node.keys[key] = read
+            self.check_requirements(node, key, modifier, at)
+
+    def check_requirements(self, node: NodeDecl, key: str, modifier: Modifier, at: At) -> None:
+        """Report a modifier that has no meaning without another key."""
+        if modifier.requires is not None and not self.has_key(node, modifier.requires):
+            self.report.error("GR023", f"{quoted(key)} requires `{modifier.requires}`", at, part="key")
+        if key == "fail_fast" and node.kind not in ("nodes", BROKEN) and not node.is_mapped:
+            owner = "the sub-flow itself" if node.kind == "flow" else "the flow; in TOML, above the first table"
+            problem = "`fail_fast` requires a group, `for_each` or `matrix`"
+            self.report.error("GR023", problem, at, part="key", suggestion=f"set it on {owner}")
 
     def has_key(self, node: NodeDecl, key: str) -> bool:
         return node.is_mapped if key in MAPPING else key in node.written
@@ -517,6 +515,18 @@ class _FlowReader:
         guess = _synonym(key, known) or self.report.closest(key, known)
         where = f"in {_describe_kind(node.kind)}" if node.kind in KINDS else f"in node {quoted(node.name)}"
         self.values.report_unknown_key(key, known, at, where, guess, _foreign_key_hint(key, guess, node.written[key]))
+
+    def report_unattachable(self, node: NodeDecl, key: str, at: At) -> None:
+        """Report a key that an ordinary node may have, but not an `undo`, a `check` or a hook."""
+        known = [name for name in keys_of(node.kind) if _is_attached_key(node, name)]
+        where = "hook" if node.at[0] == "on" else quoted(node.name)
+        self.report.error(
+            "GR022",
+            f"{quoted(key)} cannot be used in {'an' if node.name == 'undo' else 'a'} {where}",
+            at,
+            part="key",
+            expected=f"only {format_names([node.kind, *known], 'and', limit=30)}",
+        )
 
     def report_misplaced(self, modifier: Modifier, where: str, at: At) -> None:
         self.report.error(

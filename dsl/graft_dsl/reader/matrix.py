@@ -38,7 +38,7 @@ def read_matrix(values: ValueReader, value: Any, at: At) -> Expr | None:
     if not axes:
         values.report.error("GR019", "`matrix` has no list of values", at, expected=describe_shape(Matrix()))
         return None
-    if count > MAX_COMBINATIONS:
+    if count > MAX_COMBINATIONS:  # before `exclude`, since the whole product is built first
         values.report.error(
             "GR014", f"the matrix has {count:,} combinations", at, part="key", expected=f"at most {MAX_COMBINATIONS:,}"
         )
@@ -49,6 +49,7 @@ def read_matrix(values: ValueReader, value: Any, at: At) -> Expr | None:
         if len(remaining) == len(rows):
             _warn_ineffective(values, "this exclusion matches no combination", entry_at)
         rows = remaining
+    # `add` comes after `exclude`, so that it can restore one of the combinations that an exclusion matches.
     for entry_at, entry in _read_entries(values, axes, value.get("add", []), (*at, "add")):
         if missing := [name for name in axes if name not in entry]:
             values.report.error("GR019", f"the combination is missing {format_names(missing, 'and')}", entry_at)
@@ -57,7 +58,7 @@ def read_matrix(values: ValueReader, value: Any, at: At) -> Expr | None:
         else:
             rows.append({name: entry[name] for name in axes})
     if not rows:
-        if not values.report.errors:
+        if not values.report.errors:  # Otherwise the cause may be an entry of `add` that was rejected.
             values.report.error("GR019", "`exclude` leaves no combination", (*at, "exclude"), part="key")
         return None
     items: Expr = values.gather([values.gather(dict(row), at) for row in rows], at)

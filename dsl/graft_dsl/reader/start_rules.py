@@ -64,6 +64,7 @@ def check_params(flow: FlowDecl, typing: ExpressionTyper, rule: StartRuleDecl, n
             for problem in constant_problems(param, expr):
                 flow.report.error("GR308", f"invalid value for param {quoted(name)}: {problem}", expr.at)
     missing = [name for name, param in flow.params.items() if param.default is MISSING and name not in items]
+    # A `params` that was written but not read has already been reported, and may hold the missing values.
     if missing and (params is not None or "params" not in rule.written):
         flow.report.error(
             "GR301",

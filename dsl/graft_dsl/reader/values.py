@@ -598,6 +598,7 @@ class ValueReader:
     # Containers
 
     def list_of(self, shape: ListOf, value: Any, at: At) -> Any:
+        """Read a list. For any other value, report an error that shows the list that was probably meant."""
         if not isinstance(value, list):
             single = isinstance(value, str) and "${" not in value
             example = f"[{shape.element.example}]" if isinstance(shape.element, Fields) else None
@@ -619,6 +620,7 @@ class ValueReader:
         converted = [self.read(shape.element, item, (*at, i)) for i, item in enumerate(value)]
         if isinstance(shape.element, Anything):
             return self.gather(converted, at)
+        # A command with an invalid word is not judged, because that word may be the missing option.
         if shape.is_command and INVALID not in converted and lacks_script_option(converted):
             self.report.error(
                 "GR031",

@@ -168,11 +168,14 @@ def _compile_with_env_files(ctx: click.Context, args: list[str], compile_target:
     given = [value for flag, value in pairwise(words) if flag == ENV_FILE]
     if not given:
         return compile_with(inherited)
+    # Assume that the flag is Graft's. If the flow has a param of that name, its values are not files to load, so the
+    # flow is compiled again without them. An error may come from that wrong assumption too.
     try:
         compiled = compile_with(given)
     except GraftError:
         with suppress(GraftError):
-            if owns_flag(compiled := compile_with(inherited)):
+            compiled = compile_with(inherited)
+            if owns_flag(compiled):
                 return compiled
         raise
     return compile_with(inherited) if owns_flag(compiled) else compiled

@@ -26,7 +26,9 @@ SIGNS = {"added": ("+", "green"), "removed": ("-", "red"), "changed": ("~", "yel
 
 
 def outline(plan: Plan, selection: Selection | None = None, forecast: Forecast | None = None) -> Iterator[list[Span]]:
-    numbers, caught = stage_numbers(plan), caught_by(plan)
+    """Render a line for each node and hook of a dry run, with the cache's forecast and its reasons."""
+    numbers = stage_numbers(plan)
+    caught = caught_by(plan)
     for depth, path, node, is_final in walk(plan):
         fate = selection_status(path, selection)
         style = "" if fate == "run" else "dim"
@@ -34,6 +36,7 @@ def outline(plan: Plan, selection: Selection | None = None, forecast: Forecast |
         spans += [(node.name, style or "bold"), (f"  {node.kind}", "dim")]
         if detail := describe_node(node):
             spans.append((f"  {detail}", "dim"))
+        # What a node waits for matters only if it runs.
         if fate != "run":
             spans.append((f"  {fate}", "yellow"))
         elif path in caught:

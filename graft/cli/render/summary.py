@@ -113,14 +113,10 @@ def print_summary(
 ) -> None:
     """Print the summary. Suggested commands end with `flags`, and are omitted unless the run is `persistent`."""
     paint = Paint.of(sys.stderr)
-    columns = width(sys.stderr) - 6 if is_terminal(sys.stderr) else None
-    bar = "    │ " if supports_unicode(sys.stderr) else "    | "
     note(styles.paint_line(headline(view, unicode=supports_unicode(sys.stderr)), paint))
     if (view.status == "cancelled" and view.reason) or parse_reason(view.reason).skips_undos:
         note(paint("  " + display_reason(plain_text(view.reason)), "yellow"))
-    for warning in view.warnings:
-        note(paint(f"  warning: {warning}", "yellow"))
-    for warning in (*_step_warnings(view), *skipped_target_warnings(view)):
+    for warning in (*view.warnings, *_step_warnings(view), *skipped_target_warnings(view)):
         note(paint(f"  warning: {warning}", "yellow"))
     for text in cache_misses:
         note(paint(f"  {text}", "dim"))
@@ -129,6 +125,20 @@ def print_summary(
     if code in (exit_codes.WAITING, exit_codes.UNCERTAIN):
         for line in waiting_lines(view):
             note(styles.paint_line(line, paint))
+    _print_errors(view, tails, verbosity, paint)
+    if persistent:
+        commands = next_commands(view, code, flags)
+        if upgrade_command:
+            commands = list(_with_upgrade(commands, view.run_id, upgrade_command, flags))
+        _print_commands([*_other_run_commands(view, flags), *commands], paint)
+    if view.outputs:
+        out_value(formatting.pretty_json(displayed(view.outputs)))
+
+
+def _print_errors(view: RunView, tails: Tails, verbosity: Verbosity, paint: Paint) -> None:
+    """Print the first errors, each with the end of its step's output, and count the rest."""
+    columns = width(sys.stderr) - 6 if is_terminal(sys.stderr) else None
+    bar = "    │ " if supports_unicode(sys.stderr) else "    | "
     errors = _shown_errors(view, verbosity)
     for error, is_tolerated in errors[:MAX_ERRORS]:
         note()
@@ -145,13 +155,6 @@ def print_summary(
     hidden = len(errors) - MAX_ERRORS
     if hidden > 0:
         note(paint(f"\n… {hidden} more error{'s' * (hidden != 1)}", "dim"))
-    if persistent:
-        commands = next_commands(view, code, flags)
-        if upgrade_command:
-            commands = list(_with_upgrade(commands, view.run_id, upgrade_command, flags))
-        _print_commands([*_other_run_commands(view, flags), *commands], paint)
-    if view.outputs:
-        out_value(formatting.pretty_json(displayed(view.outputs)))
 
 
 def _with_upgrade(commands: list[tuple[str, str]], run_id: str, upgrade: str, flags: str) -> Iterator[tuple[str, str]]:
@@ -238,73 +241,91 @@ def _shown_errors(view: RunView, verbosity: Verbosity) -> list[tuple[ErrorRecord
 
 def next_commands(view: RunView, code: int, flags: str) -> list[tuple[str, str]]:
     """Return suggested next commands as (command, description) pairs."""
-    run = view.run_id
     if code in (exit_codes.FAILED, exit_codes.TIMED_OUT):
-        paths = [origin.node for error in fatal_errors(view) for origin in error.origins() if origin.node]
-        step = f" {quote(paths[0])}" if len(paths) == 1 else ""
-        logs = [(f"graft logs {run}{step}{flags}", "show the full log")] if may_have_logs(view) else []
-        if undone_steps(view.steps):
-            retry = (f"graft retry {run}{flags}", "rerun the failed and undone steps")
-        else:
-            retry = _retry_or_preview(view, "retry the failed steps", flags)
-        return [
-            *logs,
-            (f"graft show {run}{flags}", "show every step"),
-            *_retry_commands(view, *retry, flags),
-        ]
+        return _failure_commands(view, flags)
     if code == exit_codes.UNCERTAIN:
-        uncertain = next(step for step in walk_steps(view.steps) if step.needs_resolution)
-        return [
-            *(
-                (f"graft logs {run} {quote(child.path)}{flags}", "show the log of its check")
-                for child in uncertain.children[:1]
-            ),
-            (
-                f"graft resolve {quote(f'{run}/{uncertain.path}')} --did{flags}",
-                "it took effect; set its result with `--result JSON`",
-            ),
-            (f"graft resolve {quote(f'{run}/{uncertain.path}')} --did-not{flags}", "it did not: run it again"),
-        ]
+        return _resolution_commands(view, flags)
     if code == exit_codes.CANCELLED:
-        return _retry_commands(view, *_retry_or_preview(view, "rerun the cancelled steps", flags), flags)
-    if code == exit_codes.WAITING and parse_reason(view.reason).subkind == "needs_keys":
+        retry, description = _retry_or_preview(view, "rerun the cancelled steps", flags)
+        return _retry_commands(view, retry, description, flags)
+    if code == exit_codes.WAITING:
+        return _waiting_commands(view, flags)
+    if any(node.artifacts for node in run_nodes(view).values()):
+        return [(f"graft artifacts {view.run_id}{flags}", "list its artifacts")]
+    return []
+
+
+def _failure_commands(view: RunView, flags: str) -> list[tuple[str, str]]:
+    """Suggest how to inspect a failed run, and then how to retry it."""
+    run = view.run_id
+    commands: list[tuple[str, str]] = []
+    paths = [origin.node for error in fatal_errors(view) for origin in error.origins() if origin.node]
+    if may_have_logs(view):
+        step = f" {quote(paths[0])}" if len(paths) == 1 else ""
+        commands.append((f"graft logs {run}{step}{flags}", "show the full log"))
+    commands.append((f"graft show {run}{flags}", "show every step"))
+
+    if undone_steps(view.steps):
+        retry = f"graft retry {run}{flags}"
+        description = "rerun the failed and undone steps"
+    else:
+        retry, description = _retry_or_preview(view, "retry the failed steps", flags)
+    return commands + _retry_commands(view, retry, description, flags)
+
+
+def _resolution_commands(view: RunView, flags: str) -> list[tuple[str, str]]:
+    """Suggest how to decide whether the first uncertain step took effect."""
+    run = view.run_id
+    uncertain = next(step for step in walk_steps(view.steps) if step.needs_resolution)
+    commands: list[tuple[str, str]] = []
+    if uncertain.children:
+        check = uncertain.children[0]
+        commands.append((f"graft logs {run} {quote(check.path)}{flags}", "show the log of its check"))
+    resolve = f"graft resolve {quote(f'{run}/{uncertain.path}')}"
+    commands.append((f"{resolve} --did{flags}", "it took effect; set its result with `--result JSON`"))
+    commands.append((f"{resolve} --did-not{flags}", "it did not: run it again"))
+    return commands
+
+
+def _waiting_commands(view: RunView, flags: str) -> list[tuple[str, str]]:
+    """Suggest how to continue a waiting run. What holds up the whole run takes precedence over its steps' remedies."""
+    run = view.run_id
+    if parse_reason(view.reason).subkind == "needs_keys":
         return [
             (f"graft choose-keys old {run}{flags}", "the lost messages are being repeated, in their order"),
             (f"graft choose-keys new {run}{flags}", "they are not"),
         ]
-    if code == exit_codes.WAITING:
-        waiting = [step for step in walk_steps(view.steps) if step.status == "waiting" and not _is_passive(step)]
-        stranded = [step for step in waiting if is_unplaceable(step)]
-        commands = [
-            (f"graft show {run}{flags}", "show what it is waiting for"),
-            *_response_commands(view, waiting, run, flags),
+    if view.is_parked_by_exception:
+        return [
+            (f"graft logs {run}{flags}", "show the exception"),
+            *_retry_commands(view, f"graft retry {run}{flags}", "continue, and rerun the step that failed", flags),
+            (f"graft inbox{flags}", "show the other ways to continue"),
         ]
-        if view.is_parked_by_exception:
-            return [
-                (f"graft logs {run}{flags}", "show the exception"),
-                *_retry_commands(view, f"graft retry {run}{flags}", "continue, and rerun the step that failed", flags),
-                (f"graft inbox{flags}", "show the other ways to continue"),
-            ]
-        if _app_advice(view):
-            return [*commands, (f"graft status{flags}", "show the app's releases and workers")]
-        if undo := next((step.path for step in waiting if undone_path(step.path) is not None), None):
-            commands.append((f"graft resolve {quote(f'{run}/{undo}')} --did{flags}", "if you undid it yourself"))
-        if view.is_parked or any(map(_has_diverged, waiting)):  # Older members do not report `is_parked`.
-            return [*commands, *parked_commands(run, flags)]
-        if blocking_reason(view):
-            return [*commands, (f"graft resume {run}{flags}", "keep waiting")]
-        from graft.use_cases.analysis.retry_preview import parked_steps
 
-        if parked_steps(view):
-            commands.append((f"graft retry {run}{flags}", "retry the parked steps"))
-        if not waiting or any(step not in stranded and not parse_reason(step.reason).awaits_answer for step in waiting):
-            commands.append((f"graft resume {run}{flags}", "keep waiting"))
-        if stranded:
-            commands.append((f"graft cancel {run}{flags}", "if no suitable member will join"))
-        return commands
-    if any(node.artifacts for node in run_nodes(view).values()):
-        return [(f"graft artifacts {run}{flags}", "list its artifacts")]
-    return []
+    waiting = [step for step in walk_steps(view.steps) if step.status == "waiting" and not _is_passive(step)]
+    commands = [
+        (f"graft show {run}{flags}", "show what it is waiting for"),
+        *_response_commands(view, waiting, run, flags),
+    ]
+    if _app_advice(view):  # The remedy is a worker or a release, which `waiting_lines` names.
+        return [*commands, (f"graft status{flags}", "show the app's releases and workers")]
+    if undo := next((step.path for step in waiting if undone_path(step.path) is not None), None):
+        commands.append((f"graft resolve {quote(f'{run}/{undo}')} --did{flags}", "if you undid it yourself"))
+    if view.is_parked or any(map(_has_diverged, waiting)):  # Older members do not report `is_parked`.
+        return [*commands, *parked_commands(run, flags)]
+    if blocking_reason(view):
+        return [*commands, (f"graft resume {run}{flags}", "keep waiting")]
+    from graft.use_cases.analysis.retry_preview import parked_steps
+
+    if parked_steps(view):
+        commands.append((f"graft retry {run}{flags}", "retry the parked steps"))
+    # Resuming does not help a step that needs an answer, or a member that the cluster lacks.
+    stranded = [step for step in waiting if is_unplaceable(step)]
+    if not waiting or any(step not in stranded and not parse_reason(step.reason).awaits_answer for step in waiting):
+        commands.append((f"graft resume {run}{flags}", "keep waiting"))
+    if stranded:
+        commands.append((f"graft cancel {run}{flags}", "if no suitable member will join"))
+    return commands
 
 
 def _retry_or_preview(view: RunView, description: str, flags: str) -> tuple[str, str]:
@@ -393,7 +414,7 @@ def blocking_reason(view: RunView) -> str:
 
 
 def waiting_lines(view: RunView) -> Iterator[list[Span]]:
-    """Render the reasons why the run and its steps are waiting."""
+    """Render why the run as a whole is waiting, then why its steps are, and then what would end the wait."""
     if held := blocking_reason(view):
         yield [(f"  waiting for {held}", "yellow")]
     if view.paused and view.reason:
@@ -401,6 +422,7 @@ def waiting_lines(view: RunView) -> Iterator[list[Span]]:
     steps = [
         step for step in walk_steps(view.steps) if step.status in ("waiting", "uncertain") and not _is_passive(step)
     ]
+    # A queued step usually just awaits its turn. In a blocked run, one that waits for a key is among the causes.
     if view.waiting is not None:
         steps += (
             step
@@ -416,6 +438,7 @@ def waiting_lines(view: RunView) -> Iterator[list[Span]]:
             yield from ([("    " + line, "dim")] for line in plain_text(step.error.detail).splitlines())
     if len(steps) > MAX_WAITS:
         yield [(f"  … {len(steps) - MAX_WAITS} more", "dim")]
+    # Deadlines were left out above as passive. Only the earliest is shown.
     deadlines = (step.due_at for step in walk_steps(view.steps) if step.reason == DEADLINE and step.due_at)
     if (due_at := min(deadlines, default=0)) and not view.paused:
         yield [(f"  a deadline passes at {formatting.timestamp(due_at)}; a local run must be resumed for that", "dim")]

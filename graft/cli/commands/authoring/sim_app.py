@@ -61,6 +61,7 @@ def simulate_app(app: str, flows: Mapping[str, str], options: SimulationOptions)
         reached = Path(directory, "reached")
         for number, name in enumerate(pending):
             arguments = [f"{app}.{name}", *_flags(options, name), f"--junit={reports[name]}"]
+            # The remaining time is divided anew for each flow, so what one leaves unused goes to the later ones.
             if options.budget is not None:
                 seconds = (started + options.budget - time.monotonic()) / (len(pending) - number)
                 arguments.append(f"--budget={max(1, int(seconds * 1000))}ms")
@@ -73,6 +74,7 @@ def simulate_app(app: str, flows: Mapping[str, str], options: SimulationOptions)
             code = _run_flow(name, arguments, variables, shared_variables, as_json=options.as_json)
             if code == exit_codes.INTERRUPTED:
                 return code
+            # Without a report, the exit code is not a verdict on the flow.
             statuses[name] = _STATUSES.get(code, "error") if reports[name].exists() else "error"
             if statuses[name] == "passed":
                 remarks[name] = read_verdict(reports[name])

@@ -61,11 +61,12 @@ def run_tests(
     files = list(find_flow_tests(paths))
     if not files:
         raise UsageError("no tests found", hint="test files are named `*.flowtest.toml`")
-    for path, _ in files:
+    for path, _ in files:  # A mistyped path is reported before any case runs.
         if not path.exists():
             first = "a minimal test file is `[tests.it-succeeds]`, which expects the run to succeed"
             raise UsageError(f"there is no file {path}", hint=first)
-    everything, start = dict[Path, list[CaseOutcome]](), time.monotonic()
+    everything: dict[Path, list[CaseOutcome]] = {}
+    start = time.monotonic()
     for path, named in files:
         cases = read_cases(path, named, allow_outside=allow_outside)
         outcomes = [CaseOutcome(case, run_flow_case(case)) for case in cases if keyword in case.name]
@@ -84,7 +85,7 @@ def run_tests(
             for outcome in outcomes
         }
         write_suite(junit, "graft test", failures, time.monotonic() - start)
-    if not results:
+    if not results:  # Running nothing must not count as success.
         raise UsageError(f"no case has {keyword!r} in its name" if keyword else "there are no cases in these files")
     if not as_json:
         out(f"{len(results)} case{'s' * (len(results) != 1)}, {failed or 'none'} failed")

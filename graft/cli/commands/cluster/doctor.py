@@ -67,7 +67,9 @@ def command(data: str, configs: tuple[str, ...], accept: bool, as_json: bool) ->
     for warning in warnings:
         note(plain_text(f"warning: {warning}"))
     report, files = check_directory(root)
-    accepted = accept and not report.damages and _accept(data)
+    accepted = False
+    if accept and not report.damages:  # Accepting makes the next start skip the check, which would hide the damage.
+        accepted = _accept(data)
     if as_json:
         damages = [{"where": damage.where, "what": damage.what} for damage in report.damages]
         out_json(

@@ -225,6 +225,7 @@ def status_command(as_json: bool, location: Location) -> int:
 
     async def body(client: Client) -> int:
         status = await client.status()
+        # A stale read needs no quorum, so the members are also listed during an outage.
         members = await client.members(stale=True)
         has_regions = status.has_quorum and any(member.region for member in members)
         regions = await _regions(client) if has_regions else None
@@ -251,6 +252,7 @@ def status_command(as_json: bool, location: Location) -> int:
     try:
         return call_cluster(location, body)
     except Unreachable:
+        # A data directory has no owner while no worker is running, but its apps can still be read.
         if not location.is_remote:
             _print_stored_apps(location, as_json=as_json)
         raise

@@ -157,13 +157,14 @@ def choose_keys(keys: str, runs: tuple[str, ...], is_all: bool, force: bool, rea
             try:
                 await engine.submit(ChooseKeys(remaining[0], keys, reason, force))
             except RunConflict as error:
+                # `--all` tries every live run, so one that needs no choice is not an error.
                 if not (is_all and error.code in (ErrorCode.NO_KEYS_TO_CHOOSE, ErrorCode.KEYS_ALREADY_CHOSEN)):
                     note(f"error: {error.message}")
                     code = exit_codes.FAILED
             else:
                 note(f"chose {keys} keys for {remaining[0]}")
                 chosen += 1
-            del remaining[0]
+            del remaining[0]  # only now, so that a reconnect repeats the run that was in progress
         if chosen and not engine.is_remote:
             note(f"without a server, `graft resume RUN{location.flags}` continues a run")
         elif not chosen and code == exit_codes.SUCCEEDED:
@@ -210,6 +211,7 @@ def cancel_one(run: str, step_name: str | None, reason: str, location: Location,
     """Cancel a step, or cancel a run and follow its clean-up. Return the exit code."""
     from graft.cli.session import attach_to_run, resume_if_interrupted, run_with_service
 
+    # `body` is called again if the owner of the data directory exits, and must then only follow the clean-up.
     submitted: list[str] = []  # holds the run id once the cancellation is accepted
 
     async def body(engine: Service) -> int:

@@ -1,4 +1,8 @@
-"""`graft run`: start a flow and follow it. By default the engine runs in this process."""
+"""`graft run`: start a flow and follow it. By default the engine runs in this process.
+
+`RunCommand` has already compiled the flow while parsing the arguments. `command` checks the options and the params, and
+selects the nodes. `_start` then opens the service, starts the run and hands over to `graft.cli.session`.
+"""
 
 from __future__ import annotations
 
@@ -168,6 +172,39 @@ def command(ctx: click.Context, /, **options: Any) -> int:
     if APP_FLOW in ctx.meta or split_app_base(str(compiled.base)):
         compiled = _for_app(ctx, compiled, options)
     compiled = evolve(compiled, plan=choose_executor(compiled.plan, options["executor"]))
+    _check_options(ctx, options)
+    _check_alias(options)
+    _check_targets(ctx, options)
+    location: Location = options["location"]
+    # These variables are for this run alone, and not for the runs that its steps start.
+    os.environ.pop(MAX_PARALLEL_VARIABLE, None)
+    os.environ.pop(KEEP_GOING_VARIABLE, None)
+    if options.get("pdb"):
+        _enable_post_mortem(is_attached=not (location.is_remote or options["detach"]))
+
+    # `--up-to` is applied before the params are checked, so that those which only omitted nodes use are not required.
+    values = _read_params(ctx, compiled, flags, options["params_file"])
+    compiled = evolve(compiled, plan=_flow_to_select_from(compiled.plan, options))
+    selection = _select_targets(compiled.plan, options["up_to"], values)
+    params = _coerce_params(ctx, compiled.plan if selection is None else selection.plan, values)
+    if params and not options["deployed"] and (compiled.documents or has_validators(compiled.plan)):
+        _check_validated(compiled, params, options)
+    _warn_about_flow(ctx, compiled, params, options)
+
+    # `--from` and `--only` come last, because they need the final params to find an earlier run.
+    selection = _select(compiled, params, options) or selection
+    for text in selection.warnings if selection else ():
+        note(f"warning: {text}")
+
+    if options["dry_run"]:
+        forecast = _forecast_cache(compiled, params, selection, options, ctx.meta[INTERRUPTS])
+        print_dry_run(compiled, params, selection, forecast, as_json=options["as_json"])
+        return exit_codes.SUCCEEDED
+    return _start(compiled, params, selection, options, ctx.meta[INTERRUPTS])
+
+
+def _check_options(ctx: click.Context, options: dict[str, Any]) -> None:
+    """Raise UsageError if options contradict each other, or if the run id is invalid."""
     if options["deployed"] and (options["ephemeral"] or options["no_bundle"]):
         raise UsageError("--ephemeral and --no-bundle need a flow file, not the name of a deployed flow")
     if options["ephemeral"] and (options["from_node"] or options["only"]):
@@ -181,36 +218,20 @@ def command(ctx: click.Context, /, **options: Any) -> int:
         warn("--env-file applies only to this command: steps use the server's environment")
     if options["run_id"] is not None:
         check_id(options["run_id"])
-    _check_alias(options)
-    _check_targets(ctx, options)
-    # These variables are for this run alone, and not for the runs that its steps start.
-    os.environ.pop(MAX_PARALLEL_VARIABLE, None)
-    os.environ.pop(KEEP_GOING_VARIABLE, None)
-    if options.get("pdb"):
-        _enable_post_mortem(is_attached=not (location.is_remote or options["detach"]))
-    values = _read_params(ctx, compiled, flags, options["params_file"])
-    compiled = evolve(compiled, plan=_flow_to_select_from(compiled.plan, options))
-    selection = _select_targets(compiled.plan, options["up_to"], values)
-    params = _coerce_params(ctx, compiled.plan if selection is None else selection.plan, values)
-    if params and not options["deployed"] and (compiled.documents or has_validators(compiled.plan)):
-        _check_validated(compiled, params, options)
-    for unschedulable_warning in compiled.warnings:
+
+
+def _warn_about_flow(ctx: click.Context, compiled: Compiled, params: dict[str, Any], options: dict[str, Any]) -> None:
+    """Print the compiler's warnings, and those that depend on the params or on the working directory."""
+    for diagnostic in compiled.warnings:
         from graft_dsl import render
 
         paint = Paint.of(sys.stderr)
-        note(paint.adopt(render((unschedulable_warning,), color=paint.on)))
+        note(paint.adopt(render((diagnostic,), color=paint.on)))
     for text in short_secret_warnings(compiled.plan, compiled.base, params):
         warn(text)
+    location: Location = options["location"]
     if options["no_bundle"] or not (location.is_remote or options["deployed"]):
         _warn_about_directories(compiled, ctx.params["flow"], is_remote=location.is_remote)
-    selection = _select(compiled, params, options) or selection
-    for text in selection.warnings if selection else ():
-        note(f"warning: {text}")
-    if options["dry_run"]:
-        forecast = _forecast_cache(compiled, params, selection, options, ctx.meta[INTERRUPTS])
-        print_dry_run(compiled, params, selection, forecast, as_json=options["as_json"])
-        return exit_codes.SUCCEEDED
-    return _start(compiled, params, selection, options, ctx.meta[INTERRUPTS])
 
 
 def _check_alias(options: dict[str, Any]) -> None:
@@ -443,6 +464,11 @@ def _start(
     options: dict[str, Any],
     interrupts: Interrupts,
 ) -> int:
+    """Start the run, follow it unless it is detached, and return the exit code.
+
+    If the owner of the data directory exits meanwhile, `body` is called again with the next service. So `start` must
+    be idempotent, and what it learns is stored outside it, in `plan`, `run_id` and `is_reused`.
+    """
     import secrets
 
     from graft.api.starts import Start, new_run_id
@@ -468,12 +494,17 @@ def _start(
             from graft.use_cases.flows.validated_params import plan_for_cluster
 
             plan = await plan_for_cluster(engine, plan, warn)
+        # A given id may be that of an earlier run, whose executor then still applies.
         if options["run_id"] is not None:
             plan = await with_run_executor(engine, run_id, plan)
         elif options["alias"] is None:
             await _mention_interrupted(engine, plan.name, run_id, location)
         finished = None if options["run_id"] is None else await find_finished_run(engine, run_id)
-        base = compiled.base if finished else await _base(engine, evolve(compiled, plan=plan), run_id, params, options)
+        if finished:  # Nothing will run, so no files are uploaded.
+            base = compiled.base
+        else:
+            base = await _base(engine, evolve(compiled, plan=plan), run_id, params, options)
+
         interrupts.note = ""  # from now on there may be something to resume
         request = _with_options(Start(plan, params, base, run_id), compiled, selection, options)
         started_id = await engine.start_run(request)
@@ -499,6 +530,7 @@ def _start(
         interrupts.exit_text = detached_text(engine, run_id, location.flags, persistent=not options["ephemeral"]) + "\n"
         await start(engine)
         attend = _with_dashboard if options["ui"] else _follow_run
+        # A given id or a reused alias may name a run that has a history already, and whose plan must be fetched.
         new_plan = plan if options["run_id"] is None and not is_reused else None
         return await attend(engine, run_id, new_plan, options, interrupts)
 

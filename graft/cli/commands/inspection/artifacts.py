@@ -66,6 +66,7 @@ def command(
         view, named = await find_target(source, run or "last", step)
         path = None if named is None else find_step(view, named)
         stored = await source.artifacts(view.run_id)
+        # Final files are listed like artifacts, but have a separate permission and a separate call to read them.
         final = dict.fromkeys(await list_final_files(source, view.run_id, stored))
         artifacts = [artifact for artifact in (*stored, *final) if artifact_matches(artifact, path, name)]
         if not artifacts:

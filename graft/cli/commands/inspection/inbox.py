@@ -81,7 +81,7 @@ def _review_lines(items: Sequence[InboxItem], location: Location) -> Iterator[li
 
 
 def lines(item: InboxItem, now: int, location: Location) -> Iterator[list[Span]]:
-    flags, target = location.flags, quote(inbox_subject(item))
+    """Render what an item waits for, followed by the commands that deal with it."""
     until = "" if item.until is None else f", until {formatting.timestamp(item.until)}"
     since = f"  {inbox_label(item)}, for {formatting.duration(max(0, now - item.since))}{until}"
     yield [(inbox_subject(item), "bold"), (since, "dim")]
@@ -89,15 +89,18 @@ def lines(item: InboxItem, now: int, location: Location) -> Iterator[list[Span]]
         yield [(f"  {text}", "yellow")]
     if item.by:
         yield [(f"  for {', '.join(item.by)}", "dim")]
+    yield from _remedy_lines(item, location)
+
+
+def _remedy_lines(item: InboxItem, location: Location) -> Iterator[list[Span]]:
+    """Render the commands for an item. The first case that matches applies."""
+    flags = location.flags
+    target = quote(inbox_subject(item))
     if item.kind == "approval":
         form = "".join(f" --field {name}={_placeholder(type)}" for name, type in item.fields.items())
         yield [(f"  graft approve {target}{form}{flags}", "")]
     elif item.kind == "doubt":
-        result = " --result JSON" if item.returns else ""
-        yield [(f"  graft resolve {target} --did{result}{flags}", ""), ("    or --did-not", "dim")]
-        if item.returns:
-            expected = "null if it had none" if item.returns == "any" else f"of type {item.returns}"
-            yield [(f"  JSON is the step's result, {expected}", "dim")]
+        yield from _doubt_lines(item, target, flags)
     elif item.kind == POSSIBLE_EFFECT and item.path:
         yield [(f"  graft resolve {target} --did --result JSON{flags}", ""), ("    or --did-not", "dim")]
         yield [(f"  graft dismiss {quote(item.run_id)}{flags}", ""), ("    if the run will not be retried", "dim")]
@@ -105,7 +108,7 @@ def lines(item: InboxItem, now: int, location: Location) -> Iterator[list[Span]]
         command = f"  graft retry {quote(item.run_id)} --from {quote(item.path)}{flags}"
         yield [(command, ""), ("    once the run has finished; uses the result without repeating the step", "dim")]
         yield [(f"  graft dismiss {quote(item.run_id)}{flags}", ""), ("    if the flow does not need it", "dim")]
-    elif item.is_notice:
+    elif item.is_notice:  # after the two kinds of notice that offer more than dismissal
         yield [(f"  graft dismiss {quote(item.run_id)}{flags}", ""), ("    once you have dealt with it", "dim")]
     elif item.kind == "signal":
         if item.lost_signal:
@@ -124,7 +127,7 @@ def lines(item: InboxItem, now: int, location: Location) -> Iterator[list[Span]]
         if item.message_path:
             command = f"  graft reject {quote(f'{item.run_id}/{item.message_path}')}{flags}"
             yield [(command, ""), ("    continue without the message that parked it", "dim")]
-    elif item.parks_run:
+    elif item.parks_run:  # not a kind: it holds for `unreplayable` items, and for some `parked` ones
         for suggestion, purpose in parked_commands(item.run_id, flags):
             yield [(f"  {suggestion}", ""), (f"    {purpose}", "dim")]
     elif item.kind == "store_full":
@@ -142,6 +145,15 @@ def lines(item: InboxItem, now: int, location: Location) -> Iterator[list[Span]]
         yield [(f"  graft cancel {target}{flags}", "")]
     else:
         yield [(f"  graft retry {target}{flags}", "")]
+
+
+def _doubt_lines(item: InboxItem, target: str, flags: str) -> Iterator[list[Span]]:
+    """Render the command that resolves an uncertain step, with a result if the step returns one."""
+    result = " --result JSON" if item.returns else ""
+    yield [(f"  graft resolve {target} --did{result}{flags}", ""), ("    or --did-not", "dim")]
+    if item.returns:
+        expected = "null if it had none" if item.returns == "any" else f"of type {item.returns}"
+        yield [(f"  JSON is the step's result, {expected}", "dim")]
 
 
 def _placeholder(type_text: str) -> str:

@@ -77,6 +77,7 @@ def command(
     async def body(source: RunReader) -> None:
         view, named = await find_target(source, run or "last", step)
         paths = None if named is None else _paths(view, find_step(view, named))
+        # The source can select a single step. For several, all lines are read and `matches` selects them.
         only = paths[0] if paths is not None and len(paths) == 1 else None
         printer = LinePrinter(named=paths is None or len(paths) > 1, show_time=show_time, paint=Paint.of(sys.stdout))
         matches = _filter(paths, attempt, start_time, level or "")
@@ -91,19 +92,7 @@ def command(
             if follow and location.is_remote:
                 sys.stdout.flush()
 
-        seen = 0
-        if tail is not None:
-            backlog = await collect(source.logs(view.run_id, only, lost=ignore_lost if follow else print_lost), matches)
-            seen = len(backlog)
-            for line in backlog[seen - min(tail, seen) :]:
-                show(line)
-        if tail is None or follow:
-            async with aclosing(source.logs(view.run_id, only, follow=follow, lost=print_lost)) as lines:
-                async for line in lines:
-                    if matches(line):
-                        seen -= 1
-                        if seen < 0:
-                            show(line)
+        await _show_lines(source, view.run_id, only, matches, show, tail=tail, follow=follow)
         printer.end()
         if as_json:
             return
@@ -114,10 +103,41 @@ def command(
         ]
         for lost_step in lost_steps[:MAX_LOST_STEPS]:
             note(plain_text(f"{lost_step.path} wrote nothing, or its logs were lost with member {lost_step.member}"))
-        if not printer.printed and not lost_steps and tail != 0:
+        if not printer.printed and not lost_steps and tail != 0:  # `--tail 0` asks for no lines
             note(_no_logs_message("this step" if named else f"run {view.run_id}", since is not None, level))
 
     read_or_stale(location, body, stale=stale, quiet=as_json)
+
+
+async def _show_lines(
+    source: RunReader,
+    run_id: str,
+    path: str | None,
+    matches: Callable[[LogLine], bool],
+    show: Callable[[LogLine], None],
+    *,
+    tail: int | None,
+    follow: bool,
+) -> None:
+    """Show the matching lines, or the last `tail` of them, and with `follow` also those that arrive later."""
+    to_skip = 0
+    if tail is not None:
+        # When following, the second read reports the lost members.
+        backlog = await collect(source.logs(run_id, path, lost=ignore_lost if follow else print_lost), matches)
+        for line in backlog[max(0, len(backlog) - tail) :]:
+            show(line)
+        if not follow:
+            return
+        to_skip = len(backlog)  # The second read starts at the first line again.
+
+    async with aclosing(source.logs(run_id, path, follow=follow, lost=print_lost)) as lines:
+        async for line in lines:
+            if not matches(line):
+                continue
+            if to_skip:
+                to_skip -= 1
+            else:
+                show(line)
 
 
 def _no_logs_message(what: str, has_since: bool, level: str | None) -> str:

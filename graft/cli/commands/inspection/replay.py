@@ -94,9 +94,10 @@ def command(
     stop = None if name is None else Breakpoint(resolve_step_name(view, name), is_before=before is not None)
     replayer = RunReplayer(recording)
     replay = replayer.replay(changes, stop) if changes or stop is not None else replayer.baseline
+    # Edits are compared with an unedited replay, so that only their own effects appear as differences.
     comparison = compare(recording, replay, replayer.baseline if changes else replay, changes)
     is_plain = not changes and stop is None
-    if is_plain and not location.is_remote:
+    if is_plain and not location.is_remote:  # The log is read directly from the data directory.
         comparison = evolve(comparison, log=_from_log(location, view.run_id))
     is_missed = stop is not None and not replay.is_stopped
     if as_json:
