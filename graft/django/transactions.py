@@ -169,57 +169,79 @@ def start_on_commit(
     if not simulations and any(address.is_new for address in addresses):
         warn_if_step_is_repeated(plan.name)
 
-    # The caller may leave its trace's span before the commit.
-    variables = copy_context()
     handles = [_DeferredRun(address.id, location, loaded, BLOCKING, is_app=True) for address in addresses]
     uncommitted = {wrapper.alias for wrapper in wrappers}
-
-    def record_start(position: int, started: AsyncRun) -> None:
-        handle = handles[position]
-        handle.id = started.id
-        handle.created = addresses[position].is_new or started.created
-        handle._location = started._location
-        handle.has_started = True
-
-    def record_commit(alias: str) -> None:
-        if alias not in uncommitted:
-            return  # A recording test has called this already.
-        _check_test_has_not_ended(location, plan.name)
-        uncommitted.discard(alias)
-        if uncommitted or is_withdrawn():
-            return
-        try:
-            started = variables.run(complete, deferred.start(BLOCKING))
-        except IncompleteBatch as error:
-            for position, run in error.accepted.items():
-                record_start(position, run._run)
-            for position, refusal in error.refused.items():
-                handles[position].problem = f"has not started: it was refused after the commit: {refusal}"
-            for position in error.unknown:
-                handles[position].problem = f"may or may not have started after the commit: {error.failure}"
-            for position in error.unsent:
-                handles[position].problem = f"has not started: it could not be sent after the commit: {error.failure}"
-            raise
-        except BaseException as error:
-            for handle in handles:
-                handle.problem = f"has no usable handle: its start failed after the commit: {str(error) or repr(error)}"
-            raise
-        for position, run in enumerate(started):
-            record_start(position, run)
-
-    def skip(alias: str) -> list[str]:
-        if alias not in uncommitted or is_withdrawn():
-            return []
-        for handle in handles:
-            handle.problem = "will not start: Django has skipped it, since an earlier `on_commit` callback has failed"
-        return [handle.id for handle in handles]
-
+    pending = _PendingStarts(
+        deferred, plan.name, location, addresses, handles, uncommitted, is_withdrawn, copy_context()
+    )
     for wrapper in wrappers:
-        callback = _CommitCallback(location, partial(record_commit, wrapper.alias), partial(skip, wrapper.alias))
-        wrapper.on_commit(callback)
+        record_commit = partial(pending.record_commit, wrapper.alias)
+        wrapper.on_commit(_CommitCallback(location, record_commit, partial(pending.skip, wrapper.alias)))
         if not isinstance(wrapper.run_and_clear_commit_hooks, _ReportingHooks):
             wrapper.run_and_clear_commit_hooks = _ReportingHooks(wrapper)
     return list(handles)
+
+
+@dataclass
+class _PendingStarts:
+    """Starts that wait for the last of several databases to commit, and the handles that their caller already has."""
+
+    starts: Starts
+    flow_name: str
+    location: Location
+    addresses: list[Address]
+    handles: list[_DeferredRun]  # one for each address
+    uncommitted: set[str]  # the aliases of the databases
+    is_withdrawn: Callable[[], bool]
+    variables: Context  # from the time of the call, since the caller may leave its trace's span before the commit
+
+    def record_commit(self, alias: str) -> None:
+        """Note that a database has committed, and start the runs if it was the last one."""
+        if alias not in self.uncommitted:
+            return  # A recording test has called this already.
+        _check_test_has_not_ended(self.location, self.flow_name)
+        self.uncommitted.discard(alias)
+        if self.uncommitted or self.is_withdrawn():
+            return
+
+        # An error reaches only the code that commits, so each handle also records what has become of its start.
+        try:
+            started = self.variables.run(complete, self.starts.start(BLOCKING))
+        except IncompleteBatch as error:
+            self._record_incomplete_batch(error)
+            raise
+        except BaseException as error:
+            for handle in self.handles:
+                handle.problem = f"has no usable handle: its start failed after the commit: {str(error) or repr(error)}"
+            raise
+        for position, run in enumerate(started):
+            self._record_start(position, run)
+
+    def skip(self, alias: str) -> list[str]:
+        """Give up the starts if they still wait for this database's callback. Return the ids of those given up."""
+        if alias not in self.uncommitted or self.is_withdrawn():
+            return []
+        for handle in self.handles:
+            handle.problem = "will not start: Django has skipped it, since an earlier `on_commit` callback has failed"
+        return [handle.id for handle in self.handles]
+
+    def _record_start(self, position: int, started: AsyncRun) -> None:
+        handle = self.handles[position]
+        handle.id = started.id
+        handle.created = self.addresses[position].is_new or started.created
+        handle._location = started._location
+        handle.has_started = True
+
+    def _record_incomplete_batch(self, error: IncompleteBatch) -> None:
+        handles = self.handles
+        for position, run in error.accepted.items():
+            self._record_start(position, run._run)
+        for position, refusal in error.refused.items():
+            handles[position].problem = f"has not started: it was refused after the commit: {refusal}"
+        for position in error.unknown:
+            handles[position].problem = f"may or may not have started after the commit: {error.failure}"
+        for position in error.unsent:
+            handles[position].problem = f"has not started: it could not be sent after the commit: {error.failure}"
 
 
 @dataclass(frozen=True)

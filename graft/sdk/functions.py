@@ -10,7 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypedDict, TypeVar, Unpack, overload
 from uuid import UUID
 
-from attrs import evolve
+from attrs import define, evolve
 
 from graft.api.starts import NONCE_BITS, Message, Start, StartOutcome, new_run_id, with_queueing
 from graft.api.validation import validate_run_id
@@ -46,9 +46,9 @@ from graft.sdk.handles import AsyncRun, Run
 from graft.sdk.in_steps import confine, confine_search, warn_if_step_is_repeated
 from graft.sdk.loading import Flow, LoadedFlow, already_loaded, load_flow
 from graft.sdk.messages import AliasStart
-from graft.sdk.params import prepare_params, prepare_plain_params
+from graft.sdk.params import Submission, prepare_params, prepare_plain_params
 from graft.sdk.processes import engines
-from graft.sdk.recorded_starts import PreparedStart
+from graft.sdk.recorded_starts import PreparedStart, Recorder
 from graft.sdk.simulations import check_not_simulated, is_simulated
 from graft.sdk.start_context import capture_context
 from graft.sdk.transfers import transfer_space
@@ -64,6 +64,7 @@ from graft_dsl.python.app_tasks import as_flow
 if TYPE_CHECKING:
     from graft.api.runs import RunSummary
     from graft.sdk.session import CallerSession
+    from graft.storage.blobs.buffers import Blobs
     from graft_dsl.python.signatures import AsyncFlow
 
 Params = Mapping[str, Any] | None
@@ -526,27 +527,31 @@ async def _prepare(
         raise UsageError(f"the id {run_id!r} is reserved for the newest run", hint="choose another id")
     flow = _resolve_name(flow, given)
     program, loaded, location = await _load(waiter, flow, given, run_id, is_awaited=is_awaited)
+
+    # A recording test has no engine, so it can neither produce a result nor deliver a message.
     recorder = recorder_at(location)
     if recorder is None or is_awaited or message is not None:
         check_has_engine(location)
     if not program.is_app or not apps_at(location):
         warn_if_test_database_is_active(is_app=program.is_app)
+
     if not program.is_app:
         executor = os.environ.get(EXECUTOR_VARIABLE) if executor is None else executor
     elif executor:
         raise UsageError(f"the flow {program.plan.name} runs on the workers of its app, so it takes no `executor`")
     plan = choose_executor(program.plan, executor)
     program = evolve(program, plan=plan) if plan.executor else program
+
     is_new = run_id is None
     # A repeated id would return another run's result, and a service can start hundreds of runs in one second.
     run_id = run_id or new_run_id(plan.name, now_ms(), secrets.randbits(20)) + secrets.token_hex(4)
-
     handle = AsyncRun(run_id, location, loaded, waiter, is_app=program.is_app)
     handle._generated_id = run_id if is_new else ""
     if is_awaited:
         handle._awaited = AwaitedRun(shows_log=handle._shows_log)
     if name.is_generated:
         warn_if_step_is_repeated(plan.name)
+
     context = capture_context(flow) if program.is_app else current_trace()
     if connection is not None:
         from graft.sdk.outbox.writing import write_start
@@ -555,73 +560,114 @@ async def _prepare(
         assert isinstance(flow, FlowFunction), "only `enqueue` takes a connection"
         return handle, partial(write_start, connection, handle, flow, params or {}, name, queueing, context)
 
-    async def submit() -> None:
-        session = handle._session
-        with transfer_space(is_app=program.is_app) as uploads:
-            sent = prepare_plain_params(program, flow, params)
-            if sent is None:
-                sent = await waiter.compute(lambda: prepare_params(program, flow, params, uploads))
-            if sent.error is not None and (is_new or recorder is not None or not await _exists(session, run_id)):
-                raise sent.error
-            values = sent.params
-            if program.is_app or name.alias:
-                # The service compares only these with an existing run, and adds the defaults.
-                values = {param: value for param, value in values.items() if param in (params or ())}
-            digests = {} if name.is_generated else default_digests(flow)
-            nonce = 0 if is_new else secrets.randbits(NONCE_BITS) | 1
-            if recorder is not None:
-                outcome = recorder.record(
-                    PreparedStart(
-                        flow, program, location.namespace, run_id, name, queueing, params or {}, values, uploads
-                    )
-                )
-            elif program.is_app:
-                request = Start(
-                    program.plan,
-                    values,
-                    program.base,
-                    run_id,
-                    retention=program.retention,
-                    message=message,
-                    alias=name.alias or "",
-                    wait_seconds=0,
-                    context=context,
-                    coalesce=name.coalesce or "",
-                    nonce=nonce,
-                    default_digests=digests,
-                    is_id_generated=not name.is_id_chosen,
-                )
-                with _alias_hint(name.alias):
-                    outcome = await handle._send_start(with_queueing(request, queueing), uploads)
-            elif name.alias:
-                start = AliasStart(name.alias, run_id, values, uploads, message, queueing, context, digests)
-                with _alias_hint(name.alias):
-                    outcome = await _start_by_alias(handle, program, start)
-            else:
-                start_in_session = partial(
-                    session.start,
-                    program,
-                    values,
-                    run_id=run_id,
-                    uploads=uploads,
-                    forms=sent.json_forms,
-                    is_new=is_new,
-                    message=message,
-                    queueing=queueing,
-                    context=context,
-                    nonce=nonce,
-                )
-                outcome = await _start_by_id(handle, start_in_session)
-        handle.id = outcome.run_id
-        handle.created = outcome.run_id == run_id if is_new else outcome.created
-        if outcome.found_other_params:
-            warn_of_other_params(call_site(), plan.name, outcome.run_id)
-        if (name.alias or name.id) and program.is_app and message is None and not (outcome.created or is_awaited):
-            _warn_if_absorbed(plan.name, name.alias, outcome, location)
-
+    start = _PendingStart(
+        waiter, handle, flow, program, location, recorder, params, name, run_id, queueing, message, context, is_awaited
+    )
     if (test := active_tests.get(location.data)) is not None:
-        return handle, partial(test.start, waiter, submit)
-    return handle, submit
+        return handle, partial(test.start, waiter, start.submit)
+    return handle, start.submit
+
+
+@define
+class _PendingStart:
+    """A start whose flow is loaded and whose handle exists, but whose params are not converted yet."""
+
+    waiter: Waiter
+    handle: AsyncRun
+    flow: Flow
+    program: Program
+    location: Location
+    recorder: Recorder | None
+    params: Params
+    name: RunName
+    run_id: str  # the caller's, or a generated one for the run that may be created
+    queueing: Queueing
+    message: Message | None
+    context: dict[str, str]
+    is_awaited: bool
+
+    async def submit(self) -> None:
+        """Start or join the run, and set the handle's `id` and `created`."""
+        handle = self.handle
+        session = handle._session
+        is_new = self.name.id is None
+        with transfer_space(is_app=self.program.is_app) as uploads:
+            sent = prepare_plain_params(self.program, self.flow, self.params)
+            if sent is None:  # The conversion may block.
+                sent = await self.waiter.compute(lambda: prepare_params(self.program, self.flow, self.params, uploads))
+            if sent.error is not None:
+                # Repeating the start of an existing run must succeed, even if a validator refuses its params by now.
+                may_exist = not is_new and self.recorder is None
+                if not may_exist or not await _exists(session, self.run_id):
+                    raise sent.error
+            outcome = await self._send(session, sent, uploads)
+
+        handle.id = outcome.run_id
+        handle.created = outcome.run_id == self.run_id if is_new else outcome.created
+        flow_name = self.program.plan.name
+        if outcome.found_other_params:
+            warn_of_other_params(call_site(), flow_name, outcome.run_id)
+        is_named_in_app = bool(self.name.alias or self.name.id) and self.program.is_app
+        if is_named_in_app and self.message is None and not (outcome.created or self.is_awaited):
+            _warn_if_absorbed(flow_name, self.name.alias, outcome, self.location)
+
+    async def _send(self, session: CallerSession, sent: Submission, uploads: Blobs) -> StartOutcome:
+        """Pass the start to a recording test, to an app's service, or else to the session, by alias or by id."""
+        program = self.program
+        name = self.name
+        is_new = name.id is None
+        given = self.params or {}
+        values = sent.params
+        if program.is_app or name.alias:
+            # The service compares only these with an existing run, and adds the defaults.
+            values = {param: value for param, value in values.items() if param in given}
+        digests = {} if name.is_generated else default_digests(self.flow)
+        # A resent start recognizes its own run by the id if that is generated, and otherwise by a nonzero nonce.
+        nonce = 0 if is_new else secrets.randbits(NONCE_BITS) | 1
+
+        if self.recorder is not None:
+            namespace = self.location.namespace
+            return self.recorder.record(
+                PreparedStart(self.flow, program, namespace, self.run_id, name, self.queueing, given, values, uploads)
+            )
+        if program.is_app:
+            request = Start(
+                program.plan,
+                values,
+                program.base,
+                self.run_id,
+                retention=program.retention,
+                message=self.message,
+                alias=name.alias or "",
+                wait_seconds=0,
+                context=self.context,
+                coalesce=name.coalesce or "",
+                nonce=nonce,
+                default_digests=digests,
+                is_id_generated=not name.is_id_chosen,
+            )
+            with _alias_hint(name.alias):
+                return await self.handle._send_start(with_queueing(request, self.queueing), uploads)
+        if name.alias:
+            start = AliasStart(
+                name.alias, self.run_id, values, uploads, self.message, self.queueing, self.context, digests
+            )
+            with _alias_hint(name.alias):
+                return await _start_by_alias(self.handle, program, start)
+        start_in_session = partial(
+            session.start,
+            program,
+            values,
+            run_id=self.run_id,
+            uploads=uploads,
+            forms=sent.json_forms,
+            is_new=is_new,
+            message=self.message,
+            queueing=self.queueing,
+            context=self.context,
+            nonce=nonce,
+        )
+        return await _start_by_id(self.handle, start_in_session)
 
 
 def _warn_if_absorbed(flow: str, alias: str | None, outcome: StartOutcome, location: Location) -> None:

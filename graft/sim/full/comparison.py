@@ -76,33 +76,59 @@ def compare(references: Sequence[Snapshot], actual: Snapshot, unfinished: Contai
     comparison = Comparison()
     if actual in references:
         return comparison
-    stable, directories = _common_words(references), set[str]()
-    *groups, own = (_by_stable_name(snapshot, stable) for snapshot in (*references, actual))
-    names = {_mask(name, stable): name for snapshot in (actual, *references) for name in snapshot}
-    for key in sorted(names, key=lambda key: (key not in (NEW_FILES, DELETED_FILES), key)):
-        empty = evolve(next(group[key] for group in (*groups, own) if key in group), items=Counter())
-        expected, found = [group.get(key, empty) for group in groups], own.get(key, empty)
-        first, sizes = expected[0], {contents.items.total() for contents in expected}
-        if len(sizes) > 1 and first.unit != BYTE and first.file:
-            directories.add(dirname(first.file))
-        if any(contents.items == found.items for contents in expected):
-            continue
-        if first.unit == BYTE and not (found.file in unfinished and found.items.total() < min(sizes)):
-            comparison.unknown.append(names[key])
-        elif len(sizes) > 1 and first.unit != BYTE:
-            comparison.unstable.append(names[key])
-        elif (examples := _mismatch([contents.items for contents in expected], found.items)) is not None:
-            comparison.differences.append(Difference(names[key], first, found, *examples))
-    for directory in sorted(directories - {""}):  # it may be a partitioned table
-        *expected, found = (_merged(snapshot, directory) for snapshot in (*references, actual))
-        if len({contents.items.total() for contents in expected}) == 1:
-            comparison.unstable = [name for name in comparison.unstable if dirname(name) != directory]
-            if (examples := _mismatch([contents.items for contents in expected], found.items)) is not None:
-                comparison.differences.append(Difference(f"{directory}/*", expected[0], found, *examples))
+
+    directories = _compare_parts(comparison, references, actual, unfinished)
+    for directory in sorted(directories - {""}):
+        _compare_directory(comparison, references, actual, directory)
+
     # A changed row also shows in every row that refers to it, so its own table is reported first.
     changed = {difference.name for difference in comparison.differences}
     comparison.differences.sort(key=lambda entry: not (entry.growth or changed.isdisjoint(entry.actual.parents)))
     return comparison
+
+
+def _compare_parts(
+    comparison: Comparison, references: Sequence[Snapshot], actual: Snapshot, unfinished: Container[str]
+) -> set[str]:
+    """Add the verdict on each part. Return the directories of the files whose sizes vary even without faults."""
+    stable = _common_words(references)
+    *groups, own = (_by_stable_name(snapshot, stable) for snapshot in (*references, actual))
+    names = {_mask(name, stable): name for snapshot in (actual, *references) for name in snapshot}
+    directories = set[str]()
+    for key in sorted(names, key=lambda key: (key not in (NEW_FILES, DELETED_FILES), key)):
+        # A part that a snapshot lacks counts as empty.
+        empty = evolve(next(group[key] for group in (*groups, own) if key in group), items=Counter())
+        expected = [group.get(key, empty) for group in groups]
+        found = own.get(key, empty)
+        first = expected[0]
+        sizes = {contents.items.total() for contents in expected}
+        is_unstable = len(sizes) > 1 and first.unit != BYTE
+        if is_unstable and first.file:
+            directories.add(dirname(first.file))
+        if any(contents.items == found.items for contents in expected):
+            continue
+
+        # Other bytes may mean the same, so an unknown format is judged only if a crash has cut the file short.
+        is_cut_short = found.file in unfinished and found.items.total() < min(sizes)
+        if first.unit == BYTE and not is_cut_short:
+            comparison.unknown.append(names[key])
+        elif is_unstable:
+            comparison.unstable.append(names[key])
+        elif (examples := _mismatch([contents.items for contents in expected], found.items)) is not None:
+            comparison.differences.append(Difference(names[key], first, found, *examples))
+    return directories
+
+
+def _compare_directory(
+    comparison: Comparison, references: Sequence[Snapshot], actual: Snapshot, directory: str
+) -> None:
+    """Judge unstable files together if their total size is stable, as that of a partitioned table is."""
+    *expected, found = (_merged(snapshot, directory) for snapshot in (*references, actual))
+    if len({contents.items.total() for contents in expected}) != 1:
+        return
+    comparison.unstable = [name for name in comparison.unstable if dirname(name) != directory]
+    if (examples := _mismatch([contents.items for contents in expected], found.items)) is not None:
+        comparison.differences.append(Difference(f"{directory}/*", expected[0], found, *examples))
 
 
 def _merged(snapshot: Snapshot, directory: str) -> Contents:

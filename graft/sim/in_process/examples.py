@@ -62,12 +62,17 @@ def example_of(annotation: Any, number: int = 1, choose: Chooser = first, level:
         return example_of(annotation, number, choose, level + 1)
 
     annotation = unwrap_annotation(annotation)
-    cls, args = typing.get_origin(annotation) or annotation, typing.get_args(annotation)
+    cls = typing.get_origin(annotation) or annotation
+    args = typing.get_args(annotation)
+    is_deepest = level >= MAX_LEVELS  # A recursive type ends here, in None or in an empty collection.
+
     if cls in _UNTYPED or cls in _SCALARS:
         return _SCALARS.get(cls, _SCALARS[str])(number)
     if cls in UNIONS:
-        members = sorted(args, key=lambda member: member is NoneType)
-        return None if level >= MAX_LEVELS and NoneType in members else part(choose(members))
+        if is_deepest and NoneType in args:
+            return None
+        # None comes last, so that an optional value is present by default.
+        return part(choose(sorted(args, key=lambda member: member is NoneType)))
     if cls is typing.Literal or cls is bool:
         return choose(args or (True, False))
     if isinstance(cls, type) and issubclass(cls, Enum):
@@ -76,20 +81,37 @@ def example_of(annotation: Any, number: int = 1, choose: Chooser = first, level:
         return part(args[0] if args else Any)
     if not isinstance(cls, type):
         raise TypeError(f"{annotation} is not supported")
+
+    # Records come before collections, because a `TypedDict` is also a mapping.
     if (fields := field_annotations(cls)) is not None:
-        if is_model(cls):
-            return cls.model_construct(**{name: part(fields[name]) for name in cls.model_fields})  # type: ignore[attr-defined]
-        accepted = fields if typing.is_typeddict(cls) else inspect.signature(cls).parameters
-        return cls(**{name.lstrip("_"): part(hint) for name, hint in fields.items() if name.lstrip("_") in accepted})
+        return _record_example(cls, fields, part)
+    return _collection_example(cls, args, () if is_deepest else (1, 2), part)
+
+
+def _record_example(cls: Any, fields: abc.Mapping[str, Any], part: Callable[..., Any]) -> Any:
+    """Return an instance of a class with fields. `part` makes the example of a field."""
+    if is_model(cls):
+        return cls.model_construct(**{name: part(fields[name]) for name in cls.model_fields})
+    accepted = fields if typing.is_typeddict(cls) else inspect.signature(cls).parameters
+    # attrs takes a private field under its name without the underscore.
+    return cls(**{name.lstrip("_"): part(hint) for name, hint in fields.items() if name.lstrip("_") in accepted})
+
+
+def _collection_example(cls: Any, args: tuple[Any, ...], numbers: Sequence[int], part: Callable[..., Any]) -> Any:
+    """Return a collection with an item for each of `numbers`, unless its type fixes the length. Raises TypeError."""
     if cls is tuple and args and args[-1] is not ...:
         return tuple(map(part, args))
-    numbers, item = (1, 2) if level < MAX_LEVELS else (), args[0] if args else Any
+    item_type = args[0] if args else Any
     if issubclass(cls, abc.Mapping):
-        items = {part(item, number): part(args[1] if args[1:] else Any, number) for number in numbers}
-        return items if inspect.isabstract(cls) else cls(items)  # type: ignore[call-arg]
+        value_type = args[1] if len(args) > 1 else Any
+        items = {part(item_type, number): part(value_type, number) for number in numbers}
+        mapping: Any = dict if inspect.isabstract(cls) else cls
+        return mapping(items)
     if cls in (list, tuple, set, frozenset) or (cls.__module__.startswith("collections") and args):
-        concrete: Any = (set if issubclass(cls, abc.Set) else list) if inspect.isabstract(cls) else cls
-        return concrete(part(item, number) for number in numbers)
+        concrete: Any = cls
+        if inspect.isabstract(cls):
+            concrete = set if issubclass(cls, abc.Set) else list
+        return concrete(part(item_type, number) for number in numbers)
     raise TypeError(f"{cls.__name__} is not supported")
 
 

@@ -72,35 +72,43 @@ def as_async(plan: Plan) -> Plan:
 def activate(script: tuple[Stage, ...], journal: Journal, epoch: int, has_succeeded: Callable[[int], bool]) -> Report:
     """Replay a journal, and return what the function does next. `has_succeeded` takes the ordinal of a call."""
     ordinals = {journal.calls[ordinal].call.name: ordinal for ordinal in journal.order()}
-    events = list(enumerate((entry for entry in journal.entries if entry.kind in EVENTS), start=1))
-    finished_at = {event.ordinal: position for position, event in events if event.kind == "finish"}
-    stopped_at = next((position for position, event in events if event.kind == "stop"), 0)
+    finished_at, stopped_at = _event_positions(journal)
     activation = Activation(epoch, consumed=len(journal.entries), seen=journal.events, seed=1)
 
-    position = 1
+    position = 1  # of the event that lets the next stage start
     for stage in script:
         recorded = [ordinals[node.name] for node in stage.calls if node.name in ordinals]
         missing = [node for node in stage.calls if node.name not in ordinals]
         running = [ordinal for ordinal in recorded if ordinal not in finished_at]
-        if stopped_at and running:
-            cancelled = {entry.ordinal for entry in journal.entries if entry.kind == "cancel"}
-            cancels = tuple((ordinal, stopped_at) for ordinal in running if ordinal not in cancelled)
-            return Report(SUSPENDED, replace(activation, cancels=cancels))
+        if stopped_at and running:  # The function ends only once its calls have.
+            return Report(SUSPENDED, _with_cancels(activation, journal, running, stopped_at))
         if stopped_at and missing:
-            break
+            return Report("cancelled", activation)
         if missing or running:
             return Report(SUSPENDED, _with_calls(activation, stage, missing, position))
 
         position = max(finished_at[ordinal] for ordinal in recorded)
-        if 0 < stopped_at < position:
-            break
+        if 0 < stopped_at < position:  # The stop arrived while it waited for this stage, whatever the outcomes are.
+            return Report("cancelled", activation)
         failures = [finished_at[ordinal] for ordinal in recorded if not has_succeeded(ordinal)]
         if failures and not stage.is_optional:
             activation = replace(activation, failed_at=min(failures))
             return Report("failed", activation, ErrorRecord("python.E", "a call was unsuccessful"))
-    else:
-        return Report("succeeded", activation)
-    return Report("cancelled", activation)
+    return Report("succeeded", activation)
+
+
+def _event_positions(journal: Journal) -> tuple[dict[int, int], int]:
+    """Return the position of each call's finish by its ordinal, and that of the first stop, or 0. They count from 1."""
+    events = list(enumerate((entry for entry in journal.entries if entry.kind in EVENTS), start=1))
+    finished_at = {event.ordinal: position for position, event in events if event.kind == "finish"}
+    stopped_at = next((position for position, event in events if event.kind == "stop"), 0)
+    return finished_at, stopped_at
+
+
+def _with_cancels(activation: Activation, journal: Journal, running: list[int], position: int) -> Activation:
+    """Cancel the running calls that no earlier activation has cancelled."""
+    cancelled = {entry.ordinal for entry in journal.entries if entry.kind == "cancel"}
+    return replace(activation, cancels=tuple((ordinal, position) for ordinal in running if ordinal not in cancelled))
 
 
 def _with_calls(activation: Activation, stage: Stage, nodes: list[Node], position: int) -> Activation:
