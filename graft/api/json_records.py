@@ -30,7 +30,8 @@ if TYPE_CHECKING:
 JSON_NAMES: Final = {"run_id": "run", "time": "at", "map_total": "items", "map_done": "items_ended", "id": "member"}
 TIMESTAMPS: Final = frozenset(
     {"at", "started_at", "ended_at", "due_at", "next_at", "scheduled_for", "since", "until", "made_at"}
-)  # Unix time in milliseconds
+)
+"""The fields in Unix milliseconds. `tests/api/test_timestamps.py` fails for a new number until it is classified."""
 HEXADECIMAL: Final = frozenset({"incarnation", "state_hash"})  # too large for many JSON parsers
 NULL_IF_EMPTY: Final = frozenset(
     {"paused", "schedule", "member", "item", "cluster", "leader", "address", "zone", "region", "match", "started_by"}

@@ -47,6 +47,11 @@ def _records(value: Any) -> Iterator[Any]:
 
 
 def _check(record: Any) -> None:
+    """Validate the fields of one record, but not its nested records. Raises PlanError, or an error of a parser.
+
+    The text of a field's annotation selects its check, so a new number, type or expression is checked without an entry
+    here. Only the fields that hold several expressions need to be named.
+    """
     if isinstance(record, (Param, StateField)) and record.default is not None:
         read_json(record.default.encode(), f"the default of {record.name[:80]}")
     if isinstance(record, Node) and record.priority is not None and record.priority[:1] == ("const",):

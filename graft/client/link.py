@@ -173,6 +173,11 @@ class Link:
             self._slots.release()
 
     async def _retry(self, attempt: Callable[[Channel, int], Awaitable[T]], deadline: float, *, streams: bool) -> T:
+        """Repeat `attempt` after transient errors, moving to the next address each time.
+
+        It gives up only after the deadline and after as many failures as there are addresses, so that each is tried
+        even if a slow member has used up the time. It backs off only after that first round.
+        """
         attempts = 0
         errors = AddressErrors()
         while True:
@@ -186,6 +191,7 @@ class Link:
                     return await attempt(channel, attempts)
             except GraftError as error:
                 check_not_fatal(error, self.address)
+                # The member is healthy, so a rate limit causes no failover and does not count as a failure.
                 if (delay := rate_limit_delay(error, deadline - trio.current_time())) is not None:
                     await trio.sleep(delay)  # noqa: ASYNC120 - cancellation takes precedence
                     continue
@@ -195,7 +201,10 @@ class Link:
                 self.fail_over(channel)
                 attempts += 1
                 if streams and trio.current_time() - tried_at > STEADY_SECONDS:
-                    attempts, deadline, errors = 1, trio.current_time() + self._retry_seconds, AddressErrors()
+                    # The stream was connected, so this is the first failure of a new outage.
+                    attempts = 1
+                    deadline = trio.current_time() + self._retry_seconds
+                    errors = AddressErrors()
                 errors.add(address, error)
             except trio.TooSlowError:
                 self.fail_over(channel)

@@ -290,6 +290,11 @@ class PlanDataflow:
                         yield from _out_parts(inner, path[1:], block, is_whole)
 
     def _variable_parts(self, name: str, path: ValuePath, site: _Site, is_whole: bool) -> Iterator[_Part]:
+        """Yield the sources of the part at `path` of a variable, as it is seen from `site`.
+
+        A group sees the names around it, so the search moves outwards until it reaches a flow. A param has two kinds
+        of source: its validator, whose result replaces the value, and the argument of each call of the flow.
+        """
         while True:
             node = site.node
             if node and node.for_each and site.sees_item and name in (node.for_each.name, "index"):

@@ -68,6 +68,11 @@ DECODING_COST: Final = 8
 
 
 def compile_operation(compiler: Compiler, tree: Tree) -> Run:
+    """Compile a `python` form, which holds an operation and the Python types of its operands. Raises ValueError.
+
+    `&` and `|` also stand for `and` and `or`, which Python cannot overload. All operands are evaluated, so to imitate
+    a short circuit, an error in the second one is dropped if the first decides the result.
+    """
     _, inner, texts, _ = tree
     name, operand_trees = operation_of(inner)
     if name == "unpack":  # needs no decoding; the form only keeps it from members that lack the function
@@ -96,6 +101,7 @@ def compile_operation(compiler: Compiler, tree: Tree) -> Run:
             check_arguments(meter, name, values, operand_trees)
         options = {key: value(meter) for key, value in keywords.items()}
         try:
+            # The thread's own context could differ between members, and the result must not.
             with decimal.localcontext(_CONTEXT):
                 if name == "fmt":
                     meter.spend(1, 3 * MAX_WIDTH)
@@ -114,6 +120,11 @@ def compile_operation(compiler: Compiler, tree: Tree) -> Run:
 
 
 def _apply(meter: Meter, name: str, values: list[Any], types: list[PythonType], options: dict[str, Any]) -> Any:
+    """Apply an operation to stored values, decoding them as `types` where it needs the Python values.
+
+    Operations that select among their operands return the stored values, so they come before the general case, which
+    computes a new one. `bool` and look-ups come first: they do not pay for decoding the whole of their operands.
+    """
     if name == "bool":
         return _is_true(values[0], types[0])
     if name == "index" and type(values[0]) is not str:
@@ -139,13 +150,11 @@ def _apply(meter: Meter, name: str, values: list[Any], types: list[PythonType], 
         return [item for member, item in stored.items() if member in members]
     if name in ("bit_and", "bit_or") and not all(isinstance(value, int) for value in values):
         left, right = values
-        return (
-            (left and right)
-            if name == "bit_and"
-            else left | right
-            if type(left) is type(right) is dict
-            else left or right
-        )
+        if name == "bit_and":
+            return left and right
+        if type(left) is type(right) is dict:
+            return left | right
+        return left or right
     return _compute(meter, name, values, decoded)
 
 

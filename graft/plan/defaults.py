@@ -105,6 +105,7 @@ def differs_only_in_defaults(
     pending: list[tuple[FieldPath, Any, Any]] = [((), left, right)]
     while pending:
         path, one, other = pending.pop()
+        # `==` alone would take `true` for `1`, and `1` for `1.0`.
         if type(one) is not type(other):
             return False
         if type(one) is dict:

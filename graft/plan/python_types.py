@@ -279,7 +279,7 @@ def annotated_type(annotation: Any, seen: tuple[Any, ...] = ()) -> PythonType:
         return NONE if annotation is None else ANY
     seen = (*seen, annotation)
     cls, type_args = typing.get_origin(annotation) or annotation, typing.get_args(annotation)
-    if cls is typing.Literal:
+    if cls is typing.Literal:  # Its arguments are values, so they must not be read as annotations below.
         return either(map(value_type, type_args))
     args = [annotated_type(arg, seen) for arg in type_args if arg is not ...]
     if cls in (typing.Union, types.UnionType):
@@ -287,17 +287,19 @@ def annotated_type(annotation: Any, seen: tuple[Any, ...] = ()) -> PythonType:
     if not isinstance(cls, type):
         return ANY
     name = class_kind(cls)
+    # A root model has a field like any record, but is stored as the value of that field alone.
     if getattr(cls, "__pydantic_root_model__", False):
         return annotated_type((field_annotations(cls) or {})["root"], seen)
     if name == "enum":
         return generic(name, either(value_type(member.value) for member in cls), label=cls.__qualname__)  # type: ignore[attr-defined]
     if (hints := field_annotations(cls)) is not None:
+        # msgspec can rename fields, and expressions see the stored names.
         stored = getattr(cls, "__struct_encode_fields__", hints)
         fields = {key: annotated_type(hint, seen) for key, hint in zip(stored, hints.values(), strict=True)}
         return (
             record(fields) if name == "dict" else record(fields, name, MODEL_LABEL * is_model(cls) + cls.__qualname__)
         )
-    if issubclass(cls, Counter):
+    if issubclass(cls, Counter):  # Unlike other mappings, it declares only the type of its keys.
         return generic(name, args[0] if args else ANY, INT, label="Counter")
     if name == "dict":
         return generic(name, *(*args, ANY, ANY)[:2])

@@ -66,7 +66,11 @@ def undo_block(block: Block, nodes: frozenset[int]) -> UndoBlock:
 
 
 def _undo_dependencies(block: Block, required: set[str]) -> dict[str, set[str]]:
-    """Map each node of the undo block to the nodes that must be undone before it."""
+    """Map each node of the undo block to the nodes that must be undone before it.
+
+    A node without an undo is bypassed: its sources wait for its nearest successors instead. That takes an edge for
+    each pair, so a node with too many pairs stays in the block; see `MAX_PAIRS`.
+    """
     followers: dict[str, set[str]] = {node.name: {catch.to for catch in node.catch} for node in block.nodes}
     sources: dict[str, set[str]] = {node.name: {*node.needs, *node.after} for node in block.nodes}
     for node in block.nodes:
@@ -78,10 +82,12 @@ def _undo_dependencies(block: Block, required: set[str]) -> dict[str, set[str]]:
     dependencies: dict[str, set[str]] = {}
     remaining = {name: len(names) for name, names in followers.items()}
     ready = [name for name, count in remaining.items() if not count]
+    # `ready` grows during the loop, which visits each node after all of its followers.
     for name in ready:
         nearest = {successor for follower in followers[name] for successor in below[follower]}
         if name in required or len(nearest) * len(sources[name]) > MAX_PAIRS:
-            dependencies[name], nearest = nearest, {name}
+            dependencies[name] = nearest
+            nearest = {name}
         below[name] = nearest
         for source in sources[name]:
             remaining[source] -= 1

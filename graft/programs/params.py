@@ -83,17 +83,16 @@ def convert_params(
         name = param.name
         validator = getattr(function.validators, name, None) if function else None
         value = params.get(name)
+        # Another release of an app must know which fields hold their defaults (`graft.plan.defaults`).
         is_marked = program.is_app and name in params and not param.secret and store is not None
         stored = None if param.secret else _typed_form(program, function, param, value, forms[name])
         needs_check = checks_early or (stored is None and not is_json(value))
         is_checked = name in validated and needs_check
         if validator is not None and is_checked:
             param_problems = check_param(validator, escape_input(forms[name]) if stored is None else stored)
-            problems += (
-                param_problems
-                if param_problems or stored is not None
-                else _check_restored(validator, value, forms[name])
-            )
+            if not param_problems and stored is None:  # The value travels as JSON, which must restore it.
+                param_problems = _check_restored(validator, value, forms[name])
+            problems += param_problems
         # Large JSON stays as it is, because a reference would have no summary for the flow's concurrency key.
         if is_marked and name in validated and not problems and (is_small or stored is not None):
             stored = _with_changed_fields(stored, forms[name], value, validator if is_checked else None)
@@ -217,10 +216,15 @@ def _has_any(type_: Any) -> bool:
 
 
 def _typed_form(program: Program, flow: FlowFunction | None, param: Param, value: Any, form: Any) -> Any | None:
-    """Return the stored form of a value that its JSON `form` would not restore, or None."""
+    """Return the stored form of a value that its JSON `form` would not restore, or None.
+
+    That is the exact form if the instance itself will be used, as by an async flow or a task that declares its pydantic
+    class. Otherwise it is the JSON form, with hints only on the parts whose types would be lost.
+    """
     if is_json(value):
         return None
-    parts, is_validated = _parts(value), param.name in validated_params(program.plan.root)
+    parts = _parts(value)
+    is_validated = param.name in validated_params(program.plan.root)
     classes = set(map(type, parts))
     if is_async(program.plan.root) and not is_validated and (flow is not None or all(map(_is_standard, classes))):
         with suppress(CodecError):  # its function is plain Python, whatever the annotation says

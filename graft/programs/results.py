@@ -97,6 +97,11 @@ class ResultType:
         return self._restore(self.shape, type_, value, decoder)
 
     def _restore(self, shape: Any, type_: PythonType, value: Any, decoder: Decoder) -> Any:
+        """Convert a stored output, given the part of the `return` statement that it came from, or `...` if unknown.
+
+        Containers that the statement spells out are rebuilt first, because JSON has lost their tuples and the types of
+        their keys. For any other part, a declared type wins over a tag, and a tag over the inferred `type_`.
+        """
         cls: Any = type(shape)
         if cls is dict and type(value) is dict and not tag_body(value):
             keys = {str(key): key for key in shape}
@@ -110,13 +115,10 @@ class ResultType:
             return cls(
                 self._restore(shape[index], part_type(type_, index), part, decoder) for index, part in enumerate(value)
             )
-        exact = (
-            _exact_annotation(shape, self.params)
-            if isinstance(shape, Reference)
-            else cls
-            if field_annotations(cls)
-            else Any
-        )
+        if isinstance(shape, Reference):
+            exact = _exact_annotation(shape, self.params)
+        else:
+            exact = cls if field_annotations(cls) else Any
         if exact is Any and has_tags(value):  # a tag knows its type better than the compiler does
             if (body := tag_body(value)) and not is_hint(body):
                 return decoder.decode(value)

@@ -100,6 +100,7 @@ async def send_starts(
                     tries=tries,
                 )
                 await sender.send()
+    # Whatever has not gone directly to a member goes through the session, which can also open a data directory.
     if unreported:
         indexes = list(unreported)
         session = session_at(location, waiter, is_app=False)

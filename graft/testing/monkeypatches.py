@@ -97,6 +97,7 @@ def _recorded_patches() -> Iterator[tuple[object, Any, bool]]:
     """Yield each patched object, the attribute or key, and whether it is a key. No library has an API for this."""
     classes = [vars(sys.modules[module]).get(name) for module, name in PATCHERS if module in sys.modules]
     classes = [patcher for patcher in classes if patcher is not None]
+    # Each instance refers to its class, so this finds every patcher, however it was created.
     for patcher in gc.get_referrers(*classes):
         if type(patcher) not in classes:
             continue
@@ -111,6 +112,7 @@ def _recorded_patches() -> Iterator[tuple[object, Any, bool]]:
             keys = {*patched, *(original if state["clear"] else ())}
             changed = {key for key in keys if target.get(key) is not original.get(key)}
             reassigned = {key for key in changed if target.get(key) is not patched.get(key)}
+            # A value that is neither the original nor the patch's may have been set after the patch ended.
             if reassigned and target is not os.environ and not _is_active(patcher):
                 changed -= reassigned
             yield from ((target, key, True) for key in changed)

@@ -336,6 +336,10 @@ class Server:
             pass  # denied (already audited), missing file, or disconnected
 
     async def _sweep(self) -> None:
+        """Periodically end the connections and calls that have exceeded a time limit, or whose certificate is revoked.
+
+        Revocation is checked first, because it also applies to the connections that the time limits skip.
+        """
         limits = self._limits
         while True:
             await trio.sleep(SWEEP_SECONDS)

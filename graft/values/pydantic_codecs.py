@@ -77,6 +77,11 @@ def _type_arguments(cls: Any, encoder: Encoder) -> Body:
 
 
 def decode(body: Body, decoder: Decoder) -> Any:
+    """Restore a model without running its validators, or a value of one of pydantic's field types.
+
+    The class may have changed since the model was stored. An added field or private attribute gets its default. A
+    removed field is an error, unless it was marked as holding its default or the class allows extra fields.
+    """
     if body["codec"] == "pydantic.value":
         return _adapter(decoder.find_class(body["type"])).validate_python(decoder.decode(body["value"]))
     cls = decoder.class_of(body, pydantic.BaseModel)
@@ -88,6 +93,7 @@ def decode(body: Body, decoder: Decoder) -> Any:
     unset, private = decoder.decode(body.get("state", [[], None]))
     stored = {"root": value} if cls.__pydantic_root_model__ else value
     stored = {name: part for name, part in stored.items() if name not in cls.model_computed_fields}
+    # This must precede `_take_fields`, which leaves only the extra fields in `stored`.
     fields_set = decoder.stabilize(stored.keys() - unset)
     attributes = {"__pydantic_fields_set__": fields_set, "__dict__": _take_fields(cls, stored, decoder)}
     allows_extra = cls.model_config.get("extra") == "allow"

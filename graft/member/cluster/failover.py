@@ -69,7 +69,11 @@ class Done:
 
 
 def next_action(regions: Collection[str], members: Sequence[Participant]) -> Wait | Swap | Done:
-    """Return the next action that moves all votes to `regions`. Raises UsageError if that is impossible."""
+    """Return the next action that moves all votes to `regions`. Raises UsageError if that is impossible.
+
+    The roles are judged only once no member is joining or changing, since they may still differ afterwards. An
+    impossible request is refused before the wait for backlogs, which could not make it possible.
+    """
     if joining := [member.id for member in members if member.role == "standby" and not member.is_registered]:
         return Wait(f"still joining as a standby: {', '.join(joining)}")  # or only part of its region would vote
     targets = select_targets(regions, members)

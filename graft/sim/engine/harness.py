@@ -769,7 +769,11 @@ def load_added(engine: Engine, stored: dict[tuple[str, bytes], bytes]) -> None:
 
 
 def load_and_apply(engine: Engine, stored: dict[tuple[str, bytes], bytes], index: int, command: Command) -> Applied:
-    """Load the records that a command needs, then apply it, as the driver does."""
+    """Load the records that a command needs, then apply it, as the driver does.
+
+    The branches are a table with a row for each kind of load. Those that call `store` first read rows of which the
+    engine may still hold unwritten changes.
+    """
     engine.state.shelf.source = StoredRows(engine, stored)
     for want in engine.wants(command):
         if want.what == "id":

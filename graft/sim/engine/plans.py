@@ -246,6 +246,10 @@ class _PlanGenerator:
         return number
 
     def _body(self, depth: int) -> list[Node]:
+        """Draw the nodes of a block, fewer at each level of nesting.
+
+        Every edge and every `catch` leads from an earlier node to a later one, so the block has no cycle.
+        """
         count = self.rng.between(1, max(1, self.most - 2 * depth))
         nodes: list[Node] = []
         handlers = {i for i in range(1, count) if self.has("catch")}

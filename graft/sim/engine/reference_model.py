@@ -115,6 +115,8 @@ class FlatFlow:
         return self._joined(node)
 
     def _joined(self, node: Node) -> str:
+        """Return whether a node is `running`, `waiting` or `skipped`, by its join rule and its `needs`."""
+        # Losing a race is not a failure, although any other cancellation counts as one.
         needs = ["skipped" if name in self.losers and self.status[name] == "cancelled" else self.status[name]
                  for name in node.needs]  # fmt: skip
         if not needs:

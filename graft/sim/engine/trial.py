@@ -114,6 +114,11 @@ def draw_with_affinity(seed: int) -> Trial:
 
 
 def _with_rules(plan: Plan, rng: SplitMix) -> Plan:
+    """Add random affinity rules to the tasks of a plan.
+
+    A rule may name only an anchor: a single task that has finished when the node starts. That excludes the `needs` of
+    an `any_` join, which starts before all of them have. The nodes of a group inherit the anchors of the group.
+    """
     blocks = []
     outer: dict[int, list[str]] = {}  # by block: the anchors that its group waits for
     for number, block in enumerate(plan.blocks):

@@ -113,6 +113,11 @@ class CaseWorld(FlowWorld):
 
 
 def _differences(world: CaseWorld, expected: Expectation) -> Iterator[str]:
+    """Yield a line for each expectation of a case that its run has not met.
+
+    Outputs are compared only after a success. A name can match several steps, such as the items of a map, and all of
+    them must have the status. A step that never ended counts as `pending`, unless the flow has no such step.
+    """
     run = world.latest
     if run.status != expected.status:
         detail = f": {run.error}" if run.error else ""

@@ -60,7 +60,11 @@ class Operators:
         self._history = 0  # the number of forced failovers
 
     def schedule_answer(self, process: FlowMember, key: StepKey, path: str, failure: str) -> None:
-        """Schedule the answer to a waiting step. The injected failure is `rejected`, `no_answer` or ""."""
+        """Schedule the answer to a waiting step. The injected failure is `rejected`, `no_answer` or "".
+
+        A known answer is repeated as it was, with its own delay. Otherwise, a mock's recorded payload takes precedence
+        over an invented one: wholly for a signal, and field by field for a form.
+        """
         if failure == NO_ANSWER:
             return
         name = known_name(path, self._simulation.results)

@@ -132,6 +132,7 @@ class FlowSimulator:
         if tier is HeapTier:  # the full tier runs jobs as ordinary attempts
             setup = evolve(setup, executors=("*",))
         scene = prepare_scenario(plan, simulation, setup)
+        # Unless it is asked for by name, a freeze is injected only if a step must run at most once.
         freezes = FREEZE in simulation.faults or any(step.node.effect == "once" for step in scene.planned.values())
         if scene.program is not None:
             scene = evolve(scene, max_rounds=MAX_ROUNDS, checks_replay=True)

@@ -548,6 +548,11 @@ def _is_met(goal: Goal, covered: FlowCoverage) -> bool:
 
 
 def _goals(scenario: Scenario) -> Iterator[Goal]:
+    """Yield what the variants should reach: the outcomes of each condition, and the boundary sizes of each map.
+
+    Those sizes are 0, 1 and one above each limit. `until` only needs to be false, since a loop that ends has made it
+    true. A test of a local variable is left out, because it cannot be evaluated apart from its expression.
+    """
     for name, step in scenario.planned.items():
         if name not in scenario.usage:
             continue  # an undo or a check

@@ -93,6 +93,7 @@ class ChangeRecorder:
         for period in self._periods:
             before = _state(period.before, originals, filled)
             after = _state(period.after, originals, filled)
+            # The changes of steps that overlap cannot be told apart, so each gets all of them, marked as shared.
             is_shared = len({call.path for call in period.calls}) > 1
             for call in period.calls:
                 flags = (is_shared, call.has_returned, bool(call.error), call.name in fake_users)

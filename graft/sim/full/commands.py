@@ -80,6 +80,7 @@ async def run_program(
         is_traced = is_traceable and _needs_tracing(environment, call)
         call.has_started_program = not is_traceable
         status = call_blocking(_run_traced if is_traced else _run, call, request, options)
+        # Not every command is traced, so its writes are found by comparing the files before and after.
         call.written = {name for name, stamp in _stamps(view).items() if stamp != before.get(name)}
         environment.observer.written.update(call.written, set(written_files(view)) - before.keys())
         for earlier in environment.calls:
@@ -89,6 +90,7 @@ async def run_program(
             stream.seek(0)
             output = stream.read()
             on_output(name, output)
+            # A program that uses `ptrace` itself fails under the tracer. The run is then repeated without tracing it.
             if is_traced and status and _TRACING_ERROR.search(output):
                 raise NotTraceable(call.assignment.path)
     call.check_alive()
@@ -99,6 +101,7 @@ async def run_program(
         text = f"`{call.name}` {problem}, and carries on"
         environment.world.covered.gaps.add(Gap("real", call.name, text, remedy))
     if status is None:
+        # A hang after a crash is a failure of the step. Without a crash, it only exceeds the simulator's limit.
         if any(earlier.key == call.key and earlier.is_killed for earlier in environment.calls):
             raise StepFailure("exit.124", STILL_WAITING)
         reason = f"it takes more than {MAX_COMMAND_SECONDS} s"

@@ -245,6 +245,11 @@ def _unless_killed(hook: Callable[[Any], object], report: Any) -> None:
 
 
 def _duckdb_method(owner: Any, name: str) -> Callable[..., Any]:
+    """Wrap a method or function of DuckDB, so that a task has a crash point before each commit.
+
+    Outside a transaction, every write commits by itself. The wrapper therefore follows `begin`, `commit` and
+    `rollback` on each connection.
+    """
     real, is_method = getattr(owner, name), isinstance(owner, type)
 
     def method(*args: Any, **kwargs: Any) -> Any:

@@ -574,6 +574,8 @@ class RunEnvironment:
     def finish(self) -> None:
         """Record the final state of the run, while the sandbox is still open."""
         is_disturbed = len(self.calls) > len(self.latest) or any(call.disturbance for call in self.calls)
+        # An undisturbed run supplies the crash points for later ones. Its own state is captured only if its timing
+        # was varied, since nothing else compares it.
         has_points = not (self._is_reference or is_disturbed or self.world.run_fault)
         is_compared = not has_points or self.world.review.timing is not None
         observer = None if self.sandbox.view is None else self.observer

@@ -462,6 +462,11 @@ class RecoveryCheck:
         return f"{_RENAME}. Also {_ACCEPT_FILES}" if _possible_locks(call) else _RENAME
 
     def _finding(self, difference: Difference) -> Finding:
+        """Word a difference from the runs without faults as a finding.
+
+        After a duplicate or overlapping run, no step has had a fault, so the finding names the last writers instead.
+        Otherwise it blames the suspects. A failed request that left nothing extra was mishandled, not repeated.
+        """
         problem, names = self._text(difference.describe()), sorted(self._suspects)
         has_lost_expiry = difference.name in self._expiring
         if has_lost_expiry:
@@ -506,6 +511,11 @@ class RecoveryCheck:
         return services.get(difference.actual.file or difference.expected.file, "")
 
     def _fix(self, call: TaskCall, difference: Difference) -> str:
+        """Return the advice for a difference that `call` has caused.
+
+        The specific causes come first, because each of them also fits a general case. Those go by `growth`: work was
+        lost if it is negative, left half done if it is zero, and repeated if it is positive.
+        """
         file = difference.actual.file or difference.expected.file
         if difference.name in self._expiring:
             return _EXPIRE

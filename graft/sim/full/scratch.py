@@ -238,6 +238,8 @@ class ScratchView:
         repository = next((path for path in tops if path != Path.home() and not self._is_confined), self.original)
         free_bytes = MAX_COPY_BYTES
         tool_directories: list[str] = []
+        # All share one budget, so the order decides what gets only a placeholder. Files are copied after the walk,
+        # when their sizes are known, so that a large one cannot crowd out many small ones.
         for names in (children, [name for name in siblings if Path(name).is_relative_to(repository)]):
             pending, files = deque(names), list[tuple[int, str]]()
             while pending:

@@ -82,6 +82,7 @@ async def list_answers(reader: RunReader, run_id: str) -> AnswerList:
     if not approvals:
         return AnswerList([])
     waits = await reader.inspect(EventQuery(run_id, tuple(step.path for step, _ in approvals), "waiting", reverse=True))
+    # The events come newest first. Reversed, a step's latest prompt replaces its earlier ones.
     asks = {event.path: parse_reason(event.reason).detail for event in reversed(waits.events)}
     answers = []
     for step, wait in approvals:

@@ -38,9 +38,11 @@ def check_undos(
     undone_parts = set[str]().union(*(history.changes[path].parts for path in undos))
     for path, undo in undos.items():
         own = history.changes[path]
+        # What an undo does to a fake may not show in a snapshot, so it could seem to have done nothing.
         if own.uses_fake:
             continue
         subject = _subject(undo)
+        # The changes of the step and of those inside it. A shared one may belong to a concurrent step instead.
         changes = [
             change
             for other, change in history.changes.items()

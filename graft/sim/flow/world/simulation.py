@@ -442,6 +442,10 @@ class FlowWorld:
         self.checker.check_statuses()
 
     def _on_report(self, process: FlowMember, report: Happened) -> None:
+        """Pass each status change in a report to the checkers, and then describe it in the trace.
+
+        A run that the simulation has not started itself is registered first, since `_run_changed` looks it up.
+        """
         record = process.orchestrator.values.run(report.run)
         if record.caller:
             return  # a hook: tracing its attempts is enough
@@ -453,24 +457,27 @@ class FlowWorld:
                 self._run_changed(process, record, status, reason)
                 self.review.run_changed(process, record, status)
                 continue
-            path = self.cluster.step_path(process, (report.run, scope, ordinal))
-            self._coverage.step_changed(process, (report.run, scope, ordinal), path, status, reason)
-            if status == "timed_out" and (deadline := self._deadline_of(process, (report.run, scope, ordinal), path)):
+
+            key = (report.run, scope, ordinal)
+            path = self.cluster.step_path(process, key)
+            self._coverage.step_changed(process, key, path, status, reason)
+            if status == "timed_out" and (deadline := self._deadline_of(process, key, path)):
                 self.checker.check_deadline(deadline, self._waiting_in(f"{path}/"))
             self._note_backoff(path, status)
             if self.steps.functions is not None:
-                self._note_call(process, (report.run, scope, ordinal), path, status)
+                self._note_call(process, key, path, status)
                 if reason == RESTARTED and status == "succeeded":
                     self.log(f"`{path}` restarts")
                     self.checker.commit(record.id, path.removesuffix(FUNCTION_NAME))
             if status == "waiting" and ordinal != NONE and parse_reason(reason).kind != "awaiting":
                 self.canceller.step_waiting(record.no, record.id, path)
             if ordinal != NONE:
-                self.review.step_changed(process, (report.run, scope, ordinal), path, status, reason)
+                self.review.step_changed(process, key, path, status, reason)
             if path in self.prompted:
                 self.symptoms.wait_changed(path, status, reason)
+
             if status == "waiting" and parse_reason(reason).awaits_answer:
-                self._step_waiting(process, (report.run, scope, ordinal), path, reason)
+                self._step_waiting(process, key, path, reason)
             elif status == "queued" and reason == LOST_MEMBER:
                 self.log(f"`{path}` was lost with its member and is requeued")
             elif status == "backing_off":
@@ -569,11 +576,13 @@ class FlowWorld:
         self.covered.gaps |= self.operators.gaps
 
     def _run_changed(self, process: FlowMember, record: Run, status: str, reason: str) -> None:
+        """Record that a run is running, cancelling or finished, trace that, and check the invariants."""
         is_main = not self.is_other_run(record.id)
         run = next(run for run in self.runs if run.start.id == record.id) if is_main else self.others.runs[record.id]
         run.no = record.no
         if parse_reason(reason).kind == "warning":
             self.log(reason)
+        # This precedes the update of `run.status`, so only the first report of the end starts the next run.
         if status in FINAL and is_main and self.takes_turns and not run.is_finished:
             for later in self.runs[self.runs.index(run) + 1 :][:1]:
                 self._start(later)
@@ -772,6 +781,8 @@ class FlowWorld:
             self._finish()
             return
         self.cluster.heap.after(POLL_US, self._poll)
+        # The run is idle only if no fault is active and nothing is in flight. Then only a timer or an operator can
+        # advance it, so skip to the next timer, and report a deadlock only if no operator can help.
         if not self.run or self._active_faults or self._regions.active or not self._is_quiescent():
             return
         idle_us = self.cluster.next_due_us()
