@@ -86,7 +86,9 @@ async def open_pipeline(
         if settings.is_server or own is not None:
             environments = RunEnvironments(host, hosts, data, own)
             await nursery.start(environments.run)
-        has_files, fetch = host.environment.blobs is not None, no_fetch if files is None else files.fetch
+
+        has_files = host.environment.blobs is not None
+        fetch = no_fetch if files is None else files.fetch
         owner_of = None if confinement is None else confinement.users.blobs_of
         tracing = None if traceparent is None else Tracing(traceparent)
         claims = BlobClaims(host, nursery) if has_files else None
@@ -97,6 +99,8 @@ async def open_pipeline(
             from graft.dispatch.carried_files.stage import CarriedFiles
 
             carried = CarriedFiles(host, files, workspaces, hosts.settings, max_carried_bytes)
+
+        # The table in the module's docstring explains this order. A stage that this member does not need is None.
         stages = (
             tracing,
             workspaces,

@@ -99,12 +99,15 @@ class PythonEnvironments(Stage):
         self._builds = trio.CapacityLimiter(MAX_BUILDS)
 
     def prepare(self, attempt: Attempt) -> Wait | None:
-        assignment, caller = attempt.assignment, attempt.caller
+        assignment = attempt.assignment
+        caller = attempt.caller
         run = self._host.engine.state.runs.get(assignment.key[0])
         if assignment.trial_base is not None:
             run = replace(self._host.values.run(assignment.key[0]), base=assignment.trial_base)
         if isinstance(attempt.awaited, _Route):
-            route, attempt.awaited = attempt.awaited, None
+            # It keeps the route that it has waited for. `_route` would discard a failed one, and select again.
+            route = attempt.awaited
+            attempt.awaited = None
         elif run is None or not isinstance(assignment.node.action, (PythonAction, RunAction, ExecAction)):
             route = _Route(None, "" if run is None else f"{run.base}/{run.name}", caller, caller, caller)
         else:
@@ -112,6 +115,7 @@ class PythonEnvironments(Stage):
         if route.selected is not None:
             attempt.awaited = route
             return Wait(partial(_wait_for_selection, route, route.selected, assignment))
+
         route.directory = attempt.directory or route.directory
         if assignment.is_call and not (assignment.workspace.bundle or isinstance(assignment.node.action, PythonAction)):
             directory = attempt.directory or (caller or self._own or CallerEnvironment.capture()).directory
@@ -130,10 +134,12 @@ class PythonEnvironments(Stage):
         return outcome
 
     def _route(self, run: Run, assignment: Assignment, caller: CallerEnvironment | None) -> _Route:
+        """Return the cached route of a run, or else a new one, whose selection may still be in progress."""
         scope: object = run.no
         version: object = (run.generation, run.plan, run.base)
         if assignment.workspace.is_read_only and caller is None and run.generation <= 1:  # a retry selects again
-            scope, version = (assignment.workspace.bundle, run.base), assignment.workspace.since_ns
+            scope = (assignment.workspace.bundle, run.base)
+            version = assignment.workspace.since_ns
         elif run.has_starter_code and not assignment.workspace.bundle and run.generation <= 1:
             # A selection may take a subprocess, so the runs that descend from one start share it.
             scope = (run.origin, run.base)
@@ -142,6 +148,7 @@ class PythonEnvironments(Stage):
         is_current = route and route.version == version and route.caller is caller and route.error is None
         if route and is_current and (route.for_python is None or os.path.exists(route.for_python.interpreter)):
             return route
+
         route = self._routes[scope] = _Route(version, f"{run.base}/{run.name}", caller, caller, caller)
         if is_switched_off(os.environb if caller is None else caller.variables):
             return route

@@ -212,23 +212,17 @@ class RunEnvironments(Stage, MemberObserver):
         `caller` is None for a remote client. A rejected operation leaves the binding unchanged.
         """
         root = root_run_id(run_id)
-        while root in self._requests:
+        while root in self._requests:  # One at a time, because a rejected request restores what it has found.
             await self._requests[root].wait()
         if not self.rebinds(operation, run_id, is_remote=caller is None):
             yield
             return
-        binding, fingerprint = self._bindings.get(root), self._fingerprints.load(root)
+
+        # The run is bound first, because its attempts may start before the operation returns.
+        binding = self._bindings.get(root)
+        fingerprint = self._fingerprints.load(root)
         was_orphan = root in self._orphans
-        if caller is None:
-            directory = b"" if fingerprint is None or operation == "start" else fingerprint.directory
-            self._store(root, None, Fingerprint(b"", {}, directory=directory, is_on_server=True) if directory else None)
-        else:
-            if fingerprint is not None and operation != "start":
-                caller = fingerprint.with_directory(caller)
-            # The runs that share a salt inherited it, so one warning about a changed environment covers them all.
-            salt = fingerprint.salt if fingerprint is not None and operation != "start" else b""
-            data = fingerprint.data if fingerprint is not None and operation != "start" else self._data
-            self._store(root, _Binding(caller), Fingerprint.of(caller, salt or None, data), sync=operation != "start")
+        self._bind(root, caller, fingerprint, is_start=operation == "start")
         self._orphans.discard(root)
         self._requests[root] = trio.Event()
         try:
@@ -245,11 +239,28 @@ class RunEnvironments(Stage, MemberObserver):
             raise
         finally:
             self._requests.pop(root).set()
+
         # Only now is it known whether a schedule's flow belongs to an app, or an alias names an existing run.
         if self._belongs_to_app(root) or (operation == "start" and self._host.view.run_no(root) is None):
             self._store(root, None, None)
         if was_orphan:
             self._resume_hooks(root)
+
+    def _bind(
+        self, root: str, caller: CallerEnvironment | None, previous: Fingerprint | None, *, is_start: bool
+    ) -> None:
+        """Give a run the environment of `caller`, or the server's. One that continues keeps its working directory."""
+        if caller is None:
+            moved = None
+            if previous is not None and not is_start and previous.directory:
+                moved = Fingerprint(b"", {}, directory=previous.directory, is_on_server=True)
+            self._store(root, None, moved)
+        elif previous is None or is_start:
+            self._store(root, _Binding(caller), Fingerprint.of(caller, None, self._data), sync=not is_start)
+        else:
+            caller = previous.with_directory(caller)
+            # The runs that share a salt inherited it, so one warning about a changed environment covers them all.
+            self._store(root, _Binding(caller), Fingerprint.of(caller, previous.salt or None, previous.data))
 
     def caller_of(self, run_id: str) -> CallerEnvironment | None:
         """Return the environment of the local command that a run is bound to, if any."""

@@ -39,7 +39,8 @@ class Attempt:
     warning: str = ""  # why the Python environment that the flow declares is not used
     awaited: object = None  # what a stage has waited for, and uses when it sees the attempt again
     started: Assignment | None = None  # as a worker has received it
-    received: list[Assignment] = Factory(list)  # by each stage that it has entered
+    # The assignment as each stage that it has entered received it. Its length is the attempt's position in `stages`.
+    received: list[Assignment] = Factory(list)
 
     def outcome_lost(self, title: str, type: str = "shortage") -> Outcome:
         """Return the outcome of an attempt that cannot start now, but may succeed later or on another member."""
@@ -91,7 +92,9 @@ class Pipeline:
     ) -> None:
         self._sync = sync
         self._app_stages = app_stages
-        self._stages, self._start, self._nursery = stages, worker.start, nursery
+        self._stages = stages
+        self._start = worker.start
+        self._nursery = nursery
         self._workers: Sequence[Destination] = (worker, *others)
         self._numbers = count()
         self._waiting: dict[tuple[StepKey, int], tuple[trio.CancelScope, Wait]] = {}
@@ -99,6 +102,7 @@ class Pipeline:
         self._resumable: list[tuple[Attempt, Outcome | None]] = []
 
     def start(self, assignment: Assignment, settle: Settle) -> None:
+        """Send an attempt down the stages. A duplicate of one that waits here is ignored, as a worker does its own."""
         is_finished = self._sync is not None and self._sync.is_waiting(assignment)
         if not is_finished and (assignment.key, assignment.token) not in self._waiting:
             stages = self._stages if assignment.app is None else self._app_stages
@@ -128,8 +132,12 @@ class Pipeline:
     def _prepare(self, attempt: Attempt) -> None:
         for stage in attempt.stages[len(attempt.received) :]:
             attempt.received.append(attempt.assignment)
-            if (result := stage.prepare(attempt)) is not None:
-                self._delay(attempt, result if isinstance(result, Wait) else Wait(partial(_return, result), inf))
+            result = stage.prepare(attempt)
+            if result is not None:
+                if not isinstance(result, Wait):
+                    # Even a known outcome waits for a task, so that no attempt settles within its call of `start`.
+                    result = Wait(partial(_return, result), inf)
+                self._delay(attempt, result)
                 return
         attempt.started = attempt.assignment
         attempt.start(attempt.assignment, lambda _, outcome: self._finish(attempt, outcome))
@@ -143,7 +151,7 @@ class Pipeline:
                 return
             outcome = result
             attempt.received.pop()
-        if self._sync is None or attempt.started is None:
+        if self._sync is None or attempt.started is None:  # An attempt that no worker has received wrote nothing.
             attempt.settle(attempt.assignment, outcome)
         else:
             self._sync.record_when_synced(
@@ -161,11 +169,13 @@ class Pipeline:
             outcome = await wait.work()
         self._resumable.append((attempt, outcome))
         await trio.lowlevel.checkpoint()  # Trio wakes tasks in arbitrary order, but attempts must start in order
-        resumable, self._resumable = self._resumable, []
+        resumable = self._resumable
+        self._resumable = []
         for entry in sorted(resumable, key=lambda entry: entry[0].number):
             self._resume(*entry)
 
     def _resume(self, attempt: Attempt, outcome: Outcome | None) -> None:
+        """Continue after a `Wait`: repeat its stage's `prepare`, or pass the outcome to the stage above that."""
         attempt.assignment = attempt.received.pop()
         identity = (attempt.assignment.key, attempt.assignment.token)
         _, wait = self._waiting.pop(identity)

@@ -95,6 +95,7 @@ class Workspaces(Stage):
         self._unpacking = WeakValueDictionary[str, trio.CapacityLimiter]()  # by bundle
 
     def prepare(self, attempt: Attempt) -> Outcome | Wait | None:
+        """Add the workspace, or wait until the run's directories and its code are in place."""
         assignment = attempt.assignment
         paths = self.directories.paths_of(assignment.key[0])
         scratch = os.fsencode(paths.scratch)
@@ -102,11 +103,15 @@ class Workspaces(Stage):
         bundle, subpath = split_base(str(assignment.base)) or ("", "")
         if bundle and assignment.is_call and (error := _bundled_secret(assignment)):
             return Outcome("failed", error=error)
+
         pinned = assignment.workspace.code_bundle
         needed = bundle or pinned
-        code = (self._shared_paths(assignment, needed) if needed else None) or paths
+        code = paths  # The directories that hold the code: the run's own, unless it shares a read-only copy.
+        if needed:
+            code = self._shared_paths(assignment, needed) or paths
         if paths.is_archived or (needed and needed not in code.unpacked):
             return Wait(partial(self._provide, paths, code, needed, attempt))
+
         no_cache = self._host.values.run(assignment.key[0]).no_cache
         if bundle:
             copy = self._bundle_path(code, bundle)

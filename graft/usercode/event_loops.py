@@ -84,12 +84,15 @@ class CodeNames:
         self.imported = [[*origin.split("."), *path[1:]] for path, _ in reads for origin in self._imports[path[0]]]
 
     def _scan(self, code: CodeType) -> Iterator[tuple[list[str], bool]]:
+        """Yield each name that the code loads, with its attributes, and whether it is global. Record its imports."""
         instructions = [(op.opname, op.argval) for op in dis.get_instructions(code) if op.opname != "EXTENDED_ARG"]
+        # An import spans several instructions. `origin` is what the next store will bind.
         module, origin, members = "", "", None
         for index, (operation, argument) in enumerate(instructions):
             names = argument if isinstance(argument, tuple) else (argument,)  # Python 3.13 fuses instructions
             self.awaits |= operation in ("GET_AWAITABLE", "GET_ANEXT")
             if operation == "IMPORT_NAME":
+                # The two constants before it are the number of leading dots and the names after `import`.
                 (_, level), (_, members) = instructions[index - 2 : index]
                 module = _absolute(argument, level, self._package)
                 origin = module.partition(".")[0]
@@ -100,7 +103,7 @@ class CodeNames:
                 origin = ""
             elif isinstance(argument, CodeType):
                 yield from self._scan(argument)
-            if operation.startswith(_LOADS):
+            if operation.startswith(_LOADS):  # Not `elif`: a fused instruction may both store and load.
                 end = index + 1
                 while instructions[end][0] in ("LOAD_ATTR", "LOAD_METHOD"):
                     end += 1

@@ -110,6 +110,7 @@ class _Slot:
         self._matches: dict[type, _Match | None] = {}
 
     def losses(self, value: Any) -> list[Loss]:
+        """Return the losses of a value in this position, and those of its parts."""
         cls: Any = type(value)
         if cls not in self._matches:
             self._matches[cls] = self._match(cls)
@@ -118,11 +119,11 @@ class _Slot:
         member, is_certain, slots = match
         is_lost = not is_certain or (_loses_keys(value, member) if cls is dict else is_lossy(value))
         losses = [Loss("", value, self._is_untyped)] if is_lost else []
-        if not (is_lost and self._is_untyped):
+        if not (is_lost and self._is_untyped):  # Without an annotation, the loss of the whole covers its parts.
             has_fields = cls is tuple or field_annotations(cls) is not None or typing.is_typeddict(member)
             for key, part in _parts(value):
                 if type(part) not in SCALARS:
-                    name = key if has_fields else None
+                    name = key if has_fields else None  # The items of a list or a dict share one slot.
                     slot = slots.get(name) or slots.setdefault(name, _Slot(part_annotation(member, name)))
                     for loss in slot.losses(part):
                         step = f".{key}" if isinstance(key, str) else f"[{key!r}]"

@@ -196,8 +196,9 @@ def _defaulted(cls: type) -> set[str]:
 def input_type(annotation: Any, seen: tuple[Any, ...] = ()) -> Type:
     """Return a type that shows where the submitted value has strings, also inside models. The rest is `any`."""
     annotation = unwrap_annotation(annotation)
-    cls, parts = typing.get_origin(annotation) or annotation, typing.get_args(annotation)
-    if annotation in seen:
+    cls = typing.get_origin(annotation) or annotation
+    parts = typing.get_args(annotation)
+    if annotation in seen:  # A `Type` cannot be recursive.
         return "any"
     seen = (*seen, annotation)
     if cls in UNIONS:
@@ -206,13 +207,18 @@ def input_type(annotation: Any, seen: tuple[Any, ...] = ()) -> Type:
     kind = class_kind(cls) if isinstance(cls, type) else ""
     if kind in ("record", "object"):
         fields = {name: input_type(hint, seen) for name, hint in (field_annotations(cls) or {}).items()}
-        for name, field in cls.model_fields.items() if is_model(cls) else ():
-            fields |= {field.validation_alias: fields[name]} if isinstance(field.validation_alias, str) else {}
+        if is_model(cls):
+            for name, field in cls.model_fields.items():
+                if isinstance(field.validation_alias, str):  # The submitted value may use the alias as its key.
+                    fields[field.validation_alias] = fields[name]
+        if getattr(cls, "__pydantic_root_model__", False):  # It is submitted as its only field, without a table.
+            return fields["root"]
         typed = tuple(entry for entry in fields.items() if entry[1] != "any")
-        is_root = getattr(cls, "__pydantic_root_model__", False)
-        return fields["root"] if is_root else ("record", typed) if typed else "any"
-    if parts and kind in ("list", "set", "dict") and (kind == "dict" or len(set(parts) - {...}) == 1):
-        return ("table", input_type(parts[-1], seen)) if kind == "dict" else ("list", input_type(parts[0], seen))
+        return ("record", typed) if typed else "any"
+    if parts and kind == "dict":
+        return ("table", input_type(parts[-1], seen))
+    if kind in ("list", "set") and len(set(parts) - {...}) == 1:  # This excludes a tuple of different types.
+        return ("list", input_type(parts[0], seen))
     type_ = type_tree(annotation, argument=True)
     is_text = type_ == "string" or (type_[0] == "enum" and all(isinstance(option, str) for option in type_[1]))
     return "string" if is_text else "any"

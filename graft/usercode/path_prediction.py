@@ -153,8 +153,10 @@ class _Source(NamedTuple):
 
 @lru_cache(maxsize=1024)
 def _parse(code: CodeType, contexts: frozenset[str]) -> _Source:
+    """Find a function's calls of `keep` and the sources of its variables. `contexts` has its names for `ctx`."""
     try:
         text = inspect.getsource(code)
+        # The source of a method or a nested function is indented, and so parses only inside a block.
         nodes = list(ast.walk(parse_module(f"if True:\n{text}" if text[0].isspace() else text)))
     except (OSError, SyntaxError):
         return _Source([], [], {}, {}, frozenset(), has_hidden_keeps="keep" in code.co_names)
@@ -174,6 +176,8 @@ def _parse(code: CodeType, contexts: frozenset[str]) -> _Source:
             kept += operands[1:2]
         elif any(map(is_context, operands)):
             helpers.append(call)
+
+    # The order of execution is not known, so only a variable with a single assignment has a known value.
     stores = Counter(node.id for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store))
     parameters = {node.arg for node in nodes if isinstance(node, ast.arg)}
     definitions, origins = dict[str, ast.expr](), dict[str, ast.expr]()
@@ -188,7 +192,8 @@ def _parse(code: CodeType, contexts: frozenset[str]) -> _Source:
                 continue
         origins |= {name.id: value for name in ast.walk(target) if isinstance(name, ast.Name)}
     returned = tuple(node.value for node in nodes if isinstance(node, ast.Return) and node.value)
-    return _Source(kept, helpers, definitions, origins, frozenset(stores), len(kept) < len(keeps), returned)
+    has_hidden_keeps = len(kept) < len(keeps)  # as in `map(ctx.keep, paths)`
+    return _Source(kept, helpers, definitions, origins, frozenset(stores), has_hidden_keeps, returned)
 
 
 class _Scope:

@@ -50,15 +50,16 @@ def unpassable_class(annotation: Any, seen: tuple[Any, ...] = ()) -> str:
     """
     annotation = unwrap_annotation(annotation)
     cls, parts = typing.get_origin(annotation) or annotation, typing.get_args(annotation)
-    if cls in UNIONS:
+    if cls in UNIONS:  # One alternative that can be passed is enough.
         names = [unpassable_class(member, seen) for member in parts]
         return names[0] if all(names) else ""
     if not isinstance(cls, type) or annotation in seen or (cls in _ALWAYS and not parts):
         return ""
-    if cls is not NodeResult:
+    if cls is not NodeResult:  # Only its data is passed on, and that is in `parts`.
         if class_kind(cls) == "Any":
             return "" if _may_have_codec(cls) else cls.__qualname__
         if (fields := field_annotations(cls)) is not None:
+            # A registered codec need not store the fields, and a TypedDict's optional keys may be absent.
             is_open = cls in registered or getattr(cls, "__optional_keys__", None)
             parts = () if is_open else tuple(hint for name, hint in fields.items() if _is_always_stored(cls, name))
     return next(filter(None, (unpassable_class(part, (*seen, annotation)) for part in parts)), "")

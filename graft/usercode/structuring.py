@@ -148,15 +148,19 @@ class Structurer:
 
     def _descend(self, annotation: Any, value: Any, location: str) -> Any:
         """Convert a container element by element. Return NODEFAULT to leave the value to msgspec."""
-        cls, args = typing.get_origin(annotation) or annotation, typing.get_args(annotation)
+        cls = typing.get_origin(annotation) or annotation
+        args = typing.get_args(annotation)
         if cls in UNIONS:
             return self._member(args, value, location)
         if is_pydantic_type(cls) and not is_model(cls):
             return validate_pydantic(annotation, value, is_json=True, location=location)
-        kind, fields = class_kind(cls), field_annotations(cls)
+
+        kind = class_kind(cls)
+        fields = field_annotations(cls)
         if type(value) is dict and fields is not None and kind != "namedtuple":
             return self._record(annotation, value, location)
         if type(value) is dict and kind == "dict" and len(args) == 2:
+            # msgspec converts only the keys here. The values are replaced by None, since they may need a descent.
             keys = _msgspec_converter(types.GenericAlias(dict, (args[0], None)))(dict.fromkeys(value))
             keys = map(unwrap_annotation(args[0]), value) if _is_path(args[0]) else keys
             return {
@@ -164,24 +168,20 @@ class Structurer:
                 for key, part in zip(keys, value.values(), strict=True)
             }
         if type(value) is list and kind in ("list", "set", "namedtuple"):
-            hints = (
-                tuple(fields.values())
-                if fields
-                else args
-                if cls is tuple and ... not in args
-                else args[:1] * len(value)
-            )
-            if len(hints) == len(value):
-                items = [self.convert(hints[n], item, f"{location}[{n}]") for n, item in enumerate(value)]
-                return (
-                    cls(*items)
-                    if fields
-                    else cls(items)
-                    if cls in (tuple, frozenset)
-                    else set(items)
-                    if kind == "set"
-                    else items
-                )
+            if fields:
+                hints = tuple(fields.values())
+            elif cls is tuple and ... not in args:
+                hints = args
+            else:
+                hints = args[:1] * len(value)
+            if len(hints) != len(value):  # msgspec fills in defaults, or reports the wrong length.
+                return msgspec.NODEFAULT
+            items = [self.convert(hints[n], item, f"{location}[{n}]") for n, item in enumerate(value)]
+            if fields:
+                return cls(*items)
+            if cls in (tuple, frozenset):
+                return cls(items)
+            return set(items) if kind == "set" else items
         return msgspec.NODEFAULT
 
     def _member(self, members: tuple[Any, ...], value: Any, location: str) -> Any:
@@ -208,26 +208,30 @@ class Structurer:
         return best[0] if best else msgspec.NODEFAULT
 
     def _record(self, annotation: Any, value: dict[str, Any], location: str) -> Any:
+        """Convert a table to a class with fields. Return NODEFAULT to leave the value to msgspec."""
         cls = typing.get_origin(annotation) or annotation
         hints = bound_annotations(annotation)
         names = dict(zip(getattr(cls, "__struct_encode_fields__", hints), hints, strict=True))
         for key in _required_fields(cls):
             if key not in value:
                 raise ValueError(at_location(f"Object missing required field `{key}`", location))
+
         config = getattr(cls, "__struct_config__", None)
         extra = {key: part for key, part in value.items() if key not in names}
+        # A step may have returned a subclass, whose JSON has only its fields to show for it. External input cannot.
         if extra and self._is_instance:
             exact = [sub for sub in _subclasses(cls) if (field_annotations(sub) or {}).keys() == value.keys()]
             if exact and not config:
                 return self._record(exact[0], value, location) if len(exact) == 1 else msgspec.NODEFAULT
         if config and extra and extra != {config.tag_field: config.tag}:
             return msgspec.NODEFAULT
+
         fields = {
             names[key]: self.convert(hints[names[key]], part, f"{location}.{key}")
             for key, part in value.items()
             if key in names
         }
-        if typing.is_typeddict(cls):
+        if typing.is_typeddict(cls):  # Its undeclared keys are kept.
             return {
                 key: fields[key] if key in fields else self.convert(Any, part, location) for key, part in value.items()
             }

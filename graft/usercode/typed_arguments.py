@@ -169,6 +169,7 @@ class TypedStructurer(Structurer):
         return self.convert(annotation, form, location)
 
     def _tagged(self, annotation: Any, value: Any, body: Body, location: str) -> Any:
+        """Return the decoded value if that satisfies the annotation, and otherwise convert its view."""
         bare = unwrap_annotation(annotation)
         cls, args = typing.get_origin(bare) or bare, typing.get_args(bare)
         if cls in UNIONS and body["codec"] in _CONTAINER_CODECS and len(present := set(args) - {type(None)}) == 1:
@@ -177,6 +178,8 @@ class TypedStructurer(Structurer):
             keys = view(value) if args[0] is str else [self.convert(args[0], key, location) for key, _ in body["state"]]
             parts = [self.convert(args[1], part, f"{location}[...]") for _, part in body["state"]]
             return dict(zip(keys, parts, strict=True))
+
+        # A container whose items have annotations is not decoded whole, because each item may need converting.
         has_item_types = args and isinstance(cls, type) and class_kind(cls) in ("list", "set")
         if not ((has_item_types or PARAM in body) and body["codec"] in _CONTAINER_CODECS):
             decoded = self._decoder.decode(value)
@@ -191,6 +194,7 @@ class TypedStructurer(Structurer):
             if is_pydantic_type(cls) and not is_model(cls):  # its view would lose a time zone
                 with suppress(ValueError):
                     return validate_pydantic(bare, decoded, is_json=False)
+
         opened = view(value, lambda _: msgspec.NODEFAULT)
         if opened is msgspec.NODEFAULT:
             raise _mismatch(bare, describe(body), location)

@@ -299,7 +299,8 @@ class RunningAttempt:
     def set_waiting(self, is_waiting: bool) -> None:
         """Pause the timeout while Graft prepares the step's files, or resume it. Pauses nest."""
         self._pauses += 1 if is_waiting else -1
-        if self._pauses != int(is_waiting):
+        is_outermost = self._pauses == (1 if is_waiting else 0)
+        if not is_outermost:
             return
         if is_waiting:
             self._seconds_left = self.scope.deadline - trio.current_time()
@@ -453,6 +454,7 @@ class RunningAttempt:
     # Outcomes
 
     def failed(self, failure: StepFailure) -> Outcome:
+        """Return the outcome for a failure, with the facts from which the engine decides on a retry or an undo."""
         if self.is_processed:
             title = f"the request was processed (303 See Other), but its result is unusable: {failure}"
             detail = f'{failure.detail}\n`output = "none"` does not fetch the result'.lstrip()
@@ -462,6 +464,7 @@ class RunningAttempt:
         if isinstance(failure, StepSkipped):
             status: OutcomeStatus = "deferred" if isinstance(failure, StepDeferred) else "skipped"
             return Outcome(status, error=self.record(failure))
+
         workspace = self.assignment.workspace
         text = f"{failure.title} {failure.detail} {failure.cause}" if workspace.is_read_only else ""
         if workspace.is_read_only and isinstance(failure.exception, StoreReadOnly):
@@ -469,6 +472,8 @@ class RunningAttempt:
             failure.detail = f"{failure.detail}\n{NESTED_STORE_HINT}".lstrip("\n")
         elif _DENIED.search(text) and workspace.read_only_hint not in text:
             failure.detail = f"{failure.detail}\n{workspace.read_only_hint}".lstrip("\n")
+
+        # A retry would repeat the step's work only to fail in the same way, unless its policy names this error.
         node = self.assignment.node
         is_unstorable = isinstance(failure, UnstorableResult) or (
             self.is_result_unstorable and not retries_by_name(node, "output_schema")
@@ -552,6 +557,7 @@ class RunningAttempt:
 
     def stopped(self, failure: StepFailure | None = None) -> Outcome:
         """Return the outcome after a cancellation or timeout. `failure` is any error raised while stopping."""
+        # The scope does not know why it was cancelled. A request takes precedence over a timer that also expired.
         if self.cancel_requested:
             return Outcome("cancelled", error=self.record(failure) if failure else None)
         if self.shortage is not None:  # the step never started

@@ -63,11 +63,13 @@ def encode_result(value: Any, returns: Any | None, max_bytes: int) -> bytes:
     Raises StepFailure: `output_schema` if it is not serializable or does not match `returns`, or `too_large`.
     """
     is_stored = type(value) is StoredValue
-    value = value.value if is_stored else value
+    if is_stored:
+        value = value.value
     try:
         data = _encoder.encode(value)
         if type(value) is not str:  # strings can be long and need no checks
-            data = data if is_stored else escape_json(_checked_json(value, data))
+            if not is_stored:
+                data = escape_json(_checked_json(value, data))
             if len(data) <= max_bytes and nests_deeper(data, MAX_JSON_DEPTH):
                 raise UnstorableResult("output_schema", f"the result nests deeper than {MAX_JSON_DEPTH} levels")
     except StepFailure:

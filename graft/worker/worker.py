@@ -188,9 +188,11 @@ class Worker:
             attempt.settle(attempt.assignment, attempt.with_artifacts(outcome).with_heartbeat(attempt.heartbeat_value))
 
     async def _run(self, attempt: RunningAttempt) -> Outcome:
+        """Run an attempt, add what it did to files to its outcome, and release everything that it holds."""
         self._resources.attempts.add(attempt)
         assignment = attempt.assignment
-        run = (assignment.run_id, assignment.run_started_ms, assignment.key[0], assignment.token >> 32)
+        generation = assignment.token >> 32
+        run = (assignment.run_id, assignment.run_started_ms, assignment.key[0], generation)
         trust_digests_of(run, attempt.report_hashing, accepts_lasting=not assignment.workspace.rereads_files)
         if self._mock_handler is None and not self._resources.settings.is_job and has_footprint(assignment):
             attempt.footprint = FootprintRecorder(attempt)
@@ -218,23 +220,32 @@ class Worker:
         return outcome
 
     async def _run_to_outcome(self, attempt: RunningAttempt) -> Outcome:
+        """Run an attempt in its cancel scope, and turn every ending but the worker's closing into an outcome."""
         assignment = attempt.assignment
-        outcome: Outcome | None = None
+        kind = type(assignment.node.action)
+        is_real = self._mock_handler is None
+        outcome: Outcome | None = None  # It stays None if the scope is cancelled before the step has a result.
         try:
             with attempt.scope:
                 await trio.lowlevel.checkpoint_if_cancelled()  # the step itself may have no checkpoint
+
+                # Graft's own preparations can be cancelled, but do not count towards the step's timeout.
                 await self._process.admit(attempt)
-                kind, is_real = type(assignment.node.action), self._mock_handler is None
                 if kind in self._unprepared and is_real:
                     await PREPARATIONS[kind](self._resources)
                     self._unprepared.discard(kind)
-                if self._resources.settings.serves_one_run and self._resources.run_directory.enter(assignment):
-                    self._resources.process_state.forget_imports()
-                is_pinned = is_real and kind is PythonAction and _enter_code(attempt)
+                if self._resources.settings.serves_one_run:
+                    has_moved = self._resources.run_directory.enter(assignment)
+                    if has_moved:
+                        self._resources.process_state.forget_imports()
+                is_pinned = False
+                if is_real and kind is PythonAction:
+                    is_pinned = _enter_code(attempt)
                 if assignment.workspace.missing:
                     from graft.worker.files.missing_files import check_command
 
                     await check_command(attempt)
+
                 attempt.start_timeout()
                 # A cache key covers the current files, so it does not describe an earlier version of the code.
                 may_reuse = assignment.node.cache is not None and is_real and not (is_pinned and is_edited())
@@ -244,6 +255,7 @@ class Worker:
                     outcome = await run_cached(attempt, self._execute, self._process.load_function)
                 else:
                     outcome = await self._execute(attempt)
+
                 if outcome.dependencies and assignment.workspace.missing:
                     from graft.worker.files.missing_files import check_dependencies
 
@@ -251,8 +263,10 @@ class Worker:
                 if outcome.cache_key and assignment.workspace.appears_in(outcome.value or b""):
                     attempt.log.note("the result is not cached: it contains a path that is private to this run")
                     outcome = replace(outcome, cache_key=())
-                elif outcome.cache_key and is_pinned and is_edited():
+                elif outcome.cache_key and is_pinned and is_edited():  # It was edited while the step ran.
                     outcome = replace(outcome, cache_key=())
+
+            # A function that has already ended has had its effect, which a late cancellation must not hide.
             if outcome is None and attempt.keeps_result and attempt.completion is not None:
                 outcome = await self._succeed(attempt, await attempt.completion())
             if outcome is None:
@@ -268,6 +282,7 @@ class Worker:
         return outcome
 
     async def _execute(self, attempt: RunningAttempt) -> Outcome:
+        """Call the node's handler. A cache hit never gets here, so it needs no slot."""
         assignment = attempt.assignment
         action = assignment.node.action
         if assignment.cache_only:
@@ -286,15 +301,18 @@ class Worker:
             if attempt.footprint is not None and not isinstance(action, PythonAction):
                 await attempt.footprint.watch_command()
             attempt.may_have_written |= isinstance(action, (RunAction, ExecAction))
+
             try:
-                value = await (self._mock_handler or self._handlers[type(action)])(attempt, action)
+                handler = self._mock_handler or self._handlers[type(action)]
+                value = await handler(attempt, action)
             except (AttemptLost, StepSkipped, Skip):
                 raise
             except Exception:
                 if assignment.node.artifacts:  # they help to diagnose the failure
                     await attempt.files.store_failure_artifacts()  # noqa: ASYNC120 - bounded by the timeout
                 raise
-            if type(value) is Outcome:
+
+            if type(value) is Outcome:  # The step ran in another process, which has already encoded its result.
                 if assignment.node.cache is not None and attempt.payloads is not None and value.value:
                     return replace(value, value=await attempt.payloads.load_result(value.value))  # the cache checks it
                 return value
@@ -310,16 +328,12 @@ class Worker:
         data = encode_result(value, returns, assignment.max_result_bytes)
         await attempt.record_result(data)
         redacted = attempt.redact_result(data)
-        if is_validator(assignment.node.name) and redacted != data:  # every step would see the mask
-            raise Skip("the param is valid, but contains a secret: each task converts it")
-        if redacted != data and getattr(action, "role", "") in (
-            "call",
-            "inline",
-        ):  # the flow would compute with the mask
-            raise UnstorableResult(
-                "output_schema", "the result contains a secret, which cannot be stored", is_trusted=True
-            )
         if redacted != data:
+            if is_validator(assignment.node.name):  # Every step would see the mask.
+                raise Skip("the param is valid, but contains a secret: each task converts it")
+            if getattr(action, "role", "") in ("call", "inline"):  # The flow would compute with the mask.
+                title = "the result contains a secret, which cannot be stored"
+                raise UnstorableResult("output_schema", title, is_trusted=True)
             attempt.warn_of_mask()
         return Outcome("succeeded", redacted, state=attempt.state, adds=attempt.adds)
 
@@ -332,6 +346,7 @@ class Worker:
         if failure.exception is not None and attempt.python_step is not None:
             self._resources.output_capture.drain()
             log_traceback(attempt.log, failure.exception, attempt.redactor, attempt.assignment.workspace.bundle)
+        # An error while stopping is reported as the stop, unless the function had already ended by itself.
         if attempt.scope.cancel_called and not (attempt.keeps_result and attempt.completion is not None):
             return attempt.stopped(failure)
         return attempt.failed(failure)

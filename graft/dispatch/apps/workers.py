@@ -156,6 +156,7 @@ class AppWorkers(Stage, MemberObserver):
         self._is_stale.set()
 
     def _slots(self) -> tuple[tuple[str, int], ...]:
+        """Return the slots to register: the capacity of each kind, and entries that describe the workers."""
         counts = Counter[str]()
         for worker in self._workers:
             if worker.is_available:
@@ -170,7 +171,7 @@ class AppWorkers(Stage, MemberObserver):
             slots = list(counts.items())
             slots += [(abandoned_kind(kind), count) for kind, count in abandoned.items() if count]
         slots += {worker.grace_entry() for worker in self._workers if worker.is_available and worker.can_reclaim}
-        for kind in counts:
+        for kind in counts:  # A flow is missing only if no worker of the kind has it.
             missing = set.intersection(*(worker.missing_flows() for worker in self._serving(kind)))
             slots += [missing_flow_slot(kind, flow) for flow in missing]
         if self.host.driver.version >= APP_PROBLEMS_SINCE:

@@ -217,6 +217,7 @@ class Tree:
         """
         signatures: dict[bytes, Signature | None] = {}
         failures: dict[bytes, str] = {}
+        # Deletions come first and in reverse, so that a directory is emptied before it is removed or replaced.
         deletions = [pending for pending in reversed(due) if pending.change.kind == "deleted"]
         for pending in (*deletions, *(pending for pending in due if pending.change.kind != "deleted")):
             change = pending.change
@@ -239,9 +240,10 @@ class Tree:
                 failures[path] = journal.UNREACHABLE
             except OSError as error:
                 if change.kind == "deleted" and error.errno in (errno.ENOENT, errno.ENOTDIR, errno.ELOOP):
-                    signatures[path] = None
+                    signatures[path] = None  # Its directory is gone, and so it is too.
                 else:
                     failures.setdefault(path, journal.NOT_WRITTEN)
+        # A change with a `problem` has not failed if its path turned out to be in place already.
         return signatures, {path: reason for path, reason in failures.items() if path not in signatures}
 
     def _write(self, change: Change, pack: str, parent: int, current: Signature | None, blobs: BlobStore) -> None:

@@ -42,16 +42,21 @@ def is_switched_off(variables: Mapping[bytes, bytes] = os.environb) -> bool:
 
 
 def find_declaration(base: Path, file: Path | None) -> Declaration | None:
-    """Return the declaration for the flow `file` in the directory `base`, if there is one."""
+    """Return the header of the flow `file`, or else the nearest lock file or virtual environment from `base` upwards.
+
+    A parent counts only if it looks like a project. The search ends with the repository, or below the home directory.
+    """
     if file == Path(os.devnull):  # a live flow object stays in the interpreter that defined it
         return None
     if file is not None and (header := valid_header(file)) is not None:
         return Declaration(os.path.realpath(file.parent), header)
+
     base = Path(os.path.realpath(base))
     for directory in (base, *base.parents):
-        if directory != base and str(directory) == os.path.expanduser("~"):
+        is_parent = directory != base
+        if is_parent and str(directory) == os.path.expanduser("~"):
             break
-        if directory != base and not any(os.path.exists(directory / name) for name in _PROJECT_MARKERS):
+        if is_parent and not any(os.path.exists(directory / name) for name in _PROJECT_MARKERS):
             continue
         if directory == Path(__file__).resolve().parents[3]:  # the examples in Graft's own checkout
             break
@@ -59,7 +64,7 @@ def find_declaration(base: Path, file: Path | None) -> Declaration | None:
         venvs = [directory / name for name in _VENV_NAMES if _is_trusted(directory / name / "pyvenv.cfg", base)]
         if has_lock or venvs:
             return Declaration(str(directory), has_lock=has_lock, venv=str(venvs[0]) if venvs else "")
-        if os.path.exists(directory / ".git"):
+        if os.path.exists(directory / ".git"):  # Tested last, because the repository's root is itself a candidate.
             break
     return None
 

@@ -88,16 +88,20 @@ class Installation:
         """Return the locked versions, without dependency groups. Raises Unsatisfied and UsageError."""
         lock = read_lock(project)
         self.check_python(lock.get("requires-python", ""))
-        packages, members = lock["package"], lock.get("manifest", {}).get("members", ())
+        packages = lock["package"]
+        members = lock.get("manifest", {}).get("members", ())
+        # A lock also lists groups and other platforms, so only what the project's own packages reach is required.
         pending = [{"name": row["name"]} for row in packages if row["name"] in members or "." in row["source"].values()]
-        versions, visited = Versions(), set[tuple[str, str]]()
-        for edge in pending:
+        versions = Versions()
+        visited = set[tuple[str, str]]()
+        for edge in pending:  # It grows during the loop.
             name = edge["name"]
             if name in OWN_NAMES or not self._applies(edge.get("marker", "")):
                 continue
             for row in packages:
                 if row["name"] != name or edge.get("version") not in (None, row.get("version")):
                     continue
+                # A virtual project is never installed, and a bundle's copy of a lock lacks the project's source.
                 if "virtual" not in row["source"] and not (project.name == BUNDLED and "." in row["source"].values()):
                     versions[name] = self._require(name, row.get("version"))
                 for extra in ("", *edge.get("extra", ())):

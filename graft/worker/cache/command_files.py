@@ -64,12 +64,14 @@ class CommandFiles:
         environment: Mapping[str, str],
         alternatives: Mapping[str, str] | None = None,
     ) -> None:
+        """Search the command, and then the step's variables and standard input."""
         self._alternatives = alternatives
         self._shell_variables = ShellVariables()
         self._may_split = False  # A variable has expanded to several words, unless it was quoted.
         self._base = _normalized(base)
         self._scratch = _normalized(environment.get(SCRATCH_VARIABLE, self._base))
-        inner = below_scratch(cwd := str(inputs.get("cwd") or ""))
+        cwd = str(inputs.get("cwd") or "")
+        inner = below_scratch(cwd)
         first = self._base / cwd if inner is None else self._scratch / inner
         self._start = _normalized(first)
         self._directories = [first]  # several after `cd "$x"`
@@ -93,27 +95,42 @@ class CommandFiles:
             self._environment.pop(name, None)
         self.inherited: dict[str, str] = {}  # the variables of the environment that the command expands
         self._variables = {**environment, **{name: _word(value) for name, value in step_env.items()}}
+
         start = self._directories
         if isinstance(action, RunAction):
             self._services(action.services)
             self._command(SimpleCommand([*(action.shell or ("sh", "-c")), action.command]))
         elif isinstance(argv := inputs.get("argv"), list):
             self._command(SimpleCommand([_word(value) for value in argv]))
+        # A program may read a variable before or after a `cd`, so its value is resolved in both directories.
         self._directories = list(dict.fromkeys([*start, *self._directories]))
+        self._step_variables(step_env)
+        self._mention(str(_without_stored_files(inputs.get("stdin")) or ""))
+        self._add_mentioned()
+
+        if alternatives is None:  # This is the first search.
+            ambiguous = self._shell_variables.alternatives()
+            if ambiguous or self._may_split:
+                self.inherited |= {name: self._environment[name] for name in ambiguous if name in self._environment}
+                self._merge(CommandFiles(action, inputs, base, environment, ambiguous))
+
+    def _step_variables(self, step_env: Mapping[str, Any]) -> None:
+        """Search the step's `env`. A variable that the shell has not expanded may be an argument for a program."""
         for name, value in step_env.items():
             if name in self._expanded or name in ("PATH", "PYTHONPATH", "HOME", "TMPDIR") or not isinstance(value, str):
                 self._mention(str(_without_stored_files(value)), role_of(name))
             else:
                 self._argument(value, role_of(name))
-        self._mention(str(_without_stored_files(inputs.get("stdin")) or ""))
+
+    def _add_mentioned(self) -> None:
+        """Add the names found in plain text. This comes last, once it is known which files are only written."""
         for reference in self._mentioned:
-            if known := self._references.get(key := (reference.path, reference.pattern)):
-                self._references[key] = evolve(known, role=reference.role) if known.role == "unknown" else known
+            key = (reference.path, reference.pattern)
+            if known := self._references.get(key):
+                if known.role == "unknown":
+                    self._references[key] = evolve(known, role=reference.role)
             elif reference.path not in self._written:
                 self._add(reference)
-        if alternatives is None and ((ambiguous := self._shell_variables.alternatives()) or self._may_split):
-            self.inherited |= {name: self._environment[name] for name in ambiguous if name in self._environment}
-            self._merge(CommandFiles(action, inputs, base, environment, ambiguous))
 
     def _merge(self, other: CommandFiles) -> None:
         for reference in other.references:
@@ -209,6 +226,7 @@ class CommandFiles:
         self._variables[name] = value
 
     def _command(self, command: SimpleCommand) -> None:
+        """Search one command: its leading assignments, then its program and arguments, then its redirections."""
         words = list(command.words)
         self.reads_step_path |= any("GRAFT_STEP" in word for word in words)
         variables: list[str] = []
@@ -218,6 +236,8 @@ class CommandFiles:
                 self._assign(assigned[1], assigned[2][:MAX_TEXT_CHARS])
                 self._mention(assigned[2], role_of(assigned[1]))
             del words[0]
+
+        # The shell opens a redirection before the program starts, so this precedes the uses by the arguments.
         self._record_use((word for operator, word in command.redirections if ">>" in operator), "append")
         match words:
             case ["cd", "-"] | ["popd", *_]:
@@ -235,7 +255,12 @@ class CommandFiles:
                 self._program(program)
                 self._arguments(os.path.basename(program), arguments)
                 self._shell_variables.expire(variables)
-        for operator, word in sorted(command.redirections, key=lambda redirection: ">" in redirection[0]):
+        if command.redirections:
+            self._redirections(command.redirections, words)
+
+    def _redirections(self, redirections: Sequence[tuple[str, str]], words: Sequence[str]) -> None:
+        """Search the inputs before the outputs, because the first use of a path decides its role."""
+        for operator, word in sorted(redirections, key=lambda redirection: ">" in redirection[0]):
             if "<<" in operator:
                 self._inline(word, words)
             elif "<" in operator:
@@ -274,38 +299,55 @@ class CommandFiles:
                 self._add(reference)
 
     def _arguments(self, program: str, arguments: Sequence[str]) -> None:
-        words, start = [program, *arguments], self._directories
+        """Search each argument as inline code, a module, plain text, a destination, or else an operand."""
+        words = [program, *arguments]
+        start = self._directories
         operands = (index for index, word in enumerate(arguments) if not word.startswith("-"))
-        regex = next(operands, None) if program.endswith("grep") else None
+        regex_index = next(operands, None) if program.endswith("grep") else None
         if program == "sed" and any(map(_IN_PLACE.match, arguments)):
             self._targets += (reference for word in arguments for reference in self._resolve(word, "unknown"))
+
         for index, word in enumerate(arguments):
             before = words[index]
-            option, equals, value = word.partition("=")
             if before == "eval" or (_CODE_OPTION.fullmatch(before) and _language(words[:index])):
                 self._inline(word, words[:index])
             elif before == "-m" or (word.startswith("-m") and _PYTHON.fullmatch(program)):
                 self._python_module(word.removeprefix("-m"))
                 self._mention(word)
-            elif index == regex or program in _TEXT_PROGRAMS or (program in _FILTERS and word in (".", "..")):
+            elif index == regex_index or program in _TEXT_PROGRAMS or (program in _FILTERS and word in (".", "..")):
                 self._mention(word)
             elif program == "tee" or (program in ("cp", "mv", "rsync") and index == len(arguments) - 1):
                 self._destination(word)
             else:
-                if equals:
-                    self._argument(value, role_of(option))
-                elif re.match(r"-\w.", word):
-                    self._mention(word[2:], role_of(word[:2]))
+                self._attached_value(word)
                 if _CODE_OPTION.fullmatch(word) and _language(words[: index + 1]):
                     continue  # The option that introduces inline code is no file.
-                role = role_of(before) if before.startswith("-") else "unknown"
-                if role == "output" and arguments.count(word) > 1:  # in place, as in `sort -o x x`
-                    self._argument(word, "input")
-                self._argument(word, "input" if program in _READERS else role, "" if index else _language([program]))
+                self._operand(program, arguments, index, before)
             if before in ("-C", "--directory", "--chdir"):
                 self._directories = [*start, *(directory / word for directory in start if UNKNOWN not in word)]
+
+        # In a script, `-C` does not affect the next command. An `exec` step keeps it for the search of its `env`.
         if self._depth:
             self._directories = start
+
+    def _attached_value(self, word: str) -> None:
+        """Search the value in a word such as `--out=x` or `-ox`."""
+        option, equals, value = word.partition("=")
+        if equals:
+            self._argument(value, role_of(option))
+        elif re.match(r"-\w.", word):
+            self._mention(word[2:], role_of(word[:2]))
+
+    def _operand(self, program: str, arguments: Sequence[str], index: int, before: str) -> None:
+        """Search a whole argument, in the role that its program or the option `before` it suggests."""
+        word = arguments[index]
+        role = role_of(before) if before.startswith("-") else "unknown"
+        if role == "output" and arguments.count(word) > 1:  # in place, as in `sort -o x x`
+            self._argument(word, "input")
+        if program in _READERS:
+            role = "input"
+        language = _language([program]) if index == 0 else ""  # An interpreter's first argument is its script.
+        self._argument(word, role, language)
 
     def _inline(self, code: str, command: Sequence[str]) -> None:
         """Search the argument of `-c`, or a here-document."""
@@ -352,7 +394,11 @@ class CommandFiles:
         )
 
     def _resolve(self, word: str, role: Role, *, includes_directories: bool = True) -> Iterator[FileReference]:
-        for name in expand_braces(word) if may_be_path(word) else ():
+        """Yield a reference for each name that a word may expand to, in each directory where the command may be."""
+        if not may_be_path(word):
+            return
+        for name in expand_braces(word):
+            # As a pattern, a name that is wholly unknown would match every file, and an output might match inputs.
             if not name or (UNKNOWN in name and (role == "output" or not _WORD.search(name))):
                 continue
             directories = self._directories
@@ -361,16 +407,23 @@ class CommandFiles:
             if name.startswith("~/"):
                 name = self._variables.get("HOME", "~") + name[1:]
             for spelling in dict.fromkeys([name, name.removeprefix(f"{UNKNOWN}/")]):
-                pattern = _WILDCARD.sub("*", spelling)
                 for directory in directories:
-                    path = _normalized(directory, pattern)
-                    is_outside = includes_directories and self._is_outside(path, pattern)
-                    descends = includes_directories and not (is_outside and self._is_shared_directory(path, spelling))
-                    if not has_magic(pattern) or os.path.lexists(path):
-                        yield FileReference(path, role, "", descends, is_outside=is_outside)
-                    elif not re.match(r"/+[^/]*[*?\[]", pattern):  # never search the whole file system
-                        wider = _BRACKETS.sub("?", pattern) if includes_directories else pattern
-                        yield FileReference(directory, role, wider, descends, UNKNOWN in spelling, is_outside)
+                    reference = self._reference(directory, spelling, role, includes_directories)
+                    if reference is not None:
+                        yield reference
+
+    def _reference(self, directory: Path, name: str, role: Role, includes_directories: bool) -> FileReference | None:
+        """Return the path or the pattern that a name stands for. Its unknown parts become wildcards."""
+        pattern = _WILDCARD.sub("*", name)
+        path = _normalized(directory, pattern)
+        is_outside = includes_directories and self._is_outside(path, pattern)
+        descends = includes_directories and not (is_outside and self._is_shared_directory(path, name))
+        if not has_magic(pattern) or os.path.lexists(path):  # A file's name may itself contain `[` or `*`.
+            return FileReference(path, role, "", descends, is_outside=is_outside)
+        if re.match(r"/+[^/]*[*?\[]", pattern):  # Never search the whole file system.
+            return None
+        wider = _BRACKETS.sub("?", pattern) if includes_directories else pattern
+        return FileReference(directory, role, wider, descends, UNKNOWN in name, is_outside)
 
     def _is_outside(self, path: Path, name: str) -> bool:
         """Return whether a path is around the flow's directory, or elsewhere and named absolutely."""

@@ -25,25 +25,40 @@ def fold_entries(sizes: Mapping[str, int], limit: int) -> dict[str, list[str]]:
     sizes = dict(sizes)
     excess = sum(sizes.values()) - limit
     for min_saving in _MIN_SAVINGS:
-        for wildcards in count():
+        for wildcards in count():  # The narrowest patterns come first, since they match the fewest other files.
             if excess <= 0:
                 return members
-            groups = defaultdict[str, list[str]](list)
-            for name, (original, *_) in members.items():
-                # A pattern never becomes narrower.
-                if name.count(quote("*")) <= wildcards and (pattern := _pattern(original, wildcards)):
-                    groups[pattern].append(name)
+            groups = _group_by_pattern(members, wildcards)
             if not groups:
                 break
-            totals = {pattern: sum(sizes[name] for name in names) for pattern, names in groups.items()}
-            for pattern in sorted(totals, key=lambda pattern: (-totals[pattern], pattern)):
-                size = len(pattern) + ENTRY_BYTES
-                if excess > 0 and totals[pattern] - size >= min_saving:
-                    merged = [original for name in groups[pattern] for original in members.pop(name)]
-                    members.setdefault(pattern, []).extend(merged)
-                    sizes[pattern] = size
-                    excess -= totals[pattern] - size
+            excess = _merge_groups(groups, members, sizes, excess, min_saving)
     return members
+
+
+def _group_by_pattern(members: Mapping[str, list[str]], wildcards: int) -> dict[str, list[str]]:
+    """Return the names that each pattern with this many wildcards could replace."""
+    groups = defaultdict[str, list[str]](list)
+    for name, (original, *_) in members.items():
+        # A pattern never becomes narrower.
+        if name.count(quote("*")) <= wildcards and (pattern := _pattern(original, wildcards)):
+            groups[pattern].append(name)
+    return groups
+
+
+def _merge_groups(
+    groups: Mapping[str, list[str]], members: dict[str, list[str]], sizes: dict[str, int], excess: int, min_saving: int
+) -> int:
+    """Replace the largest groups in `members` and `sizes` by their patterns, and return the remaining excess."""
+    totals = {pattern: sum(sizes[name] for name in names) for pattern, names in groups.items()}
+    for pattern in sorted(totals, key=lambda pattern: (-totals[pattern], pattern)):
+        size = len(pattern) + ENTRY_BYTES
+        saving = totals[pattern] - size
+        if excess > 0 and saving >= min_saving:
+            merged = [original for name in groups[pattern] for original in members.pop(name)]
+            members.setdefault(pattern, []).extend(merged)
+            sizes[pattern] = size
+            excess -= saving
+    return excess
 
 
 def _pattern(entry: str, wildcards: int) -> str:

@@ -346,6 +346,8 @@ class FootprintRecorder:
         return [*map(str, paths), *self._returned]
 
     def _uses(self, outcome: Outcome) -> list[FileUse]:
+        """Return the footprint's entries: the files that the step names, was seen to use, and has removed."""
+        # The declared outputs come first, because they supply hashes that the rest need not compute again.
         uses = list(self._declared_outputs(outcome))
         if self._outputs is not None:
             uses.append(self._reference_use("outputs", self._outputs))
@@ -358,7 +360,23 @@ class FootprintRecorder:
                     uses.append(self._guessed_tree(reference))
         else:
             uses += self._rescan(outcome)
-        # An observation overrides what the text of a command suggests about the same file.
+        uses = self._with_observed(uses)
+
+        if self._mark is None:
+            self._removed = []
+        else:
+            self._removed = self._known.removed_by(self._assignment.path, self._mark)
+        # A failed step is not assumed to have removed a source that it does not name.
+        removals = (replace(use, is_guess=outcome.status == "failed") for use in self._as_removed(self._removed))
+        uses = [*self._without_secrets(uses), *removals]
+
+        # The files that exist now are those whose removal by a later step can be noticed.
+        present = (use for use in uses if use.kind in ("read", "write") and use.digest != MISSING)
+        self._known.add({*self._present, *(use.path(self._base) for use in present)})
+        return uses
+
+    def _with_observed(self, uses: list[FileUse]) -> list[FileUse]:
+        """Add the observed uses, which override what the text of a command suggests about the same file."""
         observed = {use.encoded_name for use in self.observed if use.kind != "observed"}
         scripts = {use.encoded_name for use in uses if use.kind == "script"}
         named = observed if self._command is None else {use.encoded_name for use in uses}
@@ -367,15 +385,8 @@ class FootprintRecorder:
             if use.kind == "observed" and use.name.startswith("appended:"):
                 log = normalize(self._base / os.fsdecode(unquote_to_bytes(use.name.removeprefix("appended:"))))
                 self._present.add(log)
-            if use.kind != "read" or use.encoded_name not in scripts:
+            if use.kind != "read" or use.encoded_name not in scripts:  # A `script` entry already implies the read.
                 uses.append(replace(use, is_named=use.encoded_name in named))
-        removed = [] if self._mark is None else self._known.removed_by(self._assignment.path, self._mark)
-        self._removed = removed
-        # A failed step is not assumed to have removed a source that it does not name.
-        removals = (replace(use, is_guess=outcome.status == "failed") for use in self._as_removed(removed))
-        uses = [*self._without_secrets(uses), *removals]
-        is_present = (use for use in uses if use.kind in ("read", "write") and use.digest != MISSING)
-        self._known.add({*self._present, *(use.path(self._base) for use in is_present)})
         return uses
 
     def _as_removed(self, removed: list[str]) -> Iterator[FileUse]:
@@ -396,13 +407,14 @@ class FootprintRecorder:
                     yield self._use("write", file)
 
     def _rescan(self, outcome: Outcome) -> Iterator[FileUse]:
-        declared = set(self._hashes)
+        """Scan each reference again, and yield its entries according to what has changed since the first pass."""
+        declared = set(self._hashes)  # `_declared_outputs` has described these.
         # A step that succeeds is taken for the writer of what changed, unless that has kept it from being cached.
         has_failed = outcome.status == "failed"
         is_refused = self._assignment.node.cache is not None and not (has_failed or outcome.cache_key or outcome.state)
         for reference, before in self._before.items():
             after = None if before is None else self._scan(reference)
-            if before is None or after is None:
+            if before is None or after is None:  # It exceeds a limit, so it gets no digest.
                 yield self._reference_use("tree", reference)
                 continue
             changed = {file for file, version in after.items() if before.get(file) != version}
@@ -410,12 +422,16 @@ class FootprintRecorder:
             if reference.role == "output":
                 yield from self._describe_output(reference, files, changed)
                 continue
-            if not reference.is_oversized:
+
+            if not reference.is_oversized:  # Otherwise files may be absent only because the search left them out.
                 yield from self._as_removed(sorted(before.keys() - after.keys()))
-            guessed = self._not_named_as_written(changed - declared) if before and (has_failed or is_refused) else set()
+            guessed: set[str] = set()
+            if before and (has_failed or is_refused):
+                guessed = self._not_named_as_written(changed - declared)
             yield from self._describe(reference, files, changed, guessed)
-            for file in sorted(guessed)[:MAX_LISTED_FILES] if is_refused else ():
-                yield replace(self._use("read", file, UNSTABLE), is_guess=True)
+            if is_refused:
+                for file in sorted(guessed)[:MAX_LISTED_FILES]:
+                    yield replace(self._use("read", file, UNSTABLE), is_guess=True)
         yield from self._alterations()
         yield from self._returned_files()
 
@@ -460,23 +476,29 @@ class FootprintRecorder:
             yield self._reference_use("tree", reference, digest)
             yield from (replace(self._use("write", file), is_guess=True) for file in sorted(guessed)[:MAX_LISTED_FILES])
             return
+
+        kind = "script" if reference.role == "code" else "read"
         for file in files:
-            kind = "script" if reference.role == "code" else "read"
             if reference.role == "output":
                 yield self._use("write", file)
             elif file not in changed:
                 yield self._use(kind, file)
-            elif reference.role == "unknown" or (self._command is not None and self._command.writes(file)):
+            elif self._may_have_written(reference, file):
                 yield replace(self._use("write", file), is_guess=file in guessed)
-            elif file in (self._before[reference] or ()):
+            else:  # An input has changed while the step ran, so it is not known which content the step saw.
                 yield self._use(kind, file, UNSTABLE)
-            else:
-                yield replace(self._use("write", file), is_guess=file in guessed)
+
         # An option or a word in plain text that names no file is most likely not a file name.
         is_operand = reference.includes_directories or reference.role != "unknown" or self._function is not None
         is_operand = is_operand and not reference.path.name.startswith("-")
         if reference.role != "output" and files != [str(reference.path)] and (files or is_operand):
             yield self._reference_use("listing", reference, b"" if files else MISSING)
+
+    def _may_have_written(self, reference: FileReference, file: str) -> bool:
+        """Return whether a changed file counts as written: it is not named only as an input, or it is new."""
+        if reference.role == "unknown" or (self._command is not None and self._command.writes(file)):
+            return True
+        return file not in (self._before[reference] or ())
 
     def _alterations(self) -> Iterator[FileUse]:
         for path in sorted(self._command.altered if self._command else ()):

@@ -149,13 +149,15 @@ def _leaves(values: Mapping[str, Any], limit: int | None = None) -> Iterator[tup
 
 
 def _members(name: str, value: Any, limit: int | None) -> list[tuple[str, Any]]:
+    """Return the parts of a container, each with the name of its key or field, or else with the container's `name`."""
     if isinstance(value, dict):
+        # The step gets a copy of a stored file, and not the file that has its name now.
         items = () if is_stored(value) else islice(value.items(), limit)
         return [(str(key), part) for key, item in items for part in (key, item)]
     if isinstance(value, (list, tuple)):
         return [(name, item) for item in islice(value, limit)]
     if isinstance(value, (set, frozenset)):
-        return [(name, item) for item in sorted(value, key=repr)]
+        return [(name, item) for item in sorted(value, key=repr)]  # A set's own order differs between processes.
     if isinstance(value, msgspec.Struct):
         return list(msgspec.structs.asdict(value).items())
     if dataclasses.is_dataclass(type(value)):

@@ -178,12 +178,14 @@ def _parse(source: bytes) -> tuple[list[str], list[str]]:
             case ast.Import():
                 names += (alias.name for alias in node.names)
             case ast.ImportFrom():
+                # Each name may be a submodule, which only the files can tell.
                 package = "." * node.level + (f"{node.module}." if node.module else "")
                 names += (package + alias.name for alias in node.names)
             case ast.Call(ast.Name(function) | ast.Attribute(_, function), [name, *rest]) if (
                 function in _IMPORT_FUNCTIONS
             ):
                 names.append(imported := _dynamic_name(name))
+                # In `import_module(".x", "pkg")`, any later string may be the package.
                 packages = (text for argument in (*rest, *node.keywords) for text in _strings(argument))
                 names += (package + imported for package in packages if imported.startswith("."))
             case ast.Call(ast.Attribute(ast.Attribute(ast.Name("sys"), "path")), [*_, entry]):

@@ -97,6 +97,7 @@ class FunctionObservation(Observation):
         return variables | programs | software.of_function(libraries | self._observer.libraries)
 
     def _collect_accesses(self) -> AccessesByPath:
+        """Merge the step's own accesses, those that its modules retain, and its arguments' files, in that order."""
         accesses = defaultdict[str, dict[str, State]](dict)
         own = self._observer.accesses.copy()
         for (kind, path), state in own.items():

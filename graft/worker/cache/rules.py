@@ -99,6 +99,7 @@ def derive_record(report: Report) -> Record:
         is_written = not _WRITES.isdisjoint(use.kinds)
         if is_written:
             record.own.add(path)
+        # What a tool writes to its cache, or fails to find there, is no dependency.
         if f"{path}/".startswith(tool_caches) and (is_written or not use.now):
             record.entries.append(Entry("own", path, use.now))
             continue
@@ -117,6 +118,7 @@ def derive_record(report: Report) -> Record:
         if "database" in use.kinds:
             record.entries += _database(path, uses)
     record.own |= record.paths("output", "own")
+    # This needs all the entries, since one path's entry may imply another's.
     record.entries = _without_implied(record)
     return record
 
@@ -148,7 +150,7 @@ def _traced_content(use: PathUse) -> Iterator[tuple[str, State]]:
     has_changed = is_modified(use.before, use.now)
     is_written = not _WRITES.isdisjoint(kinds) or ("use" in kinds and has_changed)
     if not is_written:
-        if has_changed and "touch" not in kinds:
+        if has_changed and "touch" not in kinds:  # The tracer saw no write, so another process has changed it.
             yield "changed", None
         else:
             yield "exists" if use.now == () else "file", use.now
@@ -161,7 +163,7 @@ def _traced_content(use: PathUse) -> Iterator[tuple[str, State]]:
             yield "directory", use.now
     elif "write" in kinds or use.is_replaced or (use.is_read and use.before is None):
         yield "output", use.now
-    else:
+    else:  # It was written without being replaced, so its content is not the step's alone.
         yield "own", use.now
         if not use.is_read:
             yield "appended", use.now

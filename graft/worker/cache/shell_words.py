@@ -64,12 +64,14 @@ class _Parser:
         self._position = 0
 
     def commands(self, closer: str, depth: int) -> Iterator[SimpleCommand]:
+        """Yield the commands up to `closer`. A substitution such as `$(…)` runs first, so it precedes its command."""
         command = SimpleCommand()
-        delimiters: list[str] = []
+        delimiters: list[str] = []  # of the here-documents, whose bodies start on the next line
         while (char := self._peek()) and char != closer:
             nested: list[SimpleCommand] = []
             if self._match(_BLANK):
                 continue
+            # Redirections come first, or `&>` would be taken for a separator and `2>` for a word.
             if redirection := self._match(_REDIRECTION):
                 word = self._word(closer, depth, nested)
                 if redirection[1] in ("<<", "<<-"):
@@ -80,9 +82,7 @@ class _Parser:
                 continue
             elif char in "\n;&|()<>":
                 self._position += 1
-                condition = self._script[self._position - 2 : self._position]
-                if condition not in ("&&", "||"):
-                    condition = command.condition if char == "|" or (char == "\n" and not command.words) else ""
+                condition = self._next_condition(char, command)
                 while char == "\n" and delimiters:
                     command.redirections.append(("<<", self._here_document(delimiters.pop(0))))
                 yield command
@@ -94,6 +94,15 @@ class _Parser:
             yield from nested
         self._position += 1
         yield command
+
+    def _next_condition(self, separator: str, previous: SimpleCommand) -> str:
+        """Return the `&&` or `||` that governs the command after the separator that has just been read, or ""."""
+        operator = self._script[self._position - 2 : self._position]
+        if operator in ("&&", "||"):
+            return operator
+        # A condition covers a whole pipeline, and may be followed by a line break.
+        is_continued = separator == "|" or (separator == "\n" and not previous.words)
+        return previous.condition if is_continued else ""
 
     def _subshell(self, closer: str, depth: int) -> Iterator[SimpleCommand]:
         if depth < MAX_NESTING:

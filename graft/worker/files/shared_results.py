@@ -83,7 +83,7 @@ class SharedResults:
             for directory in directories:
                 for file in islice(FileReference(Path(directory), "output").files(), MAX_RETURNED_FILES):
                     with suppress(OSError):
-                        if os.stat(file).st_ctime_ns >= since_ns:
+                        if os.stat(file).st_ctime_ns >= since_ns:  # The older files are not this step's.
                             add(file, self._returned_digest(file, since_ns))
             flush()
 
@@ -92,7 +92,8 @@ class SharedResults:
                 append_results(self._assignment.workspace, "" if self._contains_flow(declared) else declared, entries)
                 entries.clear()
 
-        if directories := await self._access([*stored, *returned], add_files):
+        directories = await self._access([*stored, *returned], add_files)
+        if directories:  # Walking them may take long, so it always gets a thread.
             await in_thread(add_directories, AbandonFlag())
 
     def _contains_flow(self, directory: str) -> bool:

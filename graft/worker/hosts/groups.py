@@ -154,7 +154,8 @@ class HostGroup:
 
     def placements(self, now: float) -> Iterator[tuple[HostedAttempt, HostProcess]]:
         """Take waiting attempts, each with a host that may run it. Tenants are served in order."""
-        hang_seconds, is_alone = self.settings.hang_seconds, len(self.waiting) == 1
+        hang_seconds = self.settings.hang_seconds
+        is_alone = len(self.waiting) == 1  # A tenant may spread over several hosts only while no other waits.
         owned: dict[Hashable, list[HostProcess]] = {}
         for host in self.hosts:
             if host.ready.is_set() and not host.is_retiring:
@@ -162,12 +163,15 @@ class HostGroup:
         idle = [host for host in self.hosts if not host.attempts and host.is_responsive(now, hang_seconds)]
         self._unserved = 0
         for tenant, queue in list(self.waiting.items()):
+            # An earlier tenant may have acquired one of this tenant's idle hosts.
             hosts = [host for host in owned.get(tenant, ()) if host.tenant == tenant]
             if self.is_dedicated:
                 self._acquire(tenant, hosts, idle, self.width if is_alone else 1, now)
             capacity = self.settings.attempts_per_host
-            if hosts and is_alone and (starting := self._starting()):  # leave them a share
-                capacity = min(capacity, -(-(len(queue) + sum(map(_load, hosts))) // (len(hosts) + starting)))
+            if hosts and is_alone and (starting := self._starting()):
+                # Leave an equal share, rounded up, to the hosts that are still starting.
+                total = len(queue) + sum(map(_load, hosts))
+                capacity = min(capacity, -(-total // (len(hosts) + starting)))
             hosts = [host for host in hosts if host.is_responsive(now, hang_seconds)]
             while queue and (free := [host for host in hosts if host.has_capacity(capacity)]):
                 attempt = queue.popleft()

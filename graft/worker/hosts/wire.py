@@ -327,6 +327,8 @@ def validate_outcome(outcome: Outcome, assignment: Assignment) -> Outcome:
         if outcome.continuation is None:
             return outcome
         return replace(outcome, continuation=_validate_continuation(outcome.continuation, assignment))
+
+    # Only within an async flow does an unsuccessful outcome carry data: a stored exception, or an activation.
     role = getattr(assignment.node.action, "role", "task")
     if (outcome.value is not None and role == "task") or outcome.state is not None:
         raise ProtocolError("a result or state update for an unsuccessful attempt")
@@ -349,6 +351,7 @@ def validate_outcome(outcome: Outcome, assignment: Assignment) -> Outcome:
         raise ProtocolError(f"the status {status} without an error")
     if status == SUSPENDED and activation is None:
         raise ProtocolError("a suspension without an activation")
+    # Building a new outcome drops the fields that only a success may have, such as a cache key.
     return Outcome(
         status,
         outcome.value,

@@ -200,6 +200,7 @@ async def run_command(attempt: RunningAttempt, action: RunAction | ExecAction, r
         return await _run_with_state(attempt, action, command, run or run_process)
     except _TracingInterfered as reason:
         attempt.warn(f"the command was stopped and started again unobserved, because {reason}")
+    # The second start gets the whole timeout, since the first one was not stopped through any fault of the step.
     attempt.start_timeout()
     return await _run_with_state(attempt, action, command, run or run_process)
 
@@ -220,6 +221,7 @@ async def _run_with_state(
 async def _run_prepared(
     attempt: RunningAttempt, action: RunAction | ExecAction, command: PreparedCommand, run: ProcessRunner
 ) -> Any:
+    """Run the program, and turn its exit status and its output into a result or a StepFailure."""
     output_path = evaluate_path(attempt, action.output_path, "output_path")
     capture = Capture(attempt.assignment.max_result_bytes) if action.output in ("text", "lines", "json") else None
     tails = {"out": Tail(), "err": Tail()}
@@ -237,6 +239,7 @@ async def _run_prepared(
     async with attempt.resources.process_slots:
         with nullcontext() if capture is None else capture.enforcing_limit():
             status = await run(attempt, command, on_output)
+
     if status == 1 and attempt.assignment.is_check and (stderr := tails["err"].text()):
         # Most programs exit with 1 on errors. Unlike a negative `test` or `grep`, they also print a message.
         raise StepFailure("exit.1", f"the command wrote to standard error: {stderr.splitlines()[-1]}", stderr)
@@ -244,6 +247,7 @@ async def _run_prepared(
         raise StepSkipped(f"exit.{status}", f"the command exited with {status}", is_trusted=True)
     if status != 0:
         raise _exit_failure(status, tails["err"].text() or tails["out"].text())
+
     if action.output == "file":
         return await attempt.files.store_output(output_path)
     if action.output == "files":
@@ -262,13 +266,19 @@ async def run_process(attempt: RunningAttempt, command: PreparedCommand, on_outp
         attempt.resources.processes_running -= 1
         if attempt.assignment.node.effect == "once" and (process.status != 0 or attempt.scope.cancel_called):
             await kill_strays(process.tag)  # noqa: ASYNC102 - shielded; its check may start next
-    if attempt.observation is not None and (interference := await attempt.observation.receive(process.journal)):
-        await kill_strays(process.tag)  # They must not overlap with the second start.
-        raise _TracingInterfered(interference)
+
+    if attempt.observation is not None:
+        interference = await attempt.observation.receive(process.journal)
+        if interference:
+            await kill_strays(process.tag)  # They must not overlap with the second start.
+            raise _TracingInterfered(interference)
     if process.left_processes:
         attempt.warn(BACKGROUND_KILLED)
-    if status != 0 and await process.was_signalled(SIGNAL_DELAY_SECONDS if status in STOP_STATUSES else 0):
-        raise AttemptLost("lost_member", "the command was interrupted by a service shutdown")
+    if status != 0:
+        # A service manager signals all our processes, and the command may die before our own signal arrives.
+        delay_seconds = SIGNAL_DELAY_SECONDS if status in STOP_STATUSES else 0
+        if await process.was_signalled(delay_seconds):
+            raise AttemptLost("lost_member", "the command was interrupted by a service shutdown")
     return status
 
 
@@ -301,10 +311,13 @@ async def stop_process(attempt: RunningAttempt, process: SupervisedProcess) -> N
 async def _start(attempt: RunningAttempt, command: PreparedCommand, on_output: OutputCallback) -> SupervisedProcess:
     """Spawn the program. Raises StepFailure or Shortage."""
     observation = attempt.observation
-    argv, cwd = command.argv, command.cwd
+    argv = command.argv
+    cwd = command.cwd
     attempt.written.add(cwd)
     if await attempt.resources.file_systems.may_hang(_accessed_directories(cwd, argv[0], command.path)):
-        argv, cwd = [*CHDIR_WRAPPER, cwd, *argv], "/"
+        # The supervisor has one thread, so a hung mount must block the child, and not the spawn.
+        argv = [*CHDIR_WRAPPER, cwd, *argv]
+        cwd = "/"
     with nullcontext() if command.stdin is None else _stdin_file(command.stdin) as stdin:
         files = () if stdin is None else (stdin.fileno(),)
         try:
@@ -345,7 +358,9 @@ async def prepare(attempt: RunningAttempt, action: RunAction | ExecAction) -> Pr
     added = import_variables(attempt.assignment.workspace.bundle) | added
     stdin = None if action.stdin is None else await _standard_input(attempt, attempt.evaluate(action.stdin))
     cwd = evaluate_path(attempt, action.cwd, "cwd")
-    return PreparedCommand(argv, copy_environment(), added, str(attempt.files.locate(cwd)) if cwd else str(base), stdin)
+    environment = copy_environment()
+    directory = attempt.files.locate(cwd) if cwd else base
+    return PreparedCommand(argv, environment, added, str(directory), stdin)
 
 
 async def _standard_input(attempt: RunningAttempt, value: Any) -> bytes | Path:

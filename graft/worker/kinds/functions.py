@@ -83,7 +83,8 @@ PROCESS_IGNORED = (
 
 def load_function(attempt: RunningAttempt, action: PythonAction) -> PythonFunction:
     """Import the pinned or else the current version of the target. Raises StepFailure."""
-    resources, process_state = attempt.resources, attempt.resources.process_state
+    resources = attempt.resources
+    process_state = resources.process_state
     if attempt.python_step is None:
         attempt.python_step = PythonStep(attempt, resources.supervisor, run_of(attempt.assignment))
         attempt.python_step.keep_variable = process_state.keep_variable
@@ -91,13 +92,21 @@ def load_function(attempt: RunningAttempt, action: PythonAction) -> PythonFuncti
         _ = attempt.redactor  # registers its secrets, which may be printed outside its log
         resources.output_capture.attach(attempt.python_step)  # a module may print while it is imported
         start_observing(attempt.python_step, attempt.assignment)
+
+    # Edited code is reloaded when a run starts or is retried, and for a cached step, whose key covers the files.
     workspace = attempt.assignment.workspace
     is_immutable = workspace.code or workspace.is_read_only
-    may_reload = not is_immutable and (_is_first_in_run(attempt) or attempt.assignment.recall)
-    is_edited = may_reload and unload_if_changed(attempt.assignment.base)
-    if (attempt.assignment.node.cache is not None and unload_if_outdated(attempt.python_step)) or is_edited:
+    has_unloaded = False
+    if not is_immutable:
+        is_first = _is_first_in_run(attempt)
+        if is_first or attempt.assignment.recall:
+            has_unloaded = unload_if_changed(attempt.assignment.base)
+    if attempt.assignment.node.cache is not None:
+        has_unloaded = unload_if_outdated(attempt.python_step) or has_unloaded
+    if has_unloaded:
         forget_modules(attempt.python_step)
         process_state.forget_imports()
+
     base = attempt.assignment.base
     with process_state.importing(action.target, base), import_context.importing(base):
         function = resolve_target(attempt, action.target)
@@ -134,7 +143,10 @@ async def run_python(attempt: RunningAttempt, action: PythonAction) -> Any:
 
 
 async def _run_task(attempt: RunningAttempt, action: PythonAction, function: PythonFunction) -> Any:
-    resources, process_state, step = attempt.resources, attempt.resources.process_state, attempt.python_step
+    """Call a task, and however it ends, terminate its subprocesses and restore the state of the process."""
+    resources = attempt.resources
+    process_state = resources.process_state
+    step = attempt.python_step
     assert step is not None
     if _needs_process(attempt, function):
         resources.output_capture.detach(step)
@@ -146,6 +158,7 @@ async def _run_task(attempt: RunningAttempt, action: PythonAction, function: Pyt
         and not resources.settings.is_job
     ):
         warn_once(attempt, PROCESS_IGNORED, subject=f"executor of {action.target}")
+
     hook_libraries()
     await record_native_opens(step, function)
     step.is_called = True
@@ -160,7 +173,7 @@ async def _run_task(attempt: RunningAttempt, action: PythonAction, function: Pyt
             await post_mortem(attempt, error)  # noqa: ASYNC120 - cancellation takes precedence
             raise
         step.is_finished = True
-        _keep_result(attempt, function, result)
+        _keep_result(attempt, function, result)  # Before the next checkpoint, at which a cancellation could arrive.
         if step.processes is not None:
             with trio.move_on_after(LEFTOVER_GRACE_SECONDS + TERMINATE_SECONDS, shield=True):
                 await _terminate_processes(attempt, step, step.processes, LEFTOVER_GRACE_SECONDS)
@@ -173,6 +186,7 @@ async def _run_task(attempt: RunningAttempt, action: PythonAction, function: Pyt
                 await _terminate_processes(attempt, step, step.processes, grace)
                 if not isinstance(as_raised(error), (trio.Cancelled, Skip, StepSkipped)):
                     await _check_shutdown(step.processes)
+        # A thread cannot be interrupted, so the attempt waits for it, but no longer than the grace period.
         if step.is_abandoned and not resources.settings.is_job:
             with trio.move_on_after(resources.grace_seconds, shield=True):
                 await _wait_for_thread(step)
@@ -240,11 +254,9 @@ async def unpack_result(
 
     `resolve_task` is as for `bind_arguments`.
     """
-    if (
-        (action := attempt.assignment.node.action)
-        and isinstance(action, PythonAction)
-        and action.role in ("call", "inline")
-    ):
+    action = attempt.assignment.node.action
+    if isinstance(action, PythonAction) and action.role in ("call", "inline"):
+        # As after a plain call, an async flow gets the value itself, and not a JSON form for annotations to convert.
         if isinstance(result, NodeResult) and (result.state or result.next_nodes or result.nodes):
             raise UnstorableResult(
                 "output_schema", "a step of an async flow cannot update state or add nodes", "return them"
@@ -256,6 +268,7 @@ async def unpack_result(
             load = partial(resolve_task or partial(_resolve_checked_task, attempt), target)
             return await encode_checked_result(attempt, function, value, load)
         return await encode_exact(attempt, value, pickle=action.pickle)
+
     check_uses(function, result, attempt.assignment.dataflow)
     value = result.data if isinstance(result, NodeResult) else result
     if attempt.footprint is not None:
@@ -307,7 +320,9 @@ async def bind_arguments(
     except ArgumentProblem as problem:
         first, *others = map(str, problem.args)
         raise StepFailure("python.TypeError", first, "\n".join(others)) from None
-    return bound, await make_context(attempt, function, bound) if function.context is not None else None
+    if function.context is None:
+        return bound, None
+    return bound, await make_context(attempt, function, bound)
 
 
 def _marked_arguments(attempt: RunningAttempt, action: PythonAction) -> Any:
@@ -388,7 +403,7 @@ async def prepare_call(
 async def _call(attempt: RunningAttempt, action: PythonAction, function: PythonFunction) -> Any:
     bound, context = await bind_arguments(attempt, action, function)
     await prepare_call(attempt, function, bound, context)
-    attempt.may_have_written = True
+    attempt.may_have_written = True  # This stands if the call raises. Only a return is checked against the probe.
     probe = start_probe(attempt)
     result = await _call_bound(attempt, action, function, bound, context)
     attempt.may_have_written = probe is None or probe.may_have_written()
@@ -443,7 +458,8 @@ async def _claim_outputs(
     assignment = attempt.assignment
     returns_paths = may_return_paths(function) and assignment.workspace.is_shared
     if prediction.keeps_files or returns_paths or assignment.node.artifacts or assignment.may_read_shared_results():
-        attempt.files.keeps_files, attempt.files.returns_paths = prediction.keeps_files, returns_paths
+        attempt.files.keeps_files = prediction.keeps_files
+        attempt.files.returns_paths = returns_paths
         attempt.files.function = function.function
         returned = predict_returned_paths(function, bound, context) if returns_paths else []
         identity = "" if prediction.is_complete else f"{os.path.realpath(attempt.assignment.base)}:{function.target}"  # noqa: ASYNC240

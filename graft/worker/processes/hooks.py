@@ -93,13 +93,16 @@ def hook_processes() -> None:
 
 
 def _wrap_fork_exec(fork_exec: Callable[..., int]) -> Callable[..., int]:
+    """Wrap the function behind `subprocess`, so that a step's programs get its variables, its tag and a session."""
+
     @functools.wraps(fork_exec)
     def start(*arguments: Any) -> int:
         step = owning_step()
         command = b"" if step is None else b" ".join(map(os.fsencode, arguments[_ARGV]))
         if step is None or any(tracker in command for tracker in RESOURCE_TRACKERS):
             return fork_exec(*arguments)
-        processes, patched = processes_of(step), list(arguments)
+        processes = processes_of(step)
+        patched = list(arguments)
         if FORK_SERVER in command:  # it serves all steps
             processes = StepProcesses(step.supervisor.new_tag())
         elif LOKY_WORKER in command and step.is_called:  # loky has no option to redirect output

@@ -202,6 +202,7 @@ class Supervisor:
 
     def run(self) -> None:
         """Serve requests until Graft exits."""
+        # Without a descriptor that reports Graft's exit, a change of parent is the only sign of it.
         while self.graft is not None or os.getppid() == self.graft_pid:
             for descriptor, events in (self.poll_when_full if self.is_full else self.poll).poll(self._timeout()):
                 if descriptor in self.readers:
@@ -214,6 +215,8 @@ class Supervisor:
                     self.child_exited = True
                 elif descriptor == self.graft:
                     return
+
+            # Each part may cause work for a later one: a kill causes exits, and all of them cause events to send.
             self._report_stop()
             if self.lease is not None and boottime() >= self.lease:
                 self.lease = None

@@ -302,7 +302,7 @@ def _step(part: _Located, step: str | int | None) -> Iterator[_Located]:
     """Yield the parts that one step of a path selects, except for plain JSON scalars."""
     value, kind, declared, where = part
     if kind in MAPPINGS and step in (KEYS, ITERATED):
-        for key in value if kind == "dict" else ():
+        for key in value if kind == "dict" else ():  # The keys of the other mappings are field names: plain strings.
             name = class_kind(key.__class__)
             if name in ("enum", "Flag") and isinstance(key.value, int) and name not in key_type(declared).names:
                 name = "int"
@@ -313,7 +313,9 @@ def _step(part: _Located, step: str | int | None) -> Iterator[_Located]:
         entries = (value if kind == "dict" else field_values(value)).items()
     elif kind in SEQUENCES:
         entries = enumerate(value)
-        step = step + len(value) if isinstance(step, int) and step < 0 else step
+        if isinstance(step, int) and step < 0:
+            step += len(value)
+    # The items of these types share one annotation, so their keys do not matter.
     is_uniform = declared.names <= {"list", "set", "dict", "Any"}
     for key, inner in entries:
         if type(inner) not in _PLAIN and (step in (None, ITERATED) or step in (key, str(key))):

@@ -91,7 +91,7 @@ def _with_hints(
     warnings = []
     for receiver, loss in losses:
         failure = hinter.failures.get(id(loss.value))
-        if not receiver or not (loss.is_untyped or failure):
+        if not receiver or not (loss.is_untyped or failure):  # It has no receiver to name, or a hint restores it.
             continue
         if failure is None or loss.is_untyped:
             problem = f"{loss.describe()}, but {receiver} receives its JSON form"
@@ -102,7 +102,7 @@ def _with_hints(
             if is_zoned(loss.value):
                 raise UnstorableResult("output_schema", f"{subject}{loss.path} {failure.message}")
         warnings.append((loss.path, f"{subject}{loss.path} {problem}; {advice}"))
-    if warnings:
+    if warnings:  # One warning stands for all, since every item of a list may have the same loss.
         first, text = warnings[0]
         others = list(dict.fromkeys(f"`{path}`" for path, _ in warnings if path and path != first))
         more = ", …" * (len(others) > MAX_PATHS)
