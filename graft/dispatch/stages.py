@@ -102,7 +102,7 @@ class Pipeline:
         self._resumable: list[tuple[Attempt, Outcome | None]] = []
 
     def start(self, assignment: Assignment, settle: Settle) -> None:
-        """Send an attempt down the stages. A duplicate of one that waits here is ignored, as a worker does its own."""
+        """Send an attempt down the stages, unless it already waits here. Workers ignore the other duplicates."""
         is_finished = self._sync is not None and self._sync.is_waiting(assignment)
         if not is_finished and (assignment.key, assignment.token) not in self._waiting:
             stages = self._stages if assignment.app is None else self._app_stages

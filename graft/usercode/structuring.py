@@ -218,7 +218,7 @@ class Structurer:
 
         config = getattr(cls, "__struct_config__", None)
         extra = {key: part for key, part in value.items() if key not in names}
-        # A step may have returned a subclass, whose JSON has only its fields to show for it. External input cannot.
+        # Unlike external input, a step's result may be an instance of a subclass, which only its keys reveal.
         if extra and self._is_instance:
             exact = [sub for sub in _subclasses(cls) if (field_annotations(sub) or {}).keys() == value.keys()]
             if exact and not config:

@@ -341,7 +341,7 @@ class CommandFiles:
     def _operand(self, program: str, arguments: Sequence[str], index: int, before: str) -> None:
         """Search a whole argument, in the role that its program or the option `before` it suggests."""
         word = arguments[index]
-        role = role_of(before) if before.startswith("-") else "unknown"
+        role: Role = role_of(before) if before.startswith("-") else "unknown"
         if role == "output" and arguments.count(word) > 1:  # in place, as in `sort -o x x`
             self._argument(word, "input")
         if program in _READERS:
