@@ -84,6 +84,17 @@ class Rewind(NamedTuple):
     removed: set[int]
 
 
+class _Cut(NamedTuple):
+    """A journal, divided at the first event that has to turn out differently."""
+
+    # The entries before the cut, and the later ones that stand nevertheless.
+    prefix: list[Entry]
+    # All entries from the cut on.
+    later: list[Entry]
+    # The last position before the cut.
+    seen: int
+
+
 def rewind(
     journal: Journal,
     steps: Mapping[int, Step],
@@ -92,31 +103,102 @@ def rewind(
     clock: int,
     rules: int,
 ) -> Rewind:
-    """Plan the rewind of a flow whose calls have the given `steps`."""
+    """Plan the rewind of a flow whose calls have the given `steps`, by the first table above."""
     void = cause.named | {ordinal for ordinal in steps.keys() & cause.undone if is_result_held(steps[ordinal])}
-    failed_at = _start_of_failure(journal, steps, cause) if rules >= REWIND_RULES else cause.failed_at
+    if rules < REWIND_RULES:
+        return _rewind_by_old_rules(journal, steps, cause, can_reopen, clock, void)
+
+    failed_at = _start_of_failure(journal, steps, cause)
     ending = ending_position(journal, failed_at)
-    cut, seen = _find_cut(journal, 1 if cause.is_from_start else failed_at, void, rules)
-    later = journal.entries[cut:]
     later_results = _later_results(journal, steps, ending, void)
-    prefix = journal.entries[:cut] + _late_reactions(journal, later, seen, keeps_patches=bool(seen and later_results))
+    # A `once` step or a sub-flow can succeed although it was cancelled. It needs the time to do so again.
+    positions = {entry.number for entry in journal.entries if entry.kind == "cancel" and entry.ordinal in void}
+    positions.add(1 if cause.is_from_start else failed_at)
+    cut = _cut_journal(journal, cause, positions, void, has_later_results=bool(later_results))
+
+    # The calls that were in progress at the cut.
+    ended, reopened = _sort_open_calls(journal, steps, cause, can_reopen, cut, void, spoiled=void | cause.undone)
+    remaining = _remaining_calls(cut, ended, reopened)
+    renewed = _shadowed_deadlines(journal, cut.prefix, remaining) & steps.keys()
+    remaining |= renewed
+
+    # The calls that were not yet made.
+    kept = set[int]() if cause.is_from_start else later_results - cause.undone
+    kept = {ordinal for ordinal in kept if not _has_message(journal, steps.get(ordinal))}
+
+    entries = _new_entries(cut, remaining, ended, clock)
+    return Rewind(entries, cut.seen, ending, reopened, renewed, kept, steps.keys() - remaining - kept)
+
+
+def _rewind_by_old_rules(
+    journal: Journal,
+    steps: Mapping[int, Step],
+    cause: Cause,
+    can_reopen: Callable[[Step], bool],
+    clock: int,
+    void: Set[int],
+) -> Rewind:
+    """Plan a rewind as before `REWIND_RULES`, so that old logs replay to the same state.
+
+    The cancellation of a call never moves the cut, an undone call finishes again unless it is void, no deadline is
+    renewed, and a wait with a message is kept unless the run is parked.
+    """
+    ending = ending_position(journal, cause.failed_at)
+    later_results = _later_results(journal, steps, ending, void)
+    positions = {1 if cause.is_from_start else cause.failed_at}
+    cut = _cut_journal(journal, cause, positions, void, has_later_results=bool(later_results))
+
+    ended, reopened = _sort_open_calls(journal, steps, cause, can_reopen, cut, void, spoiled=void)
+    remaining = _remaining_calls(cut, ended, reopened)
+
+    kept = set[int]() if cause.is_from_start else later_results - cause.undone
+    if cause.parking is not None:
+        kept -= {ordinal for ordinal in journal.order() if _has_message(journal, steps.get(ordinal))}
+
+    entries = _new_entries(cut, remaining, ended, clock)
+    return Rewind(entries, cut.seen, ending, reopened, set(), kept, steps.keys() - remaining - kept)
+
+
+def _cut_journal(
+    journal: Journal, cause: Cause, positions: Set[int], void: Set[int], *, has_later_results: bool
+) -> _Cut:
+    """Cut a journal before the first event that is at one of `positions`, cancels the flow or ends a void call."""
+    index, seen = _find_cut(journal, positions, void)
+    later = journal.entries[index:]
+    keeps_patches = bool(seen) and has_later_results
+    prefix = journal.entries[:index] + _late_reactions(journal, later, seen, keeps_patches=keeps_patches)
 
     # If the code of a parked flow has raised the exception, the event stands, and only the reaction to it is removed.
     if cause.parking is not None:
         is_own_exception = seen + 1 == cause.failed_at and not cause.parking.reruns_call
         if not seen or (is_own_exception and later[0].ordinal not in void):
             prefix.append(later[0])
+    return _Cut(prefix, later, seen)
 
-    finished = _ordinals(prefix, "finish")
-    cancelled = _ordinals(prefix, "cancel")
+
+def _sort_open_calls(
+    journal: Journal,
+    steps: Mapping[int, Step],
+    cause: Cause,
+    can_reopen: Callable[[Step], bool],
+    cut: _Cut,
+    void: Set[int],
+    spoiled: Set[int],
+) -> tuple[list[int], set[int]]:
+    """Return the calls in progress at the cut that finish again, and those that are reopened.
+
+    `spoiled` are the calls whose success no longer holds.
+    """
+    finished = _ordinals(cut.prefix, "finish")
+    cancelled = _ordinals(cut.prefix, "cancel")
+    in_progress = [entry.ordinal for entry in cut.prefix if entry.kind == "call" and entry.ordinal not in finished]
     # A wait gives up its answer when it is cancelled.
-    spoiled = void | {ordinal for ordinal in _ordinals(later, "cancel") if ordinal in steps and steps[ordinal].answer}
-    if rules >= REWIND_RULES:
-        spoiled |= cause.undone
+    given_up = {ordinal for ordinal in _ordinals(cut.later, "cancel") if ordinal in steps and steps[ordinal].answer}
+    spoiled = spoiled | given_up
 
     ended: list[int] = []
     reopened: set[int] = set()
-    for ordinal in (entry.ordinal for entry in prefix if entry.kind == "call" and entry.ordinal not in finished):
+    for ordinal in in_progress:
         step = steps.get(ordinal)
         call = journal.calls[ordinal].call
         # A timer has no template, and starts again. But an entity's schedule must not shift with each outage.
@@ -129,18 +211,18 @@ def rewind(
             ended.append(ordinal)
         elif step is not None and (is_schedule or can_reopen(step)):
             reopened.add(ordinal)
+    return ended, reopened
 
-    remaining = _ordinals(prefix, "call") & {*finished, *cancelled, *ended, *reopened}
-    renewed = _shadowed_deadlines(journal, prefix, remaining) & steps.keys() if rules >= REWIND_RULES else set()
-    remaining |= renewed
-    entries = [entry for entry in prefix if entry.kind != "call" or entry.ordinal in remaining]
-    entries.extend(_finish_events(ended, later, clock))
-    kept = set[int]() if cause.is_from_start else later_results - cause.undone
-    if rules >= REWIND_RULES:
-        kept = {ordinal for ordinal in kept if not _has_message(journal, steps.get(ordinal))}
-    elif cause.parking is not None:
-        kept -= {ordinal for ordinal in journal.order() if _has_message(journal, steps.get(ordinal))}
-    return Rewind(entries, seen, ending, reopened, renewed, kept, steps.keys() - remaining - kept)
+
+def _remaining_calls(cut: _Cut, ended: list[int], reopened: set[int]) -> set[int]:
+    """Return the calls before the cut that stay in the journal."""
+    staying = {*_ordinals(cut.prefix, "finish"), *_ordinals(cut.prefix, "cancel"), *ended, *reopened}
+    return _ordinals(cut.prefix, "call") & staying
+
+
+def _new_entries(cut: _Cut, remaining: Set[int], ended: list[int], clock: int) -> list[Entry]:
+    entries = [entry for entry in cut.prefix if entry.kind != "call" or entry.ordinal in remaining]
+    return entries + _finish_events(ended, cut.later, clock)
 
 
 def is_result_held(call: Step) -> bool:
@@ -165,12 +247,8 @@ def _start_of_failure(journal: Journal, steps: Mapping[int, Step], cause: Cause)
     return cause.failed_at
 
 
-def _find_cut(journal: Journal, failed_at: int, void: Collection[int], rules: int) -> tuple[int, int]:
+def _find_cut(journal: Journal, positions: Set[int], void: Collection[int]) -> tuple[int, int]:
     """Return the index of the first event that has to turn out differently, and the position before it."""
-    positions = {failed_at}
-    if rules >= REWIND_RULES:
-        # A `once` step or a sub-flow can succeed although it was cancelled. It needs the time to do so again.
-        positions.update(entry.number for entry in journal.entries if entry.kind == "cancel" and entry.ordinal in void)
     seen = 0
     for index, entry in enumerate(journal.entries):
         if entry.kind not in EVENTS:
