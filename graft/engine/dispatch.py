@@ -29,6 +29,8 @@ def dispatch(s: State) -> None:
         _start_reserved(s)
         if s.agenda:
             return
+
+    # There are two fast paths, for a single queued step and for a single run. Neither has to choose between runs.
     only = s.queue.only
     if only is not None and _start_only(s, *only[:2]):
         return
@@ -38,6 +40,7 @@ def dispatch(s: State) -> None:
         s.queue.index_only()
         if _start_single_run(s):
             return
+
     while not (s.agenda or s.queue.is_empty()):
         lines, lacking_resources = _open_lines(s)
         if not lines:
@@ -45,9 +48,11 @@ def dispatch(s: State) -> None:
         if s.is_legacy_standalone:
             lines = {s.queue.first_by_kind(lines)}
         number = s.meta.next_position
-        if not (
-            lacking_resources and machines.try_reserve(s, *s.queue.first(lines | lacking_resources, number, s.flows))
-        ):
+        # If the step whose turn it is lacks resources, smaller ones could overtake it forever without a reservation.
+        has_reserved = False
+        if lacking_resources:
+            has_reserved = machines.try_reserve(s, *s.queue.first(lines | lacking_resources, number, s.flows))
+        if not has_reserved:
             _place(s, *s.queue.first(lines, number, s.flows))
     s.set_refill_timer()
 

@@ -205,10 +205,15 @@ class Engine:
         return [want for want in loads if want.what not in ("run", "record") or not s.shelf.has(want.key)]
 
     def apply(self, index: int, command: Command) -> Applied:
-        """Apply the committed command at log `index`, which must increase with each call."""
+        """Apply the committed command at log `index`, which must increase with each call.
+
+        A command is applied in *sections*, each of which affects one run, so that an exception quarantines only that
+        run. The later ones are generated lazily, because they follow from what the earlier ones have changed.
+        """
         assert index > self.applied, f"entry {index} was applied before ({self.applied})"
         s = self.state
         s.open(index)
+        # Commands are stamped before they are ordered, and by different members, but time must not go back.
         s.meta.now = max(s.meta.now, command.now)
         s.meta.wall = max(s.meta.wall, command.wall)
         # Only `TimersDue` works off arrears, or a burst of other entries would each add a batch.
@@ -217,13 +222,17 @@ class Engine:
         self._rejection = None
         effects: list[Effect] = []
         for run_no, section in chain(_SECTIONS[type(command)](self, command), _consequences(s), hooks.sections(s)):
-            self._rejection = self._section(run_no, section, effects) or self._rejection
+            rejection = self._section(run_no, section, effects)
+            self._rejection = rejection or self._rejection
         effects.extend(s.close())
         self.applied = index
         return Applied(index, self._result, self._rejection, tuple(effects))
 
     def _section(self, run_no: int, section: Callable[[], str | None], effects: list[Effect]) -> str | None:
-        """Atomically apply the part of a command that affects one run."""
+        """Atomically apply the part of a command that affects one run, and everything that follows from it.
+
+        Only an exception rolls back. A handler that returns a rejection keeps its changes, so it should check first.
+        """
         s = self.state
         s.begin()
         s.edit(s.meta)
@@ -232,6 +241,8 @@ class Engine:
                 moves.wake(s, run_no)
                 scopes.run_agenda(s)  # A forced failover that the run has missed may have left work.
             rejection = section()
+            # The agenda goes first, so that the steps which it readies compete for the free slots in this same entry.
+            # A start can add to the agenda in turn, such as the next items of a map.
             while True:
                 scopes.run_agenda(s)
                 if s.repaired_scopes:
@@ -283,7 +294,11 @@ class Engine:
         return None
 
     def _start(self, command: StartRun, overlap: Concurrency | None = None, may_repeat: bool = False) -> str | None:
-        """Start a run. `overlap` is the policy of the schedule that fired it, if any."""
+        """Start a run. `overlap` is the policy of the schedule that fired it, if any.
+
+        Repeats are recognised before any limit is checked, so that a client which resends a start learns of its run
+        even if there is no room for another. With such a rejection, the result is the number of the existing run.
+        """
         s = self.state
         if accepted := start_tokens.accepted_run(s, command):
             start_tokens.record(s, command, accepted)
@@ -303,18 +318,25 @@ class Engine:
         if (shared := coalescing.check_start(s, graph.plan.stored_name, command.coalesce, command.follows)) is not None:
             self._result = shared[1]
             return shared[0]
+
         if self._is_full():
             return TOO_MANY_RUNS
         if command.backfill:
             overlap = Concurrency(limit=command.backfill, when_full="queue", max_queue=None)
         if rejection := admission.check_admission(s, graph.plan.stored_name, command, overlap):
             return rejection
+
         # The pools may have been dropped with the last run that used them.
         pools.declare(s, [pool for pool in pools.declared(graph).items() if pool[0] not in s.pools])
         run = admission.add(s, command.run_id, graph, command.base)
-        run.request, run.may_repeat = request_digest(command), may_repeat
-        run.schedule, run.scheduled_time, run.backfill = command.schedule, command.scheduled_time, command.backfill
-        run.no_cache, run.home, run.started_by = command.no_cache, command.leader, command.started_by
+        run.request = request_digest(command)
+        run.may_repeat = may_repeat
+        run.schedule = command.schedule
+        run.scheduled_time = command.scheduled_time
+        run.backfill = command.backfill
+        run.no_cache = command.no_cache
+        run.home = command.leader
+        run.started_by = command.started_by
         run.nonce = command.nonce
         run.has_generated_id = command.is_id_generated
         if command.resend_ms:
@@ -329,6 +351,7 @@ class Engine:
             s.write_value(run.no, 0, NONE, INHERITED, command.inherited)
         if command.files is not None:
             carried_files.inherit(s, run, command.files)
+
         admission.start(s, run, command, overlap)
         if s.meta.rules >= KEY_CHOICE_RULES:
             key_choice.require(s, run)
@@ -338,6 +361,8 @@ class Engine:
             )
             answers.accept(s, run, message)
         if command.decided:
+            # Decisions that depend only on the params come with the start, which saves an entry. They apply only to
+            # steps that are `ready`, so the agenda runs first.
             scopes.run_agenda(s)
             self._apply_decisions(run, command.decided)
         pause_suspect_saga(s, run)
@@ -345,12 +370,14 @@ class Engine:
         return None
 
     def _settle(self, command: AttemptSettled) -> str | None:
-        replaced, self._rows = self._rows, ()
+        """Record an attempt's outcome. Only one that `steps.settle` accepts may enter the cache or end a task's run."""
+        replaced = self._rows  # the cached result that this one replaces, if any
+        self._rows = ()
         step = self.state.steps.get((command.run, command.scope, command.ordinal))
         if command.prediction is not None:
             return predictions.settle(self.state, step, command)
         if step is not None and reclaims.try_detach(self.state, step, command):
-            return None
+            return None  # The attempt is not lost yet: its worker may reconnect and reclaim it.
         rejection = steps.settle(self.state, step, command)
         if rejection is None and step is not None:
             if command.cache_key:
@@ -359,11 +386,13 @@ class Engine:
         return rejection
 
     def _succeed(self, successes: list[AttemptSettled]) -> None:
+        """Record a batch of one run's successes, and add the rejected ones to the result."""
         s = self.state
         for success in successes:
             key = (success.run, success.scope, success.ordinal)
             step = s.steps.get(key)
-            if step is None or steps.settle(s, step, success) is not None:
+            rejection = steps.settle(s, step, success)
+            if step is None or rejection is not None:
                 self._result.append(AttemptId(*key, success.token))
             else:
                 task_results.conclude(s, step, success.value)
@@ -422,12 +451,17 @@ class Engine:
                 self._fire(moves.due_timers(self.state, run, is_wall=is_wall), is_wall)
 
     def _fire_step(self, step: Step, when: int, wall: bool) -> None:
+        """Act on a step's timer, which is on the wall clock or else on engine time.
+
+        Timers are never removed, so one counts only if a field of the step still has its time. `total_timeout` wins
+        over a `due` at the same time, whose meaning depends on what the step is waiting for.
+        """
         s = self.state
         if not wall and step.stays_until == when:  # Another of its timers may be due at the same time.
             staying.expire(s, step)
         if wall:
             if step.wake == when:
-                steps.follow_clock(s, step)
+                steps.follow_clock(s, step)  # This may move `wake`, which is why it is compared again.
             if step.wake == when and step.awaits_answer:
                 answers.time_out(s, step)
             elif step.wake == when and step.status == "waiting":

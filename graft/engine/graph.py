@@ -234,38 +234,47 @@ def _line(node: Node, flow: str) -> QueueLine:
     return QueueLine(requirements, tuple((pool_name(flow, name), count) for name, count in node.uses))
 
 
+def _edges(nodes: Sequence[Node], ordinals: Mapping[str, int]) -> list[tuple[int, int, int]]:
+    """Return the source, target and kind of each edge. A `catch` replaces any other edge between the same nodes."""
+    caught: dict[int, set[int]] = {}  # target -> its sources
+    for source, node in enumerate(nodes):
+        for catch in node.catch:
+            caught.setdefault(ordinals[catch.to], set()).add(source)
+
+    edges: list[tuple[int, int, int]] = []
+    for target, node in enumerate(nodes):
+        handled = caught.get(target, set())
+        for source in sorted(handled):
+            edges.append((source, target, CATCH))
+        for kind, names in ((NEED, node.needs), (AFTER, node.after)):
+            for name in names:
+                if ordinals[name] not in handled:
+                    edges.append((ordinals[name], target, kind))
+    return edges
+
+
 def _block_graph(block: Block, path: tuple[str, ...]) -> BlockGraph:
+    """Number the nodes of a block, and index its edges."""
+    # Steps are stored by ordinal. So after an upgrade `places` gives the order, and a removed node leaves a stand-in.
     declared = {node.name: node for node in block.nodes + block.finals}
     nodes = tuple(declared.get(name) or Node(name, REMOVED_ACTION) for name in block.places or declared)
     ordinals = {node.name: i for i, node in enumerate(nodes) if node.name in declared}
-    body, finals = (tuple(ordinals[node.name] for node in section) for section in (block.nodes, block.finals))
-    last = frozenset(finals)
+    body = tuple(ordinals[node.name] for node in block.nodes)
+    finals = tuple(ordinals[node.name] for node in block.finals)
+    in_finally = frozenset(finals)
+
     successors: list[list[tuple[int, int]]] = [[] for _ in nodes]
     need_sources: list[list[int]] = [[] for _ in nodes]
-    in_degrees = ([0] * len(nodes), [0] * len(nodes), [0] * len(nodes))
+    in_degrees = ([0] * len(nodes), [0] * len(nodes), [0] * len(nodes))  # by kind of edge
+    for source, target, kind in _edges(nodes, ordinals):
+        if (source in in_finally) != (target in in_finally):
+            continue  # `finally` waits for the whole body anyway.
+        successors[source].append((target, kind))
+        in_degrees[kind][target] += 1
+        if kind == NEED:
+            need_sources[target].append(source)
 
-    def connect(source: int, target: int, kind: int) -> None:
-        if (source in last) == (target in last):
-            successors[source].append((target, kind))
-            in_degrees[kind][target] += 1
-            if kind == NEED:
-                need_sources[target].append(source)
-
-    caught: dict[int, set[int]] = {}  # target -> its sources
-    for i, node in enumerate(nodes):
-        for catch in node.catch:
-            caught.setdefault(ordinals[catch.to], set()).add(i)
-    for i, node in enumerate(nodes):
-        starts = caught.get(i, set())
-        for source in sorted(starts):
-            connect(source, i, CATCH)
-        for name in node.needs:
-            if ordinals[name] not in starts:
-                connect(ordinals[name], i, NEED)
-        for name in node.after:
-            if ordinals[name] not in starts:
-                connect(ordinals[name], i, AFTER)
-    free = [i for i in sorted(ordinals.values()) if not any(kind[i] for kind in in_degrees)]
+    free = [i for i in sorted(ordinals.values()) if not any(counts[i] for counts in in_degrees)]
     return BlockGraph(
         block,
         nodes,
@@ -280,8 +289,8 @@ def _block_graph(block: Block, path: tuple[str, ...]) -> BlockGraph:
         afters=tuple(in_degrees[AFTER]),
         catches=tuple(in_degrees[CATCH]),
         raced=_raced(nodes, need_sources, successors),
-        sources=tuple(i for i in free if i not in last),
-        final_sources=tuple(i for i in free if i in last),
+        sources=tuple(i for i in free if i not in in_finally),
+        final_sources=tuple(i for i in free if i in in_finally),
         is_async=is_async(block),
     )
 

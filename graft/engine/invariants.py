@@ -233,7 +233,11 @@ def shared_pools_obey_every_run(s: State) -> None:
 
 
 def concurrency_keys_match_records(s: State) -> None:
-    """Check that concurrency keys respect their limits and have no waiters below the limit."""
+    """Check that concurrency keys respect their limits and have no waiters below the limit.
+
+    The holders and waiters are derived from the records, as after a restart, and must equal the live indexes. A paused
+    run keeps its keys, but waits for none.
+    """
     holders: dict[str, set[Owner]] = {}
     waiting: dict[str, set[Owner]] = {}
     for run in s.live_runs():
@@ -260,8 +264,9 @@ def concurrency_keys_match_records(s: State) -> None:
         assert len(bound) <= max(limit_of(s, name, owner) for owner in owners), f"too many hold {name}"
     for name in waiting:
         if s.keys.shelved_head(name) is not None:
-            continue
+            continue  # The first in line may be on disk.
         _, first = s.keys.queue.head(name)
+        # Keys are granted in batches, so one may be free while the engine is behind.
         assert s.meta.is_behind or s.keys.held(name) >= limit_of(s, name, first), (
             f"{first} waits for {name}, which is free"
         )
@@ -358,15 +363,17 @@ def no_run_is_stuck(s: State) -> None:
         can_progress |= threads.is_holding_end(s, run) and bool(s.scopes[run.no, 0].deadline)
         for step in s.steps_of_run(run.no):
             if step.is_suspended:
-                continue
+                continue  # A function that awaits its calls can continue only if one of those can.
             if step.status in ("ready", "queued", "waiting", "backing_off", "uncertain") or step.member:
                 can_progress = True
+            # The timers of a paused run are dropped when they are due, and set again when it resumes.
             if (step.status == "backing_off" or step.due) and not run.paused:
                 assert (step.due, step.run, step.scope, step.ordinal) in s.timers, f"{step} has no timer"
             if step.stays_until and not run.paused:
                 assert (step.stays_until, step.run, step.scope, step.ordinal) in s.timers, f"{step} stays for ever"
             if step.wake and not run.paused:
                 assert (step.wake, step.run, step.scope, step.ordinal) in s.wakes, f"{step} has no timer"
+        # A run that is paused for the review of a failover awaits a user, even with no step left.
         assert can_progress or run.pause_note == MAY_BE_UNDONE, f"{run} is stuck"
 
 
@@ -412,12 +419,15 @@ def peers_are_indexed(s: State) -> None:
         assert is_passing == bool(run.passing), f"the messages that {run} passes on do not match {held}"
     descendants = {(origin, no) for origin, runs in s.descendants.items() for no in runs}
     assert descendants == {(run.origin, run.no) for run in live if run.origin}, "index of descendants"
+
+    # Each live call is ticked off, so that any entry left over is stale.
     calls = {(no, topic, key) for no, topics in s.peer_calls.items() for topic, keys in topics.items() for key in keys}
     for key, step in s.steps.items():
         if step.peer is not None and step.status not in FINAL:
             assert (step.peer.no, step.peer.topic, key) in calls, f"{step} is not indexed by its peer"
             calls.remove((step.peer.no, step.peer.topic, key))
             peer = s.unfinished_run(step.peer.no)
+            # The waiters of a finished run are woken in batches, so a scan may have yet to reach this one.
             is_scanned = any(scan.group == group_of(step) for scan in s.meta.scans)
             assert not step.awaits_peer or is_scanned or peer is not None, f"{step} missed an end"
     assert not calls, "index of calls to other runs"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any
 
 import msgspec
@@ -75,33 +76,61 @@ def _live_alias(s: State, no: int) -> str:
 def _recipients(s: State, keys: list[bytes]) -> list[Want]:
     """Return the loads that show what has become of the messages with these keys."""
     if s.meta.rules < HOLD_RULES:
-        return [Want("id", key) for key in keys if key not in s.known_ids]
+        return _missing_ids(s, keys)
     return [Want("recipient", key) for key in keys]
 
 
-def required_loads(s: State, command: Command) -> list[Want]:
-    """Return the loads for `command`, in order. They depend on what is in memory, so they are not declared on it."""
-    loads: list[Want] = []
-    if isinstance(command, AttemptSettled) and command.adds is not None:
+def _missing_ids(s: State, keys: Iterable[bytes]) -> list[Want]:
+    return [Want("id", key) for key in keys if key not in s.known_ids]
+
+
+def _missing_plans(s: State, plans: Iterable[str]) -> list[Want]:
+    return [Want("plan", plan) for plan in plans if plan not in s.plans]
+
+
+def _outcome_loads(s: State, command: AttemptSettled) -> list[Want]:
+    """Return the loads for an outcome. Most need none, because a step with an attempt is always in memory."""
+    if command.adds is not None:
         scope = s.scopes.get((command.run, command.scope))
         if scope is not None and scope.history is not None and scope.history.swept < scope.history.first:
+            # This activation deletes the steps from before a restart, which may have been evicted.
             return [Want("run", command.run)]
-    if isinstance(command, AttemptSettled) and command.run in s.runs and _parks_run(command):
+    if command.run in s.runs and _parks_run(command):
+        # Any later command may rewind a parked run (`graft.engine.operations.parking`).
         return [Want("run", command.run)]
-    is_uncached_outcome = isinstance(command, AttemptSettled) and not command.cache_key
-    if is_uncached_outcome or isinstance(command, (Decided, SucceedAttempts)):
-        return loads  # the common case
+    if command.cache_key and (result := cache.key_to_replace(s, command)) is not None:
+        return [Want("results", (result,))]
+    return []
+
+
+def _start_loads(s: State, command: StartRun | FireSchedule) -> list[Want]:
+    """Return the loads for a start: its plan, and whatever would show that it repeats an earlier one."""
+    loads = _missing_ids(s, [id_key(command.run_id)]) if command.run_id else []
+    loads += _missing_plans(s, [command.plan])
+    if isinstance(command, StartRun):
+        if command.alias:
+            loads += _recipients(s, aliases.keys_of(command))
+        if command.token:
+            loads += _missing_ids(s, [start_tokens.token_key(command.token)])
+    return loads
+
+
+def required_loads(s: State, command: Command) -> list[Want]:
+    """Return the loads for `command`, in order. They depend on what is in memory, so they are not declared on it.
+
+    Loading a `record` drains the engine, which may evict plans and ids. So it comes first, and the loads after it are
+    requested even if they are in memory now.
+    """
+    # Most entries are of these kinds, and `match` would try its cases one by one.
+    if isinstance(command, AttemptSettled):
+        return _outcome_loads(s, command)
+    if isinstance(command, (Decided, SucceedAttempts)):
+        return []
+
+    loads: list[Want] = []
     match command:
         case StartRun() | FireSchedule():
-            if command.run_id and (key := id_key(command.run_id)) not in s.known_ids:
-                loads.append(Want("id", key))
-            if command.plan not in s.plans:
-                loads.append(Want("plan", command.plan))
-            if isinstance(command, StartRun):
-                if command.alias:
-                    loads += _recipients(s, aliases.keys_of(command))
-                if command.token and (key := start_tokens.token_key(command.token)) not in s.known_ids:
-                    loads.append(Want("id", key))
+            return _start_loads(s, command)
         case StartRuns():
             loads += dict.fromkeys(want for start in command.starts for want in required_loads(s, start))
         case CallPeer(peer=peer, start=start) if peer is not None and start is not None:
@@ -111,38 +140,34 @@ def required_loads(s: State, command: Command) -> list[Want]:
         case CallPeer(peer=peer, retry=retry) if peer is not None and retry is not None:
             return required_loads(s, peers.retry_command(peer, command))
         case PassMessages(run=run, run_id=run_id, plan=plan):
-            loads.append(Want("record", run))  # first, since its drain may evict the plan and the id
+            loads.append(Want("record", run))
             if not command.problem:
                 loads += [Want("messages", run), Want("id", id_key(run_id)), Want("plan", plan)]
         case FireTrigger(plan=plan):
-            loads += [Want("id", key) for key in triggers.keys_of(command) if key not in s.known_ids]
-            loads += [Want("plan", plan)] if plan not in s.plans else []
-        case SetSchedules(plan=plan) | DeployFlow(plan=plan) if plan not in s.plans:
-            loads.append(Want("plan", plan))
+            return _missing_ids(s, triggers.keys_of(command)) + _missing_plans(s, [plan])
+        case SetSchedules(plan=plan) | DeployFlow(plan=plan):
+            return _missing_plans(s, [plan])
         case ActivateVersion(flow=flow, number=number) if flow in s.deployments:
-            if (version := s.deployments[flow].version(number)) is not None and version.plan not in s.plans:
-                loads.append(Want("plan", version.plan))
+            if (version := s.deployments[flow].version(number)) is not None:
+                return _missing_plans(s, [version.plan])
         case RegisterRelease():
-            loads += [Want("plan", plan) for plan in apps.plans_of(s, command) if plan not in s.plans]
+            return _missing_plans(s, apps.plans_of(s, command))
         case TimersDue():
-            plans = (flow.plan for release in apps.successors(s) for flow in release.flows)
-            loads += [Want("plan", plan) for plan in plans if plan not in s.plans]
-        case AttemptSettled() if command.cache_key:
-            if (result := cache.key_to_replace(s, command)) is not None:
-                loads.append(Want("results", (result,)))
+            return _missing_plans(s, (flow.plan for release in apps.successors(s) for flow in release.flows))
         case ForgetResults(results=results):
             loads.append(Want("results", tuple(key for key, _ in results)))
         case AnswerWait():
-            loads += [Want("id", key) for key in answers.keys_of(command) if key not in s.known_ids]
+            loads += _missing_ids(s, answers.keys_of(command))
             if command.signal and (alias := _live_alias(s, command.run)):
                 loads += _recipients(s, [alias_message_key(alias, command.id)])
         case AddLogChunks(chunks=chunks):
-            loads += [Want("id", key) for run_id, _, _ in chunks if (key := id_key(run_id)) not in s.known_ids]
+            return _missing_ids(s, [id_key(run_id) for run_id, _, _ in chunks])
         case ReleaseClaims(claims=claims):
-            loads += [Want("id", key) for key in claims if key not in s.known_ids]
+            return _missing_ids(s, claims)
         case ReportAnomalies(run_no=run, plan=plan, anomalies=anomalies):
-            loads.append(Want("record", run))  # first, since its drain may evict the plan and the ids
-            loads += [Want("plan", plan)] if plan else []
+            loads.append(Want("record", run))
+            if plan:
+                loads.append(Want("plan", plan))
             loads += [Want("id", anomaly_key(run, anomaly_id)) for anomaly_id, _ in anomalies]
         case ResolveStep(run=run, scope=no, ordinal=ordinal) | RecordLateResult(attempt=(run, no, ordinal, _)):
             step = s.steps.get((run, no, ordinal))
@@ -157,6 +182,5 @@ def required_loads(s: State, command: Command) -> list[Want]:
         case RetryRun(run=run) if run not in s.runs or s.runs[run].status in FINAL:
             loads.append(Want("run", run))  # even if it is in memory, its finished steps may be evicted
         case UpgradeRun(run=run, plan=plan):
-            loads += [Want("plan", plan)] if plan not in s.plans else []
-            loads.append(Want("run", run))
+            return [*_missing_plans(s, [plan]), Want("run", run)]
     return loads

@@ -82,7 +82,10 @@ def estimate_queued_since(s: State, run: Run) -> int:
 
 
 def update(s: State) -> None:
-    """Count the changes of the current section. Call this once, just before it commits."""
+    """Count the changes of the current section. Call this once, just before it commits.
+
+    A run's activity depends on all its steps, so it is set only after every changed record has been counted.
+    """
     if s.meta.rules < COUNT_RULES:
         return
     changed: dict[int, Run] = {}
@@ -90,11 +93,13 @@ def update(s: State) -> None:
     served: set[int] = set()
     for record, before in s.edits():
         if type(record) is Step:
-            if (run := s.runs.get(record.run)) is not None:
-                changed[run.no] = run
-                _count_step(s, run, record, before)
-                if run.queued_since and _is_served(s, record):
-                    served.add(run.no)
+            run = s.runs.get(record.run)
+            if run is None:
+                continue
+            changed[run.no] = run
+            _count_step(s, run, record, before)
+            if run.queued_since and _is_served(s, record):
+                served.add(run.no)
         elif type(record) is Run and not record.deleted:
             changed[record.no] = record
             has_started = _is_start(record, before)
@@ -103,13 +108,19 @@ def update(s: State) -> None:
             was_unfinished = before is not None and _run_fields(before)[0] not in FINAL
             if has_started or (was_unfinished and record.status in FINAL):
                 _count_in_minute(s, record, has_started=has_started)
+
     for run in changed.values():
         if not run.activity and run.status not in FINAL:
-            s.edit(run)
-            run.running_steps, run.queued_steps = count_steps(s.steps_of_run(run.no))
-            if run.no not in started and activity_of(run, run.running_steps, run.queued_steps) == QUEUED:
-                run.queued_since = estimate_queued_since(s, run)
+            _join_counts(s, run, has_started=run.no in started)
         _set_activity(s, run, is_served=run.no in served)
+
+
+def _join_counts(s: State, run: Run, *, has_started: bool) -> None:
+    """Count the steps of a run that has no counts to adjust: it has just started, or predates `COUNT_RULES`."""
+    s.edit(run)
+    run.running_steps, run.queued_steps = count_steps(s.steps_of_run(run.no))
+    if not has_started and activity_of(run, run.running_steps, run.queued_steps) == QUEUED:
+        run.queued_since = estimate_queued_since(s, run)
 
 
 def _is_start(run: Run, before: tuple[Any, ...] | None) -> bool:

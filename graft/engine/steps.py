@@ -547,14 +547,16 @@ def _custody(s: State, step: Step, kind: str) -> Custody | None:
 def release(s: State, step: Step) -> None:
     """Release a finished attempt's slot, resources and pool units."""
     assert step.member, f"{step} has no attempt"
-    key, line = key_of(step), s.line_of(step)
+    key = key_of(step)
+    line = s.line_of(step)
     s.attempts.get(step.member, {}).pop(key, None)
     if s.is_attached(step):
         s.ledger.release(step.member, line.requirements.kind, line.requirements.needs)
     if line.uses:
         pools.release(s, line.uses, key)
     s.edit(step)
-    step.member, step.incarnation = "", 0
+    step.member = ""
+    step.incarnation = 0
     if step.job:
         jobs.end(s, step)
 
@@ -573,6 +575,7 @@ def settle(s: State, step: Step | None, command: AttemptSettled) -> str | None:
         return "the attempt no longer holds a valid token"
     if not step.member:
         return "the step has no attempt"
+
     if step.job:
         if command.status == jobs.DETACHED:
             jobs.detach(s, step, command.error)
@@ -584,6 +587,9 @@ def settle(s: State, step: Step | None, command: AttemptSettled) -> str | None:
     release(s, step)
     step.awaits_claim = False
     step.due = 0
+
+    # On an app's worker, code can outlive its attempt: in a thread that cannot be stopped, or on a worker that was only
+    # disconnected. So a thread is recorded, and `orphan` and `custody` stay if the attempt may still be running.
     if step.release and s.node_of(step).effect == "once" and not _may_still_run(s, command):
         threads.forget_in_run(s, s.run_of(step), step.orphan)
         step.orphan = 0
@@ -593,6 +599,7 @@ def settle(s: State, step: Step | None, command: AttemptSettled) -> str | None:
         threads.record_in_run(s, step, step.orphan)
     if not _may_still_run(s, command):
         step.custody = None
+
     step.footprint = command.footprint
     if command.scratch_id:
         _record_scratch(s, step, command.scratch_id)
@@ -600,20 +607,25 @@ def settle(s: State, step: Step | None, command: AttemptSettled) -> str | None:
     _store_exception(s, step, command)
     if s.scope_of(step).history is not None and _settle_activation(s, step, command):
         return None
+
     graph = decode_added(s, step, command)
-    if (
-        command.status == "succeeded"
-        and (error := _apply_state_update(s, step, command.state or b"", graph)) is not None
-    ):
-        graph, command = None, replace(command, status="failed", value=None, error=error)
+    if command.status == "succeeded":
+        error = _apply_state_update(s, step, command.state or b"", graph)
+        if error is not None:
+            graph = None
+            command = replace(command, status="failed", value=None, error=error)
+
     step.deferred = step.deferred + 1 if command.status == "deferred" else 0
-    step.replaced_undone += command.status == PARTLY_UNDONE
+    if command.status == PARTLY_UNDONE:
+        step.replaced_undone += 1
+    # An attempt that `interrupt` has cancelled is to run again, so its step is not ending.
     restarts = step.status == "cancelling" and step.ending == RESTART
     if restarts:
         step.ending = ""
     if command.status != "succeeded":
         _settle_unsuccessful(s, step, command, restarts=restarts)
         return None
+
     step.key_digest = command.key_digest
     if len(s.members) > 1:
         _record_locality(s, step, ran_on)
@@ -667,32 +679,25 @@ def _settle_unsuccessful(s: State, step: Step, command: AttemptSettled, *, resta
     only after a possible effect is recorded for its undo. Uncertainty comes before restarts and retries, which would
     run a `once` step a second time.
     """
-    node, is_uncertain = s.node_of(step), may_have_happened(command.status, command.error, s.meta.rules)
+    node = s.node_of(step)
     step.heartbeat = command.heartbeat or step.heartbeat
     # These error types have a meaning only in the run of an app (`graft.plan.apps`).
     error_type = command.error.type if step.release and command.error is not None else ""
     is_refused = command.status == "failed" and error_type == REPLAY
-    is_uncertain = is_uncertain and not is_refused
-    if command.is_in_doubt:
-        step.is_in_doubt = True
-        is_uncertain = is_uncertain or _awaits_verdict(step, node, command)
-    if s.meta.rules >= CHECKED_FAILURE_RULES and node.effect == "once" and not (is_uncertain or is_refused):
-        step.is_unchecked = _may_hide_effect(command)
-        step.failed_wall = s.meta.wall
-    if is_uncertain and node.check is not None and s.meta.rules >= DOUBT_RULES:
-        step.check_after = s.meta.wall + check_delay_ms(node)
-    if is_uncertain and (node.undo is not None or node.effect == "once"):
-        step.may_have_effect = True
-    # An undo must not overtake the unanswered request of a `once` step (`graft.engine.possible_effects`).
-    if command.has_committed and node.undo is not None and not (step.is_in_doubt and node.effect == "once"):
-        step.may_have_effect = True
-    if step.status == "cancelling" and not restarts and is_uncertain and node.effect == "once" and s.may_continue(step):
+    is_uncertain = _record_possible_effect(s, step, node, command, is_refused=is_refused)
+
+    is_cancelled = step.status == "cancelling" and not restarts
+    if is_cancelled and is_uncertain and node.effect == "once" and s.may_continue(step):
+        # The async flow around it could carry on as if the effect had not happened.
         step.ending = step.ending or "cancelled"
         _mark_uncertain(s, step, command.error or INTERRUPTED)
-    elif step.status == "cancelling" and not restarts:
+    elif is_cancelled:
         finish(s, step, step.ending or "cancelled", step.reason, error=_cause(command))
     elif command.status == PARTLY_UNDONE:
-        step.attempt, step.lost, step.error = 0, 0, None  # each item has its own retry budget
+        # Each item has its own retry budget.
+        step.attempt = 0
+        step.lost = 0
+        step.error = None
         step.heartbeat = None
         step.cleared = 0
         s.move(step, "lose", "undid an item that a retry or an upgrade replaced")
@@ -721,6 +726,28 @@ def _settle_unsuccessful(s: State, step: Step, command: AttemptSettled, *, resta
         repeat(s, step, f"{PREEMPTED}: {command.error.title}"[:200], command.error)
     else:
         _fail_or_back_off(s, step, command)
+
+
+def _record_possible_effect(s: State, step: Step, node: Node, command: AttemptSettled, *, is_refused: bool) -> bool:
+    """Record what an unsuccessful attempt leaves to a check or an undo, and return whether its effect is uncertain."""
+    is_uncertain = may_have_happened(command.status, command.error, s.meta.rules) and not is_refused
+    if command.is_in_doubt:
+        step.is_in_doubt = True
+        is_uncertain = is_uncertain or _awaits_verdict(step, node, command)
+
+    if s.meta.rules >= CHECKED_FAILURE_RULES and node.effect == "once" and not (is_uncertain or is_refused):
+        step.is_unchecked = _may_hide_effect(command)
+        step.failed_wall = s.meta.wall
+    if is_uncertain and node.check is not None and s.meta.rules >= DOUBT_RULES:
+        # An earlier check could overtake the attempt's request.
+        step.check_after = s.meta.wall + check_delay_ms(node)
+
+    if is_uncertain and (node.undo is not None or node.effect == "once"):
+        step.may_have_effect = True
+    # An undo must not overtake the unanswered request of a `once` step (`graft.engine.possible_effects`).
+    if command.has_committed and node.undo is not None and not (step.is_in_doubt and node.effect == "once"):
+        step.may_have_effect = True
+    return is_uncertain
 
 
 def _may_hide_effect(command: AttemptSettled) -> bool:

@@ -205,6 +205,7 @@ class Walk:
             return
         counters = _Counters()
         last: bytes | None = None
+        # Each page with its depth, and the range `low <= key < high` in which a lookup would reach it.
         stack: list[tuple[int, int, bytes | None, bytes | None]] = [(tree.root, 1, None, None)]
         while stack:
             number, depth, low, high = stack.pop()
@@ -215,19 +216,22 @@ class Walk:
             if flags == BRANCH and depth < min(tree.depth, MAX_DEPTH):
                 counters.branch += 1
                 stack.extend(self._children(location, number, page, depth, low, high, order))
-            elif flags == LEAF and depth == tree.depth:
-                counters.leaf += 1
-                for key, node_flags, value in self._leaf_nodes(location, number, page, counters):
-                    counters.entries += 1
-                    rank = order(key)
-                    if (last is not None and rank <= last) or (low is not None and rank < low):
-                        self._report(location, f"page {number} is out of order at key {key.hex()}")
-                    if high is not None and rank >= high:
-                        self._report(location, f"page {number} holds key {key.hex()}, which belongs on a later page")
-                    last = rank
-                    yield key, node_flags, value
-            else:
+                continue
+            if flags != LEAF or depth != tree.depth:  # All leaves of a B+ tree have the same depth.
                 self._report(location, f"page {number} has the wrong kind, {flags:#x} at depth {depth}")
+                continue
+
+            counters.leaf += 1
+            for key, node_flags, value in self._leaf_nodes(location, number, page, counters):
+                counters.entries += 1
+                rank = order(key)
+                if (last is not None and rank <= last) or (low is not None and rank < low):
+                    self._report(location, f"page {number} is out of order at key {key.hex()}")
+                if high is not None and rank >= high:
+                    self._report(location, f"page {number} holds key {key.hex()}, which belongs on a later page")
+                last = rank
+                yield key, node_flags, value
+
         expected = (tree.branch_pages, tree.leaf_pages, tree.overflow_pages, tree.entries)
         if expected != (counters.branch, counters.leaf, counters.overflow, counters.entries):
             self._report(location, f"expected counters {expected}, found {counters}")

@@ -159,8 +159,10 @@ class Assigner:
         """
         run_no, scope_no, ordinal = effect.key
         state = self._engine.state
-        run, scope = state.runs[run_no], state.scopes[run_no, scope_no]
+        run = state.runs[run_no]
+        scope = state.scopes[run_no, scope_no]
         path = self._paths.path(run_no, scope_no, ordinal)
+        # Only the items of one map or loop share a node, and any later entry may have changed what they read.
         applied, last = self._last
         if last is None or applied != self._engine.applied or scope.node == NONE or last.key[:2] != (run_no, scope_no):
             assignment = self._build(effect, run, scope, path, page)

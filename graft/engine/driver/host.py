@@ -210,8 +210,10 @@ class Host:
         max_result_bytes: int = MAX_RESULT_BYTES,
         strict: bool = False,
     ) -> None:
-        self.environment, self.observers = environment, list[MemberObserver]()
-        self.max_result_bytes, self.max_waiting_bytes = max_result_bytes, MAX_WAITING_BYTES
+        self.environment = environment
+        self.observers: list[MemberObserver] = []
+        self.max_result_bytes = max_result_bytes
+        self.max_waiting_bytes = MAX_WAITING_BYTES
         self.driver = RaftDriver(
             environment.store,
             self,
@@ -235,12 +237,10 @@ class Host:
             strict=strict,
             directory=self.driver.identity.incarnation,
         )
-        self.engine, self.view, self.values, self.paths = (
-            orchestrator.engine,
-            orchestrator.view,
-            orchestrator.values,
-            orchestrator.paths,
-        )
+        self.engine = orchestrator.engine
+        self.view = orchestrator.view
+        self.values = orchestrator.values
+        self.paths = orchestrator.paths
         self.attempts = orchestrator.attempts
         self.attempts.may_batch = lambda: self.driver.version >= SucceedAttempts.since_version
         self.blob_owners = BlobOwners(self.view, lambda command: self.submitter.request(command), self.stamp)
@@ -496,6 +496,7 @@ class Host:
 
     def dispatch(self, batch: list[Applied]) -> None:
         self._execute(self.orchestrator.dispatch(batch))
+        # A follower acts on an entry only once it knows of the commit, so those with something to do are told at once.
         if self.driver.leads and not self.driver.is_alone:
             for member in self._affected_members(batch):
                 self.driver.notify_commit(member)
@@ -551,7 +552,11 @@ class Host:
         self.driver.before_next_poll(self._submit_outcomes)
 
     def _settled(self, assignment: Assignment, outcome: Outcome) -> None:
-        if self._waiting_bytes < self.max_waiting_bytes or not self._overflow.put(assignment, outcome):
+        """Accept an outcome from the worker. Beyond the memory budget, its value waits on disk if it can."""
+        is_spilled = False
+        if self._waiting_bytes >= self.max_waiting_bytes:
+            is_spilled = self._overflow.put(assignment, outcome)
+        if not is_spilled:
             self._record(assignment, outcome)
         self._apply_backpressure(len(outcome.value or b""))
 
@@ -582,8 +587,10 @@ class Host:
         while self._overflow and self._waiting_bytes < budget:
             self._record(*self._overflow.take())
         self._result_size = size or self._result_size
-        size, waiting = 2 * self._result_size, self._waiting_bytes
-        slots = max(0, budget - waiting) // size if waiting > budget // 8 else UNLIMITED_SLOTS
+        waiting = self._waiting_bytes
+        slots = UNLIMITED_SLOTS
+        if waiting > budget // 8:
+            slots = max(0, budget - waiting) // (2 * self._result_size)
         limit = slots if slots < UNLIMITED_SLOTS else None
         if limit != self._slots and self._worker is not None:
             self._slots = limit
@@ -658,6 +665,7 @@ class _LocalSubmitter:
         self._host = host
 
     def submit(self, command: Command) -> None:
+        # With no other attempt under way, nothing could share the write, so it does not wait for the next poll.
         self._host.driver.propose(command, is_last=self._host.attempts.is_last(command))
 
     async def request(self, command: Command) -> Applied:

@@ -148,7 +148,9 @@ class Orchestrator:
         return applied
 
     def preview(self) -> tuple[list[Change], list[LazyChange]]:
-        return (self.engine.drain(), []) if write_back.is_due(self.engine.state) else self.engine.preview()
+        if write_back.is_due(self.engine.state):
+            return self.engine.drain(), []
+        return self.engine.preview()
 
     def drain(self) -> list[Change]:
         return self.engine.drain()
@@ -163,6 +165,7 @@ class Orchestrator:
         ]
         if self.decisions.has_pending:
             orders += self.decisions.poll()
+        # The batch may have recorded outcomes, which makes room for those that were held back.
         return [*orders, *self.attempts.submit()]
 
     def reset(self) -> list[Order]:

@@ -285,7 +285,11 @@ def _reopen_async(s: State, scope: Scope, children: dict[int, Step], rerun: Reru
 
 
 def apply_rewind(s: State, scope: Scope, made: dict[int, Step], cause: Cause, plan: Rewind, rerun: RerunSet) -> None:
-    """Replace a flow's journal, and give each call in `made` its fate. The caller continues the reopened ones."""
+    """Replace a flow's journal, and give each call in `made` its fate. The caller continues the reopened ones.
+
+    `graft.engine.operations.rewind` decides the fates. A call that stays keeps its step, unless it lost a race and was
+    undone. Steps from before a restart belong to no call of this journal.
+    """
     history = calls.history_of(scope)
     cancelled = {entry.ordinal for entry in plan.entries if entry.kind == "cancel"}
     for ordinal, step in made.items():
@@ -310,6 +314,7 @@ def apply_rewind(s: State, scope: Scope, made: dict[int, Step], cause: Cause, pl
                 s.edit(child)
                 child.undone = True
         else:
+            # It remains the loser of a race only if its cancellation is still in the journal.
             step.neutral &= ordinal in cancelled
 
     seen = min(history.seen, plan.seen)

@@ -76,34 +76,67 @@ def _check_plan(s: State, run: Run, graph: PlanGraph) -> str | None:
 
 
 def _upgrade_live(s: State, run: Run, command: UpgradeRun, analysis: _UpgradeAnalysis) -> str | None:
+    """Reject the upgrade of a running run, stop the attempts in its way, or else carry it out.
+
+    A rejection is not rolled back, so every check precedes the first change.
+    """
     if s.scopes[run.no, 0].status != "running":
         return IS_ENDING
     live_scopes = list(analysis.scopes())
     if rejection := analysis.check_partial_maps(live_scopes):
         return rejection
-    below = {steps.key_of(step): list(analysis.below(step)) for live in live_scopes for step in live.leaving}
-    for live in live_scopes:
-        for step in live.leaving:
-            if any(scope.status == "undoing" for scope in below[steps.key_of(step)]):
-                return f"{s.node_of(step).name} begins anew by the new plan, and is being undone: wait for that"
+    leaving = [step for live in live_scopes for step in live.leaving]
+    below = {steps.key_of(step): list(analysis.below(step)) for step in leaving}
+    for step in leaving:
+        if any(scope.status == "undoing" for scope in below[steps.key_of(step)]):
+            return f"{s.node_of(step).name} begins anew by the new plan, and is being undone: wait for that"
     if (name := analysis.find_partial_subflow(below)) is not None:
         return f"{name} begins anew by the new plan, and only as a whole can it be undone: wait until it has ended"
-    pause = f"to be {command.note}"
+
+    # By this note, the repeated command tells its own pause from a user's, which must outlast the upgrade.
+    pause_note = f"to be {command.note}"
     if attempts := [step for step in analysis.with_steps_in(below) if step.member]:
         for step in attempts:
             steps.interrupt(s, step, command.note)
         if not run.paused:
-            pause_start.pause(s, run, MANUAL, MANUAL, note=pause)
+            pause_start.pause(s, run, MANUAL, MANUAL, note=pause_note)
         return None
+
+    # Decisions made under the old plan are void, so those that are outstanding now are requested again below.
     undecided = [step for step in s.steps_of_run(run.no) if step.status == "ready"]
     concluding = [scope for scope in s.scopes_of_run(run.no) if scope.status == "concluding"]
+    stopped = _switch_run(s, run, command, analysis, live_scopes, below)
+
+    # A paused run requests its decisions when it resumes.
+    if run.paused == MANUAL and run.pause_note == pause_note:
+        pausing.unpause(s, run)
+    elif run.paused:
+        _record_pause(s, run)
+    else:
+        s.effects += (steps.decide(s, step) for step in undecided if step.status == "ready" and not step.deleted)
+        s.effects += (scopes.decide_outputs(s, live) for live in concluding if live.no not in stopped)
+    return None
+
+
+def _switch_run(
+    s: State,
+    run: Run,
+    command: UpgradeRun,
+    analysis: _UpgradeAnalysis,
+    live_scopes: list[_LiveScope],
+    below: dict[StepKey, list[Scope]],
+) -> set[int]:
+    """Switch a live run to the new plan, and return the scopes `below` the steps that this resets."""
+    # Timeouts are renewed from their old values, which can be read only while the old plan is installed.
     limits = [scopes.timeout_of(s, live.scope) for live in live_scopes]
     waits = [(step, step_timeout(s, step)) for step in s.steps_of_run(run.no) if step.awaits_answer]
     answers.drop_early(s, run, analysis.invalidates)
+
     _install_plan(s, run, command)
     _start_generation(s, run, command.note)
     for live, limit in zip(live_scopes, limits, strict=True):
         _switch_scope(s, analysis, live, below, limit)
+
     stopped = {scope.no for inner in below.values() for scope in inner}
     for scope in s.scopes_of_run(run.no):
         if scope.history is not None and scope.status != "ended" and scope.no not in stopped:
@@ -114,14 +147,7 @@ def _upgrade_live(s: State, run: Run, command: UpgradeRun, analysis: _UpgradeAna
             answers.renew_timeout(s, step, limit)
     if below:
         shared_state.rebuild(s, run)
-    if run.paused == MANUAL and run.pause_note == pause:
-        pausing.unpause(s, run)
-    elif run.paused:
-        _record_pause(s, run)
-    else:  # decisions made under the old plan are void
-        s.effects += (steps.decide(s, step) for step in undecided if step.status == "ready" and not step.deleted)
-        s.effects += (scopes.decide_outputs(s, live) for live in concluding if live.no not in stopped)
-    return None
+    return stopped
 
 
 def _switch_scope(
@@ -256,8 +282,11 @@ class _UpgradeAnalysis:
 
     def check_compatibility(self) -> str | None:
         """Return a rejection reason if the new plan renumbers nodes or would lose track of an effect."""
-        s, checked = self._s, set[tuple[int, int, int]]()
+        s = self._s
+        # Many scopes can share a block, as in a map of sub-flows. Its names are compared once, but all steps count.
+        checked: set[tuple[int, int, int]] = set()
         undone = undo.undone_in(s, s.steps_of_run(self._run.no))
+        # Each scope with its block in the new plan. The list grows during the loop.
         pending = [(s.scopes[self._run.no, 0], 0)]
         for scope, block in pending:
             old, new = s.graph_of(scope).static, self.graph.blocks[block]
@@ -267,6 +296,7 @@ class _UpgradeAnalysis:
                 return VALIDATORS_CHANGED
             if (scope.plan, scope.block, block) not in checked:
                 checked.add((scope.plan, scope.block, block))
+                # Steps are stored by ordinal, so a new plan may only append nodes.
                 names = [node.name for node in new.nodes[: len(old.nodes)]]
                 if names != [node.name for node in old.nodes]:
                     return ORDINALS_CHANGED

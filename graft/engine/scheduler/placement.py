@@ -155,28 +155,34 @@ class Placement:
 def choose(requirements: Requirements, members: Collection[Member], min_version: int) -> Eligibility:
     """Find the eligible members. If no member is live, steps stay queued instead of being stranded."""
     live = sorted((member for member in members if member.live and not member.standby), key=lambda member: member.id)
+    if not live:
+        return Eligibility((), is_placeable=True)
     lacks = {member.id: unmet_requirements(member, requirements, min_version) for member in live}
-    if live and (release := split_slot_kind(requirements.kind)) is not None:
+    if (release := split_slot_kind(requirements.kind)) is not None:
         return _choose_relays(requirements, release, live, lacks)
-    if requirements.affinity and requirements.affinity.has_constraints and live:
-        lacks = {member.id: lacks[member.id] for member in live if requirements.admits(member)}
-        if all(lacks.values()):
+
+    if requirements.affinity and requirements.affinity.has_constraints:
+        live = [member for member in live if requirements.admits(member)]
+        lacks = {member.id: lacks[member.id] for member in live}
+        if all(lacks.values()):  # This includes the case that the rules admit no live member.
             reason = UNPLACEABLE + _describe_constraints(requirements.affinity, members, lacks)
             return Eligibility((), is_placeable=False, reason=reason)
-        live = [member for member in live if member.id in lacks]
+
     capable = [member for member in live if not lacks[member.id]]
+    if not capable:
+        reason = UNPLACEABLE + _describe_unmet(lacks) + _describe_largest(live, requirements.needs)
+        return Eligibility((), is_placeable=False, reason=reason)
+    return _choose_available(capable)
+
+
+def _choose_available(capable: Sequence[Member]) -> Eligibility:
+    """Choose among the capable members. A step stays queued while they drain, but is stranded if their hosts fail."""
     accepting = [member for member in capable if not (member.draining or member.stopping)]
     available = tuple(member.id for member in accepting if not member.host_failure)
     if accepting and not available:
         failing = _list_members([member.id for member in accepting])
         return Eligibility((), False, f"{UNPLACEABLE}{HOSTS_FAIL}{failing}: {accepting[0].host_failure}")
-    if capable or not live:
-        return Eligibility(available, is_placeable=True)
-    return Eligibility(
-        (),
-        is_placeable=False,
-        reason=UNPLACEABLE + _describe_unmet(lacks) + _describe_largest(live, requirements.needs),
-    )
+    return Eligibility(available, is_placeable=True)
 
 
 def describe_pause(pause: QueuePause) -> str:
@@ -328,24 +334,41 @@ def explain_queued(
     if choice.reason:
         return choice.reason
     if not choice.members:
-        least = 0 if config is None else config.min_version
-        capable = sorted(
-            member.id
-            for member in members.values()
-            if member.live
-            and not member.standby
-            and requirements.admits(member)
-            and not unmet_requirements(member, requirements, least)
-        )
-        return (
-            f"every member that could run it is draining: {_list_members(capable)}" if capable else "no member is live"
-        )
+        return _explain_no_member(requirements, members.values(), config)
     if not ledger.has_quota(kind):
         return f"the cluster's limit on concurrent {kind} steps is reached"
     free = [member for member in choice.members if choice.free_kind(ledger, member, kind)]
-    if not free and kind[0] == JOB:
+    if not free:
+        return _explain_no_slot(requirements, choice, ledger)
+    if needs and not ledger.machines.with_capacity(free, needs):
+        if reserved := [member for member in free if ledger.machines.has_capacity(member, needs)]:
+            return f"{_list_members(reserved)} is reserved for a larger step"
+        return f"it needs {render_amounts(needs)}, which is more than is free on {_list_members(free)}"
+    return ""
+
+
+def _explain_no_member(requirements: Requirements, members: Collection[Member], config: ClusterConfig | None) -> str:
+    """Describe why a step has no eligible member although it is not stranded."""
+    min_version = 0 if config is None else config.min_version
+    capable = sorted(
+        member.id
+        for member in members
+        if member.live
+        and not member.standby
+        and requirements.admits(member)
+        and not unmet_requirements(member, requirements, min_version)
+    )
+    if not capable:
+        return "no member is live"
+    return f"every member that could run it is draining: {_list_members(capable)}"
+
+
+def _explain_no_slot(requirements: Requirements, choice: Eligibility, ledger: SlotLedger) -> str:
+    """Describe the slots that are all taken: those for jobs, those of an app's workers, or the members' own."""
+    kind = requirements.kind
+    if kind[0] == JOB:
         return f"the limit of {MAX_JOBS} jobs on {kind[1:]} is reached on {_list_members(choice.members)}"
-    if not free and (release := split_slot_kind(kind)) is not None:
+    if (release := split_slot_kind(kind)) is not None:
         reason = f"all workers of the app {unqualified(release.app)}, release {release.release}, "
         if choice.groups or requirements.queue != DEFAULT_QUEUE:
             reason += f"that serve the queue {requirements.queue} "
@@ -354,18 +377,12 @@ def explain_queued(
         if abandoned := sum(ledger.abandoned(*group) for group in groups):
             return f"{reason}; abandoned threads occupy {abandoned} of their slots: see `graft status`"
         return reason
-    if not free:
-        rules = ""
-        if requirements.stays_on in choice.members:
-            rules = ", which has the run's files"
-        elif requirements.affinity and (described := requirements.affinity.describe()):
-            rules = f" (affinity requires {described})"
-        return f"no slot for {kind} steps is free on {_list_members(choice.members)}{rules}"
-    if needs and not ledger.machines.with_capacity(free, needs):
-        if reserved := [member for member in free if ledger.machines.has_capacity(member, needs)]:
-            return f"{_list_members(reserved)} is reserved for a larger step"
-        return f"it needs {render_amounts(needs)}, which is more than is free on {_list_members(free)}"
-    return ""
+    rules = ""
+    if requirements.stays_on in choice.members:
+        rules = ", which has the run's files"
+    elif requirements.affinity and (described := requirements.affinity.describe()):
+        rules = f" (affinity requires {described})"
+    return f"no slot for {kind} steps is free on {_list_members(choice.members)}{rules}"
 
 
 def _list_members(members: Sequence[str]) -> str:

@@ -54,7 +54,10 @@ class Applier:
         self._machine.reset()
 
     def apply_slice(self, proposals: Proposals) -> None:
-        """Apply the next slice, dispatch its effects, and then notify the proposers."""
+        """Apply the next slice, dispatch its effects, and then notify the proposers.
+
+        The changes enter the overlay first, because both the effects' handlers and the proposers read the new state.
+        """
         results: list[Any] = []
         callbacks: list[Callable[[], None]] = []
         seconds = URGENT_SLICE_SECONDS if self._machine.is_urgent else MAX_SLICE_SECONDS
@@ -90,6 +93,7 @@ class Applier:
         self.applied = entry.index
         if entry.kind != raft.EntryKind.COMMAND:
             return None
+        # The member that proposed a command still has it, and need not decode it.
         command = self._machine.decode(entry.data) if proposal is None else proposal.command
         return self._machine.apply(entry.index, command)
 

@@ -38,10 +38,14 @@ def flush(s: RaftState) -> None:
 
 
 def send(s: RaftState, p: Progress) -> None:
-    """Send `p` as much as its window allows."""
-    log, config = s.log, s.config
+    """Send `p` as much as its window allows: entries from memory, entries from the disk, or else a snapshot.
+
+    A read ends the loop, since entries must go out in order. `handle_entries_read` continues it.
+    """
+    log = s.log
+    config = s.config
     if p.loss_reported_at is not None:
-        return
+        return  # It is excluded for the term (`lost_entries`).
     while not p.reading:
         if p.state == "replicate":
             if p.next > log.last or p.is_full(config.max_inflight_messages, config.max_inflight_bytes):
@@ -49,7 +53,9 @@ def send(s: RaftState, p: Progress) -> None:
             if p.inflight and s.should_inject("window.closed"):
                 return
         elif p.state == "snapshot" or p.probed:
-            return
+            return  # The next entry to send depends on the follower's reply.
+
+        # Only a snapshot can replace an entry that was purged, or that is damaged beyond repair.
         if p.next < log.first or (log.corrupt and corruption.is_unrecoverable(s, p.next)):
             if s.now - p.last_reply_at <= config.rpc_timeout_seconds and p.id not in s.lead.departing:
                 snapshots.start_transfer(s, p)
@@ -57,11 +63,12 @@ def send(s: RaftState, p: Progress) -> None:
         if p.next <= s.applied_durable and s.should_inject("snapshot.early"):
             snapshots.start_transfer(s, p)
             return
+
         entries: tuple[Entry, ...] | None = ()
         if p.next <= log.last:
             max_entries = 1 if s.should_inject("append.partial_batch") else config.max_append_entries
             entries = log.slice(p.next, log.last, config.max_append_bytes, max_entries)
-        if entries is None:
+        if entries is None:  # They are no longer in memory.
             if p.state == "replicate":
                 _read_for(s, p)
                 return

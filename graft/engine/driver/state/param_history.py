@@ -11,7 +11,7 @@ from collections.abc import Collection
 from typing import NamedTuple
 
 from graft.engine.driver.state.view import StateView
-from graft.engine.records import Run
+from graft.engine.records import Release, Run
 from graft.engine.registries.apps import MAX_RELEASES
 from graft.plan import Block
 from graft.plan.apps import release_key, release_of
@@ -47,6 +47,21 @@ def param_histories(
             return histories
 
     releases = [release for release in view.releases() if release.app == own.app]
+    versions = _versions(view, run, releases)
+    if not versions:
+        return histories
+
+    for name in names:
+        earlier, default = _find_param(name, versions, run, may_have_forgotten=len(releases) >= MAX_RELEASES)
+        if name in histories:
+            default = histories[name].default
+        signatures = {tuple(sorted(version.defaults)) for version in earlier if name not in version.defaults}
+        histories[name] = ParamHistory(default, sorted(signatures))
+    return histories
+
+
+def _versions(view: StateView, run: Run, releases: list[Release]) -> list[_Version]:
+    """Return the flow of a run in each release that has it, oldest first."""
     versions = []
     for release in sorted(releases, key=lambda release: release.registered_at):
         for flow in release.flows:
@@ -55,23 +70,18 @@ def param_histories(
                 defaults = {param.name: param.default for param in graph.plan.root.params}
                 versions.append(_Version(release.registered_at, defaults))
                 break
-    if not versions:
-        return histories
+    return versions
 
-    for name in names:
-        default = None
-        last = max((index for index, version in enumerate(versions) if name in version.defaults), default=None)
-        if last is not None:
-            earlier = versions[:last]
-            default = versions[last].defaults[name]
-        elif len(releases) < MAX_RELEASES:
-            # The release that has the param has yet to connect.
-            earlier = versions
-        else:
-            # That release may also have been forgotten.
-            earlier = [version for version in versions if version.registered_at <= run.started_wall]
-        if name in histories:
-            default = histories[name].default
-        signatures = {tuple(sorted(version.defaults)) for version in earlier if name not in version.defaults}
-        histories[name] = ParamHistory(default, sorted(signatures))
-    return histories
+
+def _find_param(
+    name: str, versions: list[_Version], run: Run, *, may_have_forgotten: bool
+) -> tuple[list[_Version], str | None]:
+    """Return the versions before the last one that has a param, and its default in that one."""
+    last = max((index for index, version in enumerate(versions) if name in version.defaults), default=None)
+    if last is not None:
+        return versions[:last], versions[last].defaults[name]
+    if not may_have_forgotten:
+        # The release that has the param has yet to connect.
+        return versions, None
+    # That release may also have been forgotten.
+    return [version for version in versions if version.registered_at <= run.started_wall], None

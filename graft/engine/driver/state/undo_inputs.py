@@ -180,12 +180,15 @@ class UndoInputs:
 
         Raises RunConflict if the snapshot is too large and is the only record of replaced items.
         """
-        previous, snapshot = self._snapshot(run), _Snapshot()
-        indexes: dict[bytes, int] = {}
+        previous = self._snapshot(run)
+        snapshot = _Snapshot()
+        indexes: dict[bytes, int] = {}  # Each distinct value is stored once, and effects refer to it by index.
         shared: dict[object, int | str] = {}  # the items of a map read the same results
 
         def save(step: Step, effect: _Effect, names: set[str], *, is_own: bool = False) -> _Inputs:
-            lookup, inputs = _SavedLookup(self._values, step, effect, previous.values), _Inputs()
+            """Save variables as the effect saw them: from the previous snapshot if it has them, else as they are."""
+            lookup = _SavedLookup(self._values, step, effect, previous.values)
+            inputs = _Inputs()
             for name in sorted(names):
                 is_shared = not is_own and ("." in name or name == "params")
                 source = (step.scope, NONE if is_shared else step.ordinal, name, effect.inputs.get(name))
@@ -193,6 +196,7 @@ class UndoInputs:
                     try:
                         shared[source] = indexes.setdefault(lookup.encoded(name), len(indexes))
                     except ExpressionError as error:
+                        # The error is saved in place of the value, and raised only if the undo reads it.
                         shared[source] = error.message
                 inputs[name] = shared[source]
             return inputs
@@ -206,6 +210,7 @@ class UndoInputs:
                 own=save(step, effect, _variables(node, own=True), is_own=True) if effect.items else {},
                 replaced=tuple(replace(old, inputs=save(step, old, set(old.inputs))) for old in replaced),
             )
+
         snapshot.values = [msgspec.Raw(value) for value in indexes]
         data = b"" if snapshot == previous else msgspec.json.encode(snapshot)
         if len(data) <= MAX_BYTES:
