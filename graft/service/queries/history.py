@@ -82,6 +82,7 @@ if TYPE_CHECKING:
     from graft.service.queries.anomalies.assessor import Assessor
     from graft.service.queries.inspection.inspector import Inspector
     from graft.service.queries.replays import ReplayReader
+    from graft.service.queries.run_index import CandidatePage
 
 MAX_INBOX = 1000
 MAX_CACHED = 10_000
@@ -146,18 +147,14 @@ class RunReader:
         failures = FailureFinder(self._view, self.candidates, self._checkpoint)
         low = below
         while low is None or low > 1:
-            page = FULL_SCAN
-            if query.live:
-                page = self._unfinished.page(run_filter.selection, namespace, low)
-            elif run_filter.terms and self.candidates is not None:
-                # A run that finishes between these two reads is in both.
-                unfinished = self._unfinished.page(run_filter.selection, namespace, low)
-                page = merge_pages(unfinished, await self.candidates.lookup(run_filter.terms, low))
+            page = await self._search_page(run_filter, namespace, low, is_live=query.live)
             heads = self._view.heads(low, page.low)
             if page.numbers is not None:
                 heads = self._view.heads_of(page.numbers)
             low = page.low
+
             while batch := list(islice(heads, CHECKPOINT_INTERVAL)):
+                # A head is cheaper to read than a run, so only the runs that it does not rule out are matched in full.
                 eligible = {
                     head.no: head for head in batch if run_filter.may_match(head) and belongs_to(namespace, head.id)
                 }
@@ -170,6 +167,18 @@ class RunReader:
                         yield head.no, None
                 if len(batch) == CHECKPOINT_INTERVAL:
                     await self._checkpoint()
+
+    async def _search_page(
+        self, run_filter: RunFilter, namespace: str | None, below: int | None, *, is_live: bool
+    ) -> CandidatePage:
+        """Return the next runs to examine, from the narrowest source that covers the query."""
+        if is_live:
+            return self._unfinished.page(run_filter.selection, namespace, below)
+        if not run_filter.terms or self.candidates is None:
+            return FULL_SCAN
+        # The index has only finished runs. A run that finishes between these two reads is in both.
+        unfinished = self._unfinished.page(run_filter.selection, namespace, below)
+        return merge_pages(unfinished, await self.candidates.lookup(run_filter.terms, below))
 
     def _match(self, run_filter: RunFilter, no: int, now: int, mark: Mark, *, is_failing: bool) -> RunSummary | None:
         """Return the summary of a run if it exists and matches."""

@@ -18,7 +18,7 @@ from graft.engine.driver.state.reason_formatting import display_reason
 from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
 from graft.engine.operations.releases import awaits_code
-from graft.engine.records import NONE, NOTICED, Run, Step
+from graft.engine.records import NONE, NOTICED, Meta, Run, Step
 from graft.engine.state import BLOCKED, State
 from graft.engine.suspects import PAUSED, is_suspect_in
 from graft.formatting import counted
@@ -254,53 +254,20 @@ def waiting_steps(
     wide map does not crowd out the rest. Those with a timeout are omitted, since they fail without an operator.
     """
     meta = view.meta()
-    offset = meta.clock_offset
     stranded = defaultdict[tuple[int, str], list[Step]](list)
     uncertain = defaultdict[int, list[Step]](list)
     parked = defaultdict[int, list[Step]](list)
-    warnings: dict[int, str] = {}
+    warnings: dict[int, str] = {}  # by run, for all its approvals
+
+    # A wait is an item by itself. The other steps are grouped first, since their items depend on each other.
     for step in steps:
         if step.status not in BLOCKED:
             continue
-        run, key = values.run(step.run), (step.run, step.scope, step.ordinal)
+        run = values.run(step.run)
         if step.awaits_answer:
-            wait = paths.node(values.scope(run.no, step.scope), step.ordinal).action
-            if isinstance(wait, WaitAction) and not wait.signal:
-                if run.no not in warnings:
-                    warnings[run.no] = failure_warning(view, paths, run)
-                ask = msgspec.json.decode(view.question(*key) or b'""', type=str)
-                if warnings[run.no]:
-                    ask += f"\n\nwarning: {warnings[run.no]}"
-                yield InboxItem(
-                    run.id,
-                    run.name,
-                    paths.path(*key),
-                    "approval",
-                    ask,
-                    step.started_wall,
-                    step.wake + offset if step.wake else None,
-                    {field.name: render_type(field.type) for field in wait.fields},
-                    wait.by,
-                    has_conversation=_has_run_agent(values, step),
-                )
-            elif parse_reason(step.reason).subkind == "request":
-                continue  # it has no webhook, and a caller repeats a request that was lost
-            elif isinstance(wait, WaitAction) and (address_of is not None or is_suspect_in(meta, run)):
-                path, until = paths.path(*key), step.wake + offset if step.wake else None
-                lost = wait.signal if is_suspect_in(meta, run) else ""
-                reason = f"waits for the signal {wait.signal}{MAY_BE_LOST if lost else ''}"
-                address = "" if address_of is None else address_of(run.id, path)
-                yield InboxItem(
-                    run.id,
-                    run.name,
-                    path,
-                    "signal",
-                    reason,
-                    step.started_wall,
-                    until,
-                    address=address,
-                    lost_signal=lost,
-                )
+            item = _wait_item(view, values, paths, meta, run, step, address_of, warnings)
+            if item is not None:
+                yield item
         elif State.is_stranded(step) and step.needs_user:
             stranded[run.no, step.reason].append(step)
         elif step.status == "uncertain" and step.child != NONE and values.scope(run.no, step.child).status != "ended":
@@ -309,8 +276,66 @@ def waiting_steps(
             uncertain[run.no].append(step)
         elif State.is_parked(step):
             parked[run.no].append(step)
+
     for no, group in uncertain.items():
         yield from _uncertain_items(view, values, paths, values.run(no), group)
+    yield from _parked_items_of_runs(view, values, paths, parked)
+    for (no, _), group in stranded.items():
+        yield _stranded_item(view, paths, values.run(no), group)
+
+
+def _wait_item(
+    view: StateView,
+    values: Values,
+    paths: Paths,
+    meta: Meta,
+    run: Run,
+    step: Step,
+    address_of: WebhookUrl | None,
+    warnings: dict[int, str],
+) -> InboxItem | None:
+    """Return the item for an approval, or for a signal wait that is listed. `warnings` is a cache, by run."""
+    key = (step.run, step.scope, step.ordinal)
+    wait = paths.node(values.scope(run.no, step.scope), step.ordinal).action
+    if not isinstance(wait, WaitAction):
+        return None
+    until = step.wake + meta.clock_offset if step.wake else None
+
+    if not wait.signal:
+        if run.no not in warnings:
+            warnings[run.no] = failure_warning(view, paths, run)
+        ask = msgspec.json.decode(view.question(*key) or b'""', type=str)
+        if warnings[run.no]:
+            ask += f"\n\nwarning: {warnings[run.no]}"
+        return InboxItem(
+            run.id,
+            run.name,
+            paths.path(*key),
+            "approval",
+            ask,
+            step.started_wall,
+            until,
+            {field.name: render_type(field.type) for field in wait.fields},
+            wait.by,
+            has_conversation=_has_run_agent(values, step),
+        )
+
+    if parse_reason(step.reason).subkind == "request":
+        return None  # it has no webhook, and a caller repeats a request that was lost
+    is_suspect = is_suspect_in(meta, run)
+    if address_of is None and not is_suspect:
+        return None
+    path = paths.path(*key)
+    lost = wait.signal if is_suspect else ""
+    ask = f"waits for the signal {wait.signal}{MAY_BE_LOST if lost else ''}"
+    address = "" if address_of is None else address_of(run.id, path)
+    return InboxItem(run.id, run.name, path, "signal", ask, step.started_wall, until, address=address, lost_signal=lost)
+
+
+def _parked_items_of_runs(
+    view: StateView, values: Values, paths: Paths, parked: dict[int, list[Step]]
+) -> Iterator[InboxItem]:
+    """Yield the items of each run's parked steps. Those that lost a worker come last, since they name each other."""
     by_lost_worker = defaultdict[tuple[str, str], list[InboxItem]](list)
     for no, group in parked.items():
         for step, item in _parked_items(view, values, paths, values.run(no), group):
@@ -320,5 +345,3 @@ def waiting_steps(
                 yield item
     for items in by_lost_worker.values():
         yield from _explain_worker_loss(items)
-    for (no, _), group in stranded.items():
-        yield _stranded_item(view, paths, values.run(no), group)

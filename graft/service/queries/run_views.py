@@ -615,15 +615,31 @@ def blocking_reason(
         live = list(live)
         if not any(step.member for step in live):
             return "space in the store: see `graft status`"
+
     if (blocked := _find_blockers(run, live, wall, waits)) is None:
         return None
     own, holders = blocked
-
-    def describe(step: Step) -> str:
-        return f"{paths.path(step.run, step.scope, step.ordinal)}: {step_reason(view, step)}"
-
-    reasons = [describe(step) for step in islice((step for step in own if step.needs_user), MAX_BLOCKERS)]
+    needing_user = islice((step for step in own if step.needs_user), MAX_BLOCKERS)
+    reasons = [_describe_blocker(view, paths, step) for step in needing_user]
     reasons += holders
+
+    indirect = _indirect_reasons(view, run, own, paths, wall, waits, limit=MAX_BLOCKERS - len(reasons))
+    if indirect is None:
+        return None
+    reasons += indirect
+    if not reasons:  # Nothing can progress, and yet nothing waits for a user.
+        return f"{_describe_blocker(view, paths, own[0])}, in a cycle of runs that wait for each other"
+    return "; ".join(reasons[:MAX_BLOCKERS])
+
+
+def _indirect_reasons(
+    view: StateView, run: Run, own: list[Step], paths: Paths, wall: int, waits: WaitInspector | None, *, limit: int
+) -> list[str] | None:
+    """Describe what blocks the runs that the steps `own` wait for, nearest first, or return None if one is not blocked.
+
+    The search continues after `limit` descriptions, because any further run may be the one that can make progress.
+    """
+    reasons: list[str] = []
     pending = deque(step.peer.no for step in own if step.awaits_peer and step.peer)
     visited = {run.no}
     while pending:
@@ -633,7 +649,7 @@ def blocking_reason(
         visited.add(number)
         other = view.run(number)
         if other is None or other.status in FINAL:
-            return None
+            return None  # The wait for it is about to end.
         # Resuming a run also resumes the interrupted runs that it waits for.
         if other.paused and not (run.paused and other.paused == INTERRUPTED):
             reasons.append(f"run {unqualified(other.id)}, which is {condition(other.status, other.paused, None)}")
@@ -641,14 +657,19 @@ def blocking_reason(
         if other.status == "queued" and waits is not None and (owners := waits.key_holders(other.waits_for)):
             pending.extend(owner[0] for owner in owners)
             continue
+
         if (blocked := _find_blockers(other, view.live_steps(number), wall, waits)) is None:
             return None
         theirs, holders = blocked
-        needing_user = islice((step for step in theirs if step.needs_user), max(0, MAX_BLOCKERS - len(reasons)))
-        reasons += [f"{unqualified(other.id)}/{describe(step)}" for step in needing_user]
+        needing_user = islice((step for step in theirs if step.needs_user), max(0, limit - len(reasons)))
+        reasons += [f"{unqualified(other.id)}/{_describe_blocker(view, paths, step)}" for step in needing_user]
         reasons += holders
         pending.extend(step.peer.no for step in theirs if step.awaits_peer and step.peer)
-    return "; ".join(reasons[:MAX_BLOCKERS]) or f"{describe(own[0])}, in a cycle of runs that wait for each other"
+    return reasons
+
+
+def _describe_blocker(view: StateView, paths: Paths, step: Step) -> str:
+    return f"{paths.path(step.run, step.scope, step.ordinal)}: {step_reason(view, step)}"
 
 
 def _find_blockers(

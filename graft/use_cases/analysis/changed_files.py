@@ -20,7 +20,6 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cache, cached_property
-from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -115,61 +114,92 @@ class _Comparison:
         return step_directory(self._directories, record, self._base)
 
     def _changes_of(self, step: str, record: Record) -> Iterator[FileChange]:
+        """Yield the differences between a step's footprint and the files. See `footprints` for the kinds of entry."""
         directory = self._directory(record)
         footprint = self._decode(record.footprint)
-
-        def change(use: FileUse, file: str, event: str = "has changed", *, is_inconclusive: bool = False) -> FileChange:
-            verb = _VERBS.get(use.kind, "reads")
-            name = os.path.relpath(file, self._base) if Path(file).is_relative_to(self._base.parent) else file
-            is_inconclusive = is_inconclusive or use.is_guess or file in self._guessed
-            return FileChange(
-                plan_path(record.path), step, name, verb, event, is_recorded=True, is_inconclusive=is_inconclusive
-            )
-
         listed = {use.path(directory) for use in footprint if use.kind not in ("listing", "tree")}
         written = {use.path(directory) for use in footprint if use.is_written and not use.is_guess}
+
         for use in footprint:
             path = use.path(directory)
+            # If the step has overwritten its own input, the content that it read is no longer expected.
             if use.kind == "write" or (use.kind in ("read", "script") and path not in written):
                 if self._has_changed(record, use, path, listed):
-                    later = self._later_writer(record, path)
-                    event = _event(use.digest, self._digest(path))
-                    is_missing = self._digest(path) == MISSING
-                    if later is not None:
-                        event = f"was then {'removed' if is_missing else 'changed'} by {later.path}"
-                    may_be_own = not use.is_named and self._changed_during_later_step(record, path)
-                    yield change(use, path, event, is_inconclusive=may_be_own or (is_missing and use.kind == "write"))
+                    yield self._file_change(step, record, use, path)
             elif use.kind == "listing":
-                reference = use.reference(directory)
-                # A file that another step has written is that step's concern.
-                files = map(normalize, self._files(reference))
-                new = (file for file in files if file not in listed and file not in self._written)
-                yield from (change(use, file, "has appeared") for file in islice(new, 1))
+                if (file := self._find_new_input(use.reference(directory), listed)) is not None:
+                    yield self._change(step, record, use, file, "has appeared")
             elif use.kind == "outputs":
-                others = (file for file in self._files(use.reference(directory)) if file not in self._written)
-                for file in islice((file for file in others if self._is_foreign_change(record, file)), 1):
-                    yield change(FileUse("write", b""), file, "has appeared", is_inconclusive=True)
+                if (file := self._find_foreign_output(record, use.reference(directory))) is not None:
+                    yield self._change(step, record, FileUse("write", b""), file, "has appeared", is_inconclusive=True)
             elif use.kind == "tree":
                 reference = use.reference(directory)
                 if self._has_tree_changed(record, reference, use):
                     is_inconclusive = not self._files(reference) or any(map(reference.covers, self._guessed))
-                    yield change(use, _name_of(reference), is_inconclusive=is_inconclusive)
+                    yield self._change(step, record, use, _name_of(reference), is_inconclusive=is_inconclusive)
             elif use.kind == "function" and (module := self._changed_module(use, directory)):
-                yield change(use, module)
-        if any(use.kind == "observed" for use in footprint):
-            from graft.worker.cache.dependencies import changed_observations
+                yield self._change(step, record, use, module)
 
-            created = {parent for path in self._written for parent in _with_parents(path)}
-            removed = {path for path in self._removed if self._later(record, [path], MISSING)}
-            with suppress(OSError):
-                for kind, path in changed_observations(footprint, str(directory), self._abandoned, removed):
-                    # Many tools list a directory of which they use little, and a later script may have added to it.
-                    if kind == "new" and path not in created:
-                        yield change(FileUse("observed", b""), path, "has appeared", is_inconclusive=True)
-                    elif kind != "new":
-                        yield change(FileUse("observed", b""), path, is_inconclusive=kind in ("names", "exists"))
+        if any(use.kind == "observed" for use in footprint):
+            yield from self._observed_changes(step, record)
+
+    def _change(
+        self,
+        step: str,
+        record: Record,
+        use: FileUse,
+        file: str,
+        event: str = "has changed",
+        *,
+        is_inconclusive: bool = False,
+    ) -> FileChange:
+        """Describe what has happened to a file. A change that rests on a guess is always inconclusive."""
+        verb = _VERBS.get(use.kind, "reads")
+        name = os.path.relpath(file, self._base) if Path(file).is_relative_to(self._base.parent) else file
+        is_inconclusive = is_inconclusive or use.is_guess or file in self._guessed
+        return FileChange(
+            plan_path(record.path), step, name, verb, event, is_recorded=True, is_inconclusive=is_inconclusive
+        )
+
+    def _find_new_input(self, reference: FileReference, listed: set[str]) -> str | None:
+        """Return a match that the footprint lacks. A file that another step has written is that step's concern."""
+        files = map(normalize, self._files(reference))
+        return next((file for file in files if file not in listed and file not in self._written), None)
+
+    def _find_foreign_output(self, record: Record, reference: FileReference) -> str | None:
+        """Return a match of an `output_path` that something other than the run has changed since the step."""
+        others = (file for file in self._files(reference) if file not in self._written)
+        return next((file for file in others if self._is_foreign_change(record, file)), None)
+
+    def _observed_changes(self, step: str, record: Record) -> Iterator[FileChange]:
+        """Yield the changes to the `observed` entries, which the cache's own check compares all at once."""
+        from graft.worker.cache.dependencies import changed_observations
+
+        directory = self._directory(record)
+        footprint = self._decode(record.footprint)
+        created = {parent for path in self._written for parent in _with_parents(path)}
+        removed = {path for path in self._removed if self._later(record, [path], MISSING)}
+        use = FileUse("observed", b"")
+        with suppress(OSError):
+            for kind, path in changed_observations(footprint, str(directory), self._abandoned, removed):
+                # Many tools list a directory of which they use little, and a later script may have added to it.
+                if kind == "new" and path not in created:
+                    yield self._change(step, record, use, path, "has appeared", is_inconclusive=True)
+                elif kind != "new":
+                    yield self._change(step, record, use, path, is_inconclusive=kind in ("names", "exists"))
 
     # Single files
+
+    def _file_change(self, step: str, record: Record, use: FileUse, path: str) -> FileChange:
+        """Describe a file that has changed, naming the later step that changed it if there is one."""
+        later = self._later_writer(record, path)
+        event = _event(use.digest, self._digest(path))
+        is_missing = self._digest(path) == MISSING
+        if later is not None:
+            event = f"was then {'removed' if is_missing else 'changed'} by {later.path}"
+        may_be_own = not use.is_named and self._changed_during_later_step(record, path)
+        is_inconclusive = may_be_own or (is_missing and use.kind == "write")
+        return self._change(step, record, use, path, event, is_inconclusive=is_inconclusive)
 
     def _read_digest(self, path: str) -> bytes:
         try:

@@ -7,7 +7,7 @@ generations, and uses only the events since each step last started.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain, groupby, pairwise, takewhile
 from typing import Final
 
@@ -46,6 +46,7 @@ def step_histories(history: Sequence[EventView], steps: Mapping[str, StepView]) 
         if not path or event.what not in STATUSES:
             continue
         before = histories.get(path, [])
+        # An event after a final status means that the step has restarted, and its earlier result is deleted.
         if not before or (before[-1].what in FINAL and checked_path(path, steps) is None):
             for start, end in pairwise(before):
                 if start.what == "running":
@@ -53,10 +54,13 @@ def step_histories(history: Sequence[EventView], steps: Mapping[str, StepView]) 
             histories[path] = []
             histories.pop(path + CHECK, None)
         checks = histories.get(path + CHECK, [])
+        # The attempt was given up as lost and then continued, so a replay must not lose it.
         if event.reason == RECLAIMED or (event.reason == LATE_RESULT and _is_preempted(checks)):
             _omit_loss(histories[path], checks)
         if event.reason != RECLAIMED:
             histories[path].append(event)
+
+    # A `once` step does not restart: it becomes uncertain, because of an attempt that a replay never makes.
     for path in [path for path, events in histories.items() if events and events[0].reason == EARLIER_GENERATION]:
         histories[path] = _without_earlier_generation(histories[path], took.get(path, 0))
         histories[path + CHECK] = [
@@ -145,10 +149,14 @@ def _operation_kinds(history: Sequence[EventView], by_path: StepHistories) -> It
     starts = [event.seq for event in history if not event.path and event.what == "running"]
     since = max((seq for seq in finishes if starts and seq < starts[-1]), default=0)
     yield from ((seq, "generation") for seq in starts[1:])
-    before: dict[str, str] = {}
-    for _, group in groupby(
-        (event for event in history if event.seq > since), lambda entry: entry.seq >> SEQUENCE_BITS
-    ):
+    yield from _cancellations_and_pauses(event for event in history if event.seq > since)
+    yield from _interventions(by_path)
+
+
+def _cancellations_and_pauses(history: Iterable[EventView]) -> Iterator[tuple[int, OperationKind]]:
+    """Yield the cancellations, pauses and unpauses. One operation causes many events, so each log entry is a unit."""
+    before: dict[str, str] = {}  # the status of each path before the entry
+    for _, group in groupby(history, lambda event: event.seq >> SEQUENCE_BITS):
         events = list(group)
         # A cancellation implicitly unpauses the run. Its consequences share its reason, even in later log entries.
         first = next((event for event in events if event.what != "resumed"), events[0])
@@ -158,6 +166,10 @@ def _operation_kinds(history: Sequence[EventView], by_path: StepHistories) -> It
             yield from ((event.seq, "pause") for event in events if event.what == "paused")
             yield from ((event.seq, "unpause") for event in events if event.what == "resumed")
         before |= {event.path: event.what for event in events if event.what in STATUSES}
+
+
+def _interventions(by_path: StepHistories) -> Iterator[tuple[int, OperationKind]]:
+    """Yield the operations that unblocked an uncertain or parked step."""
     for changes in by_path.values():
         for last, event in pairwise(changes):
             if needs_intervention(last) and (kind := _intervention_kind(event)) is not None:

@@ -122,40 +122,66 @@ def reopened_scopes(
 
     Without an `effect`, the steps that rerun in an async flow are a lower bound. For `changed`, see `Migration`.
     """
-    nodes, templates = run_nodes(view), {step.path: template for step, template in run_calls(view)}
+    nodes = run_nodes(view)
+    templates = {step.path: template for step, template in run_calls(view)}
+    added = {addition.path: addition.plan for addition in view.added}
     known = None if effect is None else (frozenset(effect.rerun), frozenset(effect.reopened))
+
+    # `starts` has the steps that restart whatever their status (True), and the scopes around them (False).
     named = [*stale, *filter(None, [path])]
     starts = _with_scopes({*undone_steps(view.steps), *named})
     starts |= {step: restarts or starts.get(step, False) for step, restarts in (changed or {}).items()}
     unsuccessful = {step.path for step in view.steps if step.status != "succeeded"}
     excluded = excluded_nodes(view, view.plan, unsuccessful | starts.keys(), named)
-    added = {addition.path: addition.plan for addition in view.added}
+
     waiting: list[tuple[Plan, Block | Layer, tuple[StepView, ...], bool]] = [
         (view.plan, view.plan.root, view.steps, False)
     ]
     while waiting:
-        plan, container, steps, whole = waiting.pop()
+        plan, container, steps, is_restarted = waiting.pop()
         steps = tuple(step for step in steps if undone_path(step.path) is None and step.path not in excluded)
-        all_paths = frozenset(step.path for step in steps)
-        block = None if isinstance(container, str) else container
-        rerun, inside = (all_paths, frozenset[str]()) if whole else _plan_rerun(block, steps, starts)
-        if container == "loop" and not whole:
-            rerun, inside = _iterations_to_rerun(steps, rerun, inside)
-        if known is not None and not whole and (not changed or (block is not None and is_async(block))):
-            rerun, inside = all_paths & known[0] | rerun & _never_started(steps), all_paths & known[1]
-        scope = ReopenedScope(block, steps, rerun, inside)
+        scope = _reopen_scope(container, steps, starts, known, is_restarted=is_restarted, is_upgrade=bool(changed))
         yield scope
+
         for step in steps:
-            if step.children and scope.is_opened(step):
-                node, inside_of = node_at(nodes, step.path), templates.get(step.path, plan)
-                opened: Block | Layer | None = node.layer(layer_depth(step.path))
-                if opened is None:
-                    index = GROUP if step.path in added else node.action.opens()
-                    if index is None:
-                        continue  # its only child is its `check`
-                    inside_of = added.get(step.path, inside_of)
-                    opened = inside_of.blocks[index]
-                waiting.append((inside_of, opened, step.children, step.path in rerun))
+            if not (step.children and scope.is_opened(step)):
+                continue
+            node = node_at(nodes, step.path)
+            inner_plan = templates.get(step.path, plan)
+            inner: Block | Layer | None = node.layer(layer_depth(step.path))
+            if inner is None:
+                index = GROUP if step.path in added else node.action.opens()
+                if index is None:
+                    continue  # its only child is its `check`
+                inner_plan = added.get(step.path, inner_plan)
+                inner = inner_plan.blocks[index]
+            waiting.append((inner_plan, inner, step.children, step.path in scope.rerun))
+
+
+def _reopen_scope(
+    container: Block | Layer,
+    steps: tuple[StepView, ...],
+    starts: dict[str, bool],
+    known: tuple[frozenset[str], frozenset[str]] | None,
+    *,
+    is_restarted: bool,
+    is_upgrade: bool,
+) -> ReopenedScope:
+    """Decide which steps of one scope rerun. `known` has the paths that the engine would rerun and reopen."""
+    block = None if isinstance(container, str) else container
+    all_paths = frozenset(step.path for step in steps)
+    if is_restarted:  # The step that opened the scope reruns, so nothing in it is kept.
+        return ReopenedScope(block, steps, all_paths, frozenset())
+
+    rerun, inside = _plan_rerun(block, steps, starts)
+    if container == "loop":
+        rerun, inside = _iterations_to_rerun(steps, rerun, inside)
+    # The engine has previewed a retry without the upgrade. With one, it is followed only where the plan cannot tell.
+    if known is not None and (not is_upgrade or (block is not None and is_async(block))):
+        known_rerun, known_reopened = known
+        rerun = (all_paths & known_rerun) | (rerun & _never_started(steps))
+        inside = all_paths & known_reopened
+    return ReopenedScope(block, steps, rerun, inside)
 
 
 def _never_started(steps: tuple[StepView, ...]) -> set[str]:
@@ -236,6 +262,7 @@ def executed_handlers(scope: ReopenedScope) -> Iterator[tuple[str, str]]:
     failed = {name for name, step in steps.items() if step.status in BAD}
     reasons = {catch.to: "catch" for node in scope.block.nodes for catch in node.catch}
     reasons |= {node.name: "finally" for node in scope.block.finals}
+    # In dependency order, because a node that follows only handlers is part of the handling, and inherits a reason.
     for node in (*topological_order(scope.block.nodes), *scope.block.finals):
         reads = failed.intersection(node.after)
         if reads or (node.join in ("all_done", "any_failed") and failed.intersection(node.needs)):
@@ -265,7 +292,11 @@ def possibly_undone(view: RunView, scopes: Sequence[ReopenedScope]) -> tuple[dic
 
 
 def check_retry(view: RunView, path: str | None) -> None:
-    """Raise RunConflict if there is nothing to retry."""
+    """Raise RunConflict if there is nothing to retry.
+
+    An unfinished run needs a parked step and no uncertain one, and a successful run needs a `path`. The other
+    conditions only choose the most specific hint.
+    """
     if view.is_parked_by_exception:
         return
     if view.status not in FINAL:
@@ -298,6 +329,7 @@ def describe_retry(
     if view.is_parked_by_exception:
         return [f"retry {view.run_id} ({view.name}): continues from {path or 'the exception'}"]
     if view.status not in FINAL:
+        # Retrying an unfinished run only continues its parked steps, so there is no new generation to describe.
         waiting = [step for step in parked_steps(view) if path in (None, step.path)]
         actions = []
         if parked := [step.path for step in waiting if step.reason != AWAITS_THREAD]:
@@ -305,8 +337,10 @@ def describe_retry(
         if held := [step.path for step in waiting if step.reason == AWAITS_THREAD]:
             actions.append(f"starts {join_names(held)}, although a thread may still be running")
         return [f"retry {view.run_id} ({view.name}): {'; '.join(actions)}"]
+
     scopes = list(reopened_scopes(view, path, effect, stale=stale))
-    root, undone = scopes[0], undone_steps(view.steps)
+    root = scopes[0]
+    undone = undone_steps(view.steps)
     rerun = [step for step in _rerun_steps(root) if not step.is_confirmed]
     lines = [
         f"retry {view.run_id} ({view.name}), generation {view.generation + 1}",
@@ -315,6 +349,8 @@ def describe_retry(
     ]
     if effect is not None and effect.children:
         lines.append(f"  also retries these runs, when it awaits them: {join_names(effect.children)}")
+
+    # These calls are kept only on a condition, so they are listed apart from the other kept steps.
     later = () if effect is None else effect.kept_later
     if kept := [step.path for step in root.kept if step.path not in later and not _is_internal(step)]:
         lines.append(f"  keeps: {join_names(kept)}")
@@ -325,13 +361,16 @@ def describe_retry(
         lines.append(f"  took effect, so its recorded result is used: {join_names(confirmed)}")
     if calls := _calls_of_other_runs(scopes):
         lines.append(f"  with equal arguments, uses the same run and sends nothing again: {join_names(calls)}")
-    nodes, once = run_nodes(view), sorted(at_most_once_reruns(view, scopes))
+
+    nodes = run_nodes(view)
+    once = sorted(at_most_once_reruns(view, scopes))
     if checked := [name for name in once if node_at(nodes, name).check is not None]:
         lines.append(f"  may run only once, so its `check` runs first: {join_names(checked)}")
     if failed := _failed_with_checks(view, scopes):
         lines.append(f"  may run only once, so its `check` runs first unless it had no effect: {join_names(failed)}")
     if unchecked := [name for name in once if node_at(nodes, name).check is None]:
         lines.append(f"  may run only once, so it needs `graft resolve` first: {join_names(unchecked)}")
+
     if effect is not None and effect.refusal:
         lines.append(f"  is refused: {effect.refusal}; {effect.remedy}")
     else:
@@ -469,15 +508,8 @@ async def preview_retry(
     check_retry(view, path)
     removed = list(migration.removed[:MAX_PATHS]) if migration else []
     if view.status not in FINAL:
-        parked = [step.path for step in parked_steps(view) if path in (None, step.path)]
-        if migration is not None:
-            gone = [*migration.interrupted, *migration.removed]
-            parked = [step for step in parked if not any(is_in_step(step, node) for node in gone)]
-            parked += migration.interrupted
-        generation, warnings = view.generation + bool(migration), [] if migration else list(_edit_warning(view))
-        if migration is None:
-            warnings += map(_as_sentence, await read_rewind_warnings(reader, view, path))
-        return RetryPreview(generation, parked[:MAX_PATHS], len(parked), [], 0, warnings, removed)
+        return await _preview_unfinished(reader, view, path, migration, removed)
+
     effect = await read_retry_effect(reader, view, path)
     scopes = list(reopened_scopes(view, path, effect, migration.changed if migration else None, stale))
     warnings = list(_warnings(view, scopes, effect))  # these are about what has happened, under the old plan
@@ -486,14 +518,8 @@ async def preview_retry(
     else:
         view = migration.view
         scopes = list(reopened_scopes(view, path, effect, migration.changed, stale))
-    nested = {
-        child.path for scope in scopes for step in scope.steps if step.path in scope.rerun for child in step.children
-    }
-    confirmed = set(_confirmed_steps(scopes))
-    restarted = {step for scope in scopes for step in scope.rerun} - nested - confirmed
-    retained = {step.path for scope in scopes for step in scope.kept} | confirmed
-    paths = [step.path for step in walk_steps(view.steps) if not _is_internal(step)]
-    rerun, kept = [step for step in paths if step in restarted], [step for step in paths if step in retained]
+
+    rerun, kept = _rerun_and_kept(view, scopes)
     generation = view.generation + 1
     children = [] if effect is None else list(effect.children)
     return RetryPreview(
@@ -507,6 +533,36 @@ async def preview_retry(
         children=children[:MAX_PATHS],
         children_count=len(children),
     )
+
+
+async def _preview_unfinished(
+    reader: RunReader, view: RunView, path: str | None, migration: Migration | None, removed: list[str]
+) -> RetryPreview:
+    """Preview the retry of parked steps. Only an upgrade starts a new generation in an unfinished run."""
+    parked = [step.path for step in parked_steps(view) if path in (None, step.path)]
+    generation = view.generation
+    warnings: list[str] = []
+    if migration is None:
+        warnings += _edit_warning(view)
+        warnings += map(_as_sentence, await read_rewind_warnings(reader, view, path))
+    else:
+        gone = [*migration.interrupted, *migration.removed]
+        parked = [step for step in parked if not any(is_in_step(step, node) for node in gone)]
+        parked += migration.interrupted
+        generation += 1
+    return RetryPreview(generation, parked[:MAX_PATHS], len(parked), [], 0, warnings, removed)
+
+
+def _rerun_and_kept(view: RunView, scopes: Sequence[ReopenedScope]) -> tuple[list[str], list[str]]:
+    """Return the paths that rerun and those that are kept, in the run's order. A scope stands for its steps."""
+    nested = {
+        child.path for scope in scopes for step in scope.steps if step.path in scope.rerun for child in step.children
+    }
+    confirmed = set(_confirmed_steps(scopes))
+    restarted = {step for scope in scopes for step in scope.rerun} - nested - confirmed
+    retained = {step.path for scope in scopes for step in scope.kept} | confirmed
+    paths = [step.path for step in walk_steps(view.steps) if not _is_internal(step)]
+    return [path for path in paths if path in restarted], [path for path in paths if path in retained]
 
 
 def _has_step(view: RunView, path: str) -> bool:

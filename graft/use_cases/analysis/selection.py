@@ -121,30 +121,41 @@ async def select(
         )
     name = path.partition("[")[0] if only is None and _has_keys(block, path) else path
     _check_name(block, name, is_only=only is not None)
+    is_item = name != path
+
+    # Each node is `chosen` to run, `required` for its result, or in the `rest`, which the new run excludes.
     if only is not None:
-        chosen, required = {name}, _needs(block, name)
+        chosen = {name}
+        required = _needs(block, name)
         plan = isolate(plan, name)
     else:
         chosen = {name} | downstream_nodes(block, name)
         required = {node.name for node in block.nodes} - chosen
-    chosen, required = _with_validators(block, chosen, required, reuses_items=name != path)
+    chosen, required = _with_validators(block, chosen, required, reuses_items=is_item)
     required -= omitted_nodes(plan, required)
     rest = {node.name for node in block.nodes} - chosen - required
-    if not required and name == path:
+    if not required and not is_item:  # Nothing is reused, so no earlier run has to exist.
         return Selection(plan, _ordered(block, chosen), {}, _ordered(block, rest), None)
+
     earlier = await find_previous_run(source, plan, params, required)
-    steps = {step.path: step for step in earlier.steps}
-    items = [] if name == path else _other_items(earlier, name, path)
+    items = _other_items(earlier, name, path) if is_item else []
+    # These pass no result to the new run, but the required results were computed from theirs.
     indirect = {node for node in rest if name in downstream_nodes(block, node)}
-    reused = [step for step in earlier.steps if step.path in (required if accept_changed else required | indirect)]
+
+    # An undone result is never reused. This comes before the checks for changes, which concern only what is reused.
+    checked = required if accept_changed else required | indirect
+    reused = [step for step in earlier.steps if step.path in checked]
     undone = await find_undone(source, earlier, [*reused, *items], accept_changed=accept_changed)
     if earlier.status == "succeeded":  # it undid only the losers of races, on which nothing depends
-        rest, required, undone = rest | undone, required - undone, set()
+        rest = rest | undone
+        required = required - undone
+        undone = set()
     if undone and only is not None:
         raise undone_error(min(undone), earlier.run_id)
     redo = nodes_to_redo(earlier, block, undone & required, chosen)
-    chosen, required = chosen | redo, required - redo
-    warnings: tuple[str, ...] = ()
+    chosen = chosen | redo
+    required = required - redo
+
     is_app = split_app_base(str(base)) is not None  # Only its workers have its code and files.
     records = await read_records(source, earlier)
     sources = required | (indirect - chosen)
@@ -154,29 +165,39 @@ async def select(
         # With `--only`, the user does not want the later nodes, and `node` may be outside the flow's `targets`.
         return f"--from {node}" if only is None else f"--up-to {name}"
 
+    warnings: tuple[str, ...] = ()
     if not accept_changed:
-        direct = _ordered(block, required if name == path else {*required, name})
+        direct = _ordered(block, {*required, name} if is_item else required)
         warnings = await _check_unchanged(source, records, plan, base, direct, sources, item_paths, remedy)
         await check_reused_types(source, earlier, plan, None if is_app else base, required, "--accept-changed")
-    _check_item_errors(earlier, plan, chosen, [steps[name] for name in _ordered(block, required)])
-    succeeded = [root for root in _ordered(block, required) if steps[root].status == "succeeded"]
-    results = {root: await source.output(earlier.run_id, root) for root in succeeded}
-    results |= {item.path: await source.output(earlier.run_id, item.path) for item in items if item.path in item_paths}
+    steps = {step.path: step for step in earlier.steps}
+    required_steps = [steps[node] for node in _ordered(block, required)]
+    _check_item_errors(earlier, plan, chosen, required_steps)
+
+    results = await _read_results(source, earlier.run_id, required_steps, items, item_paths)
     if sees_files and not (accept_changed or is_app):
         _check_output_files(earlier, plan, base, results, chosen, remedy)
-    skipped = {root for root in required if steps[root].status == "skipped"}
-    excluded = _ordered(block, rest | skipped)
+    skipped = {step.path for step in required_steps if step.status == "skipped"}
     return Selection(
         plan,
         _ordered(block, chosen),
         results,
-        excluded,
+        _ordered(block, rest | skipped),
         earlier,
         tuple(sorted(undone)),
         warnings,
         state_updates(records, plan, sources, item_paths),
         records.bequeath(sources, item_paths),
     )
+
+
+async def _read_results(
+    source: RunReader, run_id: str, steps: Sequence[StepView], items: Sequence[StepView], item_paths: set[str]
+) -> dict[str, Any]:
+    """Return the results of the `steps` that succeeded and of the `items` in `item_paths`, by path."""
+    paths = [step.path for step in steps if step.status == "succeeded"]
+    paths += [item.path for item in items if item.path in item_paths]
+    return {path: await source.output(run_id, path) for path in paths}
 
 
 def _with_validators(

@@ -19,7 +19,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from attrs import evolve
+from attrs import evolve, frozen
 
 from graft.api.inspection import RetryEffect
 from graft.engine import Engine
@@ -35,6 +35,7 @@ from graft.engine.state import State
 from graft.engine.steps import key_of
 from graft.errors import RunConflict, unknown_step
 from graft.formatting import join_names
+from graft.ids import StepKey
 from graft.plan.calls import describe_signal
 from graft.plan.validators import is_validator
 from graft.reasons import parse_reason
@@ -66,61 +67,118 @@ def check_cleanup(state: RunState, path: str) -> None:
         raise RunConflict(f"run {run.id} cannot be retried as it is: {effect.refusal}", hint=effect.remedy)
 
 
+@frozen
+class _Baseline:
+    """What must be noted before the retry is applied to the copy of a run, because that resets its records."""
+
+    steps: list[Step]  # of this generation, without undos; the retry changes them in place
+    started: set[StepKey]  # those of `steps` that can have had an effect
+    ancestry: dict[int, list[int]]  # each scope, with those around it
+    failed_scopes: set[int]  # of the async flows that have failed
+    acted_on_peers: list[Step]
+
+
 def retry_effect(state: RunState, path: str) -> RetryEffect:
     """Return the effect of a retry from the step `path`, or of a plain retry. Raises RunConflict or UnknownRun."""
-    run, paths = state.run, state.values.paths
-    if run.status not in FINAL:
-        raise RunConflict(f"run {run.id} has not finished")
-    start = paths.find(run.no, path) if path else None
-    if path and start is None:
-        raise unknown_step(f"run {run.id} has no step {path[:200]}")
-    if start is not None and (start[2] == UNDO or paths.subject(*start) != start):
-        raise RunConflict(f"{path} undoes or checks another step", hint="name that step instead")
+    run = state.run
+    paths = state.values.paths
+    from_step = _find_start(state, path)
+
     copy = _copy_run(state)
     waits = list_waits(copy, copy.runs[run.no])
-    before = [step for step in copy.steps_of_run(run.no) if not step.earlier and step.ordinal != UNDO]
-    before = [step for step in before if copy.scope_of(step).of == NONE]
-    started = {key_of(step) for step in before if _has_started_work(copy, step)}
-    ancestry = {scope.no: _ancestry(copy, scope) for scope in copy.scopes_of_run(run.no)}
-    failed = {scope.no for scope in copy.scopes_of_run(run.no) if scope.history and scope.history.failed_at}
-    acted = [step for step in copy.steps_of_run(run.no) if _has_acted_on_peer(step)]
-    cleanups, dropped = next_generation(copy, copy.runs[run.no], REOPENED, start and start[1:])
-    cleanups = [step for step in cleanups if key_of(step) in started]
-    cleaned = {step.scope for step in cleanups}
-    around = {no for scope in cleaned for no in ancestry[scope] if copy.scopes[run.no, no].kind != "map"}
-    rerun, reopened, kept_later, exposed = list[str](), list[str](), list[str](), list[Step]()
-    drawn = list[Step]()
-    related = {no for no, scopes in ancestry.items() if no in around or not cleaned.isdisjoint(scopes)}
-    sent = [step for step in acted if step.scope in related and step not in cleanups]
-    for step in before:
-        if step.deleted or step.earlier or step.status not in FINAL:
-            is_reopened = step.status in ("running", "cancelling") and not step.deleted
-            (reopened if is_reopened else rerun).append(paths.path(run.no, step.scope, step.ordinal))
-            continue
-        scope = copy.scope_of(step)
-        if scope.history is not None and copy.journal_of(scope).is_kept(step.ordinal):
-            kept_later.append(paths.path(*key_of(step)))
-            if copy.journal_of(scope).calls[step.ordinal].call.drew_at > scope.history.seen:
-                drawn.append(step)
-        if step.scope in related and scope.status != "ended" and step.status == "succeeded" and key_of(step) in started:
-            exposed.append(step)
-    unknown = [step for step in cleanups if step.scope in failed and _is_unmarked_success(copy, step)]
-    if sent:
-        refusal = (
-            f"its cleanup ({_names(paths, cleanups)}) may have reversed a call to another run "
-            f"({_names(paths, sent)}), and a retry repeats none of those"
-        )
-        remedy = PAST_MESSAGES
-    elif path:
-        refusal, remedy = _refusal(paths, [], [], [], drawn)
-    else:
-        refusal, remedy = _refusal(paths, cleanups, exposed, unknown, drawn)
+    before = _note_baseline(copy, run.no)
+    discarded_cleanups, dropped = next_generation(copy, copy.runs[run.no], REOPENED, from_step)
+
+    rerun: list[str] = []
+    reopened: list[str] = []
+    kept: list[Step] = []
+    for step in before.steps:
+        if not (step.deleted or step.earlier) and step.status in FINAL:
+            kept.append(step)
+        elif step.status in ("running", "cancelling") and not step.deleted:
+            reopened.append(paths.path(run.no, step.scope, step.ordinal))
+        else:
+            rerun.append(paths.path(run.no, step.scope, step.ordinal))
+    kept_later = tuple(paths.path(*key_of(step)) for step in kept if _has_followed_failure(copy, step))
+
+    cleanups = [step for step in discarded_cleanups if key_of(step) in before.started]
+    refusal, remedy = _find_refusal(state, copy, before, cleanups, kept, is_from_step=bool(path))
     messages = tuple(_describe_message(state, step, message) for step, message in dropped if message is not None)
-    effect = RetryEffect(tuple(rerun), tuple(reopened), tuple(kept_later), dropped_messages=messages)
+    effect = RetryEffect(tuple(rerun), tuple(reopened), kept_later, dropped_messages=messages)
     effect = evolve(effect, repeated_messages=_repeated_messages(state, copy, waits))
+    # Released programs rely on retrying a cancelled run without force.
     if run.status == "cancelled" and remedy != PAST_MESSAGES:
         return evolve(effect, warning=refusal)
     return evolve(effect, refusal=refusal, remedy=remedy)
+
+
+def _find_start(state: RunState, path: str) -> tuple[int, int] | None:
+    """Return the scope and the ordinal of the step `path`, if one is named. Raises RunConflict or UnknownRun."""
+    run = state.run
+    if run.status not in FINAL:
+        raise RunConflict(f"run {run.id} has not finished")
+    if not path:
+        return None
+    start = state.values.paths.find(run.no, path)
+    if start is None:
+        raise unknown_step(f"run {run.id} has no step {path[:200]}")
+    if start[2] == UNDO or state.values.paths.subject(*start) != start:
+        raise RunConflict(f"{path} undoes or checks another step", hint="name that step instead")
+    return start[1:]
+
+
+def _note_baseline(copy: State, run_no: int) -> _Baseline:
+    current = [step for step in copy.steps_of_run(run_no) if not step.earlier and step.ordinal != UNDO]
+    steps = [step for step in current if copy.scope_of(step).of == NONE]
+    return _Baseline(
+        steps,
+        started={key_of(step) for step in steps if _has_started_work(copy, step)},
+        ancestry={scope.no: _ancestry(copy, scope) for scope in copy.scopes_of_run(run_no)},
+        failed_scopes={scope.no for scope in copy.scopes_of_run(run_no) if scope.history and scope.history.failed_at},
+        acted_on_peers=[step for step in copy.steps_of_run(run_no) if _has_acted_on_peer(step)],
+    )
+
+
+def _find_refusal(
+    state: RunState, copy: State, before: _Baseline, cleanups: list[Step], kept: list[Step], *, is_from_step: bool
+) -> tuple[str, str]:
+    """Return `RetryEffect.refusal` and `remedy`, by the rules in this module's docstring."""
+    paths = state.values.paths
+    related = _scopes_in_reach(copy, state.run.no, before.ancestry, cleanups)
+    sent = [step for step in before.acted_on_peers if step.scope in related and step not in cleanups]
+    if sent:
+        problem = (
+            f"its cleanup ({_names(paths, cleanups)}) may have reversed a call to another run "
+            f"({_names(paths, sent)}), and a retry repeats none of those"
+        )
+        return problem, PAST_MESSAGES
+
+    drawn = [step for step in kept if _has_followed_failure(copy, step) and _has_followed_draw(copy, step)]
+    if is_from_step:  # Naming a step settles what the cleanup has reversed, but not the random numbers.
+        return _refusal(paths, [], [], [], drawn)
+    effective = (step for step in kept if step.status == "succeeded" and key_of(step) in before.started)
+    exposed = [step for step in effective if step.scope in related and copy.scope_of(step).status != "ended"]
+    unknown = [step for step in cleanups if step.scope in before.failed_scopes and _is_unmarked_success(copy, step)]
+    return _refusal(paths, cleanups, exposed, unknown, drawn)
+
+
+def _scopes_in_reach(copy: State, run_no: int, ancestry: dict[int, list[int]], cleanups: list[Step]) -> set[int]:
+    """Return the scopes whose steps a cleanup may have reversed: its own, those inside, and all but maps around it."""
+    cleaned = {step.scope for step in cleanups}
+    around = {no for scope in cleaned for no in ancestry[scope] if copy.scopes[run_no, no].kind != "map"}
+    return {no for no, scopes in ancestry.items() if no in around or not cleaned.isdisjoint(scopes)}
+
+
+def _has_followed_failure(copy: State, step: Step) -> bool:
+    """Return whether a kept step counts only if its async flow calls it again."""
+    scope = copy.scope_of(step)
+    return scope.history is not None and copy.journal_of(scope).is_kept(step.ordinal)
+
+
+def _has_followed_draw(copy: State, step: Step) -> bool:
+    """Return whether a call followed a random number that was drawn after the point to which its flow is rewound."""
+    scope = copy.scope_of(step)
+    return scope.history is not None and copy.journal_of(scope).calls[step.ordinal].call.drew_at > scope.history.seen
 
 
 def parked_retry_effect(state: RunState, path: str) -> RetryEffect:
