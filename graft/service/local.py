@@ -340,11 +340,13 @@ class LocalService(StateReader):
 
     async def submit_start(self, start: Start, plan_hash: str | None = None) -> StartOutcome:
         """Start a run like `start_run`, and return what that has done."""
-        run_id, plan = self._new_run_id(start.run_id), self._confine(start.plan)
-        plan_hash = plan_hash if plan is start.plan else None
+        run_id = self._new_run_id(start.run_id)
+        plan = self._confine(start.plan)
+        if plan is not start.plan:  # The namespace is part of the plan, and so of its hash.
+            plan_hash = None
         check_nodes(start.plan, [*(split_item(path)[0] for path in start.given), *start.excluded])
         check_carried_records(start)
-        named = frozenset(start.params)
+        named = frozenset(start.params)  # Validation adds the defaults, which a repeated start need not match.
         params = validate_params(plan, start.params)
         start = evolve(start, plan=plan, params=params, run_id=run_id, schedule=self._stored(start.schedule))
         if start.alias:
@@ -361,6 +363,8 @@ class LocalService(StateReader):
             start = evolve(start, token=self._stored(start.token))
         if start.alias and start.message is not None:
             await self._catch_up()  # The message goes straight to a run that this member believes to have the alias.
+
+        # The log entry only refers to bundles and large values, so those are stored before it.
         await self._accept_base(start.base)
         if split_app_base(str(start.base)) is None:  # An app's flow uses none of the members' executors.
             await self._check_plan(start.plan, start.base, start.run_id or "")

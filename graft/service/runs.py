@@ -247,13 +247,16 @@ class Runs(RunReader):
         if after >= END_CURSOR:
             await self.wait_end(run_id)
             return
-        run, read_to, held = self._run(run_id), index_before(after), list[Happened]()
+        run = self._run(run_id)
+        read_to = index_before(after)  # the last log entry whose events have been read
+        held: list[Happened] = []  # a burst that has been read, but not yielded
         while True:
             is_caught_up = read_to >= self._host.driver.applied
             new = [] if is_caught_up else list(self._view.history(self._run(run_id), read_to))
             read_to = new[-1].index if new else read_to
             is_burst = gather_seconds and sum(len(batch.events) for batch in new) > BURST_EVENTS
-            due, held = (held, new) if is_burst else (held + new, [])
+            due = held if is_burst else held + new
+            held = new if is_burst else []
             for event in brief_events(due, held, after, self._values) if brief else list(self._events(due, after)):
                 yield event
             if is_burst:
@@ -459,7 +462,8 @@ class Runs(RunReader):
         Raises Denied if `plan` weakens an approval that the caller may not answer, and RunConflict if it cannot replay
         the history of an async flow. For `data`, `path`, `force` and `stale`, see `Upgrade`.
         """
-        run, is_dry_run = self._run(run_id), data == DRY_RUN
+        run = self._run(run_id)
+        is_dry_run = data == DRY_RUN
         data = None if is_dry_run else data
         check_upgrade_base(run.id, run.base, base)
         if split_app_base(base) is not None:
@@ -482,10 +486,13 @@ class Runs(RunReader):
         if not force:
             await self._check_evicted(run, [*rerun, path or "", *stale])
         grants = await self._check_reopening(run, path, by, roles, force=force)
+
+        # All checks precede the first write, so that a dry run can stop here.
         if is_dry_run:
             raise RunConflict(DRY_RUN_PASSED, code=ErrorCode.DRY_RUN_PASSED)
         await self._plans.register(new_plan, None)
         await self._grant_retries(grants, attribution)
+        # The engine cannot reset a step during an attempt. It cancels those, and needs the command again afterwards.
         while True:
             command = replace(command, undo_inputs=self._undo_inputs(run), **self._host.stamp())
             applied = await self._plans.submit_with_plan(new_plan, command, None)

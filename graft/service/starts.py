@@ -108,6 +108,51 @@ class StartOperations:
         self, start: Start, hash: str | None, backfill: int, by: str, named: Collection[str]
     ) -> StartOutcome:
         """Start a run, or find the one that makes this unnecessary. See `Runs.start_run`."""
+        self._check_supported(start)
+        if hash is None:
+            hash = self._plans.hash_of(start.plan)
+        own_plan = start.plan
+        start = on_current_release(self._host, start, hash, named)
+        if start.plan is not own_plan:
+            hash = self._plans.hash_of(start.plan)
+
+        # The id of a message is fixed here, so that all tries below deliver it at most once.
+        if start.message is not None and not start.message.id:
+            start = evolve(start, message=evolve(start.message, id=secrets.token_hex(8)))
+        if not start.run_id:
+            start = evolve(start, is_id_generated=True)
+        if start.alias or start.coalesce:
+            return await self._start_shared(start, hash, by, named)
+
+        command, applied = await self._submit(start, hash, by, backfill)
+        created = True if applied.refused is None else self._has_created(command, applied.result)
+        if applied.refused == EXISTS:
+            # The engine has recorded nothing, so the token and the message follow once the run is known to match.
+            self._check_is_repeat(command, start, named)
+            if start.token:
+                await self._join(start, command, applied.result)
+            if start.message is not None:
+                await self._deliver(command.run_id, start.message, by)
+        is_other = not created and self._has_other_params(start, command.run_id, named)
+        return StartOutcome(command.run_id, created, found_other_params=is_other)
+
+    async def _start_shared(self, start: Start, hash: str, by: str, named: Collection[str]) -> StartOutcome:
+        """Start a run, unless another one with the same alias or `coalesce` key stands for it."""
+        # The id tells whether the run is this start's, also if an earlier try has created it.
+        start = evolve(start, run_id=start.run_id or self._new_run_id(start.plan))
+        start_or_find = self._start_by_alias if start.alias else self._start_by_coalescing
+        run_id = await start_or_find(start, hash, by, named)
+        if run_id == start.run_id:
+            return StartOutcome(run_id, created=True)
+        return StartOutcome(
+            run_id,
+            created=False,
+            found_begun_task=self._is_begun_task(start, run_id),
+            found_other_params=self._has_other_params(start, run_id, named),
+        )
+
+    def _check_supported(self, start: Start) -> None:
+        """Raise UsageError for an invalid option, or Rejected if the cluster is too old to honor one."""
         version = self._host.driver.version
         self._check_app_start(start)
         if start.queue:
@@ -123,40 +168,6 @@ class StartOperations:
         self._check_run_settings(start)
         if start.given_updates and version < FOOTPRINTS_SINCE:
             raise too_old(version, FOOTPRINTS_SINCE)
-        if hash is None:
-            hash = self._plans.hash_of(start.plan)
-        own_plan = start.plan
-        start = on_current_release(self._host, start, hash, named)
-        if start.plan is not own_plan:
-            hash = self._plans.hash_of(start.plan)
-        if start.message is not None and not start.message.id:
-            start = evolve(start, message=evolve(start.message, id=secrets.token_hex(8)))
-        if not start.run_id:
-            start = evolve(start, is_id_generated=True)
-        if start.alias or start.coalesce:
-            # The id tells whether the run is this start's, also if an earlier try has created it.
-            start = evolve(start, run_id=start.run_id or self._new_run_id(start.plan))
-            start_shared = self._start_by_alias if start.alias else self._start_by_coalescing
-            run_id = await start_shared(start, hash, by, named)
-            if run_id == start.run_id:
-                return StartOutcome(run_id, created=True)
-            return StartOutcome(
-                run_id,
-                created=False,
-                found_begun_task=self._is_begun_task(start, run_id),
-                found_other_params=self._has_other_params(start, run_id, named),
-            )
-
-        command, applied = await self._submit(start, hash, by, backfill)
-        created = True if applied.refused is None else self._has_created(command, applied.result)
-        if applied.refused == EXISTS:
-            self._check_is_repeat(command, start, named)
-            if start.token:
-                await self._join(start, command, applied.result)
-            if start.message is not None:
-                await self._deliver(command.run_id, start.message, by)
-        is_other = not created and self._has_other_params(start, command.run_id, named)
-        return StartOutcome(command.run_id, created, found_other_params=is_other)
 
     def _new_run_id(self, plan: Plan) -> str:
         return new_run_id(plan.stored_name, self._host.environment.clock.wall(), next(self._id_suffixes))
@@ -176,6 +187,7 @@ class StartOperations:
         keeps_pools = current_version(host.engine.state, start) is not None
         # The current release of an app owns its pools and its retention.
         retention = None if keeps_pools else start.retention
+        # A start has only the hash of its plan, so the plan must be in the log first.
         await self._plans.ensure_registered(start.plan, hash, retention, keeps_pools=keeps_pools)
         version = host.driver.version
         command = self._command(start, hash, first_signal, follows)
@@ -240,6 +252,7 @@ class StartOperations:
         return FirstSignal(_answer_id(message), name, value, f"sent {format_attribution(by)}{warning}")
 
     def _command(self, start: Start, hash: str, first_signal: FirstSignal | None, follows: int) -> StartRun:
+        """Build the log entry of a start. A field stays empty until the cluster version has it."""
         host = self._host
         version = host.driver.version
         plan = start.plan
@@ -248,6 +261,9 @@ class StartOperations:
         run_id = start.run_id or self._new_run_id(plan)
         params = self._stored_params(run_id, start)
         graph = host.engine.state.plans.get(hash) if version >= StartRun.field_versions["decided"] else None
+        # Among equally idle members, the leader gets the first step (`Run.home`).
+        has_home = version >= StartRun.field_versions["leader"] and not host.driver.is_alone
+        leader = host.driver.leader if has_home else None
         return StartRun(
             run_id,
             hash,
@@ -261,9 +277,7 @@ class StartOperations:
             start.moment,
             start.no_cache and has_cache(plan),
             host.orchestrator.decider.decide_initial(graph, run_id, params) if graph is not None else (),
-            (host.driver.leader or "")
-            if version >= StartRun.field_versions["leader"] and not host.driver.is_alone
-            else "",
+            leader or "",
             first_signal=first_signal,
             alias=start.alias,
             follows=follows,
@@ -400,6 +414,7 @@ class StartOperations:
 
     async def _start_by_alias(self, start: Start, hash: str, by: str, named: Collection[str]) -> str:
         """Create a run unless an unfinished one has the alias, and make sure that exactly one gets the message."""
+        # The run with the alias can finish at any `await`. Each repetition then finds its successor, or creates one.
         deadline = trio.current_time() + start.wait_seconds
         while True:
             run = self._known_recipient(start, named)
@@ -415,6 +430,7 @@ class StartOperations:
                 run = self._host.view.run(applied.result)
                 if run is None:
                     continue  # It has been removed since.
+                # A run that has accepted this very message is the right one, so it is not compared again.
                 if applied.refused != aliases.DELIVERED:
                     self._check_is_alias_of(run, start, named)
                 if start.token:

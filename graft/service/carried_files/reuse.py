@@ -50,6 +50,7 @@ async def check_evicted(host: Host, run: Run, from_paths: Iterable[str]) -> None
 
     if reruns_writers(from_paths):
         return
+    # `--from` is suggested only if it would pass this check.
     first = writers[0].partition("[")[0]
     remedy = f"retry it with `--from {shlex.quote(first)}`" if reruns_writers([first]) else "start a new run"
     names = join_names([change.name for change in evicted])

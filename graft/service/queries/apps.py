@@ -52,6 +52,7 @@ def _release_views(engine: Engine) -> dict[AppRelease, ReleaseView]:
     reasons = defaultdict[AppRelease | None, set[str]](set)
     for requirements, reason in state.placement.by_reason:
         reasons[split_slot_kind(requirements.kind)].add(reason)
+    # The census does not count the runs that wait in lanes.
     for lane in state.lanes.values():
         own = AppRelease(lane.app, lane.release)
         live[own] += lane.runs

@@ -56,12 +56,13 @@ class FailureFinder:
         self._unread = defaultdict[str, list[int]](list)  # by flow: the successes that this scan has passed
 
     async def failing_among(self, heads: Iterable[RunHead]) -> set[int]:
-        """Return the numbers of the failing runs."""
+        """Return the numbers of the failing runs. Only a scheduled one can be cleared by another run's success."""
         runs = (self._view.run(head.no) for head in heads if head.status in BAD)
         failed = [run for run in runs if run is not None and not run.dismissed and not self._is_handled(run)]
         failures = self._not_superseded(_Work.of(run) for run in failed if run.scheduled_time)
         oldest = min((failure.run for failure in failures), default=0)
         below = None
+        # Successes are read newest first, until no failure is left or the pages have reached the oldest one.
         while failures and (below is None or below > oldest):
             page = FULL_SCAN
             if self._candidates is not None:

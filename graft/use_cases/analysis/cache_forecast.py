@@ -192,6 +192,7 @@ def _changed_files(
                 read |= {file.removeprefix(f"{base}/"): APPEARED for file in islice(new, MAX_NEW_FILES)}
             elif use.kind in READ_KINDS and (digest := content_digest(use.path(base), AbandonFlag())) != use.digest:
                 read[use.name] = DISAPPEARED if digest == MISSING else CHANGED
+    # A changed listing is best explained by the files that came or went. The directory is the fallback.
     if directory is not None:
         read = {name: event for name, event in read.items() if event != CHANGED} or {directory: CHANGED}
     return read, written

@@ -114,6 +114,7 @@ def _flatten_fields(record: Any, prefix: str, brief: bool) -> Iterator[tuple[str
         ):
             continue
         key = f"{prefix}{_FILE_KEYS.get(field.name, field.name.removesuffix('_ms').rstrip('_'))}"
+        # The first match decides. Parts, expressions and types are tuples too, so they precede the plain tuples.
         if field.name == "action":
             yield from _flatten_fields(value, prefix, brief)
         elif attrs.has(type(value)):

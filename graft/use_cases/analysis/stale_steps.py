@@ -330,6 +330,7 @@ class _Decision:
                 yield from self._downstream(name)
 
     def _downstream(self, start: str) -> Iterator[str]:
+        """Yield a step, and its dependents, `finally` steps and later iterations at each level of its path."""
         yield start
         plan = self._plan
         block: Block | None = plan.root
@@ -339,6 +340,7 @@ class _Decision:
             node = None if block is None else next((node for node in block.nodes if node.name == name), None)
             if block is None or node is None:
                 return
+            # Items share a node path, but each may have added other nodes. In such a run, followers are recomputed.
             if (key := plan_path(prefix + name)) not in self._followers or self._added:
                 self._followers[key] = downstream_nodes(block, name) | {final.name for final in block.finals}
             yield from (prefix + follower for follower in self._followers[key])

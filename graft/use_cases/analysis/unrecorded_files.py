@@ -95,6 +95,7 @@ async def changed_by_time(
         run_id, origin = await _origin(source, run, root)
         for path, step in _tasks(origin, nodes, is_exempt):
             holder = step if origin is root else root
+            # The items of a map share one change, and only a suspicion is worth replacing.
             if (path, holder.path) in changes and not changes[path, holder.path].is_suspicion:
                 continue
             node, directory = nodes[path]
@@ -105,6 +106,7 @@ async def changed_by_time(
                 observed |= result.dependencies
             references = named_references(node, inputs, directory)
             candidates = list(baseline.changes(path, references, holder))
+            # An edit to a part of the module that the function does not use does not make the step stale.
             if candidates and isinstance(node.action, PythonAction):
                 module = await functions.unaffected_module(node.action.target, directory, run_id, step)
                 references = [item for item in references if (item.path, item.role) != (module, "code")]

@@ -76,11 +76,14 @@ def plan_migration(view: RunView, flow: Plan, stale: Mapping[str, str], keep: Se
 
     def migrate(steps: tuple[StepView, ...], parent: str) -> Iterator[StepView]:
         for step in steps:
+            # Calls and undos are not nodes of the plan, so no change applies to them directly.
             change = None if step.call or undone_path(step.path) else changes.get(plan_path(step.path))
             if change is None or (change.fate == "same" and not change.is_inside):
                 yield step
             elif change.fate != "gone":
-                restarts = changed[step.path] = change.fate != "same" or not step.children
+                # A step that only contains changes is reopened, which takes children to keep.
+                restarts = change.fate != "same" or not step.children
+                changed[step.path] = restarts
                 yield evolve(step, children=() if restarts else tuple(migrate(step.children, step.path)))
         if not any(step.path.startswith(f"{parent}[") for step in steps):  # the items of a map are not nodes
             for node in (nodes[path] for path in added if path.rpartition("/")[0] == plan_path(parent)):

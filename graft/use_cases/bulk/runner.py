@@ -328,6 +328,7 @@ class BulkOperation:
     async def _apply_round(
         self, service: Service, runs: Sequence[RunSummary], report: Callable[[RunResult], None]
     ) -> None:
+        """Act on runs concurrently. Errors are collected, so that one of them does not cancel the other requests."""
         errors: list[GraftError] = []
         results: dict[str, RunResult] = {}
         denials: dict[str, Denied] = {}
@@ -366,7 +367,7 @@ class BulkOperation:
                     if result.outcome == DONE:
                         self._unconfirmed.discard(run.run_id)
                     settle(result)
-                elif run.run_id not in denials:
+                elif run.run_id not in denials:  # Its request may have taken effect without a response.
                     self._unconfirmed.add(run.run_id)
         if errors:
             # The caller reconnects after `Unreachable`, which it would not recognize in a group.

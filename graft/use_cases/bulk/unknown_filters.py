@@ -25,6 +25,7 @@ async def describe_unknown_filters(
     """Return a message for each value that is not known to exist, with the closest one that is."""
     messages = []
     if flow and not await reader.list(1, name=flow, hooks=True):
+        # A deployed flow that has not run yet is not misspelled.
         flows = {deployment.name for deployment in await reader.deployments()}
         flows.update(run.name for run in await reader.list(SAMPLE_SIZE))
         flows.update(run.name for run in await _recent_failures(reader))

@@ -146,6 +146,7 @@ class OwnerService(LocalService):
     async def submit_start(self, start: Start, plan_hash: str | None = None) -> StartOutcome:
         if split_app_base(str(start.base)) is not None:  # Its steps have the environment of the app's workers.
             return await super().submit_start(start, plan_hash)
+        # The environment is bound by id, before the run exists, since its first step can start at once.
         run_id = start.run_id or new_run_id(start.plan.name, self._now(), secrets.randbits(20))
         async with self._environments.request("start", self._stored(run_id), self._caller):
             outcome = await super().submit_start(evolve(start, run_id=run_id), plan_hash)
@@ -219,23 +220,15 @@ async def with_service(
     """Call `body` with the service, and return its exit code. If the owner exits meanwhile, `body` is called again."""
     if location.is_remote:
         return await _with_server(location, body)
-    data = Path(location.data)
     if ephemeral:
-        async with open_embedded(data, ephemeral=True, notify=notify) as engine:
-            service = LocalService(
-                engine, user=user_name(), namespace=location.namespace, watch_batch_seconds=WATCH_BATCH_SECONDS
-            )
-            code = await body(service)
-            if code != exit_codes.INTERRUPTED:
-                await _leave_ephemeral_runs(engine, interrupts, notify)
-                await _wait_for_hooks(engine, interrupts, notify, "it is lost because the run is ephemeral")
-                await _report_recent_hooks(service, 0, notify)
-            return code
+        return await _with_ephemeral(location, interrupts, notify, body)
+
+    data = Path(location.data)
     caller = CallerEnvironment.capture()
     waiting_since: float | None = None
     has_notified = False
+    # Both tries fail while the owner is starting or exiting: it holds the lock, but is not listening.
     while True:
-        held: StoreHeld
         try:
             async with (
                 open_as_owner(data, caller, notify) as (engine, calls),
@@ -245,6 +238,8 @@ async def with_service(
                 interrupts.exit_text = f"stopped; run `graft resume{location.flags}` to continue\n"
                 opened_at = engine.host.engine.state.meta.clock
                 code = await body(service)
+
+                # The engine stops with this process, and other commands, hooks and workers may still depend on it.
                 if code != exit_codes.INTERRUPTED:
                     await _wait_until_idle(engine, calls, service, interrupts, notify)
                     await _report_recent_hooks(service, opened_at, notify)
@@ -255,6 +250,7 @@ async def with_service(
                 return code
         except StoreHeld as error:
             held = error
+
         tried_at = trio.current_time()
         try:
             async with _connect_to_owner(location, caller, notify) as client:
@@ -263,14 +259,31 @@ async def with_service(
             if error.sent:
                 notify("lost the connection to the process that owns the data directory")
             now = trio.current_time()
-            if waiting_since is None or (error.sent and now - tried_at > OWNER_NOTICE_SECONDS):
-                waiting_since, has_notified = now, False
+            # The time for which an owner served this command does not count against the next owner.
+            was_served = error.sent and now - tried_at > OWNER_NOTICE_SECONDS
+            if waiting_since is None or was_served:
+                waiting_since = now
+                has_notified = False
             if now > waiting_since + START_SECONDS:
                 raise _unresponsive_error(held) from None
             if now > waiting_since + OWNER_NOTICE_SECONDS and not has_notified:
                 notify(f"{held.message}, which is not responding yet; waiting for it")
                 has_notified = True
             await trio.sleep(RETRY_SECONDS)
+
+
+async def _with_ephemeral(location: Location, interrupts: Interrupts, notify: Notify, body: Body) -> int:
+    """Call `body` with an engine in memory. No other process can use it, or finish what it leaves."""
+    async with open_embedded(Path(location.data), ephemeral=True, notify=notify) as engine:
+        service = LocalService(
+            engine, user=user_name(), namespace=location.namespace, watch_batch_seconds=WATCH_BATCH_SECONDS
+        )
+        code = await body(service)
+        if code != exit_codes.INTERRUPTED:
+            await _leave_ephemeral_runs(engine, interrupts, notify)
+            await _wait_for_hooks(engine, interrupts, notify, "it is lost because the run is ephemeral")
+            await _report_recent_hooks(service, 0, notify)
+        return code
 
 
 async def _with_server(location: Location, body: Body) -> int:
@@ -454,7 +467,8 @@ async def with_detached(
     caller = CallerEnvironment.capture()
     child: subprocess.Popen[bytes] | None = None
     started_at = free_at = trio.current_time()
-    has_notified, failures = False, 0
+    has_notified = False
+    failures = 0
     while True:
         try:
             async with _connect_to_owner(location, caller, notify, for_schedules=for_schedules) as client:
@@ -462,10 +476,14 @@ async def with_detached(
                     notify(BASIC_ENVIRONMENT)
                 return await body(client)
         except Unreachable:
+            # The deadline moves while the directory has no owner, so it limits only an owner that does not respond.
             if trio.current_time() > free_at + START_SECONDS:
                 raise _unresponsive_error(held_by(data, read_lock_owner(data / LOCK))) from None
+
+        # A daemon that exits with 0 has not failed, and is spawned again if the directory still has no owner.
         if child is not None and (status := child.poll()) is not None:
-            child, failures = None, failures + bool(status)
+            child = None
+            failures += bool(status)
             if failures == DAEMON_ATTEMPTS:
                 reason = read_daemon_log(data) or (f"it was killed by {signal_name(-status)}" if status < 0 else None)
                 raise GraftError(f"could not start a background process for {data}", hint=reason)

@@ -63,6 +63,7 @@ def warn_of_reassigned_globals(tasks: Iterable[Any]) -> None:
 
 def _imported_globals(task: Any) -> Iterator[tuple[str, str]]:
     """Yield (module, name) for the globals of the user's modules that a function and its helpers mention."""
+    # `functions` and `namespaces` grow while they are iterated, to follow helpers and `module.name` references.
     functions = [task] if isinstance(task, FunctionType) else []
     for wrapper in functions:
         if not isinstance(function := inspect.unwrap(wrapper), FunctionType):
@@ -78,6 +79,7 @@ def _imported_globals(task: Any) -> Iterator[tuple[str, str]]:
                         namespaces.append(vars(value))
                 elif isinstance(value, FunctionType):
                     functions += [value] if value not in functions else []
+                # A function that cannot be imported is sent by value, with the current values of its own globals.
                 elif namespace is not function.__globals__ or is_importable(wrapper):
                     yield namespace["__name__"], name
 

@@ -88,28 +88,33 @@ def compile_flow(
     environment = cache(lambda: flow_environment(base, file))
     if resolve_python:
         environment()  # commands need it too, so report problems before a run starts
-    with lazy_inspector(environment) as apart:
+
+    # User modules may hang, exit or print on import, so a subprocess imports them. It starts on first use.
+    with lazy_inspector(environment) as inspector:
 
         def signature(target: str, base: str) -> Signature:
-            return apart()(target, base)
+            return inspector()(target, base)
 
-        options: dict[str, Any] = {"splice": splice, "allow_outside": allow_outside, "flows": flow_builder(apart)}
+        options: dict[str, Any] = {"splice": splice, "allow_outside": allow_outside, "flows": flow_builder(inspector)}
         options["python"] = signature if resolve_python else None
         try:
             if python_flow is None:
                 compiled = graft_dsl.compile_file(path, **options)
             else:
-                compiled = evolve(graft_dsl.compile_documents(build(python_flow, apart()), path, **options), path=file)
+                documents = build(python_flow, inspector())
+                compiled = evolve(graft_dsl.compile_documents(documents, path, **options), path=file)
         except OSError as error:
             raise read_error(path, error) from error
+
+        # These need the modules that compiling has imported, and so the same subprocess.
         if imported is not None and _has_python(compiled.plan):
-            imported += _imported_files(apart())
+            imported += _imported_files(inspector())
         if check_tasks is not None and any(map(is_async, compiled.plan.declared_blocks)):
             module = "" if python_flow is None else python_flow.module
-            problems = apart().call(check_tasks, compiled.base, module, description="checking its tasks")
+            problems = inspector().call(check_tasks, compiled.base, module, description="checking its tasks")
             compiled = with_diagnostics(compiled, problems)
         if on_app_flow is not None and python_flow is not None and compiled.app:
-            on_app_flow(describe_app_flow(python_flow, compiled.plan.name, apart()))
+            on_app_flow(describe_app_flow(python_flow, compiled.plan.name, inspector()))
     if resolve_python:
         check_subflow_headers(_subflow_files(compiled.declared), file, environment())
     return compiled

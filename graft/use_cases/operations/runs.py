@@ -202,6 +202,7 @@ async def choose_run_to_resume(source: RunReader, name: str | None, notify: Call
     descendants = await RelatedRuns(source).descendants_outside_apps([run.run_id for run in candidates])
     started = {run.run_id for run in descendants}
     unfinished = [run.run_id for run in candidates if run.run_id not in started]
+    # With nothing to resume, the error names the unfinished runs that were passed over, if there are any.
     if not unfinished and (paused := [run for run in await live_including(source, IS_PAUSED) if run.paused]):
         raise UsageError(f"run {paused[0].run_id} was {paused[0].reason}", hint="pass its id to resume it anyway")
     if not unfinished and (apps := [run.app for run in await find_live(source, limit=1)]):
@@ -217,6 +218,7 @@ async def choose_run_to_resume(source: RunReader, name: str | None, notify: Call
 def describe_resume(view: RunView) -> list[str]:
     """Describe what resuming the run will do."""
     all_steps = list(walk_steps(view.steps))
+    # Only leaves count as steps, so a map counts as its items.
     steps = [step for step in all_steps if not step.children and not step.map_total]
     maps = (step for step in all_steps if step.map_total is not None and step.status not in FINAL)
     items = sum((step.map_total or 0) - len(step.children) for step in maps)  # not yet started

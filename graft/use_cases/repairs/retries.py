@@ -241,6 +241,8 @@ async def submit_retry(
     retry = Retry(run_id, path, reason, force, generation=generation)
     rerun = stale.rerun if stale is not None and target is None else ()
     is_upgraded = target is not None
+
+    # An upgrade reopens a finished run by itself. If stale steps cannot be rerun, a plain retry keeps them.
     if target is not None:
         items = [change.step for change in target.stale.items]
         upgrade = Upgrade(
@@ -254,7 +256,7 @@ async def submit_retry(
             return ()
     elif stale is not None and rerun:
         is_upgraded = await _try_restart(service, run_id, reason, list(stale.reasons))
-    if is_upgraded:
+    if is_upgraded:  # That has begun a generation, so the caller's is out of date.
         summary = await service.summary(run_id)
         retry = evolve(retry, generation=0)
         rerun = ()

@@ -60,6 +60,7 @@ def remaining_tasks(plan: Plan, steps: Sequence[StepView] = (), *, cancelled: bo
             is_stopped = status in FINAL or (stopped and node not in block.finals)
             if is_stopped and status == "pending":
                 continue
+            # A node that will not run again may still be undone or checked.
             for task in (None if is_stopped else node, node.undo, node.check):
                 if task is not None and task.action.is_task:
                     yield task, directory

@@ -79,6 +79,8 @@ class EnvironmentChecks:
             variables = caller.variables.items()
             caller = replace(caller, variables={key: value for key, value in variables if name_of(key) not in withheld})
         yield caller
+
+        # The owner decides whether the run takes this environment, so only the new fingerprint tells if it moved.
         after = self._fingerprint(run_id)
         if before is not None and after is None:
             self.report_if_ignored(run_id)

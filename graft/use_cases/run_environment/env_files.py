@@ -47,12 +47,13 @@ def read_env_files(paths: Sequence[str], warn: Callable[[str], None] = lambda _:
     for path in paths:
         expander = _Expander(ChainMap(values, os.environ), warn)
         for name, value, (text, line), is_malformed in parse_stream(_open(path)):
+            # The parser counts the blank lines before an assignment as part of it.
             line += text.removesuffix(text.lstrip()).count("\n")
             if is_malformed or "\0" in text or not (name is None or _NAME.fullmatch(name)):
                 raise UsageError(f"{path}:{line}: invalid assignment", hint=_HINT)  # the text may be secret
             if name is None or value is None:
                 continue
-            if name not in os.environ:
+            if name not in os.environ:  # The process's own variables win over every file.
                 quote = text.partition("=")[2].lstrip()[:1]
                 if quote == '"':  # once parsed, `\$` and `\\$` look the same
                     marked = re.sub(r"\\.", lambda match: _ESCAPED_DOLLAR if match[0] == r"\$" else match[0], text)

@@ -373,17 +373,22 @@ def _report_run(flow: str, tier: TierRuns, result: FlowResult, findings: Sequenc
 
 
 def _sweep(flow: str, tiers: Sequence[TierRuns], options: SimulationOptions, reporter: Reporter) -> int:
-    first, is_interrupted = tiers[0], False
+    """Sweep the tiers, report the findings and return the exit code. After Ctrl-C, report what was found so far."""
+    first = tiers[0]
+    is_interrupted = False
     try:
         _run_tiers(tiers, options, reporter)
     except KeyboardInterrupt:
         is_interrupted = True
+    # `missing` has the failures without a counterexample. An interrupted sweep is expected to leave gaps.
     missing = [] if is_interrupted else first.simulator.coverage_gaps(*(tier.sweep for tier in tiers))
     if marker := os.environb.get(REACHED_TASK_FILE):
         unreached = first.simulator.unreached_code(first.sweep)
         missing = [gap for gap in missing if gap not in unreached]
         if not unreached:
             run_unconfined(Path(os.fsdecode(marker)).touch)
+
+    # A finding of both tiers is reported once. The findings are copied, because `_withdraw` removes some.
     reported: set[tuple[str, str]] = set()
     for tier in tiers:
         for number, failure in enumerate(list(tier.sweep.findings.values())):

@@ -274,6 +274,7 @@ class PlayedWorld(CaseWorld):
     def _call_task(
         self, mocked: MockAttempt, attempt: InlineAttempt, action: PythonAction, assignment: Assignment
     ) -> Outcome | None:
+        """Call a Python task, or the test's mock for it. Return None to leave the outcome to the simulator."""
         node, base = assignment.node, assignment.base
         if self.steps.functions is not None and needs_coroutine(node):
             function, name = self.steps.functions.closure(assignment), node.name
@@ -310,6 +311,7 @@ class PlayedWorld(CaseWorld):
                 raise
             return self._call_builtin(mocked, attempt)  # a generated result need not suit the annotations
         self._record(mocked, recorded)
+        # The call is recorded first, so that a test also sees the attempts that were planned to fail.
         if mocked.error:
             return None
         if is_real and self._app.is_needed and not is_validator(node.name):

@@ -83,9 +83,10 @@ def apply_mocks(plan: Plan, simulation: Simulation, recorded: RecordedMocks) -> 
     mocks, planned = dict(simulation.mocks), planned_steps(without_validators(plan))
     for name, steps in _by_name(simulation, recorded).items():
         if name not in planned and not _is_call(simulation, name):
-            continue
+            continue  # The flow may have lost the step since the recording.
         mock, expected = mocks.get(name, Mock()), simulation.results.get(name, "any")
         action = planned[name].node.action if name in planned else None
+        # An approval may have gained fields since the recording, so none of them is required.
         if isinstance(action, WaitAction) and not action.signal:
             expected = ("record", tuple((field.name, optional(field.type)) for field in action.fields))
         results = {

@@ -32,6 +32,7 @@ async def find_footprints(state: RunState, query: FootprintQuery, pacer: Pacer) 
     for _, data in state.view.pages("steps", start, run_key(run + 1), group=run_key(run)):
         step = decode_record("steps", data)
         assert isinstance(step, Step)
+        # A page must advance the position, even if the inherited footprints alone have filled it.
         if size > MAX_PAGE_BYTES and (position := step.scope << 32 | step.ordinal) > query.start:
             return FootprintSlice(tuple(records), inherited, position)
         if not step.earlier:
