@@ -109,3 +109,14 @@ def test_the_ci_job_fails_until_the_fix(project: Path) -> None:
 def test_the_python_flow_succeeds(tmp_path: Path) -> None:
     (tmp_path / "flow.py").write_text(find_blocks("python")[0])
     assert '{"result": 400}' in run("graft run flow.py", tmp_path)
+
+
+def test_the_cache_reuses_the_unchanged_item(project: Path) -> None:
+    assert 'Add `cache = "1d"` under `[nodes.fetch]`' in README
+    flow = project / "flow.toml"
+    flow.write_text(flow.read_text().replace("for_each =", 'cache = "1d"\nfor_each ='))
+    (project / "north.txt").write_text("40\n")
+    (project / "south.txt").write_text("2\n")
+    for command, shown in split_transcript(find_blocks("console")[2]):
+        output = run(command, project)
+        assert matches(shown, output), output

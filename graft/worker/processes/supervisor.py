@@ -653,7 +653,7 @@ def _start_traced(
         if TYPE_CHECKING or __package__:
             from graft.worker.processes.command_observer import Tracer
         else:
-            from tracer import Tracer
+            from command_observer import Tracer
         tracer = Tracer(roots)
         pid = fork_session(argv, env, files_limit, tracer.meet)
         if tracer.has_started():  # Otherwise the fork was killed, by a sandbox or along with the tracer.
