@@ -51,9 +51,9 @@ class Want(msgspec.Struct, frozen=True):
     """Data that the driver must load before a command is applied.
 
     The kinds and their keys are `id` (a key of the `keys` table), `plan` (a hash), `run` (a number; all its records),
-    `record` (only the `Run`), `rows` (a removed run and a row limit) and `results` (cache keys). For the last three,
-    the driver must first drain the engine. `recipient` is an `id` together with the `Run` that it names, and `messages`
-    are the rows of the messages that a loaded run is passing on.
+    `record` (only the `Run`), `rows` (a removed run and a row limit) and `results` (cache keys). `recipient` is an
+    `id` together with the `Run` that it names, and `messages` are the rows of the messages that a loaded run is passing
+    on. For `record`, `rows` and `results`, the driver must first drain the engine.
     """
 
     what: str

@@ -3,7 +3,7 @@
 Its retries fail without an effect. To the flow, that is a `lost_reply` followed by a permanent `step_error`, so the
 fault breaks only invariants that this pair of faults could break too.
 
-Unless its exception shows a lost response, the engine assumes that a function which raises has had no effect. A mocked
+Unless it shows a lost response, a function's exception causes no undo and leaves no step uncertain. A mocked
 task with an `undo` or `effect = "once"` therefore fails late only by reaching its `timeout`.
 """
 
