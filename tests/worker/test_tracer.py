@@ -32,7 +32,7 @@ def in_supervisor(monkeypatch):
     """Return a function that makes the supervisor run a statement when it starts."""
 
     def prepare(statement):
-        start = f"import os, tracer; from graft.platform import file_tracing; {statement}; supervisor.main()"
+        start = f"import os, command_observer; from graft.platform import file_tracing; {statement}; supervisor.main()"
         monkeypatch.setattr(supervisor_client, "_RUN", supervisor_client._RUN.replace("supervisor.main()", start))
 
     return prepare
@@ -84,14 +84,14 @@ async def test_tracing_needs_no_memfd_create(in_supervisor):
 @pytest.mark.parametrize(
     "fault",
     [
-        "sys.modules['tracer'] = None",
+        "sys.modules['command_observer'] = None",
         "file_tracing.open_memory_file = lambda: os.dup(-1)",
         "file_tracing.attach = lambda pid: False",
         "file_tracing.allow_tracer = None",
         "file_tracing.install_filter = lambda: False",
         "file_tracing.install_filter = lambda: os.kill(os.getpid(), 9)",
         "file_tracing._GET_SYSCALL_INFO = 0x42FF",  # as before Linux 5.3
-        "tracer._Recorder = None",
+        "command_observer._Recorder = None",
     ],
 )
 async def test_a_command_runs_once_and_untraced_if_the_tracer_cannot_start(in_supervisor, fault):
@@ -141,7 +141,7 @@ async def test_a_journal_holds_100_000_files():
 
 
 async def test_a_full_journal_still_follows_the_files_that_it_has(in_supervisor):
-    in_supervisor("tracer.MAX_PATHS = 200")
+    in_supervisor("command_observer.MAX_PATHS = 200")
     journal = await trace("sh", "-c", "cat data; for n in $(seq 200); do test -e $n; done; echo > data")
     assert notes(journal, "blind") == ["it uses too many files"]
     assert kinds(journal, "data") == ["read", "write"]
