@@ -140,7 +140,7 @@ async def _exit_reason(field: Field, settings: Settings, *peers: str) -> str:
 
 async def test_impostor_cannot_found_a_cluster(field: Field, monkeypatch: pytest.MonkeyPatch) -> None:
     """The member's own certificate check is disabled, since an attacker would skip it."""
-    monkeypatch.setattr(process, "check_certificate", lambda *arguments: None)
+    monkeypatch.setattr("graft.security.reloading.check_certificate", lambda *arguments: None)
     certificate = field.certificate_of("d")
     with trio.fail_after(60):
         async with trio.open_nursery() as nursery:
