@@ -11,6 +11,7 @@ from graft.platform import file_tracing
 from graft.platform.landlock import abi_version
 from graft.sim.flow.exploration import named_trial
 from tests.sim.real_flows import findings, simulator_of, small_working_directory, sweep_tasks  # noqa: F401
+from tests.support.matrices import release_except
 from tests.support.terminals import graft_process
 
 pytestmark = pytest.mark.skipif(
@@ -59,7 +60,7 @@ def client_command(name):
     return CLIENTS[name]
 
 
-@pytest.mark.parametrize("client", CLIENTS)
+@pytest.mark.parametrize("client", release_except(CLIENTS, in_ci=[0, 3]))
 def test_a_crash_after_a_request_charges_twice(client):
     simulator = simulator_of(write_flow(client_command(client)))
     assert "instead of 1 in world.payments.charges" in findings(simulator, "a:after@1")
@@ -97,7 +98,7 @@ def test_an_error_page_that_is_saved_as_data_is_a_tip(options, expected):
     assert tips(simulator_of(write_flow(f"curl {options} -o rate {URL}", RECORDING)), "a:503@1") == expected
 
 
-@pytest.mark.parametrize("client", ["curl", "wget", "python"])
+@pytest.mark.parametrize("client", release_except(["curl", "wget", "python"], in_ci=[0]))
 def test_a_request_without_a_route_fails_at_once_and_names_the_lines_to_add(client):
     command = client_command(client).replace("-fsS", "-s")
     (gap,) = simulator_of(write_flow(command, origins=["https://other.example"])).baseline.coverage.gaps
