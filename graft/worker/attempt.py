@@ -537,11 +537,11 @@ class RunningAttempt:
         """Add the attempt's artifacts, and its warnings or a note on ignored files, to `outcome`."""
         if self.warning and outcome.status == "succeeded" and not outcome.source:
             outcome = replace(outcome, source=WARNING_PREFIX + self.warning)
+        if self._files is not None and self._files.ignored and outcome.status == "succeeded" and not outcome.source:
+            outcome = replace(outcome, source=f"leftover files ignored: {self._files.ignored} (see the log)")
         if self._pattern_warnings and outcome.status == "succeeded":
             source = "; ".join(filter(None, [outcome.source, *self._pattern_warnings]))
             outcome = replace(outcome, source=source[:MAX_SOURCE_CHARS])
-        if self._files is not None and self._files.ignored and outcome.status == "succeeded" and not outcome.source:
-            outcome = replace(outcome, source=f"leftover files ignored: {self._files.ignored} (see the log)")
         if not is_function(self.assignment.node) and (scratch_id := scratch_to_report(self.assignment.workspace)):
             outcome = replace(outcome, scratch_id=scratch_id)
         if self.missing_files:
