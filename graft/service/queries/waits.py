@@ -217,7 +217,7 @@ class WaitInspector:
         return None if holder is None else _describe_paused_holder(holder, run.waits_for)
 
     def key_blockers(self, run: int, keys: Iterable[str]) -> list[str] | None:
-        """Name the runs that keep a run's steps from `keys`, or return None if one may release its key without a user.
+        """Name the runs that keep a run's steps from `keys`, or return None unless all are interrupted.
 
         The run's own holders are ignored, since its other steps decide whether those can finish.
         """
@@ -229,16 +229,11 @@ class WaitInspector:
             numbers.pop(run, None)
             for number in numbers:
                 holder = self.engine.state.unfinished_run(number)
-                if holder is None or not self._is_halted(holder):
+                # A user who has paused a run will resume it, and callers rely on waiting for that.
+                if holder is None or holder.paused != INTERRUPTED:
                     return None
                 blockers.append(_describe_paused_holder(holder, key))
         return blockers
-
-    def _is_halted(self, run: Run) -> bool:
-        """Return whether a run is interrupted, or is paused and has no attempt left that could finish."""
-        if run.paused == INTERRUPTED:
-            return True
-        return bool(run.paused) and not any(step.member for step in self.engine.state.steps_of_run(run.no))
 
     def _paused_holder(self, key: str, waiter: int) -> Run | None:
         """Return the first run besides `waiter` that holds a key, or has a step that does, if all such are paused."""

@@ -239,3 +239,15 @@ async def test_step_that_can_outlast_an_interrupted_run_is_not_blocked(
         async with open_embedded(tmp_path / ".graft") as graft:
             await start(graft, text, tmp_path, "r2")
             assert (await graft.wait("r2")).status == status
+
+
+async def test_step_keeps_waiting_behind_a_run_that_a_user_has_paused(tmp_path: Path) -> None:
+    text = "[nodes.deploy]\nconcurrency = { limit = 1 }\n[nodes.deploy.nodes.review]\nwait = 'approval'"
+    with trio.fail_after(60):
+        async with open_embedded(tmp_path / ".graft") as graft:
+            await start(graft, text, tmp_path, "r1")
+            await graft.wait("r1")
+            await graft.pause("r1")
+            await start(graft, text, tmp_path, "r2")
+            await until(lambda: graft.run_view("r2").counts.get("queued"))
+            assert graft.summary("r2").waiting is None
