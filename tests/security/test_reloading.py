@@ -1,4 +1,4 @@
-"""Which of a member's replaced TLS files take effect."""
+"""Acceptance and rejection of a member's replaced TLS files."""
 
 from __future__ import annotations
 

@@ -61,7 +61,7 @@ def _dependents(planned: Mapping[str, PlannedStep], gate: str, remarks: Containe
     for name, node in siblings.items():
         for catch in node.catch:
             edges[catch.to].add(name)
-    # `informed` nodes carry the verdict without acting on it, so whoever reads their results also receives it.
+    # `informed` nodes carry the verdict without acting on it, so a node that reads their results receives it too.
     # `handled` nodes deal with a missing answer themselves, which also covers everything after them.
     downstream, informed, handled = {source.name}, {source.name}, set[str]()
     for name in TopologicalSorter(edges).static_order():

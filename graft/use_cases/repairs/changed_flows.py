@@ -1,4 +1,4 @@
-"""What `graft retry` reports about a flow that was edited after its run started."""
+"""The notices of `graft retry` about a flow that was edited after its run started."""
 
 from __future__ import annotations
 

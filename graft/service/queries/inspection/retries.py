@@ -69,7 +69,7 @@ def check_cleanup(state: RunState, path: str) -> None:
 
 @frozen
 class _Baseline:
-    """What must be noted before the retry is applied to the copy of a run, because that resets its records."""
+    """The state of a run's copy before the retry, which resets its records."""
 
     steps: list[Step]  # of this generation, without undos; the retry changes them in place
     started: set[StepKey]  # those of `steps` that can have had an effect
