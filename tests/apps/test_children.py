@@ -229,6 +229,7 @@ class Site(Project):
         return " ".join(self.graft(*args)[1].split())
 
     def processes(self):
+        """Return the worker's processes. Reapers, and a daemon that has unlocked its store, exit just after it."""
         return set(marked(self.token)) - {owner_of(self.data)}
 
     def leftovers(self, run):

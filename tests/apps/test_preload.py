@@ -129,7 +129,7 @@ def test_children_share_the_import_but_not_its_state(site):
         "blocked": [],
         "alarm": repr(signal.SIG_DFL),
     }
-    assert not site.processes()
+    until_sync(lambda: not site.processes())
 
 
 def test_opentelemetry_exports_each_span_once(site):
@@ -221,7 +221,7 @@ def test_running_tasks_outlive_the_template_and_the_worker_exits_for_lack_of_a_c
     site.write(f"{run.id}.go", "")
     assert site.parent.end() == 1
     assert "the template process of --preload was killed" in site.parent.err
-    assert not site.processes()
+    until_sync(lambda: not site.processes())
     site.work()  # Without children, the variable has no effect.
     assert run.result() == child
 
