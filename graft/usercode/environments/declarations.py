@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -42,31 +42,37 @@ def is_switched_off(variables: Mapping[bytes, bytes] = os.environb) -> bool:
 
 
 def find_declaration(base: Path, file: Path | None) -> Declaration | None:
-    """Return the header of the flow `file`, or else the nearest lock file or virtual environment from `base` upwards.
-
-    A parent counts only if it looks like a project. The search ends with the repository, or below the home directory.
-    """
+    """Return the header of the flow `file`, or else the nearest lock file or virtual environment from `base` up."""
     if file == Path(os.devnull):  # a live flow object stays in the interpreter that defined it
         return None
     if file is not None and (header := valid_header(file)) is not None:
         return Declaration(os.path.realpath(file.parent), header)
 
     base = Path(os.path.realpath(base))
-    for directory in (base, *base.parents):
-        is_parent = directory != base
-        if is_parent and str(directory) == os.path.expanduser("~"):
-            break
-        if is_parent and not any(os.path.exists(directory / name) for name in _PROJECT_MARKERS):
-            continue
-        if directory == Path(__file__).resolve().parents[3]:  # the examples in Graft's own checkout
-            break
+    for directory in _candidate_directories(base):
         has_lock = _is_trusted(directory / LOCK_FILE, base) and os.path.exists(directory / PROJECT_FILE)
-        venvs = [directory / name for name in _VENV_NAMES if _is_trusted(directory / name / "pyvenv.cfg", base)]
-        if has_lock or venvs:
-            return Declaration(str(directory), has_lock=has_lock, venv=str(venvs[0]) if venvs else "")
-        if os.path.exists(directory / ".git"):  # Tested last, because the repository's root is itself a candidate.
-            break
+        venvs = (directory / name for name in _VENV_NAMES)
+        venv = next((str(path) for path in venvs if _is_trusted(path / "pyvenv.cfg", base)), "")
+        if has_lock or venv:
+            return Declaration(str(directory), has_lock=has_lock, venv=venv)
     return None
+
+
+def _candidate_directories(base: Path) -> Iterator[Path]:
+    """Yield `base`, and then its parents that look like projects, up to the root of the repository."""
+    for directory in (base, *base.parents):
+        if directory != base:
+            # An environment in the home directory is the user's, and says nothing about one flow.
+            if str(directory) == os.path.expanduser("~"):
+                return
+            if not any(os.path.exists(directory / name) for name in _PROJECT_MARKERS):
+                continue
+        # The examples in Graft's own checkout do not need its development environment.
+        if directory == Path(__file__).resolve().parents[3]:
+            return
+        yield directory
+        if os.path.exists(directory / ".git"):
+            return
 
 
 def find_uv_settings(declaration: Declaration) -> Path | None:
