@@ -19,14 +19,16 @@ not yet made            succeeded after the failure                     It is *k
 not yet made                                                            It is removed.
 ======================  ==============================================  ==============================================
 
+A call that *stays* remains in the journal. A *kept* one leaves it, and only its step and result are saved for reuse.
+
 The function makes a removed call again, with the arguments and options of its current code. An equal call takes the
 name and the idempotency key of the removed one, also in a sub-flow that starts again.
 
-A kept call may have nothing to do with the failure, like the other mails of a loop that collects its errors. It leaves
-the journal, but the function gets its result if it makes the call again with equal arguments. Arguments do not show
-every dependency: software must be installed again on a machine that is recreated. Nor do they show what *cleanup* has
-reversed, which is a call that was made while the failure was unwinding. The service therefore refuses a retry past
-cleanup unless the user insists (`graft.service.queries.inspection.retries`).
+A kept call may have nothing to do with the failure, like the other mails of a loop that collects its errors. The
+function gets its result if it makes the call again with equal arguments. Arguments do not show every dependency:
+software must be installed again on a machine that is recreated. Nor do they show what *cleanup* has reversed, which is
+a call that was made while the failure was unwinding. The service therefore refuses a retry past cleanup unless the user
+insists (`graft.service.queries.inspection.retries`).
 
 The message of a removed wait has one of two fates (`graft.engine.operations.redelivery`):
 
@@ -38,6 +40,13 @@ the user has named this wait, or one that ended before it               is dropp
 a flow has ended the run itself, by returning or raising                is dropped too: it would do the same again.
 a step's failure, a timeout or a cancellation has ended the run         returns to the mailbox.
 ======================================================================  ==============================================
+
+Three kinds of number occur here:
+
+- An *ordinal* identifies a call and its step.
+- An *index* counts all entries of the journal, from 0.
+- A *position* counts only its events (`graft.plan.calls.EVENTS`), from 1. In a `cancel` or `patch` entry, `number` is
+  the position of the event that the function was reacting to.
 """
 
 from __future__ import annotations
@@ -77,7 +86,7 @@ class Rewind(NamedTuple):
     seen: int
     # The position from which the flow was failing or being cancelled, or 0.
     ending: int
-    # The ordinals of the calls with each fate. The others stay.
+    # The ordinals of the calls with each fate. The sets are disjoint, and all other calls stay in the journal.
     reopened: set[int]
     renewed: set[int]
     kept: set[int]
@@ -111,7 +120,8 @@ def rewind(
     failed_at = _start_of_failure(journal, steps, cause)
     ending = ending_position(journal, failed_at)
     later_results = _later_results(journal, steps, ending, void)
-    # A `once` step or a sub-flow can succeed although it was cancelled. It needs the time to do so again.
+    # A void call may have succeeded although it was cancelled, as a `once` step or a sub-flow can. The cut must precede
+    # the event that led to that cancellation, or the replay would cancel the call again before it could run.
     positions = {entry.number for entry in journal.entries if entry.kind == "cancel" and entry.ordinal in void}
     positions.add(1 if cause.is_from_start else failed_at)
     cut = _cut_journal(journal, cause, positions, void, has_later_results=bool(later_results))
@@ -313,7 +323,7 @@ def is_cleanup(call: Call, ending: int) -> bool:
 
 
 def _later_results(journal: Journal, steps: Mapping[int, Step], ending: int, void: Collection[int]) -> set[int]:
-    """Return the calls whose steps are kept although a rewind removes them."""
+    """Return the candidates for being kept: the calls that succeeded after the failure, or were kept before."""
     kept: set[int] = set()
     if not void:
         # An earlier retry has kept these. Their place among the current calls is unknown, so they may follow any call

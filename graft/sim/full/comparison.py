@@ -78,10 +78,12 @@ def compare(references: Sequence[Snapshot], actual: Snapshot, unfinished: Contai
         return comparison
 
     directories = _compare_parts(comparison, references, actual, unfinished)
+    # The top directory, "", is no partitioned table: merging it would mix unrelated parts.
     for directory in sorted(directories - {""}):
         _compare_directory(comparison, references, actual, directory)
 
-    # A changed row also shows in every row that refers to it, so its own table is reported first.
+    # A changed row also shows in every row that refers to it. So a table is probably a mere echo if its size is right
+    # and one of its parent tables differs too. The key is true for such echoes, which the stable sort moves to the end.
     changed = {difference.name for difference in comparison.differences}
     comparison.differences.sort(key=lambda entry: not (entry.growth or changed.isdisjoint(entry.actual.parents)))
     return comparison

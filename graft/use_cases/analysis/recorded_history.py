@@ -144,12 +144,16 @@ def _paused_at(view: RunView, at: int) -> int:
 
 
 def _operation_kinds(history: Sequence[EventView], by_path: StepHistories) -> Iterator[tuple[int, OperationKind]]:
-    """Yield (seq, operation) for events caused by a user. Run-wide operations count since the run last finished."""
+    """Yield (seq, operation) for the events that a user caused, not in the order of `seq`.
+
+    Every retry or upgrade yields a `generation`. Cancellations and pauses count only since the run was last reopened.
+    """
     finishes = [event.seq for event in history[:-1] if not event.path and event.what in FINAL]
     starts = [event.seq for event in history if not event.path and event.what == "running"]
-    since = max((seq for seq in finishes if starts and seq < starts[-1]), default=0)
+    # Only a finish that a start follows was reopened. The run's current finish must not hide the operations before it.
+    previous_finish = max((seq for seq in finishes if starts and seq < starts[-1]), default=0)
     yield from ((seq, "generation") for seq in starts[1:])
-    yield from _cancellations_and_pauses(event for event in history if event.seq > since)
+    yield from _cancellations_and_pauses(event for event in history if event.seq > previous_finish)
     yield from _interventions(by_path)
 
 

@@ -208,17 +208,24 @@ class CommandObservation(Observation):
             return (_TURNED_OFF,)
         if self._attempt.resources.settings.is_job:  # Its result is looked up on a member, which has other programs.
             return (GAP,)
-        return self._encode_trace(result)
+        return self._settle_key_and_record(result)
 
     def may_only_write(self, name: str) -> bool:
         """Return whether the trace leaves it open if a file that has changed is a mere output."""
         kinds = self._accesses.get(os.path.join(self.roots[0], name), {})
         return "read" not in kinds and bool(self._obstacle or self.is_off or self._has_connected or "use" in kinds)
 
-    def _encode_trace(self, result: bytes) -> KeyParts:
+    def _settle_key_and_record(self, result: bytes) -> KeyParts:
+        """Derive the record from the trace, narrow the key to what the record lacks, and return the encoded record.
+
+        This sets `record` and `overwritten`, and the key's `coverage` and `covers_environment`. If the trace is
+        complete, it also sets the key's `logs`, and saves them on disk for the command's next attempt (`_Lessons`).
+        """
         if not self.is_tracing:
             self._recall_inputs()
         accesses = self._counted_accesses()
+        # `is_traced` selects the rules for commands rather than those for functions. They apply even if this attempt
+        # had no tracer: the obstacle then becomes a gap in the record.
         self._derive(accesses, result, self._obstacle, is_traced=True)
         record = self.record
         if self._obstacle:  # The write that explains a change may be among the accesses that were missed.
@@ -242,6 +249,7 @@ class CommandObservation(Observation):
         if record.gaps:  # Encoding may have added one.
             self._key.coverage = "guesses"
         self._key.covers_environment = bool(record.gaps)
+        # A lookup accepts a narrow key only if the record has the matching markers (see `keys`).
         markers = {
             SEEN: not record.gaps,
             _VERSIONS: not record.gaps,
