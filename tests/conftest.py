@@ -45,8 +45,7 @@ if settings().derandomize:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    description = "print the CPU time by directory, which is the default if the variable CI is set"
-    parser.addoption("--cpu-report", action="store_true", default="CI" in os.environ, help=description)
+    parser.addoption("--cpu-report", action="store_true", help="print the CPU time by directory")
 
 
 def pytest_configure(config: pytest.Config) -> None:

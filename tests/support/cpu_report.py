@@ -52,7 +52,7 @@ class CpuReport:
         terminalreporter.section("CPU time by directory")
         for directory, seconds in directories.most_common():
             write(f"{seconds:8.1f} s {counts[directory]:6} tests  {directory}")
-        write(f"{counts.total()} tests took {directories.total():.1f} s, without start-up and collection.")
+        write(f"{counts.total()} tests took {directories.total():.1f} s of CPU time, without start-up and collection.")
         write(f"Those over {EXPENSIVE_SECONDS} s each ({len(expensive)}) took {sum(expensive):.1f} s.")
         terminalreporter.section("the most expensive tests")
         for test, seconds in self._seconds.most_common(EXPENSIVE_TESTS):
