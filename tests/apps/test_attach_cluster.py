@@ -51,6 +51,7 @@ async def test_a_worker_keeps_its_steps_when_its_member_is_lost(tmp_path):
         assert sorted(world.events) == ["declined", "paying", "started"]
 
 
+@pytest.mark.release
 async def test_a_stopping_member_hands_over_its_workers_with_their_running_steps(tmp_path):
     async with open_cluster(tmp_path, **{"engine.drain_timeout": "1h"}) as (field, serving, names, client, workers):
         worker = await workers.start(partial(field.client, *names, role="author"))

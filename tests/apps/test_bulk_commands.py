@@ -116,7 +116,7 @@ def test_one_command_retries_the_failed_tasks_and_others_pause_the_waiting_ones(
     assert "unpaused 3 of 3 runs" in succeed(project, "unpause --all --yes")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_one_command_resolves_the_tasks_that_were_queued_at_a_restore(project):
     project.write("shop.py", SHOP)
     project.worker("shop:app", "--queue", "crm")
@@ -139,7 +139,7 @@ def test_one_command_resolves_the_tasks_that_were_queued_at_a_restore(project):
     assert "no suspect runs" in succeed(project, "resolve --all --did-not --yes")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_review_names_the_paused_queues_and_the_command_for_a_task_that_needs_a_result(project):
     project.write("shop.py", SHOP)
     project.worker("shop:app", "--queue", "crm")

@@ -109,6 +109,7 @@ def test_blocking_and_async_calls_import_no_server_or_worker_code(deployment, lo
     assert not packages_imported_by("import calls", directory, locations[location]) & FORBIDDEN
 
 
+@pytest.mark.release
 def test_django_calls_import_no_server_or_worker_code(deployment):
     pytest.importorskip("django_tasks")
     directory, locations = deployment
@@ -116,6 +117,7 @@ def test_django_calls_import_no_server_or_worker_code(deployment):
     assert not packages_imported_by("import caller; caller.main()", directory, locations["server"]) & FORBIDDEN
 
 
+@pytest.mark.release
 def test_declaring_an_app_imports_no_event_loop_or_protocol(tmp_path):
     (tmp_path / "shop.py").write_text(dedent(SHOP))
     check = "assert not (found := {'asyncio', 'google.protobuf', 'grpclib', 'trio', 'xml'} & sys.modules.keys()), found"

@@ -393,6 +393,7 @@ def test_a_signal_to_all_processes_drains_the_children(site):
     assert run.result() == child
 
 
+@pytest.mark.release
 def test_a_task_that_finishes_without_seeing_the_end_of_a_drain_counts(site):
     site.write("jobs.py", JOBS.replace("drain=600", "drain=0"))
     site.work("--processes", "1")
@@ -457,6 +458,7 @@ def test_without_processes_the_inbox_lists_the_steps_that_were_lost_together(fre
         kill_marked(site.token)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("option", ["--max-tasks=1", "--preload"])
 def test_the_options_of_children_need_processes(project, option):
     code, _, err = project.graft("worker", "jobs:app", option)

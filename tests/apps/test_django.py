@@ -318,6 +318,7 @@ def test_a_waiting_run_continues_with_all_models_of_the_next_release(site):
     assert real_names(site) == ["before", "after"]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("database", ["postgresql"], indirect=True)
 def test_no_connection_outlives_its_step_so_a_database_restart_fails_none(site, database):
     persistent = database | {"CONN_MAX_AGE": None, "OPTIONS": {"application_name": "steps"}}

@@ -331,6 +331,7 @@ def test_under_the_test_runner(site):
     assert report.count("even if that rolls back") == 1
 
 
+@pytest.mark.release
 def test_in_a_simulation(site):
     site.write("jobs.py", JOBS + SIMULATED)
     code, out, err = site.graft("sim", "jobs:app.order", "--real", "--seeds", "1", **variables())
@@ -365,6 +366,7 @@ def test_a_system_check_names_the_setting_for_sqlite(site, settings, alias):
         assert f'"transaction_mode": "IMMEDIATE"}} to DATABASES[{alias!r}]' in report
 
 
+@pytest.mark.release
 def test_a_worker_names_that_setting_too(site):
     assert site.worker("jobs:app", **variables(DATABASES={"default": PLAIN})).err.count("transaction_mode") == 1
     silenced = variables(DATABASES={"default": PLAIN}, SILENCED_SYSTEM_CHECKS=["graft.W001"])

@@ -76,6 +76,7 @@ def test_a_worker_has_the_receivers_and_the_release_of_the_web_process(site, opt
     assert "GRAFT_IMPORT_URLCONF = False" in warning
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("is_imported", "responses"), [(False, "[]"), (True, "['indexed']")])
 def test_the_setting_chooses_the_receivers_of_a_worker_without_a_warning(site, is_imported, responses):
     site.write("urls.py", URLS.replace("@app.task", ""))
@@ -100,6 +101,7 @@ def test_entering_imports_the_urlconf_before_it_is_too_late_to_declare_tasks(sit
     assert (done.stdout, done.stderr) == ("['indexed'] True\n", "")
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("command", ["check", "sim"])
 def test_commands_find_what_the_urlconf_declares_and_start_no_worker(site, command):
     site.write("urls.py", URLS + "    app.__enter__()\n")

@@ -319,6 +319,7 @@ def test_transactions_and_the_backend_under_the_test_runner(site, framework):
     assert not site.data.exists()
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("vendor", ["sqlite", pytest.param("postgresql", marks=pytest.mark.release)])
 def test_a_worker_discovers_and_runs_what_a_dead_caller_has_committed(site, vendor, request):
     settings = variables()

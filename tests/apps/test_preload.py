@@ -142,6 +142,7 @@ def test_opentelemetry_exports_each_span_once(site):
     assert site.read("spans") == "import task "
 
 
+@pytest.mark.release
 def test_the_refusal_names_each_thread_and_connection_with_its_module(site):
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
@@ -170,6 +171,7 @@ def test_the_refusal_names_each_thread_and_connection_with_its_module(site):
     assert not site.data.exists()
 
 
+@pytest.mark.release
 def test_the_refusal_does_not_wait_for_the_thread(site):
     site.write("jobs.py", JOBS + "threading.Thread(target=threading.Event().wait, name='poller').start()")
     code, _, err = site.graft("worker", "jobs:app", "--processes", "2", "--preload")
@@ -177,6 +179,7 @@ def test_the_refusal_does_not_wait_for_the_thread(site):
     assert "the thread 'poller'" in err
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("has_daemon", [False, pytest.param(True, marks=pytest.mark.release)])
 def test_an_import_may_start_a_run(site, has_daemon):
     if has_daemon:
@@ -226,6 +229,7 @@ def test_running_tasks_outlive_the_template_and_the_worker_exits_for_lack_of_a_c
     assert run.result() == child
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("victim", ["child", pytest.param("worker", marks=pytest.mark.release)])
 def test_a_daemon_that_a_task_has_forked_dies_with(site, victim):
     site.write("jobs.py", JOBS + FORKING)

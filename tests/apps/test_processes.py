@@ -135,6 +135,7 @@ def test_a_cancellation_without_a_worker_takes_effect_when_one_connects(project)
     until_sync(lambda: "shipment cancelled" in project.graft("show", "s")[1])
 
 
+@pytest.mark.release
 def test_graft_run_submits_to_the_workers_and_says_if_there_is_none(project):
     project.write("go", "")
     code, _, err = project.graft("run", "shop.py:order", "--id", "early")
@@ -180,6 +181,7 @@ def test_a_second_signal_cancels_the_steps_and_they_move(project):
     assert str(successor.pid) in project.graft("run", "order", "--id", "o")[1]
 
 
+@pytest.mark.release
 def test_a_worker_replaces_a_killed_daemon(project):
     worker = project.worker("shop:app")
     start_order(project)
@@ -200,6 +202,7 @@ def test_the_daemon_exits_after_the_last_worker_despite_schedules_and_timers(pro
     until_sync(lambda: owner_of(project.data) is None)
 
 
+@pytest.mark.release
 def test_a_command_that_owns_the_directory_hands_it_over_after_the_running_tasks(project):
     project.write("shop.py", SHOP + SWEEP)
     project.write("plain.toml", PLAIN)

@@ -85,6 +85,7 @@ def test_an_error_has_the_user_of_its_own_task_with_or_without_the_logging_integ
     assert [event[2] for event in events] == [tags | {"graft.run_id": id} for id in ("bob1", "1", "bob2", "2")]
 
 
+@pytest.mark.release
 def test_steps_outside_an_app_do_not_share_the_scope_of_their_module(tmp_path):
     tags = {"region": "eu", "graft.flow": "script", "graft.step": "report", "graft.run_id": "r"}
     assert events_of("in_script", tmp_path) == [[None, [], tags]]

@@ -453,6 +453,7 @@ async def wait() -> None:
 """
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("has_task", [True, pytest.param(False, marks=pytest.mark.release)])
 def test_a_real_sweep_of_an_app_fails_only_if_none_of_its_flows_reaches_a_task(tmp_path, has_task):
     (tmp_path / "waits.py").write_text(WAITS if has_task else WAITS.replace("@app.task", ""))

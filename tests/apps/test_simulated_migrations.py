@@ -97,6 +97,7 @@ def test_the_tasks_of_an_app_share_one_migration_but_not_their_rows(sweep, datab
     assert sweep(access + MIGRATE + tasks(2), settings).count("migrating") == 1
 
 
+@pytest.mark.release
 def test_the_jobs_of_one_task_share_one_migration(sweep):
     err = sweep(PSYCOPG + MIGRATE + tasks(1), POSTGRESQL, "--jobs=2", target="jobs:app.shelve0")
     assert err.count("migrating") == 1
@@ -174,6 +175,7 @@ def migrate(create=migrate):
 """
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("source", "settings", "reason"),
     [
@@ -232,6 +234,7 @@ def lifespan():
 """
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("settings", release_except(["", 'lifespan = "jobs:lifespan"'], in_ci=(0,)))
 def test_a_task_that_fails_with_a_copy_gets_its_own_migration(sweep, settings):
     err = sweep(ADAPTS + ADAPTS_FOR_LIFESPAN, settings)
@@ -239,6 +242,7 @@ def test_a_task_that_fails_with_a_copy_gets_its_own_migration(sweep, settings):
     assert "error:" not in err
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("settings", release_except(["", 'lifespan = "jobs:lifespan"'], in_ci=(0,)))
 def test_jobs_that_fail_with_a_copy_get_their_own_migrations(sweep, settings):
     err = sweep(ADAPTS + ADAPTS_FOR_LIFESPAN, settings, "--jobs=2", target="jobs:app.first")
@@ -292,6 +296,7 @@ schema._dump_data = fail
 """
 
 
+@pytest.mark.release
 def test_an_internal_error_is_shown_and_not_blamed_on_params(tmp_path, server_programs):  # noqa: F811
     (tmp_path / "jobs.py").write_text(HEADER + PSYCOPG + MIGRATE + tasks(1) + BROKEN_SIMULATOR)
     (tmp_path / "pyproject.toml").write_text(f'[tool.graft.sim]\nmigrate = "jobs:migrate"\n{POSTGRESQL}')
@@ -325,6 +330,7 @@ def check_ages():
 """
 
 
+@pytest.mark.release
 def test_the_rows_of_the_start_up_code_are_new_by_the_simulated_clock(sweep):
     settings = 'lifespan = "jobs:lifespan"\nsetup = "jobs:stamp"'
     sweep(SQLITE + AGES, settings, target="jobs:app.check_ages")
@@ -341,6 +347,7 @@ def check_offer():
 """
 
 
+@pytest.mark.release
 def test_start_up_code_can_keep_the_real_clock_of_the_database(sweep, monkeypatch):
     monkeypatch.setenv("GRAFT_SIM_START_UP_CLOCK", "real")
     sweep(SQLITE + SQL_CLOCK, target="jobs:app.check_offer")

@@ -136,6 +136,7 @@ def simulate(directory, source, *options):
     return done.returncode, done.stdout + done.stderr
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["def", pytest.param("async def", marks=pytest.mark.release)])
 def test_a_repeated_commit_of_around_step_is_found(tmp_path, kind):
     code, output = simulate(tmp_path, BANK.replace('("key",)', "(None,)").replace("def credit", f"{kind} credit"))
@@ -212,6 +213,7 @@ def test_around_step_shifts_neither_crash_points_nor_seeds(tmp_path, kind):
     assert crashes(AUDITED, "--seed=0") == ["creates own"]
 
 
+@pytest.mark.release
 def test_migrate_may_run_a_program(tmp_path):
     source = """
 import os, subprocess

@@ -193,7 +193,7 @@ def in_process():
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("has_children", [False, pytest.param(True, marks=pytest.mark.release)])
 def test_an_enqueued_task_continues_the_traces_of_sentry_and_opentelemetry(tmp_path, monkeypatch, has_children):
     with closing(Project(tmp_path)) as project:

@@ -357,6 +357,7 @@ def test_a_silent_relay_is_replaced(shared_data, connect, monkeypatch, caplog):
     assert "has made no progress" in caplog.text
 
 
+@pytest.mark.release
 def test_refused_rows_are_in_the_inbox_until_they_are_deleted(shared_data, connect):
     app = new_app(shared_data, outbox=connect)
     task = app.task(note)

@@ -129,6 +129,7 @@ def test_a_task_in_a_child_process_sees_its_errors(site):
     site.python(caller, **variables())
 
 
+@pytest.mark.release
 def test_the_check_warns_if_it_cannot_read_the_outbox(site):
     site.write("mail/tasks.py", IMPORTS["django_tasks"] + OLD)
     site.python("import django; django.setup(); from jobs import app\nwith app: pass", **variables())

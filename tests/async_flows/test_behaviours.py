@@ -831,7 +831,7 @@ async def spinning():
         probe.values["is_spinning"] = False
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_function_that_never_yields_is_stopped(site, monkeypatch, steady_clock):
     monkeypatch.setenv(async_flows.YIELD_VARIABLE, "1")
     steady_clock.thread_jobs = Ignored()

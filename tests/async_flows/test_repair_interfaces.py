@@ -162,6 +162,7 @@ async def test_the_api_and_the_client_choose_keys(tmp_path):
         await api.post_ok("/runs/b/choose-keys", keys="new")
 
 
+@pytest.mark.release
 async def test_one_command_unpauses_the_reviewed_runs_and_no_others(tmp_path):
     async with open_api(tmp_path) as api, open_services(api.engine) as address, Client(address) as client:
         await start(api, "listener", "a", "b", "held", "refunded")
@@ -176,7 +177,7 @@ async def test_one_command_unpauses_the_reviewed_runs_and_no_others(tmp_path):
         assert [run.run_id for run in await client.live() if run.paused] == ["held"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_commands_refuse_a_retry_or_an_upgrade_past_a_cleanup(graft):
     assert graft("run", "repaired.py:maintenance", "--id", "r").code == 1
     mend_the_code()
@@ -227,7 +228,7 @@ def test_the_library_refuses_a_retry_and_reruns_from_a_step_with_the_current_cod
     assert notes() == ["acquire", "release", "release", "acquire", "release"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_new_request_after_a_restore_does_not_get_the_key_of_a_lost_one(graft, monkeypatch):
     assert graft("run", "repaired.py:account", "--id", "r").code == 3
     assert graft("backup", "b").code == 0
@@ -301,6 +302,7 @@ def test_the_retry_of_a_cancelled_run_warns_of_its_cleanup(graft):
         assert "refused" not in errors
 
 
+@pytest.mark.release
 def test_a_retry_and_an_upgrade_name_the_messages_that_they_drop(graft):
     Path("waiting.py").write_text(FLOWS + WAITING_FLOW)
     assert graft("run", "waiting.py:order", "--id", "r").code == 3

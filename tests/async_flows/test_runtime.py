@@ -118,6 +118,7 @@ async def conversation(turns: int):
     return [message["text"] for message in messages]
 
 
+@pytest.mark.release
 async def test_a_growing_argument_is_not_stored_again_at_every_call(local):
     await local.start(conversation, turns=100)
     await local.reach("go")
@@ -388,6 +389,7 @@ async def endless(received: int = 0):
         graft.restart(received=expected + 1)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("iterations", [300, pytest.param(10_000, marks=pytest.mark.release)])
 async def test_restarts_bound_the_replay_and_lose_no_signal(iterations, tmp_path, monkeypatch, steady_clock):
     activate, lengths = async_flows.FlowCoroutine.activate, {0}

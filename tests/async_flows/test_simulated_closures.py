@@ -67,7 +67,7 @@ async def total() -> str:
 
 
 @pytest.mark.parametrize(
-    ("real", "result"), [(False, "text text 2"), pytest.param(True, "2 40", marks=pytest.mark.slow)]
+    ("real", "result"), [(False, "text text 2"), pytest.param(True, "2 40", marks=pytest.mark.release)]
 )
 def test_a_simulation_injects_faults(tmp_path, monkeypatch, real, result):
     (tmp_path / "closures.py").write_text(SOURCE.replace("REAL", str(real)))

@@ -83,6 +83,7 @@ def test_an_injected_error_reaches_an_except_clause():
     assert "len(world.payments.charges) = 2" in finding_of("retries_a_charge", faults=["step_error"])
 
 
+@pytest.mark.release
 def test_an_operator_chooses_the_keys_after_a_forced_failover(monkeypatch):
     choices = []
     record = key_choice.record
@@ -98,7 +99,7 @@ def test_a_misspelled_step_fails_the_simulation():
     assert finding_of("misspells_a_step", seeds=2).startswith("no step is named `chrage`")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_order_of_a_set_is_found_and_replays_from_its_seed(monkeypatch):
     monkeypatch.setattr(hash_seeds, "HASH_SEEDS", ALL_HASH_SEEDS)
     report = finding_of("iterates_a_set")
@@ -108,7 +109,7 @@ def test_the_order_of_a_set_is_found_and_replays_from_its_seed(monkeypatch):
     assert (rerun.returncode, "order of a set" in rerun.stdout + rerun.stderr) == (1, True)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_correct_flow_passes_under_every_hash_seed(monkeypatch, capsys):
     monkeypatch.setattr(hash_seeds, "HASH_SEEDS", ALL_HASH_SEEDS)
     sweep = simulate("flows.py:checkout", seeds=20).play()
@@ -132,7 +133,7 @@ def test_long_sweeps_raise_no_alarm(name, tier, seeds):
     assert simulate(f"flows.py:{name}", seeds=seeds, tier=tier).play().seeds == seeds
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_real_tasks_return_and_raise_their_own_values():
     outputs = []
     sweep = simulate("flows.py:with_real_tasks", seeds=3).play(lambda run: outputs.append(run.outputs))

@@ -76,6 +76,7 @@ def test_a_correct_flow_is_accepted(name):
     assert {result.status for result in results_of(name, 3, faults=["crash"])} == {"succeeded"}
 
 
+@pytest.mark.release
 def test_a_wrongly_invented_signal_is_taken_back():
     for result in results_of("names_later", 3, faults=["crash"]):
         assert result.outputs == {"result": ["a", "b"]}
@@ -88,7 +89,7 @@ def test_an_endless_run_does_not_keep_the_simulation_going():
     assert not result.coverage.gaps
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_order_of_messages_varies_and_its_failure_is_reproducible():
     report = finding_of("assumes_order", faults=NO_FAULTS)
     assert "b came first" in report
@@ -147,6 +148,7 @@ def test_the_real_tasks_of_a_started_run_are_checked():
     assert "overwrite" in sweep.coverage.retried
 
 
+@pytest.mark.release
 def test_a_test_case_inherits_the_supplied_runs(project):
     file = project / "flows.flowtest.toml"
     file.write_text('flow = "flows.py:supplied"\n[tests.one]\nexpect = ["others[0].published.balance == 4"]\n')

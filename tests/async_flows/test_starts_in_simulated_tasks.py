@@ -139,7 +139,7 @@ async def sweep() -> None:
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("call", "status", "text"),
     [

@@ -191,6 +191,7 @@ async def test_a_coroutine_catches_its_own_classes_after_another_version_has_run
         assert await local.result(version) == version
 
 
+@pytest.mark.release
 async def test_pinned_code_does_not_fill_the_cache_of_an_edited_file(local, project):
     body = 'await signal("go"); return await price(5, cache="1d")'
     await project.start(local, body, run_id="old")
@@ -236,6 +237,7 @@ async def test_an_upgrade_explains_a_conflict_with_the_past(site, project, old, 
     assert (await site.result(), site.view().upgrades, project.calls) == ((2, 10), 0, ["price 1", "price 5"])
 
 
+@pytest.mark.release
 async def test_a_dry_run_checks_every_page_and_changes_nothing(local, project, monkeypatch):
     monkeypatch.setattr(activations, "MAX_BATCH", 3)
     body = 'values = [await price(n) for n in (1, 2, 3, 4)]; await signal("go"); return values'
@@ -263,6 +265,7 @@ async def test_a_bug_in_a_task_is_fixed_by_an_upgrade_but_not_by_a_retry(site, p
     assert (await site.result(), project.calls) == (4, ["price 4", *["split 8"] * 3])
 
 
+@pytest.mark.release
 async def test_an_upgrade_may_replace_the_failed_call_and_those_that_were_undone(site, project):
     body = "await price(1); await price(2).undo(refund); await split(3)"
     await project.start(site, body)
@@ -296,6 +299,7 @@ async def test_an_upgrade_continues_a_parked_run(site, project, monkeypatch):
 CHILD = f"@flow\nasync def child():\n{indent(dedent(WAITS), '    ')}\n@flow\ndef dag():\n    return child()\n"
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("name", "path"), [("order", "child"), ("dag", "child"), ("order", "dag/child")])
 async def test_an_upgrade_replays_live_sub_flows(local, project, name, path):
     body = f"return await {path.partition('/')[0]}()"
@@ -308,6 +312,7 @@ async def test_an_upgrade_replays_live_sub_flows(local, project, name, path):
     assert (list(await local.result()), project.calls) == ([2, 12], ["price 1", "price 6"])
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("name", ["order", "dag"])
 async def test_an_upgrade_reopens_a_failed_sub_flow(local, project, name):
     child = CHILD.replace('await signal("go")', "await split(1)")

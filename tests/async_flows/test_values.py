@@ -190,6 +190,7 @@ async def test_an_upgrade_that_would_change_a_value_is_refused(local, project):
     assert await local.result() == ["REFUNDED", 10, "missing"]
 
 
+@pytest.mark.release
 async def test_an_upgrade_that_would_change_the_meaning_of_a_param_is_refused(local, project):
     body = 'await signal("go"); return status.name, total.net'
     params = "status: Status, total: Total"
@@ -283,6 +284,7 @@ async def catch_each(in_sub_flow: bool):
     }
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("in_sub_flow", [False, True])
 async def test_an_exception_keeps_its_class_whatever_its_size_and_base(local, in_sub_flow):
     assert await local.run(catch_each, in_sub_flow=in_sub_flow) == {
@@ -415,7 +417,7 @@ async def main():
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_replay_in_another_process_sees_the_same(tmp_path):
     def graft_with_seed(seed, *arguments):
         command = [sys.executable, "-m", "graft", *arguments]

@@ -100,7 +100,7 @@ def test_a_failed_run_is_blamed_on_the_uncaught_call(graft):
     assert "`graft resolve` first: ship" in graft("retry", "r", "--plan").err
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_waiting_run_names_the_line_of_each_branch(graft):
     run = graft("run", "flows.py:waits", "--id", "r")
     assert run.code == 3
@@ -144,7 +144,7 @@ def test_a_diverged_run_says_how_to_continue(graft, tmp_path):
     assert "graft resolve" not in explained
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_commands_that_need_a_static_graph_say_so(graft):
     assert "known only as it runs" in graft("graph", "flows.py:brief").out
     graft("run", "flows.py:child", "--vendor", "a", "--id", "r")
@@ -165,6 +165,7 @@ def test_the_library_reports_both_tracebacks():
 # Routes
 
 
+@pytest.mark.release
 async def test_the_graph_has_nurseries_at_every_event(api):
     await start(api, "order", card="bad", undo=True)
     graph = await api.read("/runs/r/graph")
@@ -187,6 +188,7 @@ async def test_the_graph_has_nurseries_at_every_event(api):
     assert "flow" not in critical
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("undo", "path"), [(False, None), (True, None), (False, "quote-2"), (False, "child/quote"), (False, "flow")]
 )
@@ -210,6 +212,7 @@ async def test_the_preview_of_a_retry_is_true(api, tmp_path, undo, path):
     assert kept - {"dag/quote[0]", "dag/quote[1]"} <= {node["path"] for node in earlier["nodes"]}
 
 
+@pytest.mark.release
 async def test_items_of_a_map_have_their_own_calls(api):
     view = await start(api, "outer")
     assert view.waiting == "either[1]/work: approval: Go?"
@@ -245,6 +248,7 @@ async def test_spans_are_named_after_nodes_and_omit_activations(api):
     assert {span.attributes["graft.step"] for span in spans if span.error} == {"charge"}
 
 
+@pytest.mark.release
 async def test_metrics_count_the_attempts_and_errors_of_calls(api):
     registry = Registry()
     api.engine.host.observers.append(metrics.FlowMetrics(api.engine.host, registry, max_flows=1))
@@ -254,6 +258,7 @@ async def test_metrics_count_the_attempts_and_errors_of_calls(api):
     assert registry.totals[metrics.ERRORS] == {("default", "order", "python.ValueError"): 2}
 
 
+@pytest.mark.release
 async def test_a_client_gets_the_same_view_and_preview(api):
     view = await start(api, "order", card="bad")
     async with open_services(api.engine) as address, Client(address) as client:
@@ -265,6 +270,7 @@ async def test_a_client_gets_the_same_view_and_preview(api):
             await client.inspect(RetryQuery("r", "nothing"))
 
 
+@pytest.mark.release
 async def test_templates_that_differ_slightly_are_small_on_the_wire(api):
     view = await start(api, "either", kind="shell")
     plan, node = view.templates[0].plan, view.templates[0].plan.root.nodes[0]

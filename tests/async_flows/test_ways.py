@@ -229,14 +229,14 @@ def test_deployments_schedules_and_triggers_on_three_members(sh, cluster):
     assert graft.run("quick", {"x": 5}, server=cluster.servers) == [10, True]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("flags", [[], ["--ephemeral"]])
 def test_tasks_and_commands_share_the_callers_directory(sh, flags):
     assert sh("run", sh.flow("notes"), *flags).value == "written"
     assert (sh.home / "note.txt").exists()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_other_flows_call_an_async_one(sh):
     (sh.project / "exported.toml").write_text(sh("export", sh.flow("quick")).out)
     assert sh("run", str(sh.project / "exported.toml"), "--x", "4").value == [8, True]
@@ -253,6 +253,7 @@ def test_a_local_schedule_and_a_local_deployment_keep_their_code(sh):
     assert sh("run", "follower", "--x", "3").value == 6
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "executor", [pytest.param("process", marks=pytest.mark.slow), pytest.param("copies", marks=pytest.mark.release)]
 )
@@ -265,13 +266,13 @@ def test_an_executor_runs_the_pinned_code(sh, executor):
     assert graft.get_run("r", data=sh.options[1]).result()["total"] == 2
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_no_cache_applies_to_calls(sh):
     outputs = [sh("run", sh.flow("cached"), *flags).err for flags in ([], [], ["--no-cache"])]
     assert ["taken from" in output for output in outputs] == [False, True, False]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_call_cannot_use_an_executor_that_its_namespace_may_not(sh, tmp_path, monkeypatch):
     for path in install_plugins(tmp_path / "site").split(os.pathsep):
         monkeypatch.syspath_prepend(path)
@@ -324,7 +325,7 @@ def flows(sh, monkeypatch):
     del sys.modules["way_flows"], sys.modules["way_tasks"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_library_returns_exactly_what_the_function_returns(flows):
     results = [flows.exact(), graft.run(flows.exact, id="r"), graft.get_run("r").result()]
     results.append(trio.run(graft.arun, flows.exact))
@@ -385,7 +386,7 @@ def test_a_flow_of_a_test_module_travels_by_value(sh, monkeypatch):
         graft.shutdown()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_script_runs_its_own_flow(sh):
     script = sh.project / "script.py"
     script.write_text(f"{FLOWS}\nif __name__ == '__main__':\n    print(quick(4), dag())")

@@ -362,6 +362,7 @@ async def test_upgrade(client: Client, engine: Embedded, tmp_path: Path) -> None
     assert (result.status, result.outputs, result.upgrades) == ("succeeded", {"items": [1, 2, 3]}, 1)
 
 
+@pytest.mark.release
 async def test_many_starts_in_one_stream(client: Client) -> None:
     async def starts() -> AsyncGenerator[Start, None]:
         for number in range(700):

@@ -246,7 +246,7 @@ def test_a_hundred_thousand_keys_compile_in_seconds() -> None:
     assert time.process_time() - start < 20
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_excess_errors_are_counted_but_not_shown() -> None:
     text = "".join(f'[nodes.n{i}]\nneeds = ["m{i}"]\nrun = "x"\n' for i in range(5_000))
     with pytest.raises(InvalidFlow) as caught:
@@ -256,7 +256,7 @@ def test_excess_errors_are_counted_but_not_shown() -> None:
     assert caught.value.message.endswith("100 errors of many; run `graft explain GR201` for details")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_long_cycle_with_dependents_is_reported_once() -> None:
     ring = "".join(f'[nodes.n{i}]\nneeds = ["n{(i + 1) % 3000}"]\nvalue = 1\n' for i in range(3_000))
     tail = "".join(f'[nodes.t{i}]\nneeds = ["{f"t{i - 1}" if i else "n0"}"]\nvalue = 1\n' for i in range(3_000))

@@ -18,6 +18,7 @@ import pytest
 
 from tests.examples.helpers import TIMEOUT_SECONDS, lost_attempts
 from tests.support.forking import start_forked
+from tests.support.matrices import release_except
 from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.slow
@@ -142,7 +143,7 @@ def project(tmp_path):
         yield Project(tmp_path, server, stack)
 
 
-@pytest.mark.parametrize("name", FILES)
+@pytest.mark.parametrize("name", release_except(FILES, in_ci=[0, 2, 3]))
 def test_example_survives_a_crash(project, name):
     if name in ANSWERS:
         project.graft(*project.run_arguments(name), code=3)
@@ -181,12 +182,14 @@ def test_examples_survive_the_loss_of_the_leader_of_three_members(project):
         project.check(name, "" if name == "subscription" else project.graft(*project.run_arguments(name)))
 
 
+@pytest.mark.release
 def test_checkout_refunds_and_then_releases_if_shipping_fails(project):
     project.graft(*project.run_arguments("checkout"), "--item", "anvil", code=3)
     project.graft(*ANSWERS["checkout"], code=1)
     assert project.requests() == ["reserve anvil", "capture pay_42", "ship anvil", "refund pay_42", "release anvil"]
 
 
+@pytest.mark.release
 def test_checkout_releases_an_unpaid_item(project):
     project.graft(*project.run_arguments("checkout"), "--pay-within", "0s", code=1)
     assert project.requests() == ["reserve kettle", "release kettle"]

@@ -84,6 +84,7 @@ async def work(item):
 """
 
 
+@pytest.mark.release
 def test_the_window_slides_past_a_slow_and_a_failed_item_across_restarts(tmp_path):
     source = (EXAMPLES / "window/window.py").read_text()
     source = source.replace("HISTORY = 1000", "HISTORY = 2")

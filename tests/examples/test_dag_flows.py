@@ -97,6 +97,7 @@ def test_hello_rejects_an_unknown_language(examples: Examples) -> None:
     assert "language" in done.stderr
 
 
+@pytest.mark.release
 def test_weather(examples: Examples) -> None:
     assert examples.run("weather") == {"days": 1461, "wettest": "2015-12", "report": "out/report.html"}
     report = (examples.path / "weather" / "out" / "report.html").read_text()
@@ -133,6 +134,7 @@ def test_almanac(examples: Examples) -> None:
     assert examples.run("almanac", "--pause", "0") == {"months": 48, "hottest": [35.6, "2014/08/11"]}
 
 
+@pytest.mark.release
 def test_agent(examples: Examples) -> None:
     years = {"Eiffel Tower": 1889, "Golden Gate Bridge": 1937, "difference": 48}
     assert examples.run("agent") == {"answer": "The Eiffel Tower is 48 years older.", "notes": years}
@@ -161,6 +163,7 @@ def test_deployment(examples: Examples) -> None:
     assert (out / "history").read_text() == "staging 1.1 succeeded\n"
 
 
+@pytest.mark.release
 def test_nightly(examples: Examples) -> None:
     assert examples.run("nightly") == {"day": "2026-03-02", "cents": 30700}
     days = ("--from", "2026-03-01", "--to", "2026-03-05")
@@ -237,6 +240,7 @@ def test_traffic(examples: Examples) -> None:
     assert examples.run("traffic", "--megabytes", "3") == {"bytes": 3_000_000, "pages": pages}
 
 
+@pytest.mark.release
 def test_trip(examples: Examples) -> None:
     booked, paid = (examples.path / "trip" / "out" / book for book in ("booked", "paid"))
     assert examples.run("trip")["receipt"] == "receipt for 84900 cents"
@@ -260,6 +264,7 @@ def test_trip_waits_when_compensation_fails(examples: Examples) -> None:
     assert list((out / "booked").iterdir()) == []
 
 
+@pytest.mark.release
 def test_invoices(examples: Examples) -> None:
     numbers = ["2026-11-lighthouse", "2026-11-harbour", "2026-11-ferry"]
     assert examples.run("invoices") == {"invoices": numbers, "cents": 382750, "mean": 382750 / 3}

@@ -90,6 +90,7 @@ def run_locally(project):
     graft_and_clean_up(project, "run", "local.toml")
 
 
+@pytest.mark.release
 def test_orphan_of_a_crash_is_removed_but_an_interrupted_job_is_not(project):
     project.configure(type="crashing")
     with project.running(WITH_CHILD):

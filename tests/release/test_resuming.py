@@ -83,6 +83,7 @@ def test_rerun_collects_only_the_files_that_are_not_done(project, monkeypatch):
     assert project.release([TESTS]) == (0, {"skipped", "skipped_module"})
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("error", ["ImportError", "KeyboardInterrupt"])
 def test_failed_collection_finishes_no_file(project, error):
     # The module is imported, and the error comes while its class is collected.
@@ -93,6 +94,7 @@ def test_failed_collection_finishes_no_file(project, error):
     assert project.release([TESTS]) == (0, {"first", "second"})
 
 
+@pytest.mark.release
 def test_failure_outside_any_file_is_not_forgotten(project):
     project.write("tests/conftest.py", "def pytest_unconfigure(): raise ResourceWarning")
     project.write_tests(only=PASSES)
@@ -100,6 +102,7 @@ def test_failure_outside_any_file_is_not_forgotten(project):
     assert project.release([TESTS]) == (1, {"only"})
 
 
+@pytest.mark.release
 def test_crash_of_a_worker_loses_only_its_file(project):
     stage = replace(TESTS, command="pytest -p xdist.plugin -n 1 --dist=loadfile --max-worker-restart=0")
     project.write_tests(

@@ -201,6 +201,7 @@ def test_a_signal_to_an_alias_does_not_block_the_loop_of_an_app():
     asyncio.run(main())
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("addressed", "count", "crash_at"),
     [

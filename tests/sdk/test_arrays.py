@@ -72,6 +72,7 @@ def test_records_keep_their_timestamps_without_a_nan(data):
     assert graft.run(mapped, {"rows": rows}, data=data) == list(map(repr, rows))
 
 
+@pytest.mark.release
 def test_commands_read_the_items_up_to_a_limit(data):
     @flow
     def echoed(stop: int):
@@ -88,6 +89,7 @@ def test_only_mapped_arrays_list_their_items():
     assert ["items" in tag[TAG] for tag in stored] == [False, True]
 
 
+@pytest.mark.release
 def test_long_output_is_returned_whole_but_printed_in_part(data, capsys):
     @flow
     def numbers():

@@ -113,6 +113,7 @@ def test_shutdown_ends_a_wait_and_the_handle_reconnects(server):
         run.result(0)
 
 
+@pytest.mark.release
 def test_a_local_app_needs_an_engine_process_only_without_an_owner(tmp_path, monkeypatch):
     app = graft.App("shop", data=tmp_path / "data")
     flow = app.flow(echo)

@@ -52,6 +52,7 @@ def python(*args, **variables):
     return done.stdout.splitlines()[-1] + done.stderr
 
 
+@pytest.mark.release
 def test_a_program_runs_once_however_it_is_started_and_its_cache_follows_its_imports():
     assert python("script.py") == "[10, 20]"
     Path("lib/rates.py").write_text("RATE = 2\n")  # a new size, or Python may reuse its bytecode
@@ -63,6 +64,7 @@ def test_a_program_runs_once_however_it_is_started_and_its_cache_follows_its_imp
     assert "`rates.RATE` has a different value" in python("-c", SCRIPT.replace("FACTOR =", "FACTOR = rates.RATE ="))
 
 
+@pytest.mark.release
 def test_a_bundle_carries_the_tasks(tmp_path_factory):
     with background_server(tmp_path_factory.mktemp("server")) as address:
         assert python("script.py", AT=address) == "[10, 20]"
@@ -104,6 +106,7 @@ def test_each_run_starts_with_the_callers_variables():
     assert (main(), main(), items) == (2, 2, [1, 2])
 
 
+@pytest.mark.release
 def test_values_arrive_as_the_classes_of_their_receiver(monkeypatch):
     from graft.values.registry import registered
 

@@ -157,7 +157,7 @@ async def test_cancelling_the_caller_cancels_only_an_anonymous_run(flows, id):
     assert await trio.Path(f"{id}.log").read_text() == "first\ncleanup\n"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_each_run_gets_the_current_environment(flows, monkeypatch, tmp_path):
     data = Path(".graft").absolute()
     assert flows.surroundings() == flows.surroundings()
@@ -194,6 +194,7 @@ def test_different_directories_are_checked_for_each_flow(flows, capsys, tmp_path
     assert "os.chdir" in capsys.readouterr().err
 
 
+@pytest.mark.release
 def test_result_warns_about_unread_signals(flows, capsys):
     run = graft.start(flows.reviewed)
     run.signal("go", 1)

@@ -67,11 +67,13 @@ def caller(flows):
     until_sync(lambda: not has_owner(".graft"))
 
 
+@pytest.mark.release
 def test_the_caller_is_untouched(caller):
     assert caller(UNTOUCHED).communicate() == ("", "")
     assert not has_owner(".graft")
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT])
 def test_the_engine_stops_with_its_caller_and_the_run_resumes(caller, flows, number):
     name = number.name
@@ -85,6 +87,7 @@ def test_the_engine_stops_with_its_caller_and_the_run_resumes(caller, flows, num
     assert Path(f"{name}.log").read_text() == "first\ncleanup\n"
 
 
+@pytest.mark.release
 def test_ctrl_c_cleans_up_an_anonymous_run(caller):
     process = caller("gated('anonymous')")
     until_sync(Path("anonymous.held").exists)
@@ -93,6 +96,7 @@ def test_ctrl_c_cleans_up_an_anonymous_run(caller):
     assert Path("anonymous.log").read_text() == "first\ncleanup\n"
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("ending", ["exit", "kill"])
 def test_a_run_outlives_the_caller_that_owns_the_directory(caller, flows, ending):
     owner = caller("print(surroundings()[1], flush=True); input()")
@@ -114,6 +118,7 @@ def test_a_fork_gets_its_own_engine(caller):
     assert caller(code).communicate() == ("{'result': 0.5}\nTrue\n", "")
 
 
+@pytest.mark.release
 def test_an_approval_survives_the_engine_and_the_command_line_can_answer(caller, flows):
     run = graft.start(flows.reviewed)
     until_sync(lambda: run.status() == "waiting")
@@ -123,6 +128,7 @@ def test_an_approval_survives_the_engine_and_the_command_line_can_answer(caller,
     assert run.result() == (2, 1)
 
 
+@pytest.mark.release
 def test_deleting_the_data_directory_forgets_its_runs(caller, flows):
     graft.run(flows.inverse, {"number": 1}, id="deleted")
     shutil.rmtree(".graft")

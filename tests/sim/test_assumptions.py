@@ -44,6 +44,7 @@ def test_a_crash_loses_module_variables(rate, expected):
     assert expected in text if expected else not text
 
 
+@pytest.mark.release
 def test_deduplication_in_memory_gets_a_tip_and_fakes_keep_their_state():
     Path("fakes.py").write_text("jobs = []\ndef state():\n    return {'jobs': jobs}")
     body = "if not SEEN:\n    jobs.append('a')\n    SEEN.add('a')"
@@ -51,12 +52,14 @@ def test_deduplication_in_memory_gets_a_tip_and_fakes_keep_their_state():
     assert "(`SEEN`), and then the run left 2 " in tips(simulator, "load:crash@end")
 
 
+@pytest.mark.release
 def test_a_variable_that_the_snapshot_reads_is_not_lost():
     Path("fakes.py").write_text("import real_code\ndef state():\n    return real_code.ROWS")
     simulator = real_flow("ROWS['a'] = 1", module="ROWS = {}", sim="snapshot = 'fakes:state'", real=True)
     assert not tips(simulator, "load:crash@end")
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("body", "expected"),
     [
@@ -81,6 +84,7 @@ def test_an_invariant_on_a_model_that_mocks_never_reach_is_a_gap(mock, is_checke
     assert any("needs real tasks" in gap.text for gap in baseline.coverage.gaps) != is_checked
 
 
+@pytest.mark.release
 def test_a_missing_dependency_gets_advice_about_needs():
     Path("flow.toml").write_text("[nodes.docs]\nrun = 'touch manual.txt'\n[nodes.index]\nrun = 'echo *.txt > index'")
     simulator = simulator_of("flow.toml")

@@ -72,6 +72,7 @@ def test_a_finding_names_the_change_and_the_fix(name):
     assert fix in failure.finding.hint
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("name", cases(CORRECT, "mktemp", "logs"))
 def test_a_correct_command_passes(name):
     if name == "sqlite3" and not shutil.which(name):
@@ -104,6 +105,7 @@ def test_only_the_faulty_flows_of_the_gallery_have_findings(flow, tmp_path):
     assert bool(sweep_tasks(simulator_of(flow)).findings) == (".fixed." not in flow)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("compress", ["cat", "gzip"])
 def test_a_member_that_is_added_to_a_tar_archive_twice_is_a_finding(compress):
     subprocess.run(["tar", "-cf", "year.tar", "input"], check=True)
@@ -111,6 +113,7 @@ def test_a_member_that_is_added_to_a_tar_archive_twice_is_a_finding(compress):
     assert findings(simulator, "a:crash@end").endswith("left 3 members instead of 2 in all")
 
 
+@pytest.mark.release
 def test_the_times_logs_and_binary_files_in_a_tar_archive_may_differ():
     simulator = simulator_for("echo a >> a.log; head -c 1 /dev/zero >> b; tar -czf a.tgz input a.log b; touch input")
     sweep = FlowSweep()
@@ -133,6 +136,7 @@ def test_git_that_fails_because_it_has_succeeded_is_a_finding(repository, comman
     assert "git tag -f" in finding.hint
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "command",
     [
@@ -156,6 +160,7 @@ def test_a_command_that_fails_when_traced_runs_untraced(complaint):
     assert "only before and after" in gap.text
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("timeouts", "is_finding"), [({1}, False), ({1, 2, 3}, True)])
 def test_a_retry_that_times_out_is_a_finding_only_if_it_does_so_in_replays(monkeypatch, timeouts, is_finding):
     simulator = simulator_for("touch out")
@@ -171,6 +176,7 @@ def test_a_retry_that_times_out_is_a_finding_only_if_it_does_so_in_replays(monke
     assert any("took more than" in gap.text for gap in result.coverage.gaps) != is_finding
 
 
+@pytest.mark.release
 def test_the_headline_names_a_command_that_fails_without_faults():
     Path("flow.toml").write_text("nodes.a.run = 'touch out'\nnodes.b = { needs = ['a'], run = 'echo no >&2; exit 3' }")
     code, output, errors = graft_process("sim", "flow.toml", "--real", "--seeds=1", cwd=Path.cwd())
@@ -189,6 +195,7 @@ def rare_command(tmp_path_factory, is_rare):
     )
 
 
+@pytest.mark.release
 def test_a_difference_that_does_not_follow_the_fault_is_a_tip(tmp_path_factory):
     simulator = simulator_for(rare_command(tmp_path_factory, "-le 2"))
     result = simulator.replay(named_trial(simulator, ["a:crash@end"]))
@@ -197,6 +204,7 @@ def test_a_difference_that_does_not_follow_the_fault_is_a_tip(tmp_path_factory):
     assert "summary.txt" in tip.message
 
 
+@pytest.mark.release
 def test_a_sweep_finishes_its_reports_although_a_finding_does_not_recur(tmp_path_factory):
     command = rare_command(tmp_path_factory, "-le 2") + "; test $s = 0"
     Path("flow.toml").write_text(f"nodes.a.run = '{command}'")
@@ -208,6 +216,7 @@ def test_a_sweep_finishes_its_reports_although_a_finding_does_not_recur(tmp_path
     assert 'failures="0"' in junit.read_text()
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("command", "fault", "fix"),
     [
@@ -238,12 +247,14 @@ def test_a_file_that_only_a_failure_leaves_is_a_tip(name, failing, has_tip):
     assert ["finally" in tip.fix for tip in result.remarks] == [True] * has_tip
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("log", ["CMakeFiles/configure.yaml", "build/Testing/costs.txt"])
 def test_the_records_in_a_cmake_build_tree_are_not_compared(log):
     simulator = simulator_for(f"mkdir -p CMakeFiles build/Testing; touch build/CMakeCache.txt; echo ran >> {log}")
     assert not findings(simulator, "a:crash@end")
 
 
+@pytest.mark.release
 def test_a_half_built_directory_that_a_retry_trusts_needs_a_temporary_name():
     simulator = simulator_for("test -d d || { mkdir d; cp input d; }", "[nodes.b]\nneeds = ['a']\nrun = 'cat d/input'")
     (finding,) = simulator.replay(named_trial(simulator, ["a:crash@file2"])).findings

@@ -66,6 +66,7 @@ def test_a_crash_after_a_request_charges_twice(client):
     assert "instead of 1 in world.payments.charges" in findings(simulator, "a:after@1")
 
 
+@pytest.mark.release
 def test_a_lost_reply_charges_twice_and_a_crash_before_the_request_does_not():
     simulator = simulator_of(write_flow(POST))
     (finding,) = simulator.replay(named_trial(simulator, ["a:reset@1"])).findings
@@ -74,6 +75,7 @@ def test_a_lost_reply_charges_twice_and_a_crash_before_the_request_does_not():
     assert not findings(simulator, "a:crash@1")
 
 
+@pytest.mark.release
 def test_a_key_makes_the_request_safe():
     simulator = simulator_of(write_flow(f'{POST} -H "{KEY}"'))
     assert {"a:crash@1", "a:after@1", "a:reset@1"} <= {name for trial in simulator.task_trials for name in trial.names}
@@ -81,6 +83,7 @@ def test_a_key_makes_the_request_safe():
     assert tips(simulator, "a:reset@1") == []
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("command", "route"), [(POST, RECORDING), (POST, "model = 'store'"), (f"{POST} -d at=$RANDOM$$", RECORDING)]
 )
@@ -88,11 +91,13 @@ def test_a_repeated_post_that_shows_no_harm_is_a_tip(command, route):
     assert tips(simulator_of(write_flow(command, route)), "a:after@1") == ["repeated_post"]
 
 
+@pytest.mark.release
 def test_a_marker_that_precedes_its_request_is_a_finding():
     simulator = simulator_of(write_flow(f"test -e sent || {{ touch sent; {POST}; }}", RECORDING))
     assert URL in findings(simulator, "a:crash@1")
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("options", "expected"), [("-s", ["ignored_status"]), ("-fs", [])])
 def test_an_error_page_that_is_saved_as_data_is_a_tip(options, expected):
     assert tips(simulator_of(write_flow(f"curl {options} -o rate {URL}", RECORDING)), "a:503@1") == expected
@@ -113,7 +118,7 @@ def test_a_command_that_ignores_an_unrouted_request_still_runs():
     assert [gap.text for gap in coverage.gaps] == [f"`a` sends POST {URL}, but no route matches, and carries on"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.skipif(abi_version() < 2, reason="the kernel has no Landlock")
 def test_a_confined_command_reaches_only_the_proxy(monkeypatch, tmp_path):
     monkeypatch.delenv("GRAFT_SIM_CONFINE")
@@ -126,6 +131,7 @@ def test_a_confined_command_reaches_only_the_proxy(monkeypatch, tmp_path):
     assert "the sandbox blocked a connection to 127.0.0.1:9" in output
 
 
+@pytest.mark.release
 def test_the_suggested_route_passes_a_correct_loop():
     command = f'for id in 1 2; do {POST} -d id=$id -H "{KEY}-$id"; done'
     flow = Path(write_flow(command, origins=["https://other.example"]))
@@ -134,6 +140,7 @@ def test_the_suggested_route_passes_a_correct_loop():
     assert tips(simulator_of("flow.toml"), "a:after@2") == []
 
 
+@pytest.mark.release
 def test_a_file_that_a_failed_download_leaves_needs_a_temporary_name():
     command = f"test -e rate || curl -fs {URL} > rate; cp rate out"
     simulator = simulator_of(write_flow(command, RECORDING))

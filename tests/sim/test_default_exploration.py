@@ -64,6 +64,7 @@ RACE = """
 """
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("mode", ["w", pytest.param("a", marks=RELEASE)])
 def test_either_winner_is_correct_but_a_repeated_effect_is_not(mode):
     result = simulator_of(RACE, QUOTE.format(mode)).run_seed(0, frozenset({"quote:crash@end"}))

@@ -59,6 +59,7 @@ def test_rare_mock_failures_are_explored(tmp_path: Path) -> None:
     assert {frozenset(faults) for faults in injected} >= {frozenset({"pay:exit.7", "tell:step_error"})}
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("items", "pairs"), [(10, {"pairs": Coverage(45, 45)}), (11, {})])
 def test_pairs_are_explored_only_for_small_flows(tmp_path: Path, items: int, pairs: dict[str, Coverage]) -> None:
     text = f"[nodes.a]\nfor_each = {list(range(items))}\nrun = 'a'\nretry = {{}}\n[sim]\nmembers = 1\n"
@@ -75,6 +76,7 @@ def test_named_faults_replay_deterministically(tmp_path: Path) -> None:
         assert (set(first.struck), first.trace_hash) == (set(names), second.trace_hash)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("name", ["double-charge", "kept-lock", "lost-refund"])
 def test_exploration_finds_gallery_bugs(name: str) -> None:
     with pytest.raises(AssertionError, match=r"graft sim \S+ --explore --only \S+$"):

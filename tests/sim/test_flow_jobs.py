@@ -49,6 +49,7 @@ def test_a_preempted_job_is_retried_unless_it_is_once(sweep):
     assert {path for result in results for path in result.helped} == {"charge"}
 
 
+@pytest.mark.release
 def test_a_failure_cancels_sibling_jobs(sweep):
     sibling = '[nodes.local]\nrun = "x"\n[sim.mock]\ncharge.latency = "1m"\nlocal.fails = { "exit.1" = 0.5 }'
     _, trace = sweep("crash", "executor_outage", flow=FLOW + sibling)

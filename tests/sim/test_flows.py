@@ -366,6 +366,7 @@ print(*(each.trace_hash for each in run_seeds(simulator, range(5), 1)))
 """
 
 
+@pytest.mark.release
 def test_a_flow_can_be_simulated_in_a_browser(tmp_path: Path) -> None:
     """Browsers lack threads, Trio, LMDB and Unix-only modules."""
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))}

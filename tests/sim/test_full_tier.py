@@ -136,6 +136,7 @@ def test_flow_bug_is_found_and_shrunk() -> None:
     assert (again.findings, again.trace_hash) == (small.findings, small.trace_hash)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("kinds", [EVERYWHERE, tuple(FULL_TIER_FAULTS)], ids=["everywhere", "here"])
 @pytest.mark.parametrize(("seeds", "max_unfired"), [(8, 2), pytest.param(20, 0, marks=pytest.mark.release)])
 def test_run_succeeds_under_cluster_faults(kinds: tuple[str, ...], seeds: int, max_unfired: int) -> None:
@@ -176,6 +177,7 @@ def test_rejected_result_references_no_files() -> None:
     assert hello.simulator.run_seed(11102).findings == ()
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("example", "seed"), [("refund", 11143), ("release", 4807), ("crawler", 3816)])
 def test_clock_jump_does_not_expire_new_files(example: str, seed: int) -> None:
     """Regression: a member deleted the file of an attempt that started before the jump.
@@ -186,6 +188,7 @@ def test_clock_jump_does_not_expire_new_files(example: str, seed: int) -> None:
     assert tested.simulator.run_seed(seed).findings == ()
 
 
+@pytest.mark.release
 def test_crashed_member_starts_no_step() -> None:
     """Regression: the step never finished, so the simulation hung."""
     weather = TestedFlow.of(GALLERY.parent / "weather", 3, (), "full")
@@ -198,6 +201,7 @@ def test_member_that_exits_while_paused_gets_no_stop_request() -> None:
     assert labels.simulator.run_seed(2921).findings == ()
 
 
+@pytest.mark.release
 def test_simulation_terminates_if_no_member_restarts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(FlowCluster, "restart", lambda cluster, id: None)
     assert "all members are down" in simulate_late_crash(0).findings[0].text
@@ -352,6 +356,7 @@ def test_graft_code_that_bypasses_the_adapters_is_reported(call: str, message: s
     assert time.monotonic() >= before  # the fences are gone
 
 
+@pytest.mark.release
 def test_livelock_is_reported() -> None:
     spins = edit(
         "raft.driver.driver:RaftDriver._run_timer", "trio.move_on_after(self._timer_due - now)", "trio.move_on_after(0)"

@@ -61,6 +61,7 @@ def test_a_harmless_retry_is_accepted(body):
     assert findings(real_flow(body, sim="ignore = ['*.log']")) == ""
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("condition", "problem"), [("", ""), ("if not Path('done').exists(): ", "left 2 lines instead of 1 in out")]
 )
@@ -80,6 +81,7 @@ def test_an_interrupted_task_is_compared_with_the_fault_free_run(condition, prob
     assert "".join(finding.text.splitlines()[0].partition("the run ")[2] for finding in result.findings) == problem
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("column", "problem"), [("k", ""), ("v", "left 4 rows instead of 3 in shop.db:t")])
 def test_concurrent_items_are_not_blamed_for_each_other(column, problem):
     body = f"await trio.sleep(item)\nsql(f'{TABLE} replace into t({column}) values ({{item}})')"
@@ -87,6 +89,7 @@ def test_concurrent_items_are_not_blamed_for_each_other(column, problem):
     assert findings(simulator, "load[0]:lost_reply").partition("the run ")[2] == problem
 
 
+@pytest.mark.release
 def test_an_undo_is_checked_although_the_fault_free_run_has_none():
     simulator = real_flow(
         "pass",
@@ -97,6 +100,7 @@ def test_an_undo_is_checked_although_the_fault_free_run_has_none():
     assert "`load.undo` is not safe to retry" in findings(simulator, "ship:step_error", "load.undo:lost_reply")
 
 
+@pytest.mark.release
 def test_setup_and_snapshot_cover_other_state():
     module = (
         "JOBS = []\ndef state(): return {'jobs': JOBS}\n"
@@ -148,6 +152,7 @@ def test_an_untested_task_is_a_gap(tier, only, gaps):
     assert [gap.text for gap in simulator.coverage_report(sweep).gaps if gap.kind == "real"] == gaps
 
 
+@pytest.mark.release
 def test_a_task_of_a_python_flow_is_real_in_every_seed():
     Path("real_order.py").write_text(
         "from graft import flow, task\n@task\ndef total() -> int: return 4900\n"
@@ -170,6 +175,7 @@ def test_the_gap_for_a_mocked_command_of_an_async_flow_names_the_remedy():
     assert "`--real` runs commands" in gap.hint
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("later", ["02", "03"], ids=["constant", "real clock"])
 def test_a_timestamp_that_varies_only_by_the_second_is_no_finding(monkeypatch, later):
     monkeypatch.setenv("SECOND", "02")

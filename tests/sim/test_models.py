@@ -151,6 +151,7 @@ class Account:
 """
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("tier", TIERS)
 def test_custom_model_can_decline(tmp_path: Path, tier: str) -> None:
     (tmp_path / "shop.py").write_text("def pay(cents: int) -> str: ...")

@@ -47,6 +47,7 @@ def test_a_native_write_changes_only_a_copy_and_is_compared(root, path, name):
     assert contents(root) == FILES
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("statement", "problem"),
     [("insert into visits values (1)", "left 2 rows instead of 1 in log.duckdb:visits"), ("delete from visits", "")],

@@ -91,6 +91,7 @@ def test_a_request_without_a_key_charges_twice_even_with_a_proxy(url, monkeypatc
     assert findings(simulator).endswith("left 2 items instead of 1 in world.payments.charges")
 
 
+@pytest.mark.release
 def test_a_real_undo_refunds_each_charge(url):
     simulator = routed(
         url,
@@ -110,7 +111,7 @@ def test_a_declined_request_gets_its_status(url):
 
 
 @pytest.mark.parametrize("client", ["requests", "aiohttp"])
-@pytest.mark.slow
+@pytest.mark.release
 def test_an_app_runs_in_the_scratch_directory(url, client):
     simulator = routed(url, "app = 'real_code:app'", charge(client), module=APP)
     assert findings(simulator).endswith("left 2 rows instead of 1 in shop.db:charges")
@@ -184,6 +185,7 @@ ERRORS = {
 }
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("client", ERRORS)
 def test_a_client_raises_its_own_errors(url, client):
     simulator = routed(url, "model = 'payments'", charge(client))
@@ -208,6 +210,7 @@ PAYMENTS = [
 ]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("case", release_unless(range(len(PAYMENTS)), lambda case: case != 2))
 def test_each_request_fails_in_turn(url, case):
     body, mock, problem = PAYMENTS[case]
@@ -217,6 +220,7 @@ def test_each_request_fails_in_turn(url, case):
     assert bool(text) == bool(problem)
 
 
+@pytest.mark.release
 def test_a_swallowed_error_may_change_only_the_outputs(url):
     write_recording(url, "GET", 7)
     body = "import requests\nreply = requests.get(URL)\nreturn reply.json() if reply.ok else 0"
@@ -225,7 +229,7 @@ def test_a_swallowed_error_may_change_only_the_outputs(url):
     assert [symptom.kind for symptom in sweep_tasks(simulator).symptoms] == ["request"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_real_compares_the_public_variables_of_an_app(url, monkeypatch):
     monkeypatch.setenv("GRAFT_SIM_CONFINE", "0")
     app = (

@@ -55,6 +55,7 @@ def test_five_voters_survive_the_loss_of_any_region(region):
     assert (summary.failures, summary.fired["region.loss"]) == ([], 5)
 
 
+@pytest.mark.release
 def test_a_majority_in_one_region_does_not_survive_its_loss():
     plan = evolve(draw_regional(0), regions="AAABC", faults=(Fault("region.loss", SECOND),))
     assert run(loads(plan.dumps())).rule == "liveness"
@@ -65,7 +66,7 @@ def test_the_leader_moves_to_the_preferred_region_once():
     assert sorted(run(plan).fired.get("preference.done", 0) for plan in plans) == [0, 1, 1]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_old_primary_can_be_destroyed_after_a_planned_failover():
     summary = run_seeds(range(1, 24, 2), draw_regional)
     assert summary.failures == []
@@ -115,7 +116,7 @@ def test_generated_plans_survive_region_faults(seeds):
     ],
     ids=["later steps", "hooks", "tokens", "schedules", "standbys"],
 )
-@pytest.mark.slow
+@pytest.mark.release
 def test_planted_engine_bugs_are_found(change, message):
     with bug(*change):
         assert any(message in run_trial(engine_regions.draw_regional(seed)).text for seed in range(500))

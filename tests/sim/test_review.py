@@ -310,6 +310,7 @@ await asyncio.gather(book("a"), book("b"), return_exceptions=True)
 """
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("fault", release_except(["claim-2:late_error", "claim-2:cancel@end"], in_ci=[0]))
 def test_a_compensation_misses_the_step_that_did_not_return(fault):
     result = review(simulator_of(BOOKINGS.format(*BOOKING)), fault)
@@ -333,6 +334,7 @@ def test_a_compensation_that_covers_every_started_step_gets_no_tip(body):
     assert review(simulator_of(body)) == ""
 
 
+@pytest.mark.release
 def test_an_idempotent_step_that_takes_effect_and_then_fails_for_good_is_safe_to_retry():
     simulator = simulator_of("await confirm()\nawait claim()")
     # The repeat of `confirm` is the reason to compare the run with others.
@@ -393,6 +395,7 @@ with suppress(TimeoutError):
 """
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("body", "expected"),
     release_except(
@@ -432,6 +435,7 @@ INCREMENT = "@task\ndef increment(item: int) -> None:\n    write.function(read.f
 STAMP = "@task\ndef stamp(cents: int) -> None:\n    Path(f'{cents}').write_text(f'{uuid.uuid4()} {time.time()}')"
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("body", "module", "expected"),
     release_except(
@@ -476,6 +480,7 @@ def test_handlers_are_interleaved_although_the_last_signal_may_come_first():
     assert review(simulator_of(body, faults=["task_crash"])).startswith("tip interleaving")
 
 
+@pytest.mark.release
 def test_a_sweep_lets_a_finally_overtake_a_branch():
     body = f"""
     try:

@@ -347,7 +347,7 @@ def test_sweep_reports_faults_that_never_fired() -> None:
     assert summary.missing() == []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_command_line_sweeps(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     assert main(["--seeds", "0:5", "--quiet"]) == 0
     assert "5 seeds" in capsys.readouterr().out

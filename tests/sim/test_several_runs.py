@@ -66,6 +66,7 @@ def test_concurrency_limit_holds_under_faults(tmp_path: Path, tier: str, seeds: 
     assert any("run-2:deploy" in result.course.steps for result in results)
 
 
+@pytest.mark.release
 def test_fault_targets_the_step_of_one_run(tmp_path: Path) -> None:
     sim = written(tmp_path, f"{DEPLOY}\n[sim.mock.deploy.fails]\n'exit.7' = 0.5".replace("latency", "# latency"))
     injected = {result.struck for result in run_seeds(sim, range(40), 1)}

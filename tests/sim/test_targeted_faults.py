@@ -187,6 +187,7 @@ def test_a_named_fault_joins_those_of_the_seeds_and_is_reproducible():
     assert again.trace_hash == result.trace_hash
 
 
+@pytest.mark.release
 def test_exploration_cancels_only_if_asked_and_then_in_pairs_too():
     def struck(*faults):
         return {result.struck for result in explore(prepare("undoes_after_a_timeout", *faults), {}, 1)}

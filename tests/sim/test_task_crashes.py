@@ -155,6 +155,7 @@ def test_cleanup_code_has_no_effect_after_a_crash():
     assert findings(flow(body), "load:crash@3") == ""
 
 
+@pytest.mark.release
 def test_a_finding_replays_exactly():
     simulator = flow("append('out', (uuid.uuid4(), random.random(), time.time(), random.Random().random()))")
     (failure,) = sweep_tasks(simulator).findings.values()
@@ -163,6 +164,7 @@ def test_a_finding_replays_exactly():
     assert results[0].trace_hash == results[1].trace_hash
 
 
+@pytest.mark.release
 def test_few_seeds_sample_every_line_and_report_the_rest():
     simulator = flow("for n in range(50): Path(f'{n}').touch()\nPath('last').touch()")
     sweep = FlowSweep()
@@ -178,6 +180,7 @@ def test_concurrent_items_may_finish_in_any_order():
     assert problems(flow(body, node="for_each = [1, 2, 3]\nwith = { item = '${ item }' }")) == ""
 
 
+@pytest.mark.release
 def test_a_handled_failure_is_exempt_but_its_handler_is_tested():
     node = "catch = [{ on = ['*'], to = 'fix' }]\n[nodes.fix]\npython = 'real_code:fix'"
     text = problems(flow("open('lock', 'x').close()", "def fix(): append('alerts', 1)", node=node))
@@ -185,6 +188,7 @@ def test_a_handled_failure_is_exempt_but_its_handler_is_tested():
     assert "`load`" not in text
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("check", "problem"), [("", ""), ("done", "in sent"), ("sent", "")])
 def test_a_once_step_is_crashed_if_its_check_is_real(check, problem):
     node = "effect = 'once'\n" + "check = { python = 'real_code:check' }" * bool(check)
@@ -200,6 +204,7 @@ def test_a_step_that_is_starting_is_not_taken_for_a_stuck_one(monkeypatch):
     assert flow("return datetime.now()", node="timeout = '1h'").baseline.status == "succeeded"
 
 
+@pytest.mark.release
 def test_a_run_that_fails_because_of_another_is_a_symptom():
     simulator = flow("os.mkdir('out')", faults=["duplicate_run"])
     sweep = sweep_tasks(simulator)
@@ -264,6 +269,7 @@ CLAIM = (
 )
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("fault", "body", "problem"),
     [
@@ -304,6 +310,7 @@ def gaps(simulator):
     ]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("redirect", "problem"), [(">>", "left 2 lines instead of 1 in out"), (">", "")])
 def test_a_command_runs_in_the_copy(redirect, problem):
     simulator = commands(
@@ -316,11 +323,13 @@ def test_a_command_runs_in_the_copy(redirect, problem):
     assert not gaps(simulator)
 
 
+@pytest.mark.release
 def test_a_command_fails_rather_than_raises():
     simulator = commands("[nodes.a]\nrun = 'test ! -e out && touch out'")
     assert "`a` cannot recover: every retry failed: the command exited with 1" in problems(simulator)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("body", "reason"),
     [
@@ -369,6 +378,7 @@ def test_an_invariant_reads_the_state(claim):
     assert [gap.text for gap in mocked.coverage.gaps] == [f"the invariant needs real tasks: {claim}"]
 
 
+@pytest.mark.release
 def test_a_failed_assertion_in_the_teardown_is_a_finding():
     module = "def rule():\n    yield\n    assert not Path('out').exists(), 'too early'"
     baseline = flow("Path('out').touch()", module, sim="setup = 'real_code:rule'").baseline

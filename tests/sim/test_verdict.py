@@ -370,6 +370,7 @@ def credit_flow(body=UPDATE, params=None, driver="sqlite3", is_dag=False):
     return CREDIT.format(body=body, params=params or {}, driver=driver, **syntax)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("options", "is_gap"),
     release_except(
@@ -392,6 +393,7 @@ def test_an_invented_param_that_matches_no_row_is_a_gap(options, is_gap):
     assert all("setup = " in gap.hint and "params = { account = … }" in gap.hint for gap in gaps)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("params", "is_gap"), [({}, True), ({"account": "acct-7"}, False)])
 def test_an_invented_param_is_a_gap_if_a_run_has_too_many_calls_to_record(monkeypatch, params, is_gap):
     monkeypatch.setattr("graft.sim.full.changes.MAX_CALLS", 1)
@@ -457,6 +459,7 @@ def test_the_async_task_of_an_app_runs_on_asyncio_and_its_threads_have_no_loop()
     assert assess(source, real=True)[0].tasks == {"real": 1, "of": 1}
 
 
+@pytest.mark.release
 def test_a_real_task_that_waits_forever_reaches_its_timeout():
     source = """
     import asyncio
@@ -486,6 +489,7 @@ def test_an_option_that_is_none_gets_a_hint_that_fits():
         simulate(write("@flow\nasync def main(): await graft.signal('paid', timeout=None)"), seeds=1).play()
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("probability", "is_gap"), [(1, True), (0, False)])
 def test_final_invariants_are_a_gap_if_no_run_finishes(probability, is_gap):
     sim = {"invariant": [{"eventually": "count('greet') == 1"}], "mock": {"go": {"fails": {"no_answer": probability}}}}
@@ -510,6 +514,7 @@ def test_a_real_sweep_of_only_http_steps_passes():
     assert simulator.unreached_code() == []
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("read", "has_tip"),
     [

@@ -178,7 +178,7 @@ def test_python_flow(graft):
         assert TAG not in shown
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_maps_loops_state_undo_and_requests(graft, tmp_path):
     data = encode(range(3), pickle=True)
     async with open_server() as server:
@@ -194,7 +194,7 @@ async def test_maps_loops_state_undo_and_requests(graft, tmp_path):
     graft("replay")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_check_and_mocks(graft, tmp_path):
     assert "GR309" in graft("check", "tasks.py:unpassable", code=2)
     assert "GR303" not in graft("check", "tasks.py:main", "--json")

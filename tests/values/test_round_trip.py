@@ -169,6 +169,7 @@ VALUES = st.recursive(
 )
 
 
+@pytest.mark.release
 @settings(max_examples=150, deadline=None)
 @given(VALUES)
 def test_everything_next_to_an_array_keeps_its_type(value):

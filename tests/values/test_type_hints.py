@@ -298,6 +298,7 @@ def cli(tmp_path):
     return lambda *args: subprocess.run([*graft_command(), *args], cwd=tmp_path, capture_output=True, text=True)
 
 
+@pytest.mark.release
 def test_tasks_receive_what_was_returned(cli):
     assert cli("run", "hinted.py:plain_price").returncode == 0  # caches a result without the hint that `kind` needs
     for _ in range(2):  # the second run takes the shipments from the cache
@@ -318,7 +319,7 @@ def test_tasks_receive_what_was_returned(cli):
     assert warning.endswith("(likewise `.cell`, `.names`)")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_unavoidable_losses_are_reported(cli):
     checked = cli("check", "hinted.py:unannotated")
     assert "receives the numeric keys of a dict as strings" in checked.stdout + checked.stderr
@@ -333,7 +334,7 @@ def test_unavoidable_losses_are_reported(cli):
     assert "has no name; use `zoneinfo.ZoneInfo`" in failed.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_caller_receives_what_was_returned(cli, tmp_path):
     script = "import hinted; print(hinted.results())"
     printed = subprocess.check_output([sys.executable, "-c", script], cwd=tmp_path, text=True)

@@ -76,6 +76,7 @@ async def test_a_loop_is_one_row_that_is_paged_and_searched(api):
         assert await client.inspect(CallQuery("r", after=0)) == await api.service.inspect(CallQuery("r"))
 
 
+@pytest.mark.release
 async def test_sub_flows_after_a_restart(api):
     await start(api, "account")
     page = await api.read("/runs/r/calls")
@@ -93,6 +94,7 @@ async def test_sub_flows_after_a_restart(api):
     assert brief == full
 
 
+@pytest.mark.release
 async def test_the_list_follows_a_run_through_a_failure_and_a_retry(api):
     await start(api, "listen")
     assert rows(await api.read("/runs/r/calls")) == ["number"]
@@ -137,6 +139,7 @@ async def order() -> None:
 """
 
 
+@pytest.mark.release
 async def test_a_flow_has_continued_only_once_it_has_left_the_handler(api):
     async def has_continued(step):
         [entry] = (await api.read("/runs/r/calls", path="pay", step=step))["entries"]
@@ -152,6 +155,7 @@ async def test_a_flow_has_continued_only_once_it_has_left_the_handler(api):
     assert await has_continued("charge-2") == (True, True)
 
 
+@pytest.mark.release
 async def test_an_indexed_run_is_opened_without_reading_its_finished_steps(api, monkeypatch):
     await start(api, "track", polls=100)
     await api.read("/runs/r/calls")
@@ -171,6 +175,7 @@ async def test_an_indexed_run_is_opened_without_reading_its_finished_steps(api, 
     assert len(ordinals) < 10
 
 
+@pytest.mark.release
 async def test_the_readers_of_a_data_directory_share_an_index(tmp_path, monkeypatch):
     async with open_api(tmp_path) as api:
         await start(api, "track", polls=100)

@@ -54,7 +54,7 @@ async def test_bad_requests_get_problem_details(api):
     assert (await api.post("/runs/r/cancel", data={"path": "a"})).status_code == 415
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_extreme_strings_cause_no_server_error(api):
     """Vary one argument at a time, which reaches deeper than random requests do."""
     await api.run("nodes.a = { for_each = [1], wait = 'approval' }")

@@ -180,7 +180,7 @@ async def test_events_are_paged_filtered_and_sampled(api):
     assert history["events"] == [*events[:-1:stride], events[-1]]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_earlier_states_match_what_was_observed_across_retries_and_undos(api):
     async def state(**query):
         graph = await nodes(api, **query)

@@ -137,6 +137,7 @@ async def test_a_parked_run_or_its_function_can_be_cancelled(api, path):
     assert not (await api.read("/runs/r"))["is_parked"]
 
 
+@pytest.mark.release
 async def test_an_upgrade_is_refused_where_it_cannot_work(api):
     async def refusal(route, status=409, run_id="r", headers=None, **body):
         response = await api.post(f"/runs/{run_id}/{route}", json=body, headers=headers)

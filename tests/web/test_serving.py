@@ -178,7 +178,7 @@ def cluster(tmp_path):
         yield cluster
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_every_member_has_all_logs_and_the_shared_link_has_no_webhook_urls(cluster, tmp_path):
     text = "graft = 1\nname = 'f'\n[nodes.paid]\nwait = 'signal'\nsignal = 'paid'\n"
     text += "[nodes.ship]\nrun = 'echo shipped'\nneeds = ['paid']"

@@ -179,6 +179,7 @@ async def test_cancelling_the_worker_from_outside_stops_everything(tmp_path: Pat
     assert bench.settled == []
 
 
+@pytest.mark.release
 async def test_death_of_the_guardian(bench: Bench, marker: str) -> None:
     pending = await start(bench, DAEMON + GRANDCHILDREN, marker)
     await until(lambda: len(marked(marker)) == 6 and (bench.base / "ready").exists())
@@ -194,6 +195,7 @@ async def test_death_of_the_guardian(bench: Bench, marker: str) -> None:
     assert bench.worker.supervisor_pid != supervisor
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("place", ["hosted"], indirect=True)
 async def test_crash_of_both_supervisors(bench: Bench, marker: str) -> None:
     """Kill the supervisor of the hosts and the supervisor inside one host."""

@@ -204,6 +204,7 @@ async def test_a_killed_host_loses_its_attempts_and_only_those(tmp_path: Path) -
         assert (await other.wait()).status == "cancelled"
 
 
+@pytest.mark.release
 async def test_step_that_exits_its_host_is_lost(tmp_path: Path) -> None:
     async with hosts(tmp_path, 1) as bench:
         outcome = await begin(bench, "leave", code=3).wait()
@@ -211,6 +212,7 @@ async def test_step_that_exits_its_host_is_lost(tmp_path: Path) -> None:
         assert await value(begin(bench, "add", a=1, b=2)) == 3
 
 
+@pytest.mark.release
 async def test_processes_of_a_dead_host_are_killed_before_its_attempts_settle(tmp_path: Path) -> None:
     marker = f"marker-{uuid.uuid4().hex}"
     async with hosts(tmp_path, 1) as bench:
@@ -222,6 +224,7 @@ async def test_processes_of_a_dead_host_are_killed_before_its_attempts_settle(tm
         assert marked(marker) == {}
 
 
+@pytest.mark.release
 async def test_a_step_that_holds_the_gil_disturbs_neither_the_member_nor_other_hosts(tmp_path: Path) -> None:
     async with hosts(tmp_path) as bench, holding_the_gil(bench):
         (free,) = (host.pid for host in hosted(bench)._hosts if not host.attempts)
@@ -240,6 +243,7 @@ async def test_hung_host_gets_no_attempts_until_it_responds(tmp_path: Path) -> N
         assert [await value(item) for item in later] == [2] * 5
 
 
+@pytest.mark.release
 @with_limits({"hosts.process.ACCEPT_SECONDS": ACCEPT_SECONDS})
 async def test_spare_host_takes_over_from_a_hung_host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with hosts(tmp_path, 1, hang_seconds=0.5) as bench:
@@ -253,6 +257,7 @@ async def test_spare_host_takes_over_from_a_hung_host(tmp_path: Path, monkeypatc
         assert await value(begin(bench, "pid")) == pid
 
 
+@pytest.mark.release
 @with_limits({"hosts.process.ACCEPT_SECONDS": ACCEPT_SECONDS})
 async def test_unstarted_attempts_of_a_hung_host_run_once_elsewhere(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -275,6 +280,7 @@ async def test_unstarted_attempts_of_a_hung_host_run_once_elsewhere(
         assert await value(begin(bench, "add", a=1, b=2)) == 3
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("how", ["cancel", "timeout"])
 async def test_a_hung_host_is_killed_for_an_attempt_that_has_to_stop(
     tmp_path: Path, how: str, clock: MockClock
@@ -314,6 +320,7 @@ async def test_malformed_frames_affect_only_their_host(tmp_path: Path, data: str
         assert await value(begin(bench, "add", a=1, b=2)) == 3
 
 
+@pytest.mark.release
 async def test_the_socket_is_not_inherited(tmp_path: Path) -> None:
     async with hosts(tmp_path, 1) as bench:
         listing = await bench.run("ls -l /proc/self/fd")
@@ -351,6 +358,7 @@ async def test_death_of_the_guardian(tmp_path: Path) -> None:
         assert hosted(bench).host_pids != [host]
 
 
+@pytest.mark.release
 @with_limits({"hosts.process.ACCEPT_SECONDS": ACCEPT_SECONDS})
 @pytest.mark.parametrize("rounds", [1, *for_release(3)])
 async def test_every_attempt_settles_once_under_random_faults(tmp_path: Path, rounds: int) -> None:
@@ -390,6 +398,7 @@ async def test_every_attempt_settles_once_under_random_faults(tmp_path: Path, ro
 # Cancel
 
 
+@pytest.mark.release
 async def test_cancel_of_every_kind(tmp_path: Path) -> None:
     async with hosts(tmp_path, 1) as bench, open_server() as server:
 
@@ -428,6 +437,7 @@ async def test_cancel_of_a_queued_attempt(tmp_path: Path) -> None:
         assert len(bench.settled) == 4
 
 
+@pytest.mark.release
 async def test_attempts_per_host_are_bounded(tmp_path: Path) -> None:
     async with hosts(tmp_path, attempts_per_host=3) as bench:
         bench.worker.limit_slots(0)  # nothing finishes before both hosts are full
@@ -530,6 +540,7 @@ async def test_inputs_that_cannot_be_sent_fail_the_step(tmp_path: Path) -> None:
 # Shutdown
 
 
+@pytest.mark.release
 async def test_closing_stops_attempts_without_settling_them(tmp_path: Path) -> None:
     marker = f"marker-{uuid.uuid4().hex}"
     async with hosts(tmp_path, environment={"MARKER": marker}) as bench:

@@ -73,6 +73,7 @@ async def test_idle_process_exits(bench: Bench, monkeypatch: pytest.MonkeyPatch)
     assert value(await bench.call("steps:pid", isolation="process")) != first
 
 
+@pytest.mark.release
 async def test_cancel_kills_an_endless_loop_and_its_children(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     marker = f"marker-{uuid.uuid4().hex}"
     await bench.run("true")  # start the supervisor before setting the marker
@@ -107,7 +108,7 @@ if __name__ == "__main__":
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_sigkill_of_graft_ends_isolated_functions(bench: Bench) -> None:
     marker = f"marker-{uuid.uuid4().hex}"
     (bench.base / "driver.py").write_text(DRIVER)

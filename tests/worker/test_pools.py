@@ -110,6 +110,7 @@ def pools():
 """
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("stop", "code"), [(signal.SIGKILL, -9), *for_release((None, 0), (signal.SIGINT, 4))])
 def test_no_worker_outlives_graft(tmp_path, stop, code):
     (tmp_path / "flow.py").write_text(FLOW)

@@ -277,6 +277,7 @@ def test_new_creates_passing_tests(graft: Graft, template: str) -> None:
     assert "not covered" not in tested.out
 
 
+@pytest.mark.release
 def test_app_template_passes_its_test(graft: Graft, tmp_path: Path) -> None:
     made = graft("new", "my-shop", "--template", "app")
     assert "serve it with `cd my-shop && hypercorn web:api`\n" in made.err

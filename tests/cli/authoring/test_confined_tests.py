@@ -285,7 +285,7 @@ def must_confine(monkeypatch):
     monkeypatch.setattr("graft.testing.simulation._accepts_exposure", lambda: False)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_with_partial_confinement_a_patch_applies_in_the_test_process(monkeypatch):
     flow = write_flow("return send()")
     monkeypatch.setattr(import_shop(), "send", lambda: "fake")

@@ -155,6 +155,7 @@ def test_the_numbers_of_system_calls_are_those_of_the_kernel_headers(name, heade
 # The command
 
 
+@pytest.mark.release
 @each_abi
 def test_the_example_of_the_readme_is_found(abi):
     with open_machine(abi) as machine:

@@ -196,6 +196,7 @@ def test_test_file_is_found_from_flow_file_name(tests: Path, graft: Graft, flow:
     assert (missing.code, "shop.flowtest.toml" in missing.err) == (2, True)
 
 
+@pytest.mark.release
 def test_pytest_runs_each_case(tmp_path: Path) -> None:
     (tmp_path / "flow.toml").write_text(FLOW)
     (tmp_path / "flow.flowtest.toml").write_text('[tests.good]\n[tests.bad]\nsteps = { charge = "skipped" }\n')

@@ -93,6 +93,7 @@ def test_carried_values_behave_like_variables(graft, flow_of, write):
     assert "the plans are the same" in graft("diff", target, "exported.toml").err
 
 
+@pytest.mark.release
 def test_unpacked_items_keep_their_types(graft, flow_of):
     target = flow_of("""
         price, (width, height) = line()
@@ -106,7 +107,7 @@ def test_unpacked_items_keep_their_types(graft, flow_of):
     assert simulated.code == 0, simulated.err
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_map_items_and_skipped_results_are_unpacked(graft, flow_of):
     target = flow_of("""
         with scope("lines", for_each=line.map([1, 2])) as lines:
@@ -228,7 +229,7 @@ def test_imports_have_a_separate_time_limit(graft, write, monkeypatch, build_clo
     assert "importing the flow's modules took more than 90 s" in graft("check", "slow.py").err
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_flows_build_without_fork(graft, flow_of, monkeypatch):
     monkeypatch.setattr("graft.usercode.forked_resolver.LINUX", False)
     monkeypatch.delattr("os.fork")
@@ -258,7 +259,7 @@ def main():
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_frames_and_long_histories_are_unpacked_and_carried(graft, write):
     write("frames.py", FRAMES)
     assert result_of(graft("run", "frames.py")) == [50_000, 4, 2_100_000]

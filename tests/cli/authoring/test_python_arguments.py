@@ -126,7 +126,7 @@ def test_a_numeric_string_that_passed_the_checks_is_cached(graft, flow_of, tmp_p
     [("run", "flow.toml", "--from", "b"), ("upgrade", "first", "--to", "flow.toml")],
     ids=lambda words: words[0],
 )
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_reused_result_is_not_misread_by_a_new_expression(graft, flow_of, write, command):
     flow_of("value(1)")
     text = "nodes.a = { python = 'money:loose', with.text = '9.50' }\nnodes.b = { needs = ['a'], %s }"

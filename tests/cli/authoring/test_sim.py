@@ -77,6 +77,7 @@ def test_full_tier_reruns_find_driver_bugs(graft: Graft, tmp_path: Path) -> None
     assert (tmp_path / "seeds").read_text().startswith(f"{seed}  # the run does not finish")
 
 
+@pytest.mark.release
 def test_one_in_fifty_seeds_is_rerun(graft: Graft) -> None:
     flow = str(EXAMPLES / "hello")
     result = graft("sim", flow, "--seeds", "101", "--faults", "network", "--trace")
@@ -132,7 +133,7 @@ def test_every_fault_is_tried_and_counted(graft: Graft, tmp_path: Path) -> None:
     assert summary["explored"] == {"step_failures": {"tried": 2, "of": 2}, "pairs": {"tried": 1, "of": 1}}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_results_do_not_depend_on_job_count(graft: Graft) -> None:
     one, two = (graft("sim", CHARGE, "--explore", "--members", "1", "--json", "--jobs", jobs).out for jobs in "12")
     (*findings, summary), (*findings_of_two, summary_of_two) = (
@@ -217,6 +218,7 @@ def test_unexercised_faults_and_conditions_fail_sweep(graft: Graft, tmp_path: Pa
     assert "not tested: no run satisfied: attempts('a') > 90\n" in result.out
 
 
+@pytest.mark.release
 def test_failing_seeds_are_saved_and_run_first(graft: Graft, tmp_path: Path) -> None:
     saved = tmp_path / "seeds.txt"
     result = graft("sim", CHARGE, "--seeds", "1000:1012", "--save-seeds", str(saved), "--json")

@@ -198,7 +198,7 @@ def test_a_passing_sweep_leads_with_its_verdict_and_gives_each_hint_once(graft):
     assert not re.search("injected faults|final status", output)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.skipif(abi_version() < 2, reason="the kernel has no Landlock")
 @pytest.mark.parametrize("setting", ["", "carry_files = false"])
 def test_the_files_that_steps_leave_for_later_ones_are_listed_unless_they_follow_the_run(tmp_path, setting):

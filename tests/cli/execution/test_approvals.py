@@ -80,7 +80,7 @@ def test_prompt_repeats_until_input_is_valid(tmp_path: Path) -> None:
         assert '"percent": 30' in run.text
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_prompt_is_dismissed_when_approved_elsewhere(graft: Graft, tmp_path: Path) -> None:
     (tmp_path / "go").touch()
     with Terminal("run", "flow.toml", "--id", "one", cwd=tmp_path, columns=120) as run:
@@ -90,7 +90,7 @@ def test_prompt_is_dismissed_when_approved_elsewhere(graft: Graft, tmp_path: Pat
         assert run.end() == 0
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_prompt_can_be_deferred_or_rejected(tmp_path: Path) -> None:
     with Terminal("run", "flow.toml", "--id", "one", cwd=tmp_path, columns=120) as run:
         run.see("approve?")

@@ -43,7 +43,7 @@ def test_a_pid_collision_in_lmdb_is_explained(tmp_path):
         twin.stdin.write(b"\n")
 
 
-@pytest.mark.parametrize("kibibytes", [2_000_000, 64 << 20])
+@pytest.mark.parametrize("kibibytes", [2_000_000, pytest.param(64 << 20, marks=pytest.mark.release)])
 def test_commands_work_with_limited_address_space(tmp_path, kibibytes):
     (tmp_path / "flow.toml").write_text("graft = 1\n[nodes.a]\nvalue = 1")
     open_store(tmp_path / ".graft").close()  # records a map size above the limit

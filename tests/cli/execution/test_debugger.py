@@ -130,6 +130,7 @@ def test_stepping_through_every_kind_of_task(tmp_path):
     assert "104" in terminal.text
 
 
+@pytest.mark.release
 def test_parallel_steps_take_turns_in_the_process_of_another_command(tmp_path):
     with Program("run", "flow.py:owner", cwd=tmp_path) as owner:
         owner.see("sleeps")
@@ -141,6 +142,7 @@ def test_parallel_steps_take_turns_in_the_process_of_another_command(tmp_path):
         assert terminal.text.count("777") >= 3
 
 
+@pytest.mark.release
 def test_timeouts_pause_at_the_prompt(tmp_path):
     with Terminal("run", "flow.py:limited", cwd=tmp_path) as terminal:
         enter(terminal, "p wait_for_timeout(ctx, 'paused')")
@@ -169,6 +171,7 @@ async def test_time_at_the_prompt_does_not_count(autojump_clock, nursery, limit,
     assert reported == [True, False]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("keys", "code"), [("quit\ny", 1), ("\x03", 4)])
 def test_quit_fails_the_step_and_ctrl_c_cancels_the_run(tmp_path, keys, code):
     with Terminal("run", "flow.py:single", "--pdb", cwd=tmp_path) as terminal:
@@ -176,6 +179,7 @@ def test_quit_fails_the_step_and_ctrl_c_cancels_the_run(tmp_path, keys, code):
         assert terminal.end() == code
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("step", release_except(["divide", "divide_isolated", "divide_async"], in_ci={1}))
 def test_post_mortem(tmp_path, step):
     (tmp_path / "flow.py").write_text(f"{FLOW}\n@flow\ndef fails():\n    {step}(4321)")
@@ -186,6 +190,7 @@ def test_post_mortem(tmp_path, step):
     assert "| Traceback (most recent call last)" in terminal.text
 
 
+@pytest.mark.release
 def test_a_script_lends_its_terminal(tmp_path, monkeypatch):
     monkeypatch.setattr(terminals, "COMMAND", [sys.executable])
     with Terminal("flow.py", cwd=tmp_path) as terminal:

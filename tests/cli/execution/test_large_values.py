@@ -48,7 +48,7 @@ def test_large_values_through_the_life_of_a_run(graft, tmp_path):
     assert len(blobs()) == 1, "the cached result"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_undos_hooks_and_params(graft, write):
     write("params.json", json.dumps({"text": "p" * 9_000_000}))
     write(

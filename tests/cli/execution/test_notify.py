@@ -51,7 +51,7 @@ def test_hook_has_a_default_message(graft, write, receiver, event, node, message
     assert receiver.messages == [message]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_python_flow_notifies_from_a_step_and_a_hook(graft, write, receiver):
     write(
         "alerts.py",
@@ -66,7 +66,7 @@ def test_python_flow_notifies_from_a_step_and_a_hook(graft, write, receiver):
     )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_partial_delivery_fails_and_the_url_is_never_stored(graft, write, receiver, monkeypatch, tmp_path):
     monkeypatch.setenv("ALERTS", f"{receiver.url}?format=html {receiver.url}")
     receiver.statuses.append(500)
@@ -81,7 +81,7 @@ def test_partial_delivery_fails_and_the_url_is_never_stored(graft, write, receiv
     assert [path for path in files if TOKEN.encode() in path.read_bytes()] == []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_nothing_is_sent_if_one_url_is_invalid(graft, write, receiver, monkeypatch):
     monkeypatch.setenv("ALERTS", f"{receiver.url} nonsense://127.0.0.1/{TOKEN}")
     write("flow.toml", HEAD + STEP)

@@ -186,6 +186,7 @@ def test_outputs_and_results_are_redacted(write: Any, flow: Path, graft: Any) ->
     assert json.loads(graft("run", "out.toml", "--token", SECRET, "--ephemeral").out) == {"a": "***", "b": "<***>"}
 
 
+@pytest.mark.release
 def test_start_with_same_secret_is_idempotent(flow: Path, graft: Any) -> None:
     first = graft("run", "flow.toml", "--token", SECRET, "--id", "p1")
     assert graft("run", "flow.toml", "--token", SECRET, "--id", "p1").code == first.code

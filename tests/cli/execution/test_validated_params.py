@@ -138,6 +138,7 @@ def test_without_the_code_invalid_params_fail_the_run_before_any_effect(graft, d
     assert not [name for name in ("started", "cleaned", "ids") if Path(name).exists()]
 
 
+@pytest.mark.release
 def test_sub_flows_validate_input_but_not_instances(graft, define):
     define("""
 def make():
@@ -158,6 +159,7 @@ def parent(price: Price):
     assert len(set(ids())) == 2
 
 
+@pytest.mark.release
 def test_the_flow_sees_the_defaults_of_a_dataclass_and_a_misspelt_field_is_refused(graft, define, write):
     define("""
 @dataclass
@@ -196,6 +198,7 @@ def ship(url: HttpUrl, at: str, releases: list[Release]):
     }
 
 
+@pytest.mark.release
 def test_only_parameters_that_declare_a_class_receive_its_instances(graft, define):
     define("""
 from typing import Any
@@ -310,6 +313,7 @@ def connect(login: Annotated[Login, Param(secret=True)], service: Service, wrapp
     assert (result.code, "hunter2" in result.err) == (2, False)
 
 
+@pytest.mark.release
 def test_only_flows_that_need_a_validator_get_one(graft, define):
     define(
         LOAD

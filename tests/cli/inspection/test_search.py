@@ -119,7 +119,7 @@ def test_waiting_filter_includes_runs_with_other_active_steps(graft: Graft, writ
             graft("cancel", name, *at)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_step_with_running_check_needs_no_attention(graft: Graft, write: Any, at: tuple[str, ...]) -> None:
     write("pay.toml", "[nodes.pay]\nrun = 'kill -9 $$'\neffect = 'once'\ncheck = { run = 'sleep 300' }")
     detach(graft, "pay", at)

@@ -70,7 +70,7 @@ def test_the_first_screen_of_the_help_shows_how_to_write_run_and_simulate(graft:
     assert "in CI" in screen
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_first_steps_in_the_help_work(graft: Graft) -> None:
     results = [graft(*command.split()[1:]) for command in FIRST_STEPS]
     assert [result.code for result in results] == [0, 0, 0]

@@ -73,6 +73,7 @@ def test_a_file_is_checked_against_the_unfinished_runs_and_their_sub_flows(graft
     assert graft("signal", "r1", "go").code == 0
 
 
+@pytest.mark.release
 def test_params_that_the_file_cannot_take_are_a_problem(graft):
     write_flow()
     start(graft, "blog.py:post", "r1")
@@ -101,6 +102,7 @@ def test_a_wrong_name_or_location_is_an_error(graft, write):
         assert "is not deployed at this location, and has no runs there" in result.err
 
 
+@pytest.mark.release
 def test_all_runs_are_upgraded_except_those_that_are_refused(graft):
     write_flow()
     start(graft, "blog.py:post", "r1", "r2", "r3")

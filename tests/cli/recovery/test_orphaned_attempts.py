@@ -37,6 +37,7 @@ def test_resume_kills_an_attempt_that_survived_the_crash(tmp_path, prefix):
     assert (code, (tmp_path / "ledger").read_text()) == (0, "paid\n"), errors
 
 
+@pytest.mark.release
 def test_a_process_that_left_the_group_is_killed_before_the_check(tmp_path):
     script = f"setsid {LINGER} >/dev/null 2>&1 &\nuntil [ -e pid ]; do sleep 0.05; done; kill -9 $$"
     (tmp_path / "flow.toml").write_text(FLOW.format(first_attempt=script))

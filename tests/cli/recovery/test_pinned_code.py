@@ -73,6 +73,7 @@ def test_a_run_survives_the_replacement_of_its_project(graft, release, version):
     assert finish(graft) == "v1"
 
 
+@pytest.mark.release
 def test_a_backup_has_the_code(graft, release, tmp_path):
     release("return 'v1'")
     start(graft)
@@ -99,6 +100,7 @@ def test_the_code_is_removed_with_its_last_run(graft, release, tmp_path, monkeyp
     assert [*tmp_path.glob("volume/files/[0-9a-f]*"), *tmp_path.glob("volume/bundles/shared-*")] == []
 
 
+@pytest.mark.release
 def test_modules_that_a_framework_imports_have_the_same_version(graft, release):
     body = "return [VERSION, load('billing.models').VERSION, load('conf').VERSION]\nVERSION = "
     release(body + "1", billing_in_INIT="", billing_in_models="VERSION = 1", conf="VERSION = 1")
@@ -142,6 +144,7 @@ def test_a_flow_in_an_installed_package_causes_a_warning(graft, release, write):
         sys.modules.pop("installed_shop", None)
 
 
+@pytest.mark.release
 def test_an_upgrade_moves_a_run_of_an_earlier_release_into_the_data_directory(graft, release, monkeypatch):
     release("return 'v1'")
     with monkeypatch.context() as patch:

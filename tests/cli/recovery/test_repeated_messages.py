@@ -56,6 +56,7 @@ def test_a_retry_names_its_messages_and_an_equal_one_warns_once(graft, write, fa
     assert EQUAL not in graft("signal", "r", "paid", "50", "--json").err
 
 
+@pytest.mark.release
 def test_a_dropped_message_can_be_resent_without_a_warning(graft, fail_order):
     fail_order()
     text = graft("retry", "r", "--from", "paid").err
@@ -64,11 +65,13 @@ def test_a_dropped_message_can_be_resent_without_a_warning(graft, fail_order):
     assert EQUAL not in graft("signal", "r", "paid", "50").err
 
 
+@pytest.mark.release
 def test_a_bulk_retry_names_the_messages(graft, fail_order):
     fail_order()
     assert f"run r: {DELIVERED}" in graft("retry", "--all", "--yes").err
 
 
+@pytest.mark.release
 def test_the_retry_of_a_parked_run_names_the_messages(graft, fail_order):
     fail_order(ORDER.replace("@flow", '@flow(on_error="park")'))
     assert DELIVERED not in graft("retry", "r", "--plan").err

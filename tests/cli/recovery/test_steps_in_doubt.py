@@ -125,6 +125,7 @@ def test_an_undo_has_the_effect_and_the_check_of_its_task(graft, run, name):
     assert graft("retry", "r", "--plan").code == 0
 
 
+@pytest.mark.release
 def test_a_confirmed_effect_is_reported_until_the_flow_gets_its_result(graft, run):
     run("fallback", 1)
     assert graft("resolve", "r/pay", "--did", "--result", '"receipt"').code == 0
@@ -139,6 +140,7 @@ def test_a_confirmed_effect_is_reported_until_the_flow_gets_its_result(graft, ru
     assert (graft("inbox").out, Path("ledger").read_text()) == ("", "pay\n")
 
 
+@pytest.mark.release
 def test_resolving_a_finished_step_reports_a_result_that_cannot_be_converted(graft, run):
     Path("opaque.py").write_text(
         "import threading, graft\n"

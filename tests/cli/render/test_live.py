@@ -59,7 +59,7 @@ def test_the_tree_grows_and_is_replaced_by_the_result(flow: Path) -> None:
     assert "pick" not in ending
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_view_fits_terminal(flow: Path) -> None:
     with Terminal("run", "flow.toml", cwd=flow, rows=8, columns=30) as terminal:
         terminal.see("● pick 0/4")
@@ -71,6 +71,7 @@ def test_view_fits_terminal(flow: Path) -> None:
     assert max(frame.count("\n") for frame in frames) <= 8
 
 
+@pytest.mark.release
 def test_ctrl_c_restores_terminal(flow: Path) -> None:
     with Terminal("run", "flow.toml", cwd=flow) as terminal:
         terminal.see("● pick 0/4")
@@ -81,7 +82,7 @@ def test_ctrl_c_restores_terminal(flow: Path) -> None:
     assert "⊘ shop cancelled" in terminal.text
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_forced_exit_restores_terminal(write: Any, tmp_path: Path) -> None:
     write("flow.toml", 'graft = 1\nname = "stuck"\n[nodes.a]\npython = "stuck:step"\n')
     write(
@@ -111,7 +112,7 @@ def test_forced_exit_restores_terminal(write: Any, tmp_path: Path) -> None:
     assert terminal.text.endswith("stopped; continue with `graft resume mine`\n")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_no_color_and_dumb_terminals(flow: Path) -> None:
     let_go(flow, "a", "b", "c", "d")
     with Terminal("run", "flow.toml", cwd=flow, env={"NO_COLOR": "1"}) as terminal:

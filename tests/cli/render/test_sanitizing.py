@@ -70,6 +70,7 @@ def harm(seen: str) -> list[str]:
     return HARM.findall(OURS.sub("", seen))
 
 
+@pytest.mark.release
 def test_run_data_cannot_control_terminal(flow: Path) -> None:
     commands = [
         ("run", "flow.toml", "--help"),
@@ -116,6 +117,7 @@ def test_only_paint_can_emit_colour_codes(inside: str, around: str) -> None:
     assert re.sub(r"\x1b\[[0-9;]*m", "", colored) == sanitize(text, color=False)
 
 
+@pytest.mark.release
 @given(
     st.recursive(
         st.none() | st.integers() | st.text(), lambda inner: st.lists(inner) | st.dictionaries(st.text(), inner)
@@ -130,6 +132,7 @@ def test_escaped_json_round_trips(value: object) -> None:
         assert escaped.isascii() or not ascii
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("encoding", ["latin-1", "utf-8", "C"])
 def test_outputs_are_the_same_json_in_every_encoding(write: Any, tmp_path: Path, encoding: str) -> None:
     write("flow.toml", 'graft = 1\nname = "z"\n[nodes.a]\nvalue = "Zoë ✓ 🦊"\n[outputs]\na = "${ a.out }"')

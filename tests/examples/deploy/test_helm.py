@@ -186,5 +186,6 @@ def test_invalid_value_is_named(plane, value):
     assert f"`{value.partition('=')[0]}`" in error
 
 
+@pytest.mark.release
 def test_misspelled_value_is_rejected(plane):
     assert "secretname" in run(plane, "helm", "template", "x", CHART, MINIMAL, "--set=encryption.secretname=k", code=1)

@@ -109,10 +109,12 @@ class TestInCopies(WithProject):
             view = await client.wait("r")
             assert view.outputs == OUTPUTS, view.error
 
+    @pytest.mark.release
     def test_a_task_that_is_stored_by_value(self, project):
         options = {"cwd": project.directory, "env": environment() | project.variables, "timeout": TIMEOUT_SECONDS}
         assert "'result': 42" in subprocess.check_output([sys.executable, "-c", BY_VALUE], text=True, **options)
 
+    @pytest.mark.release
     def test_a_declared_environment(self, project):
         with zipfile.ZipFile(project.root / "tiny-1-py3-none-any.whl", "w") as wheel:
             wheel.writestr("tiny.py", "def answer(): return 42")

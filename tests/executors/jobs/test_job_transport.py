@@ -133,6 +133,7 @@ async def test_files_pass_between_jobs_that_work_in_copies(jobs):
         assert jobs.blobs.has(files[0]["sha256"])
 
 
+@pytest.mark.release
 async def test_lost_updates_are_errors_unless_the_directory_is_shared(jobs):
     first, second = [await jobs.stage("echo x >> count") for _ in range(2)]
     value(await jobs.finish(*first))
@@ -147,6 +148,7 @@ async def test_lost_updates_are_errors_unless_the_directory_is_shared(jobs):
     assert (jobs.base / "count").read_text() == "x\n" * 3
 
 
+@pytest.mark.release
 async def test_a_job_gets_only_its_secrets_and_the_store_gets_none(jobs):
     (jobs.root / "key").write_text("file-secret")
     jobs.variables.update(USED="used-secret", UNUSED="unused-secret", PASSED="passed-secret")
@@ -189,6 +191,7 @@ def test_only_abandoned_directories_are_removed(tmp_path, monkeypatch):
     assert not os.listdir(tmp_path)
 
 
+@pytest.mark.release
 async def test_a_job_runs_once_and_its_inputs_are_swept(jobs):
     job, assignment = await jobs.stage(call("pid"))
     await jobs.transport.sweep()
@@ -204,6 +207,7 @@ async def test_a_job_runs_once_and_its_inputs_are_swept(jobs):
     assert os.listdir(jobs.store.url) == []
 
 
+@pytest.mark.release
 async def test_the_runner_survives_crashes_and_timeouts(jobs):
     assert error(await jobs.do(call("crash", code=14))).type == "signal.SIGALRM"
     assert error(await jobs.do("exit 137")).type == "exit.137"
@@ -215,6 +219,7 @@ async def test_the_runner_survives_crashes_and_timeouts(jobs):
         os.kill(pid, 0)
 
 
+@pytest.mark.release
 async def test_logs_are_followed_without_duplicates_until_sigterm(jobs):
     job, assignment = await jobs.stage(call("hang"), heartbeat_ms=300_000)
     jobs.send(job)

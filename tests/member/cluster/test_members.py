@@ -233,6 +233,7 @@ async def test_election_does_not_interrupt_attempts(base: Path) -> None:
         assert starts(gate) == 6
 
 
+@pytest.mark.release
 async def test_a_member_joins_catches_up_and_takes_work(base: Path) -> None:
     """The log has been compacted, so it must catch up from a snapshot."""
     async with open_cluster(base, on_disk=True, slots=(("*", 2),)) as cluster:
@@ -257,6 +258,7 @@ async def test_a_member_joins_catches_up_and_takes_work(base: Path) -> None:
         await cluster.settled()
 
 
+@pytest.mark.release
 async def test_lagging_member_catches_up_from_a_snapshot(base: Path) -> None:
     async with open_cluster(base, on_disk=True) as cluster:
         leader = await cluster.leader()

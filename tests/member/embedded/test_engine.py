@@ -616,7 +616,7 @@ async def test_large_values_are_split_across_commands(desk: Desk) -> None:
     assert view.outputs == {"count": 60}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_plan_may_be_larger_than_a_result(desk: Desk) -> None:
     nodes = "\n".join(f"[nodes.n{i}]\nwhen = false\nrun = 'echo {'x' * 600}'" for i in range(2500))
     view = await desk.run(nodes)
@@ -673,7 +673,7 @@ async def test_a_replaced_socket_is_not_removed_on_exit(desk: Desk) -> None:
         assert not (desk.data / SOCKET_NAME).exists()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_process_may_be_stopped_at_any_moment(tmp_path: Path) -> None:
     plan = compile_text('graft = 1\nname = "f"\n[nodes.a]\nrun = "true"\n', filename="flow.toml", base=tmp_path).plan
 

@@ -263,6 +263,7 @@ async def test_a_member_keeps_its_own_version_of_a_file(cluster, tmp_path, order
         assert (read_by(view), view.warnings) == ("1 2 3", ())
 
 
+@pytest.mark.release
 async def test_superseded_versions_do_not_count_towards_the_limit(cluster):
     async with cluster(**{"engine.max_carried_size": "1KiB"}) as flows:
         view = await flows.run(f"""
@@ -293,6 +294,7 @@ PARTS = """
 """
 
 
+@pytest.mark.release
 async def test_the_tasks_of_an_async_flow_stay_with_their_scratch_files(cluster):
     async with cluster() as flows:
         view = await flows.run_python(PARTS % ("", "await write(0)"))

@@ -77,6 +77,7 @@ async def test_recovery_from_one_surviving_voter(field: Field, tmp_path: Path, m
                 nursery.cancel_scope.cancel()
 
 
+@pytest.mark.release
 async def test_replaced_or_removed_member_exits_with_an_error(field: Field, tmp_path: Path) -> None:
     """Regression test: it waited forever for a leader that ignored it."""
 

@@ -69,6 +69,7 @@ async def test_readiness_follows_the_member_lifecycle(tmp_path: Path) -> None:
                 await trio.sleep_forever()
 
 
+@pytest.mark.release
 async def test_every_metric_is_measured(tmp_path: Path) -> None:
     """The metrics reference is generated from declarations, so they must match what is recorded."""
     field = Field(tmp_path, ["a", "b"])

@@ -191,6 +191,7 @@ async def test_a_flow_is_not_blamed_for_a_task_that_holds_the_gil(shop, lock, mo
     assert await shop.losses("r") == []
 
 
+@pytest.mark.release
 @with_hosts("general", "shared")
 async def test_a_flow_that_kills_its_host_harms_no_task(shop, hosts, caplog):
     shop.compile(hosts)

@@ -78,6 +78,7 @@ def public_directory():
         yield Path(directory)
 
 
+@pytest.mark.release
 async def test_the_worker_user_can_write_to_the_directories_of_a_run(public_directory):
     field = Field(public_directory, "a")
     settings = {"resources.devices": {"builder": 1, "user": 1}, "resources.worker_user": "nobody"}

@@ -104,7 +104,7 @@ async def test_file_is_replicated_to_all_members(tmp_path: Path) -> None:
             assert digest.hexdigest() == made.sha256
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("megabytes", [20, pytest.param(200, marks=pytest.mark.release)])
 async def test_example_transfers_200_mb_between_members(tmp_path: Path, megabytes: int) -> None:
     example = tmp_path / "traffic"
@@ -121,7 +121,7 @@ async def test_example_transfers_200_mb_between_members(tmp_path: Path, megabyte
             assert {step.member for step in count.children} - {record.member}, "others read it, too"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_bundle_distributes_flow_files_to_members(tmp_path: Path) -> None:
     flow = tmp_path / "laptop"
     flow.mkdir()
@@ -153,7 +153,7 @@ async def test_bundle_distributes_flow_files_to_members(tmp_path: Path) -> None:
             await until(lambda: not any(list(bundle.iterdir()) for bundle in bundles))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_files_in_a_shared_directory(tmp_path: Path) -> None:
     field, path = Field(tmp_path, "abc"), tmp_path / "shared"
     with trio.fail_after(120):

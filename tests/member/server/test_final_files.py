@@ -92,6 +92,7 @@ async def test_only_final_files_remain(cluster, tmp_path):
         assert await client.artifacts(view.run_id) == ()
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("is_released", [True, False])
 async def test_a_retry_sees_the_final_state(cluster, monkeypatch, is_released):
     if not is_released:
@@ -127,6 +128,7 @@ async def start_from_count(flows, source):
     return await flows.client.wait(await flows.client.start_run(start))
 
 
+@pytest.mark.release
 async def test_a_new_run_starts_with_final_files_until_they_are_evicted(cluster, monkeypatch, tmp_path):
     async with cluster() as flows:
         client = flows.client
@@ -148,6 +150,7 @@ async def test_a_new_run_starts_with_final_files_until_they_are_evicted(cluster,
         assert (read_by(view), view.warnings) == ("1 2", ())
 
 
+@pytest.mark.release
 async def test_a_full_quota_evicts_the_oldest_files(cluster):
     async with cluster(namespaces={"default": {"max_stored_bytes": "1MiB"}}) as flows:
         old, new = [await flows.run("nodes.write.run = 'head -c 600000 /dev/urandom > x'") for _ in range(2)]

@@ -62,6 +62,7 @@ async def test_values_survive_the_member_that_made_them(tmp_path, settings):
     assert restore(tmp_path / "backup", tmp_path / "new").missing == 0
 
 
+@pytest.mark.release
 async def test_values_exceed_the_message_size_but_not_a_configured_limit(tmp_path):
     field, plan = Field(tmp_path, "a"), compile_text(SIZED, filename="flow.toml", base=tmp_path).plan
     async with field.together("a", **{"engine.max_result_size": "2MiB"}) as members, field.client() as client:
@@ -80,6 +81,7 @@ async def test_values_exceed_the_message_size_but_not_a_configured_limit(tmp_pat
         assert [error.type for error in view.error.leaves()] == ["too_large"]
 
 
+@pytest.mark.release
 async def test_values_count_toward_the_quota(tmp_path):
     field, plan = Field(tmp_path, "a"), compile_text(SIZED, filename="flow.toml", base=tmp_path).plan
     async with field.together("a", **{"storage.quota": "32MiB"}) as members, field.client() as client:

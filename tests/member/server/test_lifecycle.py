@@ -162,6 +162,7 @@ async def test_impostor_cannot_found_a_cluster(field: Field, monkeypatch: pytest
         assert ("identity", "d", "d claims to be c") in texts
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("victim", [pytest.param("a", marks=pytest.mark.release), "c"])
 async def test_copied_data_directory_is_rejected(field: Field, tmp_path: Path, victim: str) -> None:
     """Cover the dialling side (`a`) and the accepting side (`c`). The original keeps running."""

@@ -31,7 +31,7 @@ async def test_a_member_confirms_its_own_removal(tmp_path, monkeypatch, is_leade
         await until(lambda: "a was removed from the cluster" in field.ended.get("a", ""))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("role", ["voter", pytest.param("executor", marks=pytest.mark.release)])
 async def test_a_member_that_misses_the_commit_of_its_removal_still_exits(tmp_path, monkeypatch, role):
     field = Field(tmp_path, "abc")

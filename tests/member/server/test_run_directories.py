@@ -134,6 +134,7 @@ async def test_an_upgrade_brings_new_files_and_keeps_the_scratch_directory(membe
         assert await output(client, "first") == "new ada"
 
 
+@pytest.mark.release
 async def test_scheduled_runs_share_cached_results_and_ignore_bundled_leftovers(member, flow):
     (flow / "who-old").touch()
     text = """
@@ -154,6 +155,7 @@ async def test_scheduled_runs_share_cached_results_and_ignore_bundled_leftovers(
         assert {file.name: file.mode for file in await client.artifacts(run_id)}["tool"] == 0o755
 
 
+@pytest.mark.release
 async def test_a_module_that_can_be_imported_only_once_gets_a_new_host(member, flow):
     (flow / "single.py").write_text(f"{TASKS}\nassert not hasattr(sys, 'registered')\nsys.registered = True")
     plan = compile_flow(flow, 'nodes.a = { needs = ["write"], python = "single:read" }\noutputs.o = "${ a.out }"').plan
@@ -162,6 +164,7 @@ async def test_a_module_that_can_be_imported_only_once_gets_a_new_host(member, f
             assert await output(client, await client.start(plan, {"who": who}, bundle=flow)) == who
 
 
+@pytest.mark.release
 async def test_runs_wait_for_a_host_at_the_limit_and_can_be_cancelled(member, flow, tmp_path, monkeypatch):
     monkeypatch.setattr(groups, "BYTES_PER_HOST", 1 << 60)
     monkeypatch.setattr(pool, "QUEUED_SECONDS", 1e-9)
@@ -194,7 +197,7 @@ async def test_runs_wait_for_a_host_at_the_limit_and_can_be_cancelled(member, fl
     assert not (tmp_path / "meeting/bob").exists()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_the_variables_that_a_flow_sets_on_import_do_not_reach_the_next_run_in_its_host(member, flow):
     (flow / "modes.py").write_text(
         "import os\nos.environ.setdefault('EARLY', open('mode').read())\n"

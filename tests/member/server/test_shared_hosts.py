@@ -152,6 +152,7 @@ async def test_runs_of_a_version_share_one_host_until_it_is_idle(short_idleness,
     assert (await output(client, await client.start(plan, bundle=flow)))[1] == "one"
 
 
+@pytest.mark.release
 async def test_writing_to_the_code_directory_fails_and_names_the_alternatives(client, flow, tmp_path):
     steps = {
         "create": 'python = "shared_tasks:write", with.name = "new"',
@@ -197,6 +198,7 @@ async def test_a_crashed_shared_host_is_replaced(client, flow, tmp_path):
     assert (tmp_path / "crashed").exists()
 
 
+@pytest.mark.release
 async def test_a_step_cannot_change_the_process_state_of_other_runs(client, flow):
     (flow / "sets_variable.py").write_text("import os\nos.environ['MODE'] = 'fast'")
     step = 'params.how.type = "string"\noutputs.o = "${ a.out }"\n[nodes.a]\npython = "shared_tasks:change_state"\n'

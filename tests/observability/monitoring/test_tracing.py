@@ -168,7 +168,7 @@ async def twice(again: bool = True) -> None:
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_steps_before_a_restart_keep_their_names(tmp_path, collector):
     (tmp_path / "restarting.py").write_text(RESTARTING)
     plan = compile_flow(f"{tmp_path}/restarting.py:twice").plan

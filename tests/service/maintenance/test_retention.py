@@ -181,7 +181,7 @@ async def test_expired_runs_and_logs_are_pruned_after_a_restart(tmp_path: Path) 
             await until(lambda: LogStore(data / "logs").run_ids() == ["b"])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_pruning_during_starts_and_snapshot_installation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("graft.service.maintenance.retention.INTERVAL_SECONDS", 3600)  # only the test prunes
     monkeypatch.setattr("graft.service.maintenance.retention.Pruner.run_finished", lambda self, number: None)

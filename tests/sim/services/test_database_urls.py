@@ -84,6 +84,7 @@ def write_flow(setup, task, *, node="", hook="setup"):
     Path("flow.toml").write_text(FLOW.format(node=node, hook=hook))
 
 
+@pytest.mark.release
 def test_the_command_gives_a_setup_the_plain_url_in_every_process(monkeypatch):
     monkeypatch.setenv("DATABASE_URL", WITH_DRIVER)
     # The first try creates the table before it fails, and its module remembers the URL.
@@ -94,6 +95,7 @@ def test_the_command_gives_a_setup_the_plain_url_in_every_process(monkeypatch):
     assert (result.returncode, result.stderr) == (0, ""), result.stdout
 
 
+@pytest.mark.release
 def test_a_flow_that_is_named_by_a_variable_gets_the_plain_url_on_import(monkeypatch):
     monkeypatch.setenv("DATABASE_URL", WITH_DRIVER)
     Path("notes.py").write_text(MODULE + VARIABLE)
@@ -102,23 +104,27 @@ def test_a_flow_that_is_named_by_a_variable_gets_the_plain_url_on_import(monkeyp
     assert (result.returncode, result.stderr) == (0, ""), result.stdout
 
 
+@pytest.mark.release
 def test_simulate_gives_an_import_the_plain_url(monkeypatch):
     monkeypatch.setenv("DATABASE_URL", WITH_DRIVER)
     write_flow(f"execute('select 1')\nasync def create():\n    execute({CREATE})", f"execute({INSERT})")
     assert simulate("flow.toml", seeds=1, real=True).play().coverage.returned == {"save"}
 
 
+@pytest.mark.release
 def test_a_task_whose_error_is_caught_gets_the_plain_url(chosen_scheme):
     fallback = "catch = [{ on = ['*'], to = 'apologize' }]\n[nodes.apologize]\nrun = 'true'"
     assert chosen_scheme(f"def create():\n    convert({CREATE})", f"execute({INSERT})", node=fallback) == "postgresql"
 
 
+@pytest.mark.release
 def test_a_setup_that_only_some_seeds_reach_gets_the_plain_url(chosen_scheme):
     # The only real task handles the error of a mocked step.
     branch = "[nodes.pick]\nrun = 'true'\ncatch = [{ on = ['*'], to = 'save' }]\n[sim.mock.pick]\nreal = false"
     assert chosen_scheme(f"def create():\n    execute({CREATE})", f"execute({INSERT})", node=branch) == "postgresql"
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("function", ["require_driver", "convert"])
 def test_code_that_works_with_the_driver_keeps_it(chosen_scheme, function):
     assert chosen_scheme(f"def create():\n    {function}({CREATE})", f"{function}({INSERT})") == "postgresql+psycopg"
@@ -128,6 +134,7 @@ def test_a_migration_is_not_rehearsed_since_its_roles_would_remain(chosen_scheme
     assert chosen_scheme(f"def create():\n    execute({CREATE})", "pass", hook="migrate") == "postgresql+psycopg"
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("function", "scheme"), [("execute", "postgresql"), ("require_driver", "postgresql+psycopg")])
 def test_if_both_urls_fail_the_one_that_connects_shows_the_error(chosen_scheme, function, scheme):
     assert chosen_scheme(f"def create():\n    {function}('create tabel notes ()')", "pass") == scheme

@@ -89,6 +89,7 @@ FUNCTIONS = {
 }
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("name", release_except(FUNCTIONS, in_ci=[0]))
 def test_a_function_gives_an_import_a_disposable_database(name, real_url):
     FUNCTIONS[name](f"{write_module()}.py:job")

@@ -163,6 +163,7 @@ def test_an_update_of_no_row_is_a_gap_if_a_param_is_invented(shop, key, is_gap):
     assert any("the param `item`" in gap.text for gap in simulator.coverage_report().gaps) == is_gap
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("driver", release_unless(DRIVERS, lambda driver: driver == "psycopg async"))
 def test_an_unsafe_task_is_found_with_its_line(shop, driver):
     module, body = DRIVERS[driver]
@@ -184,6 +185,7 @@ def test_the_corrected_task_passes(shop, driver):
     assert [replay(simulator, f"load:{point}") for point in ("crash@1", "after@1", "crash@end")] == [""] * 3
 
 
+@pytest.mark.release
 def test_a_crash_cannot_be_caught_and_leaves_no_lock_or_transaction(shop):
     body = f"""
         assert DB.execute('select pg_try_advisory_lock(1)').fetchone()[0]
@@ -310,6 +312,7 @@ STYLES = {
 }
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("style", release_unless(STYLES, lambda style: style == "sync"))
 def test_a_deadlock_has_the_same_victim_in_every_replay(shop, style):
     sibling = "[nodes.twin]\npython = 'shop:load'"

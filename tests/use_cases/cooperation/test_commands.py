@@ -26,7 +26,7 @@ def test_resuming_a_killed_starter_resumes_every_generation_with_its_code_and_di
     assert "output of leaf" in run(project, "logs", "leaf")[0]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_command_that_exits_first_says_how_to_resume_the_started_runs(project):
     _, err = run(project, "run", "flows.py:forget", "--count", "2", "--id", "f")
     assert "run f leaves 2 started runs unfinished: leaf0, leaf1; continue with `graft resume f`" in err
@@ -75,7 +75,7 @@ def test_repeating_a_killed_command_resumes_the_runs_that_it_started(project):
     assert json.loads(run(project, *command)[0]) == SEEN
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_an_approval_in_an_awaited_run_ends_the_command_and_is_named(project):
     _, err = run(project, "run", "flows.py:patient", "--id", "p", code=3)
     assert "it depends on run stuck" in err

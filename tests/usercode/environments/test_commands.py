@@ -154,6 +154,7 @@ def test_retry_reads_a_new_header_and_the_original_env_file(project):
     assert "needs its env file" in project.graft("retry last a", 2)
 
 
+@pytest.mark.release
 def test_project_environment_is_used_but_never_changed(project):
     def snapshot():
         files = (project.directory / ".venv").rglob("*")
@@ -171,6 +172,7 @@ def test_project_environment_is_used_but_never_changed(project):
     assert snapshot() == before
 
 
+@pytest.mark.release
 def test_satisfied_header_builds_nothing_and_provides_python(project):
     project.write("flow.toml", header("trio") + """graft = 1\nnodes.a.run = "python -c 'import trio'" """)
     project.graft("run flow.toml")
@@ -246,6 +248,7 @@ def test_unusable_header_is_only_a_warning(project, text):
     assert "script header" in output
 
 
+@pytest.mark.release
 def test_unsatisfied_headers_of_subflows_are_reported(project):
     python = "import graft\n@graft.flow\ndef inner(): graft.shell('true')\n"
     project.write("parts/imported.py", header("absent") + python)
