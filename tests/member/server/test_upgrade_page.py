@@ -26,14 +26,19 @@ NEW_PROGRAM = """
 from graft.engine import commands
 commands.CLUSTER_VERSION += 1
 """
+FINALIZED = """\
+raising the cluster version from {old} to {new}, which all members support (graft-0, graft-1, graft-2)
+this cannot be undone: releases that support only version {old} can no longer join the cluster or read its data
+the cluster's version is {new}
+"""
 
 
 def blocks() -> list[str]:
-    """Return the per-machine commands, the cluster-wide commands and the expected output."""
+    """Return the per-machine commands and the cluster-wide commands."""
     _, _, rest = PAGE.read_text().partition("\n## Upgrade Graft\n")
     section, _, _ = rest.partition("\n## ")
     code_blocks = re.findall(r"^ *```\w+[^\n]*\n(.*?)^ *```$", section, re.MULTILINE | re.DOTALL)
-    assert len(code_blocks) == 3
+    assert len(code_blocks) == 2
     return [dedent(block) for block in code_blocks]
 
 
@@ -79,7 +84,7 @@ class Machine:
 
 @pytest.mark.release
 async def test_documented_procedure_upgrades_a_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    per_machine, for_the_cluster, printed = blocks()
+    per_machine, for_the_cluster = blocks()
     async with open_fleet(tmp_path, MEMBERS, plaintext=True) as fleet:
         leader = await fleet.leader()
         for member in (*(name for name in MEMBERS if name != leader), leader):
@@ -87,7 +92,7 @@ async def test_documented_procedure_upgrades_a_cluster(tmp_path: Path, monkeypat
             for line in per_machine.splitlines():
                 await machine.run(line)
         plan, done = [await machine.run(line) for line in for_the_cluster.splitlines()]
-        expected = printed.replace("OLD", str(CLUSTER_VERSION)).replace("NEW", str(CLUSTER_VERSION + 1))
+        expected = FINALIZED.format(old=CLUSTER_VERSION, new=CLUSTER_VERSION + 1)
         assert done == expected
         assert plan == "".join(expected.splitlines(keepends=True)[:2])
         assert {status.cluster_version for status in (await fleet.settled()).values()} == {CLUSTER_VERSION + 1}
