@@ -89,8 +89,7 @@ class _DeferredRun(AsyncRun[Any]):
     has_started = False
     problem = ""
 
-    @property
-    def _session(self) -> CallerSession:
+    def _session_with(self, on_item: Callable[[Any], object]) -> CallerSession:
         if self.problem:
             raise UsageError(f"run {self.id} {self.problem}")
         if not (self.has_started or self._location.is_recording):
@@ -99,7 +98,7 @@ class _DeferredRun(AsyncRun[Any]):
                 hint="use its handle after the `atomic` block, unless that has rolled back; in a `TestCase`, also put "
                 "that block inside `self.captureOnCommitCallbacks(execute=True)`",
             )
-        return super()._session
+        return super()._session_with(on_item)
 
 
 class Address(NamedTuple):

@@ -28,7 +28,7 @@ from graft.programs.results import ResultType
 from graft.sdk.apps import apps_at, check_may_block
 from graft.sdk.arguments import message_of
 from graft.sdk.calls import outage_limit, request_limit, seconds_left, session_at
-from graft.sdk.messages import Failure, Outputs
+from graft.sdk.messages import Failure, Outputs, RunState
 from graft.sdk.processes import notify
 from graft.sdk.results import import_result_module, restore_exception
 from graft.sdk.starting import send_start
@@ -90,7 +90,10 @@ class AsyncRun(AsyncHandle[R]):
 
     @property
     def _session(self) -> CallerSession:
-        return session_at(self._location, self._waiter, is_app=self._is_app, on_item=self._print)
+        return self._session_with(self._print)
+
+    def _session_with(self, on_item: Callable[[Any], object]) -> CallerSession:
+        return session_at(self._location, self._waiter, is_app=self._is_app, on_item=on_item)
 
     @property
     def _shows_log(self) -> bool:
@@ -210,14 +213,17 @@ class AsyncRun(AsyncHandle[R]):
         """Request cancellation. See `Run.cancel`."""
         # A start that is still in the outbox is not missing: its run is yet to come.
         await self._wait_for_relay()
-        session = self._session
+        seen: list[RunState] = []
+        session = self._session_with(seen.append)
         cancel = operations.Cancel(self.id, reason=reason)
-        await submit_cancel(cancel, session.submit, session.summary, missing_ok=missing_ok)
+        await submit_cancel(cancel, partial(session.cancel, seen=seen), session.summary, missing_ok=missing_ok)
 
     async def retry(self, step: str | None = None, *, force: bool = False) -> None:
         """Run failed steps again. See `Run.retry`."""
         await self._wait_for_relay()
-        await self._session.retry(self.id, step, self._flow.program if self._flow else None, force)
+        seen: list[RunState] = []
+        program = self._flow.program if self._flow else None
+        await self._session_with(seen.append).retry(self.id, step, program, force, seen)
 
     async def approve(self, step: str | None = None, data: Any = None, *, reason: str = "") -> None:
         """Grant an approval. See `Run.approve`."""

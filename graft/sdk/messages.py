@@ -58,6 +58,15 @@ class Call(NamedTuple):
     seconds_left: float | None = None  # of the caller's `timeout`
 
 
+class RunState(NamedTuple):
+    """What a retry or a cancellation changes. Neither has an id, so a repeated call compares the run with this."""
+
+    status: str
+    generation: int
+    parked: frozenset[str] = frozenset()  # the paths of the steps that a retry would continue
+    last_event: int = 0  # read only if there are such steps
+
+
 class EngineSetup(NamedTuple):
     """The first message on the control socket, and the next one after `DISCARD`.
 

@@ -53,6 +53,7 @@ from graft.sdk.messages import (
     NeedsEngine,
     Outputs,
     ReplyKind,
+    RunState,
     id_conflict,
     unknown_app_warning,
 )
@@ -99,6 +100,15 @@ _current_reply: Final[ContextVar[Reply]] = ContextVar("reply")  # of the call th
 async def _notify(text: str) -> None:
     """Show a message in the caller that has made the current call."""
     await _current_reply.get()("notice", text)
+
+
+async def _first_state(seen: list[RunState], state: RunState) -> RunState | None:
+    """Return the state that a lost call has seen. In the first call, have the caller keep `state` for a repeat."""
+    if seen:
+        return seen[0]
+    seen.append(state)  # `Reachability` repeats a call without the caller.
+    await _current_reply.get()("item", state)
+    return None
 
 
 async def _notify_of_stale_steps(changes: Sequence[FileChange], run_id: str) -> None:
@@ -654,10 +664,44 @@ class CallerSession:
             return False
         return True
 
-    async def retry(self, run_id: str, step: str | None, program: Program | None, force: bool = False) -> None:
-        """Retry a run. Tasks that were sent by value are part of the plan, so their new code takes an upgrade."""
+    async def cancel(self, cancel: Cancel, seen: list[RunState]) -> None:
+        """Cancel a run, unless a lost call has done so. `seen` has the items that such a call has streamed."""
+        run = await self._service.summary(cancel.run_id)
+        earlier = await _first_state(seen, RunState(run.status, run.generation))
+        if earlier is not None and earlier.status not in FINAL and run.status in ("cancelling", "cancelled"):
+            await self._resume(cancel.run_id)
+        else:
+            await self.submit(cancel)
+
+    async def retry(
+        self, run_id: str, step: str | None, program: Program | None, force: bool, seen: list[RunState]
+    ) -> None:
+        """Retry a run, unless a lost call has done so. `seen` is as in `cancel`."""
+        from graft.use_cases.analysis.retry_preview import parked_steps
+        from graft.use_cases.operations.runs import last_event
+
         view = await self._service.get(run_id, brief=True)
         path = step and find_step(view, step)
+        parked = frozenset(step.path for step in parked_steps(view) if path in (None, step.path))
+        cursor = await last_event(self._service, run_id) if parked else 0
+        earlier = await _first_state(seen, RunState(view.status, view.generation, parked, cursor))
+        if earlier is not None and await self._is_retried_since(view, earlier):
+            await self._resume(run_id)
+        else:
+            await self._retry(view, path, program, force)
+        if not view.app:
+            self._track(run_id)
+
+    async def _is_retried_since(self, view: RunView, earlier: RunState) -> bool:
+        if not earlier.parked:
+            return view.generation > earlier.generation
+        # Their retry begins no generation, and a step that gives up again looks the same as before.
+        events = await self._service.events(view.run_id, earlier.last_event)
+        return any(event.path in earlier.parked for event in events)
+
+    async def _retry(self, view: RunView, path: str | None, program: Program | None, force: bool) -> None:
+        """Submit a retry. Tasks that were sent by value are part of the plan, so their new code takes an upgrade."""
+        run_id = view.run_id
         await self._warn_of_rewind(view, path)
         if view.app:  # The engine moves it to the current release.
             return await self.submit(Retry(run_id, path, force=force))
@@ -682,7 +726,6 @@ class CallerSession:
                 Upgrade(run_id, program.plan, base, keep, data=rerun, force=has_async and (force or bool(path)))
             )
             await self._warn_of_stale_steps(run_id)
-        self._track(run_id)
 
     async def _retry_dag(self, run_id: str, path: str | None, force: bool) -> None:
         """Retry a run with its own plan, and treat its stale steps as `graft retry` does without a terminal."""
