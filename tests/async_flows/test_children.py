@@ -50,6 +50,7 @@ async def test_a_dismissed_child_is_not_retried(local):
     await local.runs.retry("r")
     await local.end()
     assert local.view("child").generation == 1
+    assert "retry that run, unless another has replaced it" in str(local.view("r").steps)
 
 
 @flow(concurrency={"key": "only", "limit": 1})

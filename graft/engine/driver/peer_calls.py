@@ -499,7 +499,7 @@ class _Call:
         run_id = unqualified(run.id)
         error = run.error and self._values.paths.resolve_error(run.no, run.error)
         cause = plain_reason(run.reason) if error is None else error.representative().title
-        advice = "retry that run and then this one"
+        advice = "retry that run, unless another has replaced it, and then this one"
         if self._values.rules >= JOINT_RETRY_RULES and is_failed_child(self._view, self._caller, run):
             advice = "retry this run, which retries that one too; if this run is parked, retry that one first"
         return self.failure(
