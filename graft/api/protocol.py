@@ -186,6 +186,11 @@ class Service(RunReader, Protocol):
     async def resume_queue(self, name: str, reason: str = "", *, app: str = "") -> str: ...
 
 
+async def last_event(reader: RunReader, run_id: str) -> int:
+    """Return the `seq` of the run's latest event. Any view read afterwards includes it."""
+    return max((event.seq for event in await reader.events(run_id)), default=0)
+
+
 async def run_id_of(reader: RunReader, run: str, answer_id: str = "") -> str:
     """Return the id of the run that an id or an `@NAME` addresses. For `answer_id`, see `Client.resolve_alias`."""
     if run.startswith(ALIAS_PREFIX):

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from graft.api import exit_codes
 from graft.api.json_records import exit_code, result_record, walk_steps
-from graft.api.protocol import Service
+from graft.api.protocol import Service, last_event
 from graft.cli.approval_prompt import can_prompt, prompt_for_approvals, reserve_terminal
 from graft.cli.follow import DEFAULT, detached_text, follow
 from graft.cli.options.runs import STALE_VARIABLE
@@ -37,7 +37,7 @@ from graft.use_cases.cooperation.related_runs import (
     resume_interrupted,
     resume_related,
 )
-from graft.use_cases.operations.runs import generation_started_at, last_event, last_resumed_at
+from graft.use_cases.operations.runs import generation_started_at, last_resumed_at
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader

@@ -22,7 +22,7 @@ from graft.api.deployed_flows import deployed_start
 from graft.api.interaction import WAIT_SECONDS, PublishedView, ReplyView, StreamPage
 from graft.api.json_records import walk_steps
 from graft.api.operations import Approve, Cancel, Operation, Reject, Request, Retry, Signal, Upgrade
-from graft.api.protocol import Service
+from graft.api.protocol import Service, last_event
 from graft.api.run_monitor import MAX_WATCHES, RunMonitor
 from graft.api.run_query import RunQuery
 from graft.api.runs import APP_KINDS, BLOCKING_KINDS, END_CURSOR, EventView, InboxItem, RunOutcome, RunSummary, RunView
@@ -62,6 +62,7 @@ from graft.sdk.transfers import prepare_transfer
 from graft.statuses import BAD, FINAL
 from graft.storage.blobs.buffers import Blobs
 from graft.storage.directory import FILES
+from graft.use_cases.analysis.parked import parked_steps
 from graft.use_cases.connections.data_directory import find_step
 from graft.use_cases.connections.location import Location
 from graft.use_cases.cooperation.related_runs import RelatedRuns, resume_all, resume_interrupted
@@ -677,9 +678,6 @@ class CallerSession:
         self, run_id: str, step: str | None, program: Program | None, force: bool, seen: list[RunState]
     ) -> None:
         """Retry a run, unless a lost call has done so. `seen` is as in `cancel`."""
-        from graft.use_cases.analysis.retry_preview import parked_steps
-        from graft.use_cases.operations.runs import last_event
-
         view = await self._service.get(run_id, brief=True)
         path = step and find_step(view, step)
         parked = frozenset(step.path for step in parked_steps(view) if path in (None, step.path))

@@ -31,8 +31,10 @@ CALLS = """
     import asyncio, pytest, graft
 
     assert halve.enqueue(1).result() == 0.5
+    failing = halve.enqueue(0)
     with pytest.raises(graft.RunFailed, match="ZeroDivisionError"):
-        halve.enqueue(0).result()
+        failing.result()
+    failing.retry()
     assert graft.run(order, {"number": 1}) == 0.5
 
     delayed = halve.using(delay="1h").enqueue(1)

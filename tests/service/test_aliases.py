@@ -14,7 +14,7 @@ from graft.programs.dag_builder import inspection
 from graft.service.local import LocalService
 from graft.statuses import FINAL
 from graft.use_cases.analysis.explanation import explain_run, explain_step, read_awaited
-from graft.use_cases.analysis.retry_preview import parked_steps
+from graft.use_cases.analysis.parked import parked_steps
 from graft.use_cases.operations.runs import prune_runs
 from graft_dsl.compiler import compile_documents
 from graft_dsl.python.builder import build_object

@@ -315,7 +315,7 @@ def _waiting_commands(view: RunView, flags: str) -> list[tuple[str, str]]:
         return [*commands, *parked_commands(run, flags)]
     if blocking_reason(view):
         return [*commands, (f"graft resume {run}{flags}", "keep waiting")]
-    from graft.use_cases.analysis.retry_preview import parked_steps
+    from graft.use_cases.analysis.parked import parked_steps
 
     if parked_steps(view):
         commands.append((f"graft retry {run}{flags}", "retry the parked steps"))

@@ -26,7 +26,6 @@ from graft.plan.added_nodes import GROUP
 from graft.plan.calls import FUNCTION_NAME, is_async
 from graft.plan.undo_blocks import undone_path
 from graft.plan.validators import is_validator
-from graft.reasons import parse_reason
 from graft.statuses import AWAITS_THREAD, BAD, FINAL, NEVER_STARTED, NOT_SELECTED
 from graft.use_cases.analysis.changes import changed_flow
 from graft.use_cases.analysis.exclusions import excluded_nodes
@@ -40,8 +39,8 @@ from graft.use_cases.analysis.outline import (
     run_nodes,
     topological_order,
 )
+from graft.use_cases.analysis.parked import parked_steps
 from graft.use_cases.analysis.rewind_warnings import read_rewind_warnings, rewind_warnings
-from graft.use_cases.analysis.unschedulable import is_unplaceable
 
 if TYPE_CHECKING:
     from graft.api.inspection import RetryEffect
@@ -85,17 +84,6 @@ class ReopenedScope(msgspec.Struct, frozen=True):
             return False
         rerun = {child.node for child in self.steps if self.is_opened(child)}
         return not any(step.node in downstream_nodes(self.block, name) for name in rerun)
-
-
-def parked_steps(view: RunView) -> list[StepView]:
-    """Return the steps that a manual retry continues: they gave up, or wait for an abandoned thread."""
-    waiting = [step for step in walk_steps(view.steps) if step.status == "waiting" and step.due_at is None]
-    waiting = [step for step in waiting if not step.awaits_run]
-    return [
-        step
-        for step in waiting
-        if not (is_unplaceable(step) or step.is_suspended or parse_reason(step.reason).awaits_answer)
-    ]
 
 
 async def read_retry_effect(reader: RunReader, view: RunView, path: str | None) -> RetryEffect | None:

@@ -83,11 +83,6 @@ async def last_resumed_at(engine: Service, run_id: str) -> int:
     return resumed[-1] if resumed else now_ms()
 
 
-async def last_event(engine: Service, run_id: str) -> int:
-    """Return the `seq` of the run's latest event. Any view read afterwards includes it."""
-    return max((event.seq for event in await engine.events(run_id)), default=0)
-
-
 async def remove_runs(engine: Service, run_ids: Sequence[str], reason: str = "") -> list[str]:
     """Remove runs in batches and return those that existed. Raises RunConflict."""
     removed: list[str] = []

@@ -17,7 +17,7 @@ from graft.reasons import parse_reason
 from graft.service.queries.result_use import expected_result, readers
 from graft.statuses import FINAL, INTERRUPTED, WARNING_PREFIX
 from graft.use_cases.analysis.outline import block_of, node_at, plan_path, run_nodes
-from graft.use_cases.analysis.retry_preview import parked_steps
+from graft.use_cases.analysis.parked import parked_steps
 from graft.use_cases.analysis.run_tree import RunTree
 from graft.use_cases.analysis.upgrade_preview import describe_upgrade
 from graft.use_cases.connections.data_directory import find_step

@@ -26,11 +26,11 @@ from graft.plan.actions import PythonAction
 from graft.plan.apps import split_app_base
 from graft.plan.calls import is_async
 from graft.statuses import FINAL, MANUAL
+from graft.use_cases.analysis.parked import parked_steps
 from graft.use_cases.analysis.retry_preview import (
     RetryPreview,
     check_retry,
     describe_retry,
-    parked_steps,
     preview_retry,
     read_for_retry,
     read_retry_effect,

@@ -14,6 +14,7 @@ from attrs import evolve
 
 from graft.api import exit_codes
 from graft.api.operations import Approve, Reject, Request, Resume, Signal, answer_id
+from graft.api.protocol import last_event
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import StepName, Utf8String, run_argument, waiting_options
 from graft.cli.options.timeouts import parse_timeout
@@ -25,7 +26,7 @@ from graft.statuses import FINAL, MANUAL
 from graft.use_cases.connections.data_directory import find_step
 from graft.use_cases.connections.interrupts import Interrupts
 from graft.use_cases.connections.location import DEFAULT_DATA_DIRECTORY, Location
-from graft.use_cases.operations.runs import find_target, last_event, only_pending_approval, resolve_run_id
+from graft.use_cases.operations.runs import find_target, only_pending_approval, resolve_run_id
 
 if TYPE_CHECKING:
     from graft.api.interaction import ReplyView

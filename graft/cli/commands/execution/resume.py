@@ -14,6 +14,7 @@ import click
 
 from graft.api import exit_codes
 from graft.api.operations import Resume
+from graft.api.protocol import last_event
 from graft.cli.options.common import SingleUseOption, reason_option
 from graft.cli.options.location import location_options
 from graft.cli.options.run_filters import Selector, ended_before_option, reject_bulk_options, selector_options
@@ -27,7 +28,7 @@ from graft.statuses import FINAL, MANUAL
 from graft.use_cases.connections.interrupts import Interrupts
 from graft.use_cases.connections.location import Location
 from graft.use_cases.cooperation.related_runs import RelatedRuns
-from graft.use_cases.operations.runs import choose_run_to_resume, describe_resume, last_event
+from graft.use_cases.operations.runs import choose_run_to_resume, describe_resume
 from graft.use_cases.repairs.recovery import (
     conversion_warning,
     preview_resolution,

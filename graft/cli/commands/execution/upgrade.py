@@ -10,6 +10,7 @@ from attrs import evolve, frozen
 
 from graft.api import exit_codes
 from graft.api.operations import Resume
+from graft.api.protocol import last_event
 from graft.api.validation import check_upgrade_base
 from graft.cli.options.common import SingleUseOption, outside_option, reason_option
 from graft.cli.options.location import location_options
@@ -27,7 +28,7 @@ from graft.use_cases.connections.location import Location
 from graft.use_cases.flows.bundles import prepare_base
 from graft.use_cases.flows.executors import choose_executor
 from graft.use_cases.flows.loading import compile_flow, is_deployed_name
-from graft.use_cases.operations.runs import last_event, resolve_run_id
+from graft.use_cases.operations.runs import resolve_run_id
 from graft.use_cases.repairs.recovery import (
     check_upgrade,
     describe_upgrade_of,
