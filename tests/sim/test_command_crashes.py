@@ -259,3 +259,43 @@ def test_a_half_built_directory_that_a_retry_trusts_needs_a_temporary_name():
     simulator = simulator_for("test -d d || { mkdir d; cp input d; }", "[nodes.b]\nneeds = ['a']\nrun = 'cat d/input'")
     (finding,) = simulator.replay(named_trial(simulator, ["a:crash@file2"])).findings
     assert "rename it last" in finding.hint
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("command", ["test -d out || cp -r build out", "cp -r build out"])
+def test_a_half_copied_directory_gets_a_remedy_that_works(command):
+    Path("build").mkdir()
+    Path("build/page").write_text("text\n")
+    simulator = simulator_for(command)
+    (finding,) = simulator.replay(named_trial(simulator, ["a:crash@file2"])).findings
+    remedy = finding.hint.split("`")[1].replace("…", "cp -r build")
+    assert "out.tmp" in remedy
+    assert not sweep_tasks(simulator_for(remedy)).findings
+    subprocess.run(["sh", "-ec", f"{remedy}; {remedy}"], check=True)
+    assert [path.name for path in Path("out").iterdir()] == ["page"]
+
+
+@pytest.mark.release
+@pytest.mark.skipif(not shutil.which("sqlite3"), reason="needs the sqlite3 command")
+def test_a_finding_names_the_damaged_table_before_a_later_report():
+    subprocess.run(["sqlite3", "shop.db", "create table t(n); insert into t values (1)"], check=True)
+    report = "[nodes.b]\nneeds = ['a']\nrun = \"sqlite3 shop.db 'select n from t' > report\""
+    simulator = simulator_for("sqlite3 shop.db 'update t set n = n * 10'", report)
+    (finding,) = simulator.replay(named_trial(simulator, ["a:crash@end"])).findings
+    assert "in shop.db:t" in finding.text
+    assert "one transaction" in finding.hint
+
+
+@pytest.mark.release
+def test_a_killed_clone_is_not_told_to_refresh_its_index(repository):
+    simulator = simulator_for("test -d copy || git clone -q . copy; find copy -name '*.lock' -delete; cat copy/input")
+    fixes = [tip.fix for tip in sweep_tasks(simulator).remarks]
+    assert fixes
+    assert not [fix for fix in fixes if "git reset" in fix]
+
+
+@pytest.mark.release
+def test_a_commit_whose_lock_was_deleted_is_told_to_refresh_its_index(repository):
+    commit = "echo 6 > input; git diff --quiet HEAD || git commit -qam b; git diff --cached --quiet"
+    sweep = sweep_tasks(simulator_for(f"find .git -name '*.lock' -delete; {commit}"))
+    assert any("git reset -q" in tip.fix for tip in sweep.remarks)

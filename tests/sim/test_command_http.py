@@ -146,3 +146,22 @@ def test_a_file_that_a_failed_download_leaves_needs_a_temporary_name():
     simulator = simulator_of(write_flow(command, RECORDING))
     (finding,) = simulator.replay(named_trial(simulator, ["a:503@1"])).findings
     assert "temporary name" in finding.hint
+
+
+@pytest.mark.release
+def test_a_second_charge_is_named_before_the_receipt_that_shows_it():
+    simulator = simulator_of(write_flow(f"{POST} -o receipt.json"))
+    (finding,) = simulator.replay(named_trial(simulator, ["a:crash@end"])).findings
+    assert "world.payments.charges" in finding.text
+    assert KEY in finding.hint
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("effect", ["retry.attempts = 2", "effect = 'once'"])
+def test_no_check_prevents_a_request_that_the_command_resends(effect):
+    flow = Path(write_flow(f"{POST} --retry 1 --retry-all-errors"))
+    flow.write_text(flow.read_text().replace("retry.attempts = 2", effect))
+    simulator = simulator_of(flow.name)
+    (finding,) = simulator.replay(named_trial(simulator, ["a:reset@1"])).findings
+    assert "curl --retry" in finding.hint
+    assert "`check`" not in finding.hint

@@ -238,7 +238,7 @@ def observation_lines(summary: SweepSummary) -> Iterator[str]:
         total = sweep.additional.total() + summary.untried
         yield (
             f"note: {summary.untried} of {counted(total, 'run')} with a targeted fault not tried; "
-            f"use --seeds {total} to try them all"
+            f"use --seeds {total} to try them all, without --budget"
         )
     if sweep.statuses["running"] and not (sweep.statuses["succeeded"] or sweep.additional["succeeded"]):
         yield "note: no run finished, except by failing or being cancelled; check that the flow is meant to be endless"

@@ -36,6 +36,10 @@ class Difference:
     extra: str
 
     @property
+    def file(self) -> str:
+        return self.actual.file or self.expected.file
+
+    @property
     def growth(self) -> int:
         return self.actual.items.total() - self.expected.items.total()
 

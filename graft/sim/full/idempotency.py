@@ -61,7 +61,8 @@ _IGNORE_VARYING: Final = "if it holds a duration or a random value, list it in [
 _ATOMIC: Final = "write to another name, and move the finished file into place with `os.replace`"
 _RENAME: Final = "write to a temporary name, and rename the finished file, as in `… > out.tmp && mv out.tmp out`"
 _RENAME_DIRECTORY: Final = (
-    "build the result under a temporary name, and rename it last, as in `rm -rf out.tmp; … out.tmp; mv out.tmp out`"
+    "build the result under a temporary name, and rename it last, as in "
+    "`rm -rf out.tmp; … out.tmp; rm -rf out; mv out.tmp out`"
 )
 _KEEP_INPUT: Final = "move or delete an input only once its result is in place, and let a retry accept that it is gone"
 _ACCEPT_FILES: Final = (
@@ -82,6 +83,7 @@ _COMMAND_KEY: Final = (
     'if the service accepts one, send the header "Idempotency-Key: $GRAFT_IDEMPOTENCY_KEY", followed by the id of the '
     "item if the step sends several requests"
 )
+_NO_RESEND: Final = "do not resend the request within the step, as `curl --retry` does"
 _FAIL_ON_ERROR: Final = "let a failed request fail the step: use `curl --fail`, and no `|| true`"
 _EXPIRE: Final = (
     "set the expiry time in every attempt, as with EXPIRE … NX, or together with the write, as with SET … EX or MULTI"
@@ -167,7 +169,9 @@ class RecoveryCheck:
             # Every use of git has this weakness, and only the user knows whether deleting a lock is safe.
             if _git_locks(call):
                 tip = _GIT_LOCK_TIP._replace(step=call.name)
-                return tip if has_git_lock else tip._replace(message=text, fix=_REFRESH_INDEX)
+                if has_git_lock:
+                    return tip
+                return tip._replace(message=text, fix=_REFRESH_INDEX if _was_replacing_index(call) else finding.hint)
             # A command often ignores the answer to a notification on purpose.
             if call.is_command and call.has_returned and _has_struck(call, f"{UNAVAILABLE}@"):
                 return Tip("ignored_status", call.name, text, _FAIL_ON_ERROR, "")
@@ -386,7 +390,9 @@ class RecoveryCheck:
         transient = _transient(references)
         self._leftovers = sorted(transient.intersection(actual.state[NEW_FILES].items if actual.state else ()))
         comparison = compare(states, own, self._unfinished_files())
-        self._excuse_repeated_posts(comparison)
+        if self._suspects and all(call.is_command for call in self._suspects.values()):
+            self._excuse_repeated_posts(comparison)
+            comparison.differences.sort(key=self._distance_from_cause)
         if not comparison.differences and not self._world.run_fault:
             own, *outputs = (snapshot_value(_OUTPUTS, run.outputs, 0) for run in (actual, *references))
             differences = compare(outputs, own).differences
@@ -399,12 +405,18 @@ class RecoveryCheck:
     def _excuse_repeated_posts(self, comparison: Comparison) -> None:
         """Drop the requests that commands have repeated to a recording, which cannot show whether they do harm."""
         router = self._run.router
-        if not self._suspects or not all(call.is_command for call in self._suspects.values()):
-            return
         for difference in list(comparison.differences):
             if difference.growth > 0 and router.is_recorded(difference.name):
                 comparison.differences.remove(difference)
                 router.repeated_posts.setdefault(min(self._suspects), difference.name)
+
+    def _distance_from_cause(self, difference: Difference) -> int:
+        """Rank a difference. Only the first is reported, and a receipt or a later step's file merely echoes another."""
+        if difference.growth > 0 and self._is_remote(difference):
+            return 0
+        writers = (call for call in self._run.calls if call.name in self._suspects)
+        is_echo = difference.file and not any(difference.file in call.written for call in writers)
+        return 2 if is_echo else 1
 
     def _note_repeated_posts(self) -> None:
         for name, url in self._run.router.repeated_posts.items():
@@ -480,7 +492,7 @@ class RecoveryCheck:
         ignore = ignore and f". If the difference is harmless, set [sim] ignore = [{ignore}]"
         if rule := self._world.run_fault:
             subject = "a second run with the same params" if rule == DUPLICATE_RUN else "overlapping runs"
-            target = difference.actual.file or difference.expected.file or "http"
+            target = difference.file or "http"
             writers = dict.fromkeys(
                 f"`{call.name}` {effect.text}{effect.line}"
                 for call in self._run.calls
@@ -508,7 +520,11 @@ class RecoveryCheck:
     def _service_of(self, difference: Difference) -> str:
         """Return the kind of the service that holds a part of the state, such as `DATABASE_URL:orders`, or ""."""
         services = dict(self._world.scenario.simulation.environment.services)
-        return services.get(difference.actual.file or difference.expected.file, "")
+        return services.get(difference.file, "")
+
+    def _is_remote(self, difference: Difference) -> bool:
+        """Return whether a part of the state is changed through HTTP requests."""
+        return difference.file in self._run.router.app_files if difference.file else difference.actual.unit != "file"
 
     def _fix(self, call: TaskCall, difference: Difference) -> str:
         """Return the advice for a difference that `call` has caused.
@@ -516,7 +532,7 @@ class RecoveryCheck:
         The specific causes come first, because each of them also fits a general case. Those go by `growth`: work was
         lost if it is negative, left half done if it is zero, and repeated if it is positive.
         """
-        file = difference.actual.file or difference.expected.file
+        file = difference.file
         if difference.name in self._expiring:
             return _EXPIRE
         if difference.growth <= 0 and self._has_failed_request(call) and call.has_returned:
@@ -529,6 +545,8 @@ class RecoveryCheck:
         if call.changes and difference.growth <= 0 and not is_table:
             if ("truncating", file) in call.changes or (file in call.written and not difference.growth):
                 return _NEW_FILE
+            if call.is_killed and _was_filling_directory(call, difference):
+                return _RENAME_DIRECTORY
             # The retry has left a file unfinished, and it was read later.
             if call.open_files or (self._has_failed_request(call) and file):
                 return _RENAME
@@ -536,18 +554,27 @@ class RecoveryCheck:
                 return f"{_RECORD_LAST}; for a lock, use `flock`, which a crash releases"
         if difference.growth < 0:
             return _RECORD_LAST
-        service = self._service_of(difference)
-        if not difference.growth:
-            fix = (
-                "check the values first, since the run without faults may be the wrong one. If it is right, "
-                "make a retry finish the work that was left half done, without applying any change twice"
-            )
-            return f"{fix}: {_UPDATE_FIXES[service]}" if service else fix
-        is_remote = file in self._run.router.app_files if file else difference.actual.unit != "file"
+        if difference.growth:
+            return self._fix_for_repeat(call, difference)
+        fix = (
+            "check the values first, since the run without faults may be the wrong one. If it is right, "
+            "make a retry finish the work that was left half done, without applying any change twice"
+        )
+        if service := self._service_of(difference):
+            return f"{fix}: {_UPDATE_FIXES[service]}"
+        if is_table and not self._is_remote(difference):
+            return f"{fix}: make all its changes in one transaction, which also records that they are done"
+        return fix
+
+    def _fix_for_repeat(self, call: TaskCall, difference: Difference) -> str:
+        """Return the advice for work that `call` has done more than once."""
         fix = _DEDUPLICATE.get(difference.actual.unit, _ACCEPT)
-        if is_remote:
+        if self._is_remote(difference):
             fix = _COMMAND_KEY if call.is_command else _KEY
-        fix = _SERVICE_FIXES.get(service, fix)
+            # The step ran only once, so neither `effect` nor `check` could have prevented the second request.
+            if self._has_failed_request(call) and self._run.latest[call.key] is call:
+                return f"{fix}; otherwise {_NO_RESEND}"
+        fix = _SERVICE_FIXES.get(self._service_of(difference), fix)
         if call.assignment.node.effect == "once":
             return "its `check` must detect every attempt that has had an effect, however far it got"
         return fix if call.assignment.undoes_key else f'{fix}; otherwise use effect = "once" with a `check`'
@@ -555,6 +582,21 @@ class RecoveryCheck:
 
 def _git_locks(call: TaskCall) -> list[str]:
     return list(filter(_GIT_LOCK.fullmatch, call.written)) if call.is_killed else []
+
+
+def _was_replacing_index(call: TaskCall) -> bool:
+    """Return whether git was killed with the index locked, in a repository that the command had not just created."""
+    locks = map(PurePath, _git_locks(call))
+    return any(lock.name == "index.lock" and ("creating", str(lock.parent)) not in call.changes for lock in locks)
+
+
+def _was_filling_directory(call: TaskCall, difference: Difference) -> bool:
+    """Return whether a file is missing from a directory that a killed command had created, with nothing beside it."""
+    if difference.name != NEW_FILES:
+        return False
+    created = _possible_locks(call)
+    directories = created.intersection(map(str, PurePath(difference.missing).parents))
+    return bool(directories) and all(directories.intersection(_with_parents(name)) for name in created)
 
 
 def _has_struck(call: TaskCall, operation: str) -> bool:
