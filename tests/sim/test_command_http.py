@@ -165,3 +165,13 @@ def test_no_check_prevents_a_request_that_the_command_resends(effect):
     (finding,) = simulator.replay(named_trial(simulator, ["a:reset@1"])).findings
     assert "curl --retry" in finding.hint
     assert "`check`" not in finding.hint
+
+
+@pytest.mark.release
+def test_a_repeated_line_is_named_before_the_charge_that_a_later_step_makes_for_it():
+    flow = Path(write_flow("echo 1 >> rows"))
+    charge = f"[nodes.b]\nneeds = ['a']\nrun = 'for row in $(cat rows); do {POST}; done'\n"
+    flow.write_text(flow.read_text() + charge)
+    simulator = simulator_of(flow.name)
+    (finding,) = simulator.replay(named_trial(simulator, ["a:crash@end"])).findings
+    assert "2 lines instead of 1 in rows" in finding.text

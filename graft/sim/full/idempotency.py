@@ -61,7 +61,7 @@ _IGNORE_VARYING: Final = "if it holds a duration or a random value, list it in [
 _ATOMIC: Final = "write to another name, and move the finished file into place with `os.replace`"
 _RENAME: Final = "write to a temporary name, and rename the finished file, as in `… > out.tmp && mv out.tmp out`"
 _RENAME_DIRECTORY: Final = (
-    "build the result under a temporary name, and rename it last, as in "
+    "build the result under a temporary name, and rename it last. For a directory that holds nothing else, use "
     "`rm -rf out.tmp; … out.tmp; rm -rf out; mv out.tmp out`"
 )
 _KEEP_INPUT: Final = "move or delete an input only once its result is in place, and let a retry accept that it is gone"
@@ -83,7 +83,7 @@ _COMMAND_KEY: Final = (
     'if the service accepts one, send the header "Idempotency-Key: $GRAFT_IDEMPOTENCY_KEY", followed by the id of the '
     "item if the step sends several requests"
 )
-_NO_RESEND: Final = "do not resend the request within the step, as `curl --retry` does"
+_NO_RESEND: Final = "turn off the HTTP client's own retries, such as `curl --retry`"
 _FAIL_ON_ERROR: Final = "let a failed request fail the step: use `curl --fail`, and no `|| true`"
 _EXPIRE: Final = (
     "set the expiry time in every attempt, as with EXPIRE … NX, or together with the write, as with SET … EX or MULTI"
@@ -411,11 +411,16 @@ class RecoveryCheck:
                 router.repeated_posts.setdefault(min(self._suspects), difference.name)
 
     def _distance_from_cause(self, difference: Difference) -> int:
-        """Rank a difference. Only the first is reported, and a receipt or a later step's file merely echoes another."""
-        if difference.growth > 0 and self._is_remote(difference):
-            return 0
-        writers = (call for call in self._run.calls if call.name in self._suspects)
-        is_echo = difference.file and not any(difference.file in call.written for call in writers)
+        """Rank a difference, since only the first is reported.
+
+        A suspect's own request or commit comes before its files, such as a receipt. What only later steps have changed
+        merely echoes the cause.
+        """
+        calls = [call for call in self._run.calls if call.name in self._suspects]
+        is_repeated_request = difference.growth > 0 and self._is_remote(difference)
+        if is_repeated_request or self._service_of(difference):
+            return 0 if any(call.effects for call in calls) else 2
+        is_echo = difference.file and not any(difference.file in call.written for call in calls)
         return 2 if is_echo else 1
 
     def _note_repeated_posts(self) -> None:

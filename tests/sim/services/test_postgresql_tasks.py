@@ -156,6 +156,17 @@ def test_a_command_is_killed_at_a_commit(shop):
 
 
 @pytest.mark.release
+@pytest.mark.skipif(not shutil.which("psql"), reason="psql is not installed")
+@pytest.mark.parametrize(("change", "table"), [(UNSAFE, "sales"), ("update stock set n = n + 1", "stock")])
+def test_a_finding_names_the_table_before_the_file_that_echoes_it(shop, change, table):
+    write_flow("pass")
+    command = f'psql "$DATABASE_URL" -c "{change}" && psql "$DATABASE_URL" -Atc "table {table}" > report'
+    flow = FLOW.format(node="", sim="").partition("[sim.mock")[0]
+    Path("flow.toml").write_text(flow.replace("python = 'shop:load'", f"run = '''{command}'''"))
+    assert f"in DATABASE_URL:{table}" in replay(simulator_of("flow.toml"), "load:crash@end")
+
+
+@pytest.mark.release
 @pytest.mark.parametrize(("key", "is_gap"), [(1, False), (3, True)])
 def test_an_update_of_no_row_is_a_gap_if_a_param_is_invented(shop, key, is_gap):
     body = f"with psycopg.connect(URL) as db:\n    db.execute('update stock set n = n + 1 where k = {key}')"
