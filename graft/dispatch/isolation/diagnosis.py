@@ -1,4 +1,4 @@
-"""Detection of settings and file modes that let steps act as their member or as another namespace."""
+"""Detection of settings and file modes that give steps too much access, or too little."""
 
 from __future__ import annotations
 
@@ -6,16 +6,19 @@ import os
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Final
 
 from graft import version
 from graft.config import Settings
+from graft.config.conversion import structure
+from graft.config.executors import ExecutorSettings
 from graft.config.namespaces import namespace_settings
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.platform.pem import is_pem_text
 from graft.storage.directory import Layout
-from graft.worker.hosts.environment import HostUser, describe_user
+from graft.worker.hosts.environment import HostUser, describe_user, host_environment
 
 READ, WRITE, SEARCH = 4, 2, 1
 NO_WORKER_USER: Final = (
@@ -73,6 +76,24 @@ def access_warnings(settings: Settings) -> Iterator[str]:
             yield (
                 f"steps that run as {', '.join(blocked)} cannot reach {subject}; "
                 f"move it, or give them execute permission on {min(blocked.values())}"
+            )
+
+
+def environment_warnings(settings: Settings) -> Iterator[str]:
+    """Yield a warning for each executor that should pass one of this process's variables to jobs, but cannot."""
+    if not settings.resources.may_run_steps:
+        return
+    visible = set(map(os.fsdecode, host_environment(os.environ, settings.resources.worker_environment, {}, None)))
+    visible.update(*(own.environment for own in namespace_settings(settings.namespaces).values()))
+    hidden = sorted(variable for variable in os.environ.keys() - visible if not variable.startswith("GRAFT_"))
+    for name, table in settings.executors.items():
+        common, _ = structure({"pass_environment": table.get("pass_environment", [])}, ExecutorSettings)
+        patterns = common.pass_environment if common else ()
+        if withheld := [variable for variable in hidden if any(fnmatchcase(variable, text) for text in patterns)]:
+            yield (
+                f"`executors.{name}.pass_environment` selects {', '.join(withheld)}, which jobs will not get; "
+                "list them in `resources.worker_environment` or a namespace's `environment`, "
+                "where that namespace's other steps see them too"
             )
 
 

@@ -68,7 +68,7 @@ def check_isolation(root: Path, config_files: Sequence[str]) -> list[str]:
     from graft.dispatch.isolation.diagnosis import NO_WORKER_USER, access_warnings, isolation_warnings
     from graft.storage.directory import FILES
 
-    if config_files or "GRAFT_STORAGE__DIRECTORY" in os.environ:
+    if config_files or os.environ.keys() & {"GRAFT_STORAGE__DIRECTORY", "GRAFT_RESOURCES__WORKER_USER"}:
         loaded = load(config_files, environ=os.environ, flags={"storage.directory": str(root)})
         secret_files = [origin.secret_file for origin in loaded.origins.values() if origin.secret_file]
         return [*isolation_warnings(loaded.settings, [*config_files, *secret_files]), *access_warnings(loaded.settings)]

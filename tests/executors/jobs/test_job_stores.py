@@ -1,6 +1,8 @@
 """The `JobStore` contract, in a directory and on S3."""
 
 import os
+import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -51,6 +53,16 @@ def test_a_directory_is_private_unless_it_is_set_up_for_a_group(tmp_path, root, 
     directory.chmod(root)
     open_store(str(directory)).put("o/k/request", b"")
     assert {path.stat().st_mode & 0o777 for path in directory.rglob("*")} == modes
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(os.geteuid() != 0 or sys.platform != "linux", reason="needs root on Linux")
+def test_a_member_without_cap_fsetid_keeps_the_group_of_the_store(tmp_path):
+    os.chown(tmp_path, 0, 61001)
+    tmp_path.chmod(0o2770)
+    code = f"from {open_store.__module__} import open_store; open_store('{tmp_path}').put('o/k/request', b'')"
+    subprocess.run(["setpriv", "--clear-groups", "--bounding-set=-fsetid", sys.executable, "-c", code], check=True)
+    assert [path.stat().st_gid for path in tmp_path.rglob("*")] == [61001] * 3
 
 
 def test_unusable_stores_are_reported(tmp_path):

@@ -248,6 +248,24 @@ async def test_invalid_reports_fail_the_step(jobs):
     assert not (jobs.root / "x").exists()
 
 
+async def test_a_job_without_a_temporary_directory_fails_instead_of_being_lost(jobs):
+    job, assignment = await jobs.stage("true")
+    python, option, bootstrap, *arguments = job.command
+    read_only = "import tempfile; tempfile._candidate_tempdir_list = list\n"  # root could write to any real one
+    await trio.run_process([python, option, read_only + bootstrap, *arguments])
+    outcome = await jobs.collect(job, assignment)
+    assert (outcome.status, outcome.error.type) == ("failed", "executor.rejected")
+    assert "no writable temporary directory" in outcome.error.title
+
+
+def test_a_runner_obeys_sigterm_while_it_imports_graft(tmp_path):
+    (tmp_path / "graft").mkdir()
+    (tmp_path / "graft/__init__.py").write_text("import os; os.kill(os.getpid(), 15)")
+    as_pid_1 = ["/bin/sh", "-c", 'trap "" TERM; exec "$@"', "-"]  # PID 1 drops a signal that has no handler
+    runner = command.runner_command(sys.executable, str(tmp_path), "o", "o-1")
+    assert subprocess.run([*as_pid_1, *runner], env={"PYTHONPATH": str(tmp_path)}, check=False).returncode == 143
+
+
 def test_a_wrong_installation_is_explained(tmp_path):
     def explain(*options):
         python, *arguments = command.runner_command(sys.executable, str(tmp_path / "unmounted"), "o", "o-1")

@@ -172,6 +172,29 @@ async def test_a_deleted_pod_may_be_restarted_unless_its_job_is_deleted_too(exec
     assert (status.state, status.error_type, "while its Job remains" in status.reason) == expected
 
 
+def evicted(message, *conditions):
+    conditions = [{"type": kind, "status": "True"} for kind in conditions]
+    return exited(137, "ContainerStatusUnknown") | {"reason": "Evicted", "message": message, "conditions": conditions}
+
+
+@pytest.mark.parametrize(
+    ("status", "error_type", "reason"),
+    [
+        (exited(255, "Unknown"), "preempted", "probably in a restart"),
+        (exited(137, "ContainerStatusUnknown"), "preempted", "probably in a restart"),
+        (exited(255), "failed", "status 255"),
+        (evicted("Pod ephemeral local storage usage exceeds the total limit of containers 20Mi."), "failed", "20Mi"),
+        (evicted("The node was low on resource: ephemeral-storage."), "preempted", "low on resource"),
+        (evicted("The node reached a limit.", "DisruptionTarget"), "preempted", "The node"),
+    ],
+)
+async def test_a_pod_is_preempted_only_if_its_node_is_at_fault(executor, server, status, error_type, reason):
+    serve(server, pods=[pod(status)])
+    status = (await executor.watch("g", [JOB.key], 0))[JOB.key]
+    assert (status.state, status.error_type) == ("finished", f"executor.{error_type}")
+    assert reason in status.reason
+
+
 async def test_pods_are_protected_from_autoscalers_unless_the_template_decides(server, context):
     (context.base / "pod.yaml").write_text("metadata: {annotations: {karpenter.sh/do-not-disrupt: 'false'}}")
     for template, karpenter in (("", "true"), ("pod.yaml", "false")):

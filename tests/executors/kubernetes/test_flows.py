@@ -6,6 +6,7 @@ import pytest
 
 from graft.api.exit_codes import FAILED
 from tests.executors.acceptance import CRASH_TEST, Acceptance, Engine
+from tests.executors.kubernetes.kubelet import MANUAL, NODE, exited
 from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.slow
@@ -44,6 +45,15 @@ class TestKubernetes(Acceptance):
             project.finish(run)
         assert project.calls() == ["work"] * 3
         until_sync(namespace.is_empty)
+
+    def test_a_step_restarts_after_its_node_reboots(self, project, namespace):
+        project.configure(image=MANUAL)
+        project.write('nodes.work = { run = "true", executor = "remote" }')
+        with project.start("run", "flow.toml") as run:
+            [pod] = until_sync(lambda: namespace.items("pods", fieldSelector=f"spec.nodeName={NODE}"))
+            name = pod["metadata"]["name"]
+            namespace.request("PATCH", f"pods/{name}/status", {"status": exited(255, "Unknown")})
+            project.wait(run, lambda: namespace.items("pods", fieldSelector=f"metadata.name!={name}"))
 
     def test_an_impossible_request_fails_and_is_cleaned_up(self, project, namespace):
         project.configure(pending_timeout=0)

@@ -57,6 +57,23 @@ async def test_a_namespace_gets_only_its_secrets_and_executors(tmp_path, monkeyp
             await run("team", "executor = 'hpc'")
 
 
+@pytest.mark.slow
+async def test_a_member_warns_about_variables_that_it_withholds_from_jobs(tmp_path, monkeypatch):
+    for name in ("JOB_LISTED", "JOB_OWN", "JOB_WITHHELD"):
+        monkeypatch.setenv(name, "a-secret")
+    settings = {
+        "resources.worker_environment": ["JOB_LISTED"],
+        "namespaces.team.environment.JOB_OWN": "t",
+        "executors.a": {"type": "slurm", "pass_environment": "JOB_*,UNSET"},
+        "executors.b": {"type": "slurm", "pass_environment": ["JOB_LISTED", "PATH"]},
+    }
+    field = Field(tmp_path, "a")
+    async with field.open("a", ["a"], **settings):
+        (warning,) = [text for text in field.lines if "pass_environment" in text]
+    assert "`executors.a.pass_environment` selects JOB_WITHHELD, " in warning
+    assert "`resources.worker_environment`" in warning
+
+
 @pytest.mark.parametrize(
     ("key", "message"),
     [
@@ -129,6 +146,12 @@ def test_doctor_warns_about_an_unsafe_member(tmp_path, settings, key_mode, expec
         config.write_text(f"{settings}\nsecurity = {{ ca_file = '{key}', cert_file = '{key}', key_file = '{key}' }}")
         warnings = [text for text in check_isolation(tmp_path, [str(config)]) if "cannot reach" not in text]
     assert [expected in warning for warning in warnings] == ([True] if expected else [])
+
+
+def test_doctor_checks_a_member_that_only_variables_configure(tmp_path, monkeypatch):
+    monkeypatch.setenv("GRAFT_DATA", str(tmp_path))
+    monkeypatch.setenv("GRAFT_RESOURCES__WORKER_USER", "0")
+    assert "is root" in "".join(check_isolation(tmp_path, []))
 
 
 def test_a_log_that_was_replaced_by_a_link_is_not_followed(tmp_path):
