@@ -13,7 +13,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from tests.compatibility.releases import PREVIOUS, check_out
+from tests.compatibility.releases import V0_7_0, check_out
 
 ROUNDS = int(os.environ.get("ROUNDS", "7"))
 STEP = 'for_each = "${ range(500) }", run = "echo $ITEM > $ITEM.txt", env.ITEM = "${ str(item) }"'
@@ -40,7 +40,7 @@ def measure(program, flow, scratch):
 
 
 def main(scratch):
-    programs = ([sys.executable, "-m", "graft"], check_out(PREVIOUS, scratch / "older"))
+    programs = ([sys.executable, "-m", "graft"], check_out(V0_7_0, scratch / "older"))
     for name, flow in FLOWS.items():
         rounds = [[measure(program, flow, scratch) for program in programs] for _ in range(1 + ROUNDS)][1:]
         seconds = statistics.median(new[0] for new, _ in rounds)

@@ -25,11 +25,12 @@ import trio
 
 from tests.compatibility.make_fixture import pack
 from tests.compatibility.releases import (
-    PREVIOUS,
     V0_3_0,
     V0_4_0,
     V0_5_0,
     V0_6_0,
+    V0_7_0,
+    V0_8_0,
     check_out,
     open_mixed_fleet,
     unpack_archive,
@@ -121,7 +122,8 @@ EXPECTED = {
     V0_4_0: CORRECTED_OUTCOMES | {"task_group": {"result": ["b", "c", "a", "caught"]}},
     V0_5_0: CORRECTED_OUTCOMES | {"task_group": {"result": ["a", "b", "c", "caught"]}},
     V0_6_0: CORRECTED_OUTCOMES | {"task_group": {"result": ["a", "b", "c", "caught"]}},
-    PREVIOUS: CORRECTED_OUTCOMES | {"task_group": {"result": ["a", "b", "c", "caught"]}},
+    V0_7_0: CORRECTED_OUTCOMES | {"task_group": {"result": ["a", "b", "c", "caught"]}},
+    V0_8_0: CORRECTED_OUTCOMES | {"task_group": {"result": ["a", "b", "c", "caught"]}},
 }
 """A task group cancels its tasks in an order that depends on the run's seed, so each recording has its own."""
 DEPLOYED = ("classes", "large", "wake_up_order", "open_race", "requests", "restart", "sub_flows", "failed", "pinned")

@@ -7,6 +7,7 @@ from tests.compatibility.releases import (
     KEY,
     KEY_VARIABLE,
     PREVIOUS,
+    RELEASES,
     STORED,
     V0_1_0,
     V0_1_0_FORMAT_1,
@@ -19,7 +20,7 @@ from tests.compatibility.releases import (
 from tests.support.matrices import release_unless
 
 
-@pytest.fixture(params=release_unless(STORED, lambda name: name not in (V0_3_0, V0_4_0, V0_5_0)))
+@pytest.fixture(params=release_unless(STORED, lambda name: name not in RELEASES[3:-2]))
 def stored(request, monkeypatch):
     """The name of each fixture of stored data, with its master key in the environment."""
     if request.param == ENCRYPTED:

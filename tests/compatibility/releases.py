@@ -24,15 +24,22 @@ V0_3_0 = "9f098a2d"
 V0_4_0 = "6d3bb0f9"
 V0_5_0 = "8164c4e3b"
 V0_6_0 = "fc98bd98e"
-PREVIOUS = "08f1d27e1"  # 0.7.0
-RELEASES = (V0_1_0_FORMAT_1, V0_1_0, V0_2_0, V0_3_0, V0_4_0, V0_5_0, V0_6_0, PREVIOUS)
-VERSIONS = {V0_2_0: "0.2.0", V0_3_0: "0.3.0", V0_4_0: "0.4.0", V0_5_0: "0.5.0", V0_6_0: "0.6.0", PREVIOUS: "0.7.0"}
-CLUSTER_VERSIONS = {V0_1_0: 10, V0_2_0: 11, V0_3_0: 12, V0_4_0: 13, V0_5_0: 14, V0_6_0: 15, PREVIOUS: 16}
+V0_7_0 = "08f1d27e1"
+V0_8_0 = "71d55a62d"
+RELEASES = (V0_1_0_FORMAT_1, V0_1_0, V0_2_0, V0_3_0, V0_4_0, V0_5_0, V0_6_0, V0_7_0, V0_8_0)
+PREVIOUS = RELEASES[-1]
+VERSIONS = {release: f"0.{minor}.0" for minor, release in enumerate(RELEASES[2:], 2)}
+CLUSTER_VERSIONS = {release: version for version, release in enumerate(RELEASES[1:], 10)}
 PREVIOUS_PROTOCOL = 3  # This is `app_wire.VERSION` in the previous release.
 ENCRYPTED = f"{V0_2_0}-encrypted"
 STORED = (*RELEASES, ENCRYPTED)  # the fixtures of stored data
 KEY_VARIABLE, KEY = "GRAFT_ENCRYPTION__KEY", "the-master-key-of-the-encrypted-fixture"
 FIXTURES = Path(__file__).parent / "fixtures"
+
+
+def releases_since(oldest):
+    """Return a release and all later ones, the newest first."""
+    return list(reversed(RELEASES[RELEASES.index(oldest) :]))
 
 
 def extract(archive, directory):

@@ -16,7 +16,13 @@ from graft.use_cases.connections.stored_runs import query_workers
 from tests.apps.harness import owner_of
 from tests.compatibility.app_runs import EFFECTS, OUTCOMES, Shop
 from tests.compatibility.async_histories import python_of
-from tests.compatibility.releases import PREVIOUS, V0_4_0, V0_5_0, V0_6_0, VERSIONS, open_mixed_fleet, unpack_archive
+from tests.compatibility.releases import (
+    V0_4_0,
+    VERSIONS,
+    open_mixed_fleet,
+    releases_since,
+    unpack_archive,
+)
 from tests.support.matrices import release_except
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until_sync
 
@@ -37,7 +43,7 @@ def workers_of(shop):
 
 
 @pytest.mark.parametrize("app_release", release_except(["r2", "r1"], in_ci=[0]))
-@pytest.mark.parametrize("release", release_except([PREVIOUS, V0_6_0, V0_5_0, V0_4_0], in_ci=[0]))
+@pytest.mark.parametrize("release", release_except(releases_since(V0_4_0), in_ci=[0]))
 def test_the_stored_runs_of_an_app_continue(release, app_release, shop):
     unpack_archive(f"{release}-app", shop.directory)
     shop.worker("shop:app", SHOP_RELEASE=app_release)
@@ -46,7 +52,7 @@ def test_the_stored_runs_of_an_app_continue(release, app_release, shop):
 
 
 @pytest.mark.parametrize("caller", release_except(["older", "newer"], in_ci=[0]))
-@pytest.mark.parametrize("release", release_except([PREVIOUS, V0_6_0, V0_5_0, V0_4_0], in_ci=[0]))
+@pytest.mark.parametrize("release", release_except(releases_since(V0_4_0), in_ci=[0]))
 async def test_a_member_serves_an_older_worker(release, caller, program_of, shop, tmp_path):
     older = program_of(release)
     async with open_mixed_fleet(tmp_path, "a", {"engine.lease": "60s"}) as fleet:
@@ -62,7 +68,7 @@ async def test_a_member_serves_an_older_worker(release, caller, program_of, shop
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("release", [PREVIOUS, V0_6_0, V0_5_0, V0_4_0])
+@pytest.mark.parametrize("release", releases_since(V0_4_0))
 def test_an_older_worker_continues_the_runs_of_a_newer_one(release, program_of, shop):
     older = program_of(release)
     newer = shop.worker("shop:app", SHOP_RELEASE="r2")

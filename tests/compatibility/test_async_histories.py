@@ -17,12 +17,12 @@ from tests.compatibility.async_histories import (
     installed_versions,
     unpack,
 )
-from tests.compatibility.releases import PREVIOUS, V0_3_0, V0_4_0, V0_5_0, V0_6_0
+from tests.compatibility.releases import V0_3_0, releases_since
 from tests.support.matrices import release_except
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.parametrize("release", release_except([PREVIOUS, V0_6_0, V0_5_0, V0_4_0, V0_3_0], in_ci=[0])),
+    pytest.mark.parametrize("release", release_except(releases_since(V0_3_0), in_ci=[0])),
 ]
 
 

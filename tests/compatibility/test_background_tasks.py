@@ -10,7 +10,14 @@ from graft.worker.hosts import app_wire
 from tests.apps.harness import kill_owner
 from tests.compatibility.async_histories import python_of
 from tests.compatibility.background_runs import SHELVED_RUNS, UNFINISHED_RUNS, Mailroom
-from tests.compatibility.releases import PREVIOUS, PREVIOUS_PROTOCOL, V0_5_0, V0_6_0, open_mixed_fleet, unpack_archive
+from tests.compatibility.releases import (
+    PREVIOUS_PROTOCOL,
+    V0_5_0,
+    V0_6_0,
+    open_mixed_fleet,
+    releases_since,
+    unpack_archive,
+)
 from tests.support.matrices import release_except
 from tests.support.waiting import until_sync
 
@@ -26,13 +33,13 @@ assert run.result(60) == 9
 """
 MIXES = [
     (release, *mix.split())
-    for release in (PREVIOUS, V0_6_0, V0_5_0)
+    for release in releases_since(V0_5_0)
     for mix in ("newer older older", "newer older newer", "newer newer older", "older older newer")
 ]
 if app_wire.VERSION == PREVIOUS_PROTOCOL:  # A worker refuses a server with an older protocol.
-    MIXES += [(release, "older", "newer", "newer") for release in (PREVIOUS, V0_6_0)]
+    MIXES += [(release, "older", "newer", "newer") for release in releases_since(V0_6_0)]
 
-each_release = pytest.mark.parametrize("release", release_except([PREVIOUS, V0_6_0, V0_5_0], in_ci=[0]))
+each_release = pytest.mark.parametrize("release", release_except(releases_since(V0_5_0), in_ci=[0]))
 
 
 @pytest.fixture

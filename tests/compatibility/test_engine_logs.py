@@ -6,12 +6,12 @@ import msgspec
 import pytest
 
 from tests.compatibility.record_engine_logs import state_hash
-from tests.compatibility.releases import FIXTURES, RELEASES, V0_2_0, V0_4_0, V0_5_0
+from tests.compatibility.releases import FIXTURES, RELEASES, V0_2_0
 from tests.support.matrices import release_unless
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", release_unless(RELEASES, lambda release: release not in (V0_2_0, V0_4_0, V0_5_0)))
+@pytest.mark.parametrize("release", release_unless(RELEASES, lambda release: release not in (V0_2_0, *RELEASES[4:-2])))
 def test_the_logs_of_a_release_replay_to_its_state_hashes(release):
     logs = msgspec.msgpack.decode(lzma.decompress((FIXTURES / f"{release}-engine-logs.xz").read_bytes()))
     assert len(logs) > 200

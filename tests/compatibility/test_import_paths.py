@@ -13,7 +13,7 @@ import pytest
 import graft
 from graft.import_aliases import MOVED
 from graft.values.classes import class_reference, find_class
-from tests.compatibility.releases import PREVIOUS, V0_4_0, V0_5_0, V0_6_0
+from tests.compatibility.releases import V0_4_0, releases_since
 from tests.support.matrices import release_except
 
 ROOT = Path(__file__).parents[2]
@@ -134,7 +134,7 @@ def test_a_released_module_runs_as_a_program(released, current, tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", release_except([PREVIOUS, V0_6_0, V0_5_0, V0_4_0], in_ci=[0, 1]))
+@pytest.mark.parametrize("release", release_except(releases_since(V0_4_0), in_ci=[0, 1]))
 def test_tasks_are_stored_exactly_as_by_the_previous_release(release, program_of, tmp_path):
     """Their targets are part of plan hashes and cache keys, and their files are part of bundles."""
     (script := tmp_path / "script.py").write_text(STORE_TASKS)

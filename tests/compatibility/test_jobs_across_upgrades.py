@@ -11,14 +11,20 @@ from graft.engine.commands import RULES, rules_for
 from graft.executors.jobs.command import WRONG_VERSION
 from graft.executors.tracking.records import Verdict
 from graft.plan import ErrorRecord
-from tests.compatibility.releases import CLUSTER_VERSIONS, PREVIOUS, V0_2_0, V0_3_0, V0_4_0, V0_5_0, V0_6_0, VERSIONS
+from tests.compatibility.releases import (
+    CLUSTER_VERSIONS,
+    PREVIOUS,
+    V0_2_0,
+    VERSIONS,
+    releases_since,
+)
 from tests.executors.jobs.test_job_transport import jobs  # noqa: F401
 from tests.support.attempts import value
 from tests.support.matrices import release_except
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", release_except([PREVIOUS, V0_6_0, V0_5_0, V0_4_0, V0_3_0, V0_2_0], in_ci=[0]))
+@pytest.mark.parametrize("release", release_except(releases_since(V0_2_0), in_ci=[0]))
 async def test_a_release_runs_jobs_until_the_upgrade_is_finalized(release, program_of, jobs):  # noqa: F811
     number = VERSIONS[release]
     version = CLUSTER_VERSIONS[release]

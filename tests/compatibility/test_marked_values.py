@@ -4,7 +4,7 @@ import signal
 
 import pytest
 
-from tests.compatibility.releases import PREVIOUS, V0_4_0, V0_5_0, V0_6_0
+from tests.compatibility.releases import V0_4_0, releases_since
 from tests.compatibility.test_apps import shop  # noqa: F401
 
 # ruff: noqa: F811
@@ -56,7 +56,7 @@ FINISH = """
 """
 
 
-@pytest.mark.parametrize("release", [PREVIOUS, V0_6_0, V0_5_0, V0_4_0])
+@pytest.mark.parametrize("release", releases_since(V0_4_0))
 def test_an_older_worker_reads_marked_params_results_and_signals(release, program_of, shop):
     shop.write("shop.py", APP)
     newer = shop.worker("shop:app", SHOP_RELEASE="r2")

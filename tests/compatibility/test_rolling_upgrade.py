@@ -9,15 +9,10 @@ import trio
 from graft.engine.commands import CLUSTER_VERSION
 from tests.compatibility.releases import (
     CLUSTER_VERSIONS,
-    PREVIOUS,
     V0_1_0,
-    V0_2_0,
-    V0_3_0,
-    V0_4_0,
-    V0_5_0,
-    V0_6_0,
     open_command_line,
     open_mixed_fleet,
+    releases_since,
 )
 from tests.support.matrices import release_except
 from tests.support.servers import plan_of
@@ -97,9 +92,7 @@ async def restart(fleet, client, member, program=None, version=CLUSTER_VERSION):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "release", release_except([PREVIOUS, V0_6_0, V0_5_0, V0_4_0, V0_3_0, V0_2_0, V0_1_0], in_ci=[0])
-)
+@pytest.mark.parametrize("release", release_except(releases_since(V0_1_0), in_ci=[0]))
 async def test_no_run_is_lost_or_repeated_during_a_rolling_upgrade(release, program_of, tmp_path):
     previous = program_of(release)
     settings = {"engine.lease": "60s"}  # a stalled machine must not turn a `once` step uncertain

@@ -8,14 +8,9 @@ from graft.cli import main
 from graft.engine.commands import CLUSTER_VERSION
 from tests.compatibility.make_fixture import OUTPUTS, RUNS
 from tests.compatibility.releases import (
+    RELEASES,
     STORED,
-    V0_1_0,
     V0_1_0_FORMAT_1,
-    V0_2_0,
-    V0_3_0,
-    V0_4_0,
-    V0_5_0,
-    V0_6_0,
     open_mixed_fleet,
     unpack_fixture,
 )
@@ -94,7 +89,7 @@ def test_unfinished_runs_continue_without_repeating_steps(stored, data, graft, t
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "stored",
-    release_unless(STORED, lambda name: name not in (V0_1_0, V0_2_0, V0_3_0, V0_4_0, V0_5_0, V0_6_0)),
+    release_unless(STORED, lambda name: name not in RELEASES[1:-1]),
     indirect=True,
 )
 async def test_a_stopped_cluster_restarts_and_a_lagging_member_reaches_the_same_state(stored, tmp_path):
