@@ -7,7 +7,7 @@ from typing import Any, Final, Literal, NamedTuple
 
 from attrs import evolve, field, frozen
 
-from graft.engine.records import NONE, Binding, Constraint, Member, Rules, Scope, Spread, Stay
+from graft.engine.records import NONE, SPARE_VOTERS, Binding, Constraint, Member, Rules, Scope, Spread, Stay
 from graft.namespaces import namespace_of, qualify
 from graft.plan import Block, Concurrency, Node, Plan, Tree, decode, plan_hash
 from graft.plan.actions import ValueAction, evaluated_fields
@@ -66,6 +66,10 @@ class Requirements(NamedTuple):
         constraints = self.affinity.constraints if self.affinity else ()
         return next((rule.value for rule in constraints if rule.kind == "stay"), "")
 
+    @property
+    def spares_voters(self) -> bool:
+        return self.affinity != () and SPARE_VOTERS in self.affinity.constraints
+
     def admits(self, member: Member) -> bool:
         """Return whether a member meets the affinity rules other than spreads."""
         return not self.affinity or self.affinity.admits(member)
@@ -91,8 +95,12 @@ class QueueLine(NamedTuple):
         """Return this line for a step that waits for the member with its run's files, or no longer does."""
         if not stay.until:
             return self._replace(preferred=Rules((Constraint("same_as", stay.member, ""),)))
+        return self.requiring(Constraint("stay", stay.member, ""))
+
+    def requiring(self, constraint: Constraint) -> QueueLine:
+        """Return this line with one more required constraint."""
         rules = self.requirements.affinity or Rules()
-        rules = rules._replace(constraints=(*rules.constraints, Constraint("stay", stay.member, "")))
+        rules = rules._replace(constraints=(*rules.constraints, constraint))
         return self._replace(requirements=self.requirements._replace(affinity=rules))
 
 

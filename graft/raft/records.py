@@ -109,6 +109,11 @@ class Configuration(RaftRecord):
     def joint(self) -> bool:
         return bool(self.outgoing)
 
+    @property
+    def voter_ids(self) -> set[str]:
+        """The voters of C_new."""
+        return {member.id for member in self.members if member.role == "voter"}
+
     def find(self, id: str) -> RaftMember | None:
         """Return the member of C_new with this id, if any."""
         return next((member for member in self.members if member.id == id), None)

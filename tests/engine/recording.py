@@ -55,6 +55,7 @@ from graft.engine.commands import (
     RewriteFiles,
     SetQuota,
     SetStandbys,
+    SetVoters,
     StartRun,
     StartRuns,
     encode_command,
@@ -351,6 +352,21 @@ async def merged_starts(base: Path) -> None:
     shop.apply(StartRuns(tuple(map(encode_command, starts)), **shop.stamp()))
     shop.work()
     assert len(shop.ended) == 3
+
+
+async def quorum(base: Path) -> None:
+    """Lose two voters with one step, which then waits for the second."""
+    await trio.lowlevel.checkpoint()
+    harness = EngineHarness()
+    for member in "abc":
+        harness.register(member)
+    harness.apply(SetVoters(("a", "b", "c")))
+    harness.start(flow(task("load")))
+    harness.down("a")
+    harness.register("a")
+    harness.down("b")
+    harness.timers(59_999)
+    harness.timers(1)
 
 
 async def standbys(base: Path) -> None:
@@ -668,6 +684,7 @@ TOGETHER: Final = {
     "deployments": deployments,
     "jobs": jobs,
     "standbys": standbys,
+    "quorum": quorum,
     "log_chunks": log_chunks,
     "carried_files": carried_files,
     "final_files": final_files,

@@ -254,6 +254,7 @@ def change_members(cluster, runs):
     cluster.detach()
     cluster.catch_up()
     cluster.accept(c.SetStandbys(("standby",)))
+    cluster.accept(c.SetVoters(("m",)))
     cluster.accept(c.ForgetMember("standby"))
     cluster.accept(c.DrainMember("m", draining=False))
     cluster.accept(c.AnnounceLeader("m"))

@@ -10,8 +10,6 @@ attempts was rejected: three replicas could then run one after the other in the 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 from graft.engine.graph import QueueLine
 from graft.engine.records import NONE, Binding, Constraint, Rules, Scope, Spread, Step
 from graft.engine.scheduler.placement import Eligibility
@@ -84,14 +82,8 @@ def _resolve(s: State, step: Step, rules: list[AffinityRule]) -> Rules:
     return Rules(tuple(filter(None, constraints)), tuple(dict.fromkeys(spreads)))
 
 
-def _enclosing_scopes(s: State, step: Step | None) -> Iterator[Scope]:
-    while step is not None:
-        yield (scope := s.scope_of(step))
-        step = s.parent_of(scope)
-
-
 def _find_anchor(s: State, step: Step, name: str) -> Step | None:
-    for scope in _enclosing_scopes(s, step):
+    for scope, _ in s.enclosing(step):
         if scope.node == NONE and (ordinal := s.graph_of(scope).ordinals.get(name)) is not None:
             # After an upgrade, the scope may have a plan without this rule, so the step may have been evicted.
             return s.step_in(scope, ordinal) if name in (s.plan_in(scope).anchors or ()) else None
@@ -112,7 +104,7 @@ def _constraint(s: State, step: Step, rule: AffinityRule) -> Constraint | None:
 def _spread(s: State, step: Step, rule: AffinityRule) -> Spread:
     """Return a group's spread in its block, or else the node's in the innermost map, or in the run."""
     kind = "body" if rule.group else "map"
-    scope = next((scope.no for scope in _enclosing_scopes(s, step) if scope.kind == kind), 0)
+    scope = next((scope.no for scope, _ in s.enclosing(step) if scope.kind == kind), 0)
     return Spread(step.run, scope, rule.group or s.name_of(step), rule.target)
 
 

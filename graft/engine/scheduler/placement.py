@@ -105,6 +105,12 @@ class Placement:
         """Return the eligible members without updating the cache."""
         if (pause := self.pause_of(requirements)) is not None:
             return Eligibility((), is_placeable=True, reason=describe_pause(pause))
+        choice = self._apply_rules(requirements, members, config)
+        return _spare_voters(choice, members) if requirements.spares_voters else choice
+
+    def _apply_rules(
+        self, requirements: Requirements, members: Mapping[str, Member], config: ClusterConfig | None
+    ) -> Eligibility:
         min_version = 0 if config is None else config.min_version
         choice = self._choices.get(requirements) or choose(requirements, members.values(), min_version)
         if requirements.affinity and requirements.stays_on in choice.members:
@@ -183,6 +189,16 @@ def _choose_available(capable: Sequence[Member]) -> Eligibility:
         failing = _list_members([member.id for member in accepting])
         return Eligibility((), False, f"{UNPLACEABLE}{HOSTS_FAIL}{failing}: {accepting[0].host_failure}")
     return Eligibility(available, is_placeable=True)
+
+
+def _spare_voters(choice: Eligibility, members: Mapping[str, Member]) -> Eligibility:
+    """Exclude the voters while one of them is down."""
+    down = sorted(member.id for member in members.values() if member.is_voter and (member.stopping or not member.live))
+    if not (down and choice.members):
+        return choice
+    others = tuple(id for id in choice.members if not members[id].is_voter)
+    reason = "" if others else f"it may have killed its members, so it waits for {_list_members(down)} to come back"
+    return Eligibility(others, is_placeable=True, reason=reason)
 
 
 def describe_pause(pause: QueuePause) -> str:

@@ -9,7 +9,7 @@ from graft.engine.records import Step
 from graft.engine.scheduler.ordered import Ordered
 from graft.ids import StepKey
 from graft.reasons import parse_reason
-from graft.statuses import SLEEPING
+from graft.statuses import DEADLINE, SLEEPING
 
 # The names of groups are stored in `Meta.scans`.
 PARKED: Final = "parked"
@@ -22,6 +22,11 @@ def peer_group(run: int, topic: int) -> str:
     return f"peer {run} {topic}"
 
 
+def timeout_group(run: int, scope: int) -> str:
+    """Return the group of the timers of an async flow's timeouts."""
+    return f"timeouts {run} {scope}"
+
+
 def group_of(step: Step) -> str | None:
     """Return the group that a step belongs in, if any."""
     if step.status != "waiting":
@@ -30,6 +35,8 @@ def group_of(step: Step) -> str | None:
         return peer_group(step.peer.no, step.peer.topic)
     if step.reason == SLEEPING:
         return SLEEPS
+    if step.reason == DEADLINE:
+        return timeout_group(step.run, step.scope)
     if step.awaits_answer:
         return QUESTIONS
     return PARKED if step.release and parse_reason(step.reason).kind == "gave_up" else None

@@ -26,6 +26,7 @@ from graft.sim.engine.apps.world import AppWorld, vacancy_ms
 from graft.sim.engine.harness import load, load_and_apply, store
 from graft.sim.engine.injectors import answer_all, heal, inject, start_run
 from graft.sim.engine.merged_starts import check_merged_starts
+from graft.sim.engine.outages import OutageWorld
 from graft.sim.engine.reference_model import FlatFlow
 from graft.sim.engine.trial import Trial
 from graft.sim.engine.world import EngineWorld, key_of
@@ -143,6 +144,8 @@ def _make_world(trial: Trial) -> EngineWorld:
         return AppWorld(trial)
     if any(fault.kind in regions.INJECTORS for fault in trial.faults):
         return regions.RegionWorld(trial, _start)
+    if trial.has_outages:
+        return OutageWorld(trial)
     return RankingWorld(trial) if trial.is_ranked else EngineWorld(trial)
 
 

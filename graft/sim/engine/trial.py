@@ -56,6 +56,7 @@ class Trial:
     `noise` is the per mille rate of unusual attempt outcomes. A flat trial has no faults, and is compared with the
     reference model. In a ranked trial, members have regions and prices. With `is_app`, the flow belongs to an app.
     With `has_backlog` as well, its runs wait on disk. With `has_reclaims`, its workers reclaim their attempts.
+    With `has_outages`, steps kill their members, and all members stop at once.
     """
 
     seed: int
@@ -68,12 +69,13 @@ class Trial:
     is_app: bool = False
     has_backlog: bool = False
     has_reclaims: bool = False
+    has_outages: bool = False
 
     def dumps(self) -> str:
         faults = [[fault.delay_us // 1000, fault.kind, fault.seed] for fault in self.faults]
         fields = {"seed": self.seed, "slots": self.slots, "noise": self.noise, "troubles": faults}
         fields |= {"is_flat": self.is_flat, "is_ranked": self.is_ranked, "is_app": self.is_app}
-        fields |= {"has_backlog": self.has_backlog, "has_reclaims": self.has_reclaims}
+        fields |= {"has_backlog": self.has_backlog, "has_reclaims": self.has_reclaims, "has_outages": self.has_outages}
         return json.dumps(fields | {"plan": json.loads(encode(self.plan))}, separators=(",", ":"))
 
 
@@ -102,9 +104,10 @@ def draw(seed: int) -> Trial:
 
 
 def draw_with_placement(seed: int) -> Trial:
-    """Draw a trial with affinity rules, ranked members, or both."""
+    """Draw a trial with affinity rules, ranked members, or both. Half of those with only rules have outages."""
     draw_trial, is_ranked = ((draw_with_affinity, False), (draw, True), (draw_with_affinity, True))[seed % 3]
-    return evolve(draw_trial(seed), is_ranked=is_ranked)
+    has_outages = not is_ranked and stream(seed, "outage").chance(500)
+    return evolve(draw_trial(seed), is_ranked=is_ranked, has_outages=has_outages)
 
 
 def draw_with_affinity(seed: int) -> Trial:
