@@ -56,6 +56,7 @@ def test_compose_services_have_valid_settings() -> None:
         mounts = dict(volume.split(":")[:2] for volume in service["volumes"])
         assert mounts.keys() <= compose["volumes"].keys()
         assert settings.storage.directory in mounts.values()
+        assert service["environment"]["GRAFT_DATA"] == settings.storage.directory  # for commands in the container
         assert set(service["depends_on"]) == {"certs"}
         assert settings.observability.http_listen in service["healthcheck"]["test"][-1]
         assert float(service["stop_grace_period"].rstrip("s")) > STOP_SECONDS

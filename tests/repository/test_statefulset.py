@@ -12,6 +12,7 @@ from graft.member.server.identity import DirectoryIdentity
 from graft.member.server.prober import FoundCluster, PeerState, Wait, decide
 from graft.platform.privileges import CAPABILITIES
 from graft.raft import RaftMember
+from tests.executors.kubernetes.kubelet import expand
 
 yaml = pytest.importorskip("yaml")
 FILE = Path(__file__).resolve().parents[2] / "examples" / "deploy" / "kubernetes" / "graft.yaml"
@@ -26,11 +27,8 @@ def settings_of(objects: dict[str, Any], pod: str, directory: Path) -> Settings:
     """Load a pod's settings from the mounted file and the environment, expanding its references."""
     (container,) = objects["StatefulSet"]["spec"]["template"]["spec"]["containers"]
     assert container["args"] == ["graft", "serve", "--config", "/etc/graft/graft.toml"]
-    environ = {
-        variable["name"]: variable["value"].replace("$(POD_NAME)", pod).replace("$(MILLICORES)", "1000")
-        for variable in container["env"]
-        if "value" in variable
-    }
+    environ = {"POD_NAME": pod, "GRAFT_POD_IP": "10.0.0.7", "MILLICORES": "1000"}
+    environ |= {item["name"]: expand(item["value"], environ) for item in container["env"] if "value" in item}
     file = directory / "graft.toml"
     file.write_text(objects["ConfigMap"]["data"]["graft.toml"])
     return load([str(file)], environ=environ, host_name=pod).settings
@@ -45,7 +43,7 @@ def test_every_pod_has_valid_settings(objects: dict[str, Any], tmp_path: Path) -
         assert unfit_for_serving(settings) == []
         assert settings.node_id == pod
         assert list(settings.discovery.initial_set()) == pods
-        assert settings.transport.advertise_address == f"{pod}.{spec['serviceName']}:{settings.transport.listen_port}"
+        assert settings.transport.advertise_address == f"[10.0.0.7]:{settings.transport.listen_port}"
 
 
 def test_steps_are_isolated_and_a_pod_mounts_only_its_own_key(objects: dict[str, Any], tmp_path: Path) -> None:

@@ -48,6 +48,11 @@ def store(percent, *, removes_early=0, rejected="0x60"):
     return {f'{name}{{job="graft",instance="a"}}': series for name, series in values.items()}
 
 
+def lagging(*, is_connected):
+    values = {"graft_raft_follower_lag_entries": 20_000, "graft_peer_connected": int(is_connected)}
+    return {f'{name}{{job="graft",instance="a",peer="w"}}': f"{value}x60" for name, value in values.items()}
+
+
 def denials(values, instance="a"):
     return {f'graft_denials_total{{job="graft",instance="{instance}"}}': values}
 
@@ -62,6 +67,8 @@ PARKED_RUN = blocked("parked", "1x60") | {'graft_runs_parked{job="graft",flow="o
 NONE = member("a", 10, leads=1) | member("b", 10) | member("c", 10)
 SCENARIOS = {
     "a worker is scaled away": (THREE | member("w", 10, is_voter=0) | down("x", "other"), 30, []),
+    "its lag grows meanwhile": (THREE | lagging(is_connected=False), 30, []),
+    "a connected follower lags": (THREE | lagging(is_connected=True), 30, ["FollowerLagging"]),
     "a voter runs an older release": (TWO | {'graft_raft_leads{job="graft",instance="c"}': "0x60"}, 30, []),
     "a pod crashes at a new address": (TWO | member("c", 10) | down("new"), 30, ["MemberDown", "VoterMissing"]),
     "it is still down a day later": (TWO | member("c", 10) | down("new"), MINUTES, ["MemberDown", "VoterMissing"]),
