@@ -117,6 +117,14 @@ def rate_limit_delay(error: GraftError, remaining_seconds: float) -> float | Non
     return min(remaining_seconds, seconds * (1 + jitter)) if seconds <= remaining_seconds else None
 
 
+def needs_second_attempt(failures: int, error: GraftError) -> bool:
+    """Return whether to try again although the time is up, because one silent connection has used all of it.
+
+    A sole address may be a load balancer, which gives the next connection to a healthy member.
+    """
+    return failures == 1 and isinstance(error, Unreachable)
+
+
 def backoff_seconds(repeats: int) -> float:
     """Return the pause before an attempt, given how many have failed since each address was tried once."""
     return min(MAX_BACKOFF, MIN_BACKOFF * 2.0 ** min(repeats, 10))

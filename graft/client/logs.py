@@ -1,6 +1,6 @@
 """Streaming and querying of a run's logs across all members, each of which stores only the attempts that it ran.
 
-Each member gets a separate connection with a short timeout, so that an unreachable one does not delay the rest. The
+Each member gets a separate link with a short timeout, so that an unreachable one does not delay the rest. The
 lines of unreachable and removed members come from the archive, which any member can serve.
 """
 
@@ -9,7 +9,7 @@ from __future__ import annotations
 import copy
 import heapq
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
-from contextlib import AbstractContextManager, AsyncExitStack, aclosing
+from contextlib import AsyncExitStack, aclosing
 from typing import Final
 
 import trio
@@ -20,7 +20,7 @@ from graft.api.logs import LogLine
 from graft.api.protocol import OnMemberLost
 from graft.api.wire import pack, unpack
 from graft.client.failover import is_transient
-from graft.client.link import Link
+from graft.client.link import MemberLink
 from graft.client.streams import Pump, background_stream, poll_while_crowded, resumable_stream
 from graft.errors import GraftError, NoQuorum
 from graft.transport.channel import Channel
@@ -47,15 +47,18 @@ Delivered = dict[tuple[str, str], int]
 Members = Callable[[], Awaitable[Mapping[str, str | None]]]
 """A function that returns each member's address by name, or None for a member that is down."""
 
+LinkTo = Callable[[str, str], MemberLink]
+"""A function that returns the link to a member, given its name and its address."""
+
 
 class LogMerger:
-    """A reader for the logs of a run or a step. `link_to` opens a connection to one address."""
+    """A reader for the logs of a run or a step."""
 
     def __init__(
         self,
         request: pb.LogsRequest,
         members: Members,
-        link_to: Callable[[str], AbstractContextManager[Link]],
+        link_to: LinkTo,
         nursery: trio.Nursery,
         lost: OnMemberLost,
     ) -> None:
@@ -96,21 +99,21 @@ class LogMerger:
     async def _lines(self, member: MemberLogs, *, is_archive: bool = False) -> AsyncGenerator[LogLine, None]:
         """Yield one member's lines until they end or the member becomes unreachable."""
         assert member.address is not None
-        with self._link_to(member.address) as link:
-            try:
-                async with aclosing(resumable_stream(link, self._nursery, member.pump, lambda: 0)) as lines:
-                    async for line in lines:
-                        member.is_lost = False
-                        yield line  # noqa: ASYNC119 - closed by its caller
-            except GraftError as error:
-                if not is_transient(error):
-                    raise
-                if not isinstance(self._failure, NoQuorum):  # keep the more informative error
-                    self._failure = error
-                member.is_lost |= is_archive  # only its own stream reports a member as lost
-                self._mark_lost(member, error.message)
-            else:
-                member.is_lost = False
+        link = self._link_to(member.name, member.address)
+        try:
+            async with aclosing(resumable_stream(link, self._nursery, member.pump, lambda: 0)) as lines:
+                async for line in lines:
+                    member.is_lost = False
+                    yield line  # noqa: ASYNC119 - closed by its caller
+        except GraftError as error:
+            if not is_transient(error):
+                raise
+            if not isinstance(self._failure, NoQuorum):  # keep the more informative error
+                self._failure = error
+            member.is_lost |= is_archive  # only its own stream reports a member as lost
+            self._mark_lost(member, error.message)
+        else:
+            member.is_lost = False
 
     async def _archived(self) -> AsyncGenerator[LogLine, None]:
         """Yield the undelivered archived lines of all members except those that are responding."""
@@ -223,7 +226,7 @@ def log_pump(request: pb.LogsRequest, member: str = "", delivered: Delivered | N
 async def gather_log_slices(
     query: LogQuery,
     addresses: Mapping[str, str | None],
-    link_to: Callable[[str], AbstractContextManager[Link]],
+    link_to: LinkTo,
     read: pb.Read,
 ) -> list[LogSlice]:
     """Query every member, and the archive for those that do not respond. Raises an error if none does."""
@@ -234,10 +237,8 @@ async def gather_log_slices(
 
     async def fetch(member: str, query: LogQuery) -> LogSlice:
         request = pb.LogSliceRequest(query=pack(query), read=read)
-        with link_to(live[member]) as link:
-            return unpack(
-                LogSlice, await link.retry(lambda channel, _: channel.call("Workflows", "SliceLogs", request))
-            )
+        link = link_to(member, live[member])
+        return unpack(LogSlice, await link.retry(lambda channel, _: channel.call("Workflows", "SliceLogs", request)))
 
     async def collect(member: str) -> None:
         try:

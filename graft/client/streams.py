@@ -18,7 +18,7 @@ from graft.api.run_query import FIELDS, RunPage, RunQuery
 from graft.api.runs import EventView, RunSummary
 from graft.api.wire import decode_value, unpack
 from graft.client.failover import is_transient
-from graft.client.link import Link
+from graft.client.link import Link, MemberLink
 from graft.errors import ExpressionError, GraftError, Rejected, UsageError
 from graft.statuses import FINAL
 from graft.transport.channel import Channel
@@ -39,7 +39,7 @@ END: Final = 1  # the cursor after the last page, since runs are numbered from 1
 
 
 def resumable_stream(
-    link: Link, nursery: trio.Nursery, pump: Pump[T], progress: Callable[[], int]
+    link: Link | MemberLink, nursery: trio.Nursery, pump: Pump[T], progress: Callable[[], int]
 ) -> AsyncGenerator[T, None]:
     """Yield the items that `pump(channel, send)` sends, calling it again on a new channel after a transient error.
 
@@ -78,7 +78,7 @@ async def background_stream(
 
 
 async def _retry_while_progressing(
-    link: Link, attempt: Callable[[Channel, int], Awaitable[None]], progress: Callable[[], int]
+    link: Link | MemberLink, attempt: Callable[[Channel, int], Awaitable[None]], progress: Callable[[], int]
 ) -> None:
     while True:
         before = progress()

@@ -16,6 +16,8 @@ from graft.client import Client
 from graft.client import logs as logs_module
 from graft.errors import NoQuorum, UnknownRun, Unreachable
 from graft.member.embedded.engine import Embedded
+from graft.member.server.relay import ReadRelay
+from graft.transport.limits import Limits
 from tests.support.servers import open_engine, open_services, plan_of
 from tests.support.waiting import until
 
@@ -63,7 +65,9 @@ class Members:
         finished = self._finished[name] = trio.Event()
         with trio.CancelScope() as scope:
             listen = self.addresses[name]
-            async with open_services(self._engines[name], listen=listen, membership=_Seen(self, name), wrap=wrap):
+            relay = ReadRelay(name, lambda: self.addresses, self._nursery, None, Limits())
+            seen = _Seen(self, name)
+            async with open_services(self._engines[name], listen=listen, membership=seen, wrap=wrap, relay=relay):
                 task_status.started(scope)
                 await trio.sleep_forever()
         finished.set()

@@ -21,6 +21,7 @@ from graft.errors import Denied, GraftError, Rejected, RunConflict, Unreachable
 from graft.member.embedded.socket_server import SingleMember
 from graft.sdk.client_threads import client_threads
 from graft.sdk.direct.routes import routes
+from graft.sdk.direct.sending import Sender
 from graft.sdk.processes import engines
 from graft.security.certs import generate_dev_certificates
 from graft.security.tls import ServerSecurity
@@ -316,6 +317,26 @@ def test_an_option_that_the_cluster_would_ignore_is_refused(member, no_session, 
     with pytest.raises(Rejected, match="14"):
         graft.start(member.flow(), priority=1)
     assert not member.requests
+
+
+def test_a_start_gets_a_second_connection_when_its_only_one_goes_silent(member, no_session, monkeypatch):
+    flow = member.flow()
+    graft.start(flow)
+    monkeypatch.setattr("graft.sdk.direct.sending.RETRY_SECONDS", 0)
+    monkeypatch.setattr("graft.sdk.direct.sending.CALL_SECONDS", 0.2)
+
+    async def stay_silent(request, proceed):
+        await trio.sleep_forever()
+
+    def pause_after(sender, error, stream, original=Sender._pause_after):
+        until_sync(lambda: member.intercept is None)
+        monkeypatch.setattr("graft.sdk.direct.sending.CALL_SECONDS", DEFAULT_TIMEOUT_SECONDS)
+        return original(sender, error, stream)
+
+    monkeypatch.setattr(Sender, "_pause_after", pause_after)
+    member.intercept_once(stay_silent)
+    assert graft.start(flow).created
+    assert len(member.peers) == 2
 
 
 def test_connect_timeout_does_not_end_a_slow_start_on_a_member_that_responds(member, no_session, monkeypatch):

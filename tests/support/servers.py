@@ -29,6 +29,7 @@ async def open_services(
     wrap: Wrap = lambda name, handler: handler,
     membership: Any = None,
     security: ServerSecurity | None = None,
+    relay: Any = None,
 ) -> AsyncIterator[str]:
     """Serve `engine` and yield its address. `wrap(method, handler)` can replace a handler."""
     handlers = {
@@ -39,6 +40,8 @@ async def open_services(
         service: {name: wrap(name, handler) for name, handler in methods.items()}
         for service, methods in handlers.items()
     }
+    if relay is not None:
+        services["Workflows"] = relay.wrap(services["Workflows"])
     async with open_server(services, listen=[listen], limits=QUICK, security=security) as server:
         yield server.addresses[0]
 

@@ -1,13 +1,18 @@
-"""Key operations across a cluster. Each member has its own data keys, so each is called directly."""
+"""Key operations across a cluster. Each member has its own data keys, so each is called directly.
+
+Members cannot relay these calls, since a member's certificate does not have an operator's role.
+"""
 
 from __future__ import annotations
 
+from contextlib import AsyncExitStack
 from pathlib import Path
 
 from attrs import evolve
 
 from graft.api.membership import KeyStatus, MemberView
 from graft.client import Client
+from graft.client.addresses import parse_addresses
 from graft.errors import GraftError, UsageError
 from graft.service.maintenance.key_rotation import key_status, rotate_offline
 from graft.use_cases.connections.location import Location
@@ -31,13 +36,30 @@ async def cluster_keys(location: Location, client: Client, *, rotate: bool) -> K
             elif not member.address:
                 raise UsageError("its address is unknown", hint="try again when it has joined")
             else:
-                options = evolve(location, servers=(member.address,)).client_options()
-                options["patience_seconds"] = 0.0
-                async with Client(member.address, **options) as direct:
-                    report[member.id] = await _call(direct, member, rotate)
+                report[member.id] = await _call_directly(location, member, rotate)
         except GraftError as error:
             report[member.id] = error
     return report
+
+
+async def _call_directly(location: Location, member: MemberView, rotate: bool) -> KeyStatus:
+    """Call a member at its advertised address, or else at whichever of the user's addresses leads to it."""
+    problems: list[str] = []
+    for address in dict.fromkeys([member.address, *parse_addresses(location.servers)]):
+        async with AsyncExitStack() as stack:
+            try:
+                options = evolve(location, servers=(address,)).client_options()
+                options["patience_seconds"] = 0.0
+                direct = await stack.enter_async_context(Client(address, **options))
+                responder = (await direct.status()).member
+            except GraftError as error:
+                problems.append(error.message)
+                continue
+            if responder == member.id:
+                return await _call(direct, member, rotate)
+            problems.append(f"{responder} responded in its place")
+    hint = f"this command connects to each member: add an address of {member.id} to --server, such as a forwarded port"
+    raise GraftError(problems[0], hint=hint)
 
 
 async def _call(client: Client, member: MemberView, rotate: bool) -> KeyStatus:

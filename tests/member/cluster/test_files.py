@@ -258,7 +258,7 @@ async def test_large_file_uses_a_dedicated_connection_if_supported(tmp_path: Pat
 
 async def test_idle_file_connection_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise connections would accumulate as workers come and go."""
-    monkeypatch.setattr("graft.member.cluster.files.UNUSED_SECONDS", 0.1)
+    monkeypatch.setattr("graft.transport.channel_pool.UNUSED_SECONDS", 0.1)
 
     async def file(request: pb.FileRequest, _caller: object) -> AsyncGenerator[pb.FileChunk, None]:
         yield pb.FileChunk(data=b"content")
