@@ -169,6 +169,27 @@ def test_a_mounted_disk_is_no_part_of_the_machine():
     assert list(filter(files.is_machine_path, machine + data)) == machine
 
 
+def test_the_project_directories_of_images_are_no_part_of_the_machine(monkeypatch):
+    monkeypatch.setattr(files, "_PYTHON_DIRECTORIES", ("/usr/src/app/.venv/", "/usr/"))
+    machine = ["/usr/local/lib/a", "/usr/applications", "/usr/src/app/.venv/lib/a.py"]
+    data = ["/usr/src/app", "/usr/src/app/src/a.txt", "/usr/local/src/a", "/usr/app/a"]
+    assert list(filter(files.is_machine_path, machine + data)) == machine
+
+
+async def test_a_command_is_traced_where_process_vm_readv_is_forbidden(in_supervisor):
+    number = {"x86_64": 310, "aarch64": 270}[os.uname().machine]
+    rules = [(0x20, 0, 0, 0), (0x15, 0, 1, number), (0x06, 0, 0, 0x50001), (0x06, 0, 0, 0x7FFF0000)]  # EPERM for it
+    in_supervisor(
+        "import ctypes, struct; word = ctypes.c_ulong; prctl = ctypes.CDLL(None).prctl; "
+        f"code = ctypes.create_string_buffer(b''.join(struct.pack('HBBI', *rule) for rule in {rules})); "
+        "assert prctl(38, word(1), word(0), word(0), word(0)) == 0; "
+        f"assert prctl(22, word(2), struct.pack('HP', {len(rules)}, ctypes.addressof(code))) == 0"
+    )
+    # A bad address fails the call, and must not end the tracing.
+    journal = await trace_python("ctypes.CDLL(None).open(ctypes.c_void_p(8), 0); open('data').close()")
+    assert kinds(journal, "data") == ["read"]
+
+
 @pytest.mark.parametrize(
     ("arguments", "expected"),
     [
