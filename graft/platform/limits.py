@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import signal
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -12,6 +13,9 @@ from graft.platform import LINUX
 
 CGROUP_ROOT: Final = Path("/sys/fs/cgroup")
 OWN_CGROUPS: Final = Path("/proc/self/cgroup")
+OWN_OOM_SCORE: Final = Path("/proc/self/oom_score_adj")
+VMSTAT: Final = Path("/proc/vmstat")
+MAX_OOM_SCORE: Final = 1000
 
 
 def processors() -> float:
@@ -56,12 +60,21 @@ def kernel_kills() -> int:
     if not LINUX:
         return 0
     try:
-        return int(Path("/proc/vmstat").read_bytes().partition(b"\noom_kill ")[2].partition(b"\n")[0])
+        return int(VMSTAT.read_bytes().partition(b"\noom_kill ")[2].partition(b"\n")[0])
     except (OSError, ValueError):
         return 0
 
 
-def raise_oom_score() -> None:
-    """Make this process the first that Linux kills when memory runs out."""
+def memory_remark(status: int, kills_before: int) -> str:
+    """Return a clause to add to an exit status if the kernel has probably killed the process for memory, or "".
+
+    `kills_before` is `kernel_kills()` from its start. That counts the whole machine, so the cause is never certain.
+    """
+    is_killed = status in (-signal.SIGKILL, 128 + signal.SIGKILL)  # A shell reports the second for its child.
+    return ", probably for lack of memory" if is_killed and kernel_kills() > kills_before else ""
+
+
+def raise_oom_score(amount: int = 2 * MAX_OOM_SCORE) -> None:
+    """Make Linux kill this process and its future children sooner when memory runs out: by default, first of all."""
     with suppress(OSError):
-        Path("/proc/self/oom_score_adj").write_text("1000")
+        OWN_OOM_SCORE.write_text(str(min(int(OWN_OOM_SCORE.read_text()) + amount, MAX_OOM_SCORE)))

@@ -64,6 +64,7 @@ class HostSettings:
     hang_seconds: float = 0.5  # a host that is unresponsive for this long gets no new attempts
     lease_grace_ms: int = 500  # between lease expiry and SIGKILL
     namespaces: Mapping[str, NamespacePolicy] = field(factory=dict)
+    oom_score_increase: int = 0  # added to the `oom_score_adj` that hosts inherit, and pass on to their commands
 
     @property
     def is_confined(self) -> bool:

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from graft.platform.limits import memory_remark
 from graft.platform.processes import signal_name
 from graft.worker.assignment import Outcome
 from graft.worker.failures import AttemptLost, StepFailure
@@ -60,7 +61,8 @@ def _exit_failure(host: HostProcess) -> StepFailure:
         return AttemptLost("lost_member", f"the step's process terminated: {host.down_reason}")
     if status < 0:
         name = signal_name(-status)
-        return StepFailure(f"signal.{name}", f"the step's process was killed by {name}", is_trusted=True)
+        title = f"the step's process was killed by {name}{memory_remark(status, host.kills_before)}"
+        return StepFailure(f"signal.{name}", title, is_trusted=True)
     return StepFailure(
         f"exit.{status}", f"the step's process exited with {status} before the function returned", is_trusted=True
     )

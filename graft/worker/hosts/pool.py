@@ -524,7 +524,8 @@ class HostedWorker:
         if user is not None:
             worker = attrs.evolve(worker, file_dir=worker.file_dir and user.blob_directory(worker.file_dir))
             command = user.command(command)
-        hello = make_hello(worker, umask=None if caller is None else caller.umask)
+        umask = None if caller is None else caller.umask
+        hello = make_hello(worker, umask=umask, oom_score_increase=settings.oom_score_increase)
         if caller is None:
             variables = host_environment(os.environ, settings.pass_environment, settings.environment, user)
             return await start_host(self._supervisor, variables, working_directory(), hello, command)

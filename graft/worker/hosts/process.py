@@ -21,6 +21,7 @@ import trio
 
 from graft.namespaces import unqualified
 from graft.plan.calls import needs_coroutine
+from graft.platform.limits import kernel_kills, memory_remark
 from graft.platform.processes import processes, signal_name
 from graft.security.keys.file_keys import file_key
 from graft.worker.assignment import Assignment, Outcome, Settle
@@ -107,6 +108,7 @@ class HostProcess(AttemptSender[HostedAttempt, wire.HostMessage]):
         self.down_reason: str | None = None
         self.gone = trio.Event()  # its processes have been killed too
         self.exit_status: int | None = None  # set if it exited without being marked as down
+        self.kills_before = kernel_kills()  # when it started
         self.tenant: Hashable = None  # see `HostGroup.tenant_of`
         self.switches = 0  # between tenants
         self.used_at = 0.0  # when it became ready or last reported an outcome
@@ -270,7 +272,8 @@ class HostProcess(AttemptSender[HostedAttempt, wire.HostMessage]):
             self.mark_down("its process supervisor died")
         else:
             self.exit_status = status if self.down_reason is None else None
-            self.mark_down(f"it was killed by {signal_name(-status)}" if status < 0 else f"it exited with {status}")
+            reason = f"it was killed by {signal_name(-status)}" if status < 0 else f"it exited with {status}"
+            self.mark_down(reason + memory_remark(status, self.kills_before))
 
     async def _write(self) -> None:
         while True:
@@ -384,11 +387,13 @@ def wait_until_gone(tag: str, seconds: float) -> bool:
     return True
 
 
-def make_hello(settings: WorkerSettings, import_path: Sequence[str] = (), umask: int | None = None) -> wire.Hello:
+def make_hello(
+    settings: WorkerSettings, import_path: Sequence[str] = (), umask: int | None = None, oom_score_increase: int = 0
+) -> wire.Hello:
     """Build the first message to a host, whose working directory may differ from ours."""
     logs, files = settings.log_dir, settings.file_dir
     settings = attrs.evolve(settings, log_dir=logs and logs.absolute(), file_dir=files and files.absolute())
-    return wire.Hello(settings, tuple(import_path), umask, file_key(settings.log_dir))
+    return wire.Hello(settings, tuple(import_path), umask, file_key(settings.log_dir), oom_score_increase)
 
 
 def working_directory() -> Path:
