@@ -40,7 +40,10 @@ from graft.worker import Assignment, Outcome
 from graft_dsl import Compiled, compile_text
 
 REQUEST_METHODS: Final = {
-    method.name: method for method in METHODS.values() if method.service == "Workflows" and not method.client_streaming
+    method.name: method
+    for method in METHODS.values()
+    if method.service == "Workflows" and not method.client_streaming
+    if method.name != "IdentifyFiles"  # It is not part of the service, and reads this machine's files.
 }
 CALLER: Final = anonymous_caller("fuzzer", "ann")
 TIMEOUT_SECONDS: Final = 2.0  # of virtual time

@@ -38,6 +38,7 @@ async def test_every_rpc_has_a_handler(tmp_path):
         handled = {f"Workflows/{name}" for name in workflow_handlers(LocalService(engine))}
         handled |= {f"Cluster/{name}" for name in cluster_handlers(SingleMember(engine))}
     handled.add("Workflows/Attach")  # its handler is part of the dispatch pipeline
+    handled.add("Workflows/IdentifyFiles")  # added by `with_environments`
     assert handled == {name for name, method in METHODS.items() if method.callers != CALLERS["MEMBERS"]}
 
 
