@@ -68,7 +68,7 @@ class Requirements(NamedTuple):
 
     @property
     def spares_voters(self) -> bool:
-        return self.affinity != () and SPARE_VOTERS in self.affinity.constraints
+        return SPARE_VOTERS in self.affinity.constraints if self.affinity else False
 
     def admits(self, member: Member) -> bool:
         """Return whether a member meets the affinity rules other than spreads."""
