@@ -40,7 +40,7 @@ def test_the_step_waits_until_the_voter_is_back():
     harness = kill_two_members()
     assert "the step may be the cause" in harness.last_events[KEY][1]
     harness.reload()
-    assert harness.engine.explain(KEY) == "it may have killed its members, so it waits for b to come back"
+    assert harness.engine.explain(KEY) == "it may have killed its members, so it waits briefly for b to come back"
     harness.register("b")
     assert member_of(harness)
 

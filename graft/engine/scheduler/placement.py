@@ -197,7 +197,9 @@ def _spare_voters(choice: Eligibility, members: Mapping[str, Member]) -> Eligibi
     if not (down and choice.members):
         return choice
     others = tuple(id for id in choice.members if not members[id].is_voter)
-    reason = "" if others else f"it may have killed its members, so it waits for {_list_members(down)} to come back"
+    reason = (
+        "" if others else f"it may have killed its members, so it waits briefly for {_list_members(down)} to come back"
+    )
     return Eligibility(others, is_placeable=True, reason=reason)
 
 
