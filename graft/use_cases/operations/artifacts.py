@@ -6,7 +6,7 @@ import os
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing, suppress
 from fnmatch import fnmatchcase
-from hashlib import sha256
+from hashlib import file_digest, sha256
 from itertools import count
 from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING
@@ -72,8 +72,13 @@ def local_name(name: str) -> str:
     return path.name if path.is_absolute() or ".." in path.parts else name
 
 
-async def download_artifact(content: AsyncGenerator[bytes, None], artifact: ArtifactView, destination: Path) -> None:
-    """Download an artifact atomically. Raises UsageError on a write failure, StoreCorrupt on a checksum mismatch."""
+async def download_artifact(
+    content: AsyncGenerator[bytes, None], artifact: ArtifactView, destination: Path, *, keeps_copy: bool = False
+) -> Path | None:
+    """Download an artifact atomically. With `keeps_copy`, return the new name of a differing file that it replaces.
+
+    Raises UsageError on a write failure, and StoreCorrupt on a checksum mismatch.
+    """
     unfinished, digest = temporary_sibling(destination), sha256()
     try:
         destination.parent.mkdir(parents=True, exist_ok=True)
@@ -88,9 +93,22 @@ async def download_artifact(content: AsyncGenerator[bytes, None], artifact: Arti
             raise StoreCorrupt(
                 f"{artifact.name} of {artifact.path} does not match its checksum", hint="see `graft doctor`"
             )
+        copy = _move_aside(destination, artifact.sha256) if keeps_copy else None
         os.replace(unfinished, destination)
+        return copy
     except OSError as error:
         raise UsageError(f"{destination} cannot be written: {error.strerror or error}") from error
     finally:
         with suppress(OSError):
             unfinished.unlink()
+
+
+def _move_aside(path: Path, expected_sha256: str) -> Path | None:
+    """Rename a file that has other contents, as `cp --backup=numbered` does, and return its new name."""
+    if not path.is_file():
+        return None
+    with path.open("rb") as file:
+        if file_digest(file, "sha256").hexdigest() == expected_sha256:
+            return None
+    names = (path.with_name(f"{path.name}.~{number}~") for number in count(1))
+    return path.rename(next(name for name in names if not os.path.lexists(name)))
