@@ -142,7 +142,9 @@ def test_an_ephemeral_run_and_the_variable_turn_syncing_off(disk, monkeypatch):
 def test_a_failed_sync_is_a_warning(disk, capsys):
     disk.error = OSError(errno.EIO, "Input/output error")
     run_locally("flow.toml", 'nodes.a.run = "touch a"')
-    assert "a power cut may lose the files of a: syncing them failed" in " ".join(capsys.readouterr().err.split())
+    assert "the files of a may be incomplete, now or after a power cut: syncing them failed" in " ".join(
+        capsys.readouterr().err.split()
+    )
 
 
 def test_an_endless_sync_is_a_warning(disk, monkeypatch, capsys):
@@ -230,7 +232,9 @@ async def test_a_clean_shutdown_records_a_waiting_result(disk, monkeypatch, tmp_
     async with serve(field) as (_, client):
         view = await client.wait(run_id)
     assert (view.status, (tmp_path / "ledger").read_text()) == ("succeeded", "1\n")
-    assert view.warnings == ("a power cut may lose the files of a: Graft stopped before they were synced",)
+    assert view.warnings == (
+        "the files of a may be incomplete, now or after a power cut: Graft stopped before they were synced",
+    )
 
 
 PUBLISH = """
