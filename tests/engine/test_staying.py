@@ -4,8 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from graft.engine.commands import DrainMember, RecordFiles
-from graft.engine.scheduler.staying import DATABASE_WAIT_MS, WAIT_MS
+from graft.engine.commands import RULES, DrainMember, RecordFiles
+from graft.engine.replay_rules import STAYING_RULES
+from graft.engine.scheduler.staying import DATABASE_WAIT_MS, WAIT_MS, WARNING_MS
 from graft.sim.engine.runner import check_replay, run_world
 from graft.sim.engine.trial import draw_with_affinity
 from graft.sim.engine.world import EngineWorld
@@ -19,10 +20,10 @@ nodes.test = { run = "true", needs = ["clone"], for_each = [1] %s }
 """
 
 
-def start(text, slots=1, **options):
-    harness = EngineHarness(slots=(("*", slots),), **options)
+def start(text, slots=1, rules=RULES):
+    harness = EngineHarness(slots=(("*", slots),))
     for member in "abc":
-        harness.register(member)
+        harness.register(member, rules=rules)
     harness.start(compile_text(f"name = 'f'\n{text}", base=Path()).plan)
     return harness
 
@@ -42,8 +43,8 @@ def finish(harness, name=None, *, holds=False, is_database=False):
     return attempt.member
 
 
-def clone_and_map(keys="", slots=1, **hold):
-    harness = start(CLONE_AND_MAP % keys, slots)
+def clone_and_map(keys="", slots=1, rules=RULES, head="", **hold):
+    harness = start(head + CLONE_AND_MAP % keys, slots, rules)
     assert finish(harness, **hold) == "a"
     harness.reload()
     harness.items(harness.decides[0], 9)
@@ -58,8 +59,84 @@ def test_a_map_stays_while_the_holder_has_slots():
     assert running(clone_and_map(slots=9, holds=True)) == ["a"] * 9
 
 
-def test_a_wide_map_waits_briefly_for_a_full_holder():
+def warnings(harness):
+    return harness.engine.state.runs[1].file_warnings
+
+
+def wait(harness, milliseconds):
+    for _ in range(milliseconds // 1000):
+        harness.timers(1000)
+
+
+def test_a_map_stays_for_as_long_as_its_holder_is_up_and_warns_once():
+    harness = clone_and_map(', timeout = "1s"', holds=True)
+    wait(harness, WARNING_MS - 1000)
+    assert not warnings(harness)
+    harness.reload()
+    wait(harness, 1000)
+    (warning,) = warnings(harness)
+    assert 'set `affinity = { prefer = { spread = "members" } }` on test' in warning
+    harness.timers(86_400_000)
+    assert (finish(harness), running(harness), warnings(harness)) == ("a", ["a"], (warning,))
+    harness.down("a")
+    assert running(harness) == ["b", "c"]
+
+
+def test_short_waits_add_up():
+    harness = start(
+        'nodes.clone.run = "true"\nnodes.test = { run = "true", needs = ["clone"], for_each = [1], max_parallel = 2 }'
+    )
+    finish(harness, holds=True)
+    harness.items(harness.decides[0], 9)
+    for _ in range(6):
+        assert not warnings(harness)
+        wait(harness, WARNING_MS // 6)
+        finish(harness)
+    assert len(warnings(harness)) == 1
+
+
+def test_a_wait_costs_nothing_while_no_other_member_is_free_or_the_run_is_paused():
     harness = clone_and_map(holds=True)
+    harness.pause()
+    wait(harness, 2 * WARNING_MS)
+    harness.unpause()
+    wait(harness, WAIT_MS)
+    for member in "bc":
+        harness.drain_member(member)
+    wait(harness, 2 * WARNING_MS)
+    assert not warnings(harness)
+
+
+@pytest.mark.parametrize(
+    ("head", "keys", "stay_ms"),
+    [
+        ("", ', queue_timeout = "100s"', 50_000),
+        ("", ', total_timeout = "100s", queue_timeout = "1h"', 50_000),
+        ('timeout = "100s"', "", 50_000),
+        ("", ', queue_timeout = "12s"', WAIT_MS),
+        ("", ', queue_timeout = "8s"', 4_000),
+    ],
+)
+def test_a_deadline_ends_a_stay(head, keys, stay_ms):
+    harness = clone_and_map(keys, head=head, holds=True)
+    wait(harness, stay_ms - 1000)
+    assert running(harness) == ["a"]
+    wait(harness, 1000)
+    assert running(harness) == ["a", "b", "c"]
+
+
+@pytest.mark.parametrize(("limit", "stay_ms"), [("100s", DATABASE_WAIT_MS), ("50s", 25_000)])
+def test_a_database_extends_a_stay_unless_the_step_would_time_out(limit, stay_ms):
+    harness = clone_and_map(f', queue_timeout = "{limit}"', is_database=True)
+    wait(harness, stay_ms - 1000)
+    assert running(harness) == ["a"]
+    wait(harness, 1000)
+    assert running(harness) == ["a", "b", "c"]
+
+
+def test_an_older_run_waits_briefly_for_a_full_holder():
+    harness = clone_and_map(rules=STAYING_RULES, holds=True)
+    harness.register("b")  # This activates the latest rules.
     harness.timers(WAIT_MS - 1)
     assert (finish(harness), running(harness)) == ("a", ["a"])
     assert harness.engine.explain((1, 1, 8)) == "no slot for run steps is free on a, which has the run's files"
@@ -69,8 +146,8 @@ def test_a_wide_map_waits_briefly_for_a_full_holder():
 
 
 @pytest.mark.parametrize("keeps_changing", [True, False])
-def test_steps_wait_for_a_database_while_others_change_it(keeps_changing):
-    harness = clone_and_map(is_database=True)
+def test_an_older_run_waits_for_a_database_while_steps_change_it(keeps_changing):
+    harness = clone_and_map(rules=STAYING_RULES, is_database=True)
     for _ in range(3):
         harness.timers(DATABASE_WAIT_MS // 2)
         if keeps_changing:
@@ -78,7 +155,14 @@ def test_steps_wait_for_a_database_while_others_change_it(keeps_changing):
     assert running(harness) == (["a"] if keeps_changing else ["a", "b", "c"])
 
 
-@pytest.mark.parametrize("keys", [', affinity.apart_from = ["clone"]', ', affinity.spread = "members"'])
+@pytest.mark.parametrize(
+    "keys",
+    [
+        ', affinity = { prefer = { spread = "members" } }',
+        ', affinity.apart_from = ["clone"]',
+        ', affinity.spread = "members"',
+    ],
+)
 def test_explicit_placement_overrides_a_holder(keys):
     assert {"b", "c"} <= set(running(clone_and_map(keys, holds=True)))
 

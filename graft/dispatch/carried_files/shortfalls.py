@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
+import os
 import re
-import shlex
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import Final
 
 from graft.formatting import join_names
 from graft.service.carried_files import journal
-from graft.service.carried_files.journal import Change, Pending, Reader
+from graft.service.carried_files.journal import Change, Pending, Reader, Writer
 from graft.worker.workspace import MissingFile
 
 MAX_MISSING: Final = 1000  # Beyond this, an attempt is told about directories instead of their files.
@@ -36,35 +36,36 @@ def describe_hold(changes: Sequence[Change], writer: str) -> str:
     return ""
 
 
-def describe_lack(lacking: Unavailable, reader: Reader) -> tuple[str, str]:
-    """Return what a step lacks, and the earliest writer of those files, from which a retry has to start."""
+def is_other_item(path: str, other: str) -> bool:
+    """Return whether two steps are, or are inside, different items of one map."""
+    common = os.path.commonprefix([path, other])  # noqa: RUF071 - these are no file paths
+    return path != other and common.count("[") > common.count("]")
+
+
+def earliest(lacking: Unavailable, reader: Reader) -> tuple[Pending, str, Writer]:
+    """Return the lacking change with the earliest writer, the reason, and that writer."""
     first, reason = min(lacking, key=lambda item: [writer.lineage for writer in item[0].writers])
     writers = [writer for writer in first.writers if reader.follows(writer)] or first.writers
+    return first, reason, writers[0]
+
+
+def start_of(writer: Writer) -> str:
+    """Return the step from which to repeat a writer. The other items of its map may have left files elsewhere."""
+    return writer.path.partition("[")[0]
+
+
+def describe_lack(lacking: Unavailable, reader: Reader) -> str:
+    first, reason, writer = earliest(lacking, reader)
     names = join_names([pending.change.name for pending, _ in lacking])
-    # The items of one map may have left files on several members, so all of them have to run again.
-    writer = writers[0].path.partition("[")[0]
-    return f"{names} ({writer} has left {first.change.name} on {first.member}, and it {reason})", writer
-
-
-def describe_remedy(run_id: str, writer: str, lacking: Unavailable, *, is_placed: bool, is_partial: bool) -> str:
-    """Say how to get the files. `is_placed` says that the flow itself has sent the step away from them."""
-    withheld = [pending for pending, reason in lacking if reason == journal.NOT_TURNED_ON]
-    if len({pending.writers[0].path for pending in withheld}) > 1:  # A retry would scatter them again.
-        return "set `carry_files` to true on the flow, and start a new run"
-    remedy = f"`{shlex.join(['graft', 'retry', run_id, '--from', writer])}` recreates the files"
-    if is_placed:
-        remedy += ", but the step gets them only once you change its `affinity` or `runs_on`"
-    if is_partial:
-        remedy += f". The other files of {writer} do follow, unless the flow sets `carry_files = false`"
-    return remedy
+    return f"{names} ({start_of(writer)} has left {first.change.name} on {first.member}, and it {reason})"
 
 
 def describe_conflicts(conflicts: Sequence[Sequence[Pending]]) -> str:
-    """Describe the files of which a step gets only one member's version. The text does not depend on the step."""
+    """Describe the files of which each member has its own version. The text does not depend on a step."""
     names = join_names([tips[0].change.name for tips in conflicts])
     writers = sorted({node_of(tip.writers[0].path) for tips in conflicts for tip in tips})
     return (
-        f"{join_names(writers)} changed {names} differently on several members, so later steps see only one version; "
+        f"{join_names(writers)} changed {names} differently on several members, so no version has all changes; "
         "give each step its own file, or run them one after the other, as with `max_parallel = 1`"
     )
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import errno
 import os
 import re
+import shutil
 import stat
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
@@ -117,7 +118,7 @@ class Tree:
             change = Change(path, "file", mode=signature.mode & PERMISSIONS, size=signature.size)
             change.mtime_ns = signature.mtime_ns
             if signature == TOOL:
-                change = Change(path, "opaque", b"tool", problem=journal.TOOL)
+                change = Change(path, "opaque", journal.TOOL_VERSION, problem=journal.TOOL)
             elif stat.S_ISDIR(signature.mode):
                 change.kind = "directory"
                 change.version = b"%o" % signature.mode
@@ -254,6 +255,8 @@ class Tree:
                 os.unlink(name, dir_fd=parent)
             with self._open_directory(change.path, creates=True) as descriptor:
                 os.fchmod(descriptor, change.mode | stat.S_IRWXU)
+        elif change.kind == "deleted" and is_directory and change.version == journal.TOOL_VERSION:
+            shutil.rmtree(name, dir_fd=parent)
         elif change.kind == "deleted" and is_directory:
             with suppress(OSError):  # It has files that the other member did not have.
                 os.rmdir(name, dir_fd=parent)
@@ -308,6 +311,16 @@ def as_bundled(found: Scan, files: Sequence[BundledFile], unpacked_ns: int) -> S
         return (has_same_size or path in parents) and signature.mtime_ns < unpacked_ns
 
     return {path: signature for path, signature in found.items() if is_original(path, signature)}
+
+
+def restoration(file: BundledFile, unpacked_ns: int) -> Pending:
+    """Return the change that makes a path as the bundle has it."""
+    path = b"./" + os.fsencode(file.path)
+    if file.link:
+        return Pending(Change(path, "link", target=b"\0./" + os.fsencode(file.link)), "", ())
+    mode = 0o755 if file.is_program or file.is_directory else 0o644
+    kind: journal.Kind = "directory" if file.is_directory else "file"
+    return Pending(Change(path, kind, mode=mode, size=file.size, mtime_ns=unpacked_ns - 1), file.sha256, ())
 
 
 def _copy_into(pack: IO[bytes], file: IO[bytes], change: Change, secrets: Redactor) -> str:

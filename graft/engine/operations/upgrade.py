@@ -25,6 +25,7 @@ from graft.engine.operations import pause as pausing
 from graft.engine.operations.exclusions import excluded_ordinals, is_excluded
 from graft.engine.operations.plan_change import ChangedNodes, incompatible_ordinals, switch_plan
 from graft.engine.records import NONE, PARAMS, UNDO, BufferedAnswer, Run, Scope, Step
+from graft.engine.registries import carried_files
 from graft.engine.replay_rules import LIVE_REOPEN_RULES, UPGRADED_WAIT_RULES
 from graft.engine.scheduler import admission, shared_pools
 from graft.engine.state import State
@@ -134,8 +135,10 @@ def _switch_run(
 
     _install_plan(s, run, command)
     _start_generation(s, run, command.note)
+    repeated = []
     for live, limit in zip(live_scopes, limits, strict=True):
-        _switch_scope(s, analysis, live, below, limit)
+        repeated += _switch_scope(s, analysis, live, below, limit)
+    carried_files.record_repeated(s, run, repeated)
 
     stopped = {scope.no for inner in below.values() for scope in inner}
     for scope in s.scopes_of_run(run.no):
@@ -152,19 +155,21 @@ def _switch_run(
 
 def _switch_scope(
     s: State, analysis: _UpgradeAnalysis, live: _LiveScope, below: dict[StepKey, list[Scope]], limit: int | None
-) -> None:
-    """Switch a live scope to the new plan. `limit` is its old timeout."""
+) -> list[tuple[int, int]]:
+    """Switch a live scope to the new plan, and return the steps that this resets. `limit` is its old timeout."""
     scope, before = live.scope, s.graph_of(live.scope)
     for step in live.leaving:
         _stop(s, step, below[steps.key_of(step)])
     switch_plan(s, scope)
     lost = incompatible_ordinals(scope, before, s.graph_of(scope))
     reopened: list[tuple[Step, reopen.RerunSet]] = []
+    reruns: list[reopen.RerunSet] = []
     for step in live.leaving:
         inner = below[steps.key_of(step)]
         descendants = [child for scope in inner for child in analysis.steps_in(scope)]
         undone = undo.delete_undo_scopes(s, inner, descendants)
         rerun = reopen.RerunSet(undone, descendants, analysis.change)
+        reruns.append(rerun)
         if step.ordinal in live.partial and s.meta.rules >= LIVE_REOPEN_RULES:
             _remember_effects(s, [step, *descendants])
             if reopen.try_reopen_step(s, step, rerun):
@@ -179,6 +184,7 @@ def _switch_scope(
     # A reopened scope may end at once. Before the recount, its step would then be counted twice.
     for step, rerun in reopened:
         reopen.reopen_inside(s, step, rerun)
+    return [place for rerun in reruns for place in rerun.reset]
 
 
 def _remember_effects(s: State, candidates: list[Step]) -> None:

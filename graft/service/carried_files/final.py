@@ -6,7 +6,7 @@ however many of its entries have been rewritten, and a step that would get a rel
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 import msgspec
 import trio
@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from graft.engine.driver.state.view import StateView
 from graft.engine.records import FILE_CHANGES, Run, series_key
+from graft.formatting import join_names
 from graft.service.carried_files import journal
 from graft.service.carried_files.journal import Change, CopyState, Entry, Pending
 
@@ -34,13 +35,13 @@ def read_entries(view: StateView, run: Run) -> Iterator[Entry]:
         yield entry
 
 
-async def find_final(view: StateView, run: Run) -> list[Pending]:
+async def find_final(view: StateView, run: Run, *, with_scratch: bool = False) -> list[Pending]:
     """Return the last changes of the paths in the working directory, in the journal's order."""
     state = CopyState("", "")
     for entry in read_entries(view, run):
         state.read(entry)
         await trio.lowlevel.checkpoint()
-    return state.final_changes()
+    return state.final_changes(with_scratch=with_scratch)
 
 
 def places_of(changes: list[Pending]) -> Places:
@@ -57,8 +58,8 @@ def without_scratch(entry: Entry) -> Entry:
 
 
 def keep_final(entry: Entry, position: int, final: Places, *, evicts: bool = False) -> tuple[Entry, list[Change]]:
-    """Return an entry that offers only final files, and those of them that need its pack."""
-    changes = without_scratch(entry).changes
+    """Return an entry that offers only the files `final`, and those of them that need its pack."""
+    changes = entry.changes
     for change in changes:
         if not change.is_stored:
             continue
@@ -68,6 +69,15 @@ def keep_final(entry: Entry, position: int, final: Places, *, evicts: bool = Fal
             _release(change, journal.EVICTED)
     packed = [change for change in changes if change.is_stored and change.size]
     return replace(entry, compressed=journal.compress(changes), pack=entry.pack if packed else None), packed
+
+
+def describe_retained(paths: Iterable[bytes]) -> str:
+    """Return the warning about the files that both a kept and a repeated step may have written."""
+    names = join_names([Change(path, "file").name for path in sorted(paths)])
+    return (
+        f"a step that runs again has changed {names} before, and that was not reverted, because a kept step may have "
+        "changed it too; if that is wrong, start a new run"
+    )
 
 
 def _release(change: Change, problem: str) -> None:

@@ -92,6 +92,12 @@ def describe_placement(step: Step) -> str:
     return _describe_choice(step.choice) + (f" ({rules})" if rules else "")
 
 
+def _file_warnings(run: Run) -> tuple[str, ...]:
+    # Until the run finishes, a later step may replace the conflicting versions.
+    is_new = run.status in FINAL and run.file_conflict and run.file_conflict not in run.file_warnings
+    return (*run.file_warnings, run.file_conflict) if is_new else run.file_warnings
+
+
 def _describe_holders(root: Scope) -> tuple[str, ...]:
     latest = {holder.member: holder.reason for holder in reversed(root.holders)}
     return tuple(starmap(_describe_stay, latest.items()))
@@ -427,7 +433,7 @@ class TreeBuilder:
             upgrades=len(run.previous_plans),
             unread_signals=tuple(answer.to for answer in unread if addressee(answer) is None),
             contested_signal=run.contested_signal,
-            file_warnings=run.file_warnings,
+            file_warnings=_file_warnings(run),
             condition_warnings=run.condition_warnings,
             stays=_describe_holders(self.scopes[0]) if self.scopes else (),
             notices=tuple(describe_notice(self._paths, run, notice) for notice in run.notices),

@@ -46,7 +46,7 @@ def cluster(tmp_path):
         async with field.together("abc", **{"engine.lease": "30s"} | settings) as members, field.client() as client:
             await until(lambda: all(len(process.member.host.engine.state.members) == 3 for process in members.values()))
             await until(lambda: all(process.has_joined for process in members.values()))
-            await until(lambda: members["a"].member.host.engine.state.meta.first_staying_run)
+            await until(lambda: members["a"].member.host.engine.state.meta.first_lasting_run)
             yield SimpleNamespace(run=run, run_python=run_python, exchange=exchange, client=client, directory=directory)
 
     return serve
@@ -145,7 +145,8 @@ async def test_a_step_is_told_about_files_that_do_not_follow(cluster, tmp_path, 
         (warning,) = view.warnings
         assert read_by(view) == "small"
         assert warning.startswith("read ran without ")
-        assert all(name in warning for name in ("write has left", f"graft retry {view.run_id} --from write"))
+        assert all(name in warning for name in ("write has left", '`affinity = "write"`'))
+        assert "graft retry" not in warning  # It would place the steps as before.
         reasons = {"large": journal.TOO_LARGE, "env/bin/tool": journal.TOOL}
         for name, reason in (reasons | dict.fromkeys((".env", "copied", "leaked"), journal.CREDENTIAL)).items():
             view = await flows.exchange(write, f"cat {name}", secrets, params=params)
@@ -208,7 +209,7 @@ async def test_a_run_stays_where_its_files_are(cluster, tmp_path):
         view = await flows.run(CLONE % 'affinity.apart_from = ["clone"]')
         (warning,) = view.warnings
         assert warning.startswith("package uses src/.git")
-        assert "only once you change its `affinity`" in warning
+        assert '`affinity = "clone"`' in warning
         view = await flows.exchange("mkdir .pytest_cache; touch .pytest_cache/CACHEDIR.TAG", "true")
         assert (view.stays, view.warnings) == ((), ())
 
@@ -219,7 +220,14 @@ async def test_a_run_stays_where_its_files_are(cluster, tmp_path):
         view = await flows.run(LOADS % ("", spread))
         assert view.warnings[0].startswith("load changed sales differently on several members")
         view = await flows.run(LOADS % ('missing_files = "fail"', spread))
-        assert view.error.title.startswith("load changed sales differently")
+        assert view.status == "succeeded"  # No step names the database.
+        assert view.warnings[0].startswith("load changed sales differently")
+        naming = """missing_files = "fail"
+            nodes.copy = { needs = ["load"], run = "cat sales" }
+            finally.clean.run = 'wc sales'"""
+        view = await flows.run(LOADS % (naming, spread))
+        assert view.error.title.startswith("the step uses sales, which was changed differently")
+        assert [step.status for step in view.steps if step.path == "clean"] == ["succeeded"]
 
         # A stamp follows without its environment. The warning names the key that makes each member build its own.
         build = "test -e stamp || { mkdir env; touch env/pyvenv.cfg stamp; }; ls -d e?v || true"
@@ -260,7 +268,9 @@ async def test_a_member_keeps_its_own_version_of_a_file(cluster, tmp_path, order
             [outputs]
             read = "${{ join([target.ship for target in target.out], ' ') }}"
         """)
-        assert (read_by(view), view.warnings) == ("1 2 3", ())
+        assert read_by(view) == "1 2 3"
+        # No step lacks its own version, but only one is the run's final file.
+        assert all(text.startswith("target/build changed app.bin differently") for text in view.warnings)
 
 
 @pytest.mark.release
