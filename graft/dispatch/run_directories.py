@@ -68,6 +68,7 @@ class RunPaths:
     unpacking: trio.Lock = Factory(trio.Lock)
     is_archived: bool = False  # attempts must wait for `RunDirectories.restore`
     needs_archiving: bool = True  # no archiving has been scheduled since the directories were last used
+    is_scratch_checked: bool = False  # for a loss, before the first attempt that uses it in this process
     runs: set[int] = Factory(set)  # shared code only: the runs that used it, and were unfinished at the last sweep
 
     @property
@@ -168,8 +169,9 @@ class RunDirectories(MemberObserver):
         run = self.find_run(number)
         if run is not None and (run.status not in FINAL or self._awaits_hooks(run)):
             return
-        with suppress(OSError):
-            os.rmdir(paths.scratch)  # most are empty
+        if run is None or not run.has_scratch_files:  # Otherwise a retry would take its absence for a loss.
+            with suppress(OSError):
+                os.rmdir(paths.scratch)  # most are empty
         if run is not None and run.status != "succeeded":
             if self._key and paths.needs_archiving and any(map(os.path.exists, paths.archives)):
                 paths.is_archived, paths.needs_archiving = True, False

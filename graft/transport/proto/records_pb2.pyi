@@ -934,7 +934,7 @@ class Anomaly(_message.Message):
     def __init__(self, kind: _Optional[str] = ..., node: _Optional[str] = ..., path: _Optional[str] = ..., value: _Optional[int] = ..., usual: _Optional[int] = ..., message: _Optional[str] = ..., is_running: bool = ...) -> None: ...
 
 class RetryEffect(_message.Message):
-    __slots__ = ("rerun", "reopened", "kept_later", "refusal", "remedy", "children", "unawaited", "dropped_messages", "warning", "repeated_messages")
+    __slots__ = ("rerun", "reopened", "kept_later", "refusal", "remedy", "children", "unawaited", "dropped_messages", "warning", "repeated_messages", "lost_scratch")
     RERUN_FIELD_NUMBER: _ClassVar[int]
     REOPENED_FIELD_NUMBER: _ClassVar[int]
     KEPT_LATER_FIELD_NUMBER: _ClassVar[int]
@@ -945,6 +945,7 @@ class RetryEffect(_message.Message):
     DROPPED_MESSAGES_FIELD_NUMBER: _ClassVar[int]
     WARNING_FIELD_NUMBER: _ClassVar[int]
     REPEATED_MESSAGES_FIELD_NUMBER: _ClassVar[int]
+    LOST_SCRATCH_FIELD_NUMBER: _ClassVar[int]
     rerun: _containers.RepeatedScalarFieldContainer[str]
     reopened: _containers.RepeatedScalarFieldContainer[str]
     kept_later: _containers.RepeatedScalarFieldContainer[str]
@@ -955,7 +956,8 @@ class RetryEffect(_message.Message):
     dropped_messages: _containers.RepeatedScalarFieldContainer[str]
     warning: str
     repeated_messages: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, rerun: _Optional[_Iterable[str]] = ..., reopened: _Optional[_Iterable[str]] = ..., kept_later: _Optional[_Iterable[str]] = ..., refusal: _Optional[str] = ..., remedy: _Optional[str] = ..., children: _Optional[_Iterable[str]] = ..., unawaited: _Optional[_Iterable[str]] = ..., dropped_messages: _Optional[_Iterable[str]] = ..., warning: _Optional[str] = ..., repeated_messages: _Optional[_Iterable[str]] = ...) -> None: ...
+    lost_scratch: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, rerun: _Optional[_Iterable[str]] = ..., reopened: _Optional[_Iterable[str]] = ..., kept_later: _Optional[_Iterable[str]] = ..., refusal: _Optional[str] = ..., remedy: _Optional[str] = ..., children: _Optional[_Iterable[str]] = ..., unawaited: _Optional[_Iterable[str]] = ..., dropped_messages: _Optional[_Iterable[str]] = ..., warning: _Optional[str] = ..., repeated_messages: _Optional[_Iterable[str]] = ..., lost_scratch: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RequestView(_message.Message):
     __slots__ = ("id", "name", "status", "data", "is_omitted", "note", "received_at")
