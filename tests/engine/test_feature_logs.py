@@ -48,7 +48,7 @@ STATES = {
     "peers": (10, "eb8a2e0ff5712ce7"),
     "predictions": (10, "da50b30cbb3a89d7"),
     "queue_pauses": (37, "61bc6dbb320e9f50"),
-    "quorum": (11, "fb72ea13445939e8"),
+    "quorum": (11, "c87f9387b26aefd9"),
     "reclaims": (13, "45df8047518a7645"),
     "releases": (20, "63c27429e80221bd"),
     "schedules": (16, "6ac1c97b143c8763"),
