@@ -117,6 +117,7 @@ async def test_a_retry_sees_the_final_state(cluster, monkeypatch, is_released):
         assert read_by(view)[0] == "final flow.toml state"
         assert "$GRAFT_SCRATCH/d/x" in view.warnings[0]
         assert f"graft retry {view.run_id} --from write" in view.warnings[0]
+        assert "affinity" not in view.warnings[0]
         view = await retry(flows.client, view.run_id, "write")
         assert (read_by(view)[0], view.warnings) == ("old flow.toml gone state d", ())
 
