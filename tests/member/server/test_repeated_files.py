@@ -174,6 +174,31 @@ async def test_the_advice_for_a_draining_holder_works(cluster, fallback):
         assert (read_by(view), view.warnings) == ("v1", ())
 
 
+TWO_TOOLS = """
+    nodes.front.run = "mkdir node_modules; touch node_modules/x"
+    nodes.back = { run = "mkdir .git; touch .git/x", affinity.apart_from = ["front"] }
+    nodes.go = { needs = ["front", "back"], wait = "signal" }
+    nodes.both = { needs = ["go"], for_each = [1], run = "cat node_modules/x .git/x" }
+"""
+
+
+@pytest.mark.release
+async def test_the_advice_covers_the_files_that_a_step_would_lose_by_following_it(cluster):
+    async with cluster() as flows:
+        client = flows.client
+        view = await flows.run(TWO_TOOLS)
+        front, back = (step.member for step in view.steps[:2])
+        for member in set("abc") - {front}:
+            await client.drain(member)
+        await client.signal(view.run_id, "go")
+        warning = (await client.wait(view.run_id)).file_warnings[-1]
+        assert f"once {back} is back; otherwise `graft retry {view.run_id} --from front`" in warning
+        await client.drain(back, undo=True)
+        await client.retry(view.run_id)
+        warning = (await client.wait(view.run_id)).file_warnings[-1]
+        assert 'write and use them or .git on one member: give the others `affinity = "front"`' in warning
+
+
 @pytest.mark.release
 async def test_an_undo_is_not_advised_to_retry_from_a_step(cluster):
     async with cluster() as flows:
