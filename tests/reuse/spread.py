@@ -2,29 +2,19 @@
 
 from __future__ import annotations
 
-import argparse
-import math
 import random
-import shutil
 import sys
-import tempfile
-import time
-from collections import Counter
-from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
 
-import trio
-
 from graft_dsl import compile_file
-from tests.reuse.__main__ import FRESH_SEEDS
 from tests.reuse.clean_runs import clean_run, comparable, expected_output, read_files, read_plan, state_notes
+from tests.reuse.cluster_sweep import Mismatch, Sweep
 from tests.reuse.flows import Flow, Task, generate_flow
 from tests.reuse.sources import render_project
-from tests.reuse.spread_cluster import MEMBERS, Cluster, open_cluster
-from tests.support.steady_clock import SteadyClock
-from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until
+from tests.reuse.spread_cluster import MEMBERS, Cluster
+from tests.support.waiting import until
 
 # The attempt is repeated, the run is retried, or the member is killed and comes back at once or after the run.
 FAULTS = ("none", "attempt", "retry", "restart", "outage")
@@ -74,10 +64,6 @@ echo $(ls extra; ls "$GRAFT_SCRATCH"; extra/relative; cat extra/absolute; date -
 """
 EXTRAS = "absolute empty relative tool deep tool note 2001 -rwxr-x---\n"
 AUDITS = "xyz"
-
-
-class Mismatch(AssertionError):
-    """A run on three members differs from the model."""
 
 
 @dataclass
@@ -141,17 +127,18 @@ def fault_script(scenario: Scenario) -> str:
     return "\n".join([*lines, "exit 1\n"])
 
 
-async def check_seed(cluster: Cluster, seed: int) -> None:
-    """Run a seed's flow with its fault, and again if it has cached steps. Raises Mismatch."""
+async def check_seed(cluster: Cluster, seed: int) -> list[str]:
+    """Run a seed's flow with its fault, and again if it has cached steps. Return the fault, or raise Mismatch."""
     scenario = generate_scenario(seed)
+    fault = scenario.fault
     directory = cluster.root / "seed"
-    shutil.rmtree(directory, ignore_errors=True)
     write_project(scenario, directory / "project")
     await cluster.client.uncache()
     await _check_run(cluster, scenario, f"seed-{seed}", seed)
     if any(step.effect == "cached" for step in scenario.flow.steps):
         scenario.fault = "none"
         await _check_run(cluster, scenario, f"seed-{seed}-cached", seed + 1)
+    return [fault]
 
 
 async def _check_run(cluster: Cluster, scenario: Scenario, run_id: str, first_turn: int) -> None:
@@ -231,54 +218,7 @@ def _expect(what: str, actual: object, expected: object) -> None:
         raise Mismatch(f"{what}: expected {expected!r}, got {actual!r}")
 
 
-def sweep(seeds: Iterable[int], root: Path, budget_seconds: float = math.inf) -> dict[int, str]:
-    """Run `seeds` on one cluster in the empty directory `root`. Return the mismatch of each, or "" if it has passed."""
-    root = root.resolve()
-    verdicts = {}
-    deadline = time.monotonic() + budget_seconds
-
-    async def run_seeds() -> None:
-        async with open_cluster(root) as cluster:
-            for seed in seeds:
-                scenario = generate_scenario(seed)
-                title = f"seed {seed} ({scenario.fault}, {scenario.victim.path})"
-                try:
-                    with trio.fail_after(2 * DEFAULT_TIMEOUT_SECONDS):
-                        await check_seed(cluster, seed)
-                    verdicts[seed] = ""
-                except Mismatch as mismatch:
-                    verdicts[seed] = str(mismatch)
-                    print(f"{title}: {mismatch}", flush=True)
-                except Exception as error:
-                    error.add_note(title)
-                    raise
-                if time.monotonic() >= deadline:
-                    break
-
-    trio.run(run_seeds, clock=SteadyClock())
-    return verdicts
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m tests.reuse.spread", description=__doc__)
-    choice = parser.add_mutually_exclusive_group()
-    choice.add_argument("--seeds", default="0:40", metavar="A:B", help="the range of seeds (default: 0:40)")
-    choice.add_argument("--fresh", action="store_true", help="start at a random seed, and run until the budget ends")
-    parser.add_argument("--budget", type=float, default=math.inf, metavar="SECONDS", help="start no seed after this")
-    options = parser.parse_args()
-    seeds = range(*map(int, options.seeds.split(":")))
-    if options.fresh:
-        first = random.randrange(FRESH_SEEDS, 1000 * FRESH_SEEDS)
-        seeds = range(first, first + FRESH_SEEDS)
-    started = time.monotonic()
-    with tempfile.TemporaryDirectory(prefix="graft-spread-") as directory:
-        verdicts = sweep(seeds, Path(directory), options.budget)
-    faults = dict(Counter(generate_scenario(seed).fault for seed in verdicts))
-    failures = sum(map(bool, verdicts.values()))
-    seconds = time.monotonic() - started
-    print(f"ran seeds {seeds.start}:{seeds.start + len(verdicts)} in {seconds:.0f} s: {failures} failed; {faults}")
-    return 1 if failures else 0
-
+sweep = Sweep(check_seed)
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(sweep.main("python -m tests.reuse.spread", __doc__))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -42,11 +42,12 @@ class Cluster:
 
     client: Client
 
-    def __init__(self, root: Path, nursery: trio.Nursery) -> None:
+    def __init__(self, root: Path, nursery: trio.Nursery, settings: Mapping[str, object]) -> None:
         self.root = root
         self.field = Field(root, MEMBERS)
         self.orders: dict[str, Sequence[str]] = {}
         self._nursery = nursery
+        self._settings = {"engine.lease": "3s", **settings}
         self._processes = {}
         self._ended: dict[str, trio.Event] = {}
 
@@ -56,7 +57,7 @@ class Cluster:
 
     async def _serve(self, name: str) -> None:
         with trio.CancelScope() as self.field.scopes[name]:
-            async with self.field.open(name, MEMBERS, **{"engine.lease": "3s"}) as self._processes[name]:
+            async with self.field.open(name, MEMBERS, **self._settings) as self._processes[name]:
                 await trio.sleep_forever()
         self._ended[name].set()
 
@@ -90,7 +91,7 @@ class Cluster:
 
 
 @asynccontextmanager
-async def open_cluster(root: Path) -> AsyncIterator[Cluster]:
+async def open_cluster(root: Path, **settings: object) -> AsyncIterator[Cluster]:
     """Start a cluster in the empty directory `root`, whose path has no links."""
     (root / "bin").mkdir()
     (root / "bin/probe").write_text(PROBE)
@@ -107,7 +108,7 @@ async def open_cluster(root: Path) -> AsyncIterator[Cluster]:
         patch.setattr("graft.member.server.process.boottime", MemberClock.boottime)
         patch.setattr(dispatch, "_start_on", start_in_turn)
         async with trio.open_nursery() as nursery:
-            cluster = Cluster(root, nursery)
+            cluster = Cluster(root, nursery, settings)
             for name in MEMBERS:
                 cluster.start(name)
             await cluster.wait_for_all()

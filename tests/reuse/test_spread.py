@@ -18,11 +18,11 @@ CI_SEEDS = {
 @pytest.mark.slow
 @pytest.mark.parametrize("seeds", [CI_SEEDS, pytest.param(range(17), marks=pytest.mark.release)], ids=["few", "many"])
 def test_a_spread_run_equals_the_model(seeds, tmp_path):
-    assert sweep(seeds, tmp_path) == dict.fromkeys(seeds, "")
+    assert sweep.run(seeds, tmp_path) == dict.fromkeys(seeds, "")
 
 
 @pytest.mark.slow
 @pytest.mark.release
 def test_the_sweep_fails_if_files_stay_on_their_members(tmp_path, monkeypatch):
     monkeypatch.setattr(CarriedFiles, "_journal_run", lambda stage, assignment: None)
-    assert all(sweep([69, 203], tmp_path).values())
+    assert all(sweep.run([69, 203], tmp_path).values())
