@@ -16,6 +16,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -69,56 +70,80 @@ def find_member(process: int, cluster: int) -> int:
     return process
 
 
-def check_project(project: Project, graft: Path, root: Path, cluster: int) -> list[str]:
-    """Return the project's wrong results."""
-    workspace = Workspace(project, root / project.name)
-    workspace.create()
-    write_flow(workspace)
-    twin = workspace.run_twin()
-    expected = twin.outputs | {"inspect": twin.products.rstrip("\n")}
-    prefix = f". {root}/.graft-dev/env; {graft}"
+class Trial:
+    """A project that is ready to run on the cluster in `root`, and its outputs without Graft."""
 
-    def run(arguments: str) -> subprocess.CompletedProcess[str]:
-        return workspace.shell(f"{prefix} {arguments}", workspace.root)
+    def __init__(self, project: Project, graft: Path, root: Path) -> None:
+        self.workspace = Workspace(project, root / project.name)
+        self.workspace.create()
+        write_flow(self.workspace)
+        twin = self.workspace.run_twin()
+        self._expected = twin.outputs | {"inspect": twin.products.rstrip("\n")}
+        self._prefix = f". {root}/.graft-dev/env; {graft}"
+        until_sync(lambda: len(re.findall("voter.* live", self.run("member ls").stdout)) == 3)
 
-    def is_right(process: subprocess.CompletedProcess[str]) -> bool:
-        return json.loads(process.stdout or "{}") == expected
+    def run(self, arguments: str) -> subprocess.CompletedProcess[str]:
+        return self.workspace.shell(f"{self._prefix} {arguments}", self.workspace.root)
 
-    until_sync(lambda: len(re.findall("voter.* live", run("member ls").stdout)) == 3)
-    problems = []
-    (workspace.root / "go").touch()
-    healthy = run("run bundle/cluster.toml")
-    if not is_right(healthy) or "warning" in healthy.stderr:
-        problems.append(f"on a healthy cluster: {healthy.stderr}{healthy.stdout}")
+    def is_right(self, process: subprocess.CompletedProcess[str]) -> bool:
+        return json.loads(process.stdout or "{}") == self._expected
 
+
+def check_healthy(trial: Trial) -> bool:
+    (trial.workspace.root / "go").touch()
+    result = trial.run("run bundle/cluster.toml")
+    has_passed = trial.is_right(result) and "warning" not in result.stderr
+    verdict = "the same outputs" if has_passed else f"WRONG: {result.stderr}{result.stdout}"
+    print(f"{trial.workspace.project.name}, on a healthy cluster: {verdict}", flush=True)
+    return has_passed
+
+
+def check_kill(trial: Trial, cluster: int) -> bool:
+    workspace = trial.workspace
+    project = workspace.project
     held = workspace.root / "held"
     held.unlink(missing_ok=True)
     (workspace.root / "go").unlink()
-    run(f"run bundle/cluster.toml --id {project.name} --detach")
+    trial.run(f"run bundle/cluster.toml --id {project.name} --detach")
     until_sync(lambda: held.exists() and held.read_text().endswith("\n"))
     os.kill(find_member(int(held.read_text()), cluster), signal.SIGKILL)
     (workspace.root / "go").touch()
-    result = run(f"resume {project.name}")
+    result = trial.run(f"resume {project.name}")
     verdict = "the same outputs"
-    if not is_right(result) and (remedy := REMEDY.search(result.stderr)):
+    if not trial.is_right(result) and (remedy := REMEDY.search(result.stderr)):
         verdict = f"the same outputs after `graft {remedy[1]}`"
-        result = run(remedy[1])
-    if not is_right(result):
-        problems.append(f"with a member killed: {result.stderr}{result.stdout}")
-    print(f"{project.name}: {'; '.join(problems) or f'right, and with a member killed, {verdict}'}", flush=True)
-    return problems
+        result = trial.run(remedy[1])
+    if not trial.is_right(result):
+        verdict = f"WRONG: {result.stderr}{result.stdout}"
+    print(f"{project.name}, with a member killed: {verdict}", flush=True)
+    return trial.is_right(result)
+
+
+def check_projects(projects: list[Project], graft: Path, root: Path, *, is_at_once: bool) -> bool:
+    verdicts = []
+    with dev_cluster(graft, root) as cluster:
+        trials = (Trial(project, graft, root) for project in projects)
+        if is_at_once:
+            with ThreadPoolExecutor(len(projects)) as pool:
+                # The list prepares all projects before the first one starts.
+                verdicts += pool.map(check_healthy, list(trials))
+        else:
+            for trial in trials:
+                verdicts += [check_healthy(trial), check_kill(trial, cluster.pid)]
+    return all(verdicts)
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.field.cluster", description=__doc__)
     parser.add_argument("projects", nargs="*", metavar="PROJECT", help=f"{', '.join(NAMES)} (default: all)")
-    projects = [load_project(name) for name in parser.parse_args().projects or NAMES]
+    parser.add_argument("--at-once", action="store_true", help="start all projects together, and kill no member")
+    options = parser.parse_args()
+    projects = [load_project(name) for name in options.projects or NAMES]
     graft = install_graft()
     for project in projects:
         install_tools(project)
-    with tempfile.TemporaryDirectory(prefix="field-") as temporary, dev_cluster(graft, Path(temporary)) as cluster:
-        problems = [check_project(project, graft, Path(temporary), cluster.pid) for project in projects]
-    return 1 if any(problems) else 0
+    with tempfile.TemporaryDirectory(prefix="field-") as temporary:
+        return 0 if check_projects(projects, graft, Path(temporary), is_at_once=options.at_once) else 1
 
 
 if __name__ == "__main__":
