@@ -250,3 +250,18 @@ async def test_the_keys_that_an_async_flow_is_advised_to_set_spread_it(cluster, 
         for key in ("carry_files=False", "carry_files=True"):
             assert f"`{key}`" in view.warnings[0]
             assert len(members((await flows.run_python(SPREAD % f"({key})")).steps)) > 1
+
+
+@pytest.mark.release
+async def test_a_step_that_adds_to_a_deleted_scratch_file_is_sent_to_its_first_writer(cluster):
+    async with cluster() as flows:
+        view = await flows.run("""
+            nodes.a.run = 'echo a >> "$GRAFT_SCRATCH/f"'
+            nodes.b = { needs = ["a"], run = 'cd "$GRAFT_SCRATCH"; echo b >> f; xargs < f' }
+            outputs.read = "${ b.out }"
+        """)
+        (warning,) = (await retry(flows.client, view.run_id, "b")).warnings
+        assert warning.endswith(f"`graft retry {view.run_id} --from a` recreates the files")
+        assert "affinity" not in warning
+        view = await retry(flows.client, view.run_id, "a")
+        assert (read_by(view), view.warnings) == ("a b", ())
