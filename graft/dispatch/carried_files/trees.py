@@ -103,6 +103,21 @@ class Tree:
                         pending.append(path)
         return found
 
+    def has_changed_inside(self, path: bytes, since_ns: int) -> bool:
+        """Return whether a file in a tool's directory was written since a time. Raises OSError, as `scan` does."""
+        pending = [path]
+        while pending:
+            directory = pending.pop()
+            with _ignoring_steps(), self._open_directory(directory) as descriptor, os.scandir(descriptor) as entries:
+                for entry in entries:
+                    if entry.name == "__pycache__":
+                        continue
+                    if entry.is_dir(follow_symlinks=False):
+                        pending.append(directory + b"/" + os.fsencode(entry.name))
+                    elif entry.stat(follow_symlinks=False).st_ctime_ns >= since_ns:
+                        return True
+        return False
+
     def describe(self, known: Scan, found: Scan) -> list[Change]:
         """Return the differences between two scans. Files have yet to be passed to `pack`."""
         tools = tuple(path + b"/" for path, signature in found.items() if signature == TOOL)

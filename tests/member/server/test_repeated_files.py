@@ -174,6 +174,24 @@ async def test_the_advice_for_a_draining_holder_works(cluster, fallback):
         assert (read_by(view), view.warnings) == ("v1", ())
 
 
+@pytest.mark.release
+async def test_a_kept_step_that_has_added_to_a_tool_directory_is_one_of_its_writers(cluster):
+    async with cluster() as flows:
+        # The stay puts `docs` on the member of `build`, which it does not follow.
+        view = await flows.run("""
+            nodes.build.run = "mkdir -p target/deep; touch target/CACHEDIR.TAG target/deep/app"
+            nodes.go.wait = "signal"
+            nodes.docs = { needs = ["go"], run = "touch target/deep/manual" }
+            nodes.ship = { needs = ["build", "docs"], run = "ls target/deep | xargs" }
+            outputs.read = "${ ship.out }"
+        """)
+        await flows.client.signal(view.run_id, "go")
+        view = await flows.client.wait(view.run_id)
+        assert (read_by(view), view.warnings) == ("app manual", ())
+        view = await retry(flows.client, view.run_id, "build")
+        assert any("target" in warning and "start a new run" in warning for warning in view.warnings)
+
+
 TWO_TOOLS = """
     nodes.front.run = "mkdir node_modules; touch node_modules/x"
     nodes.back = { run = "mkdir .git; touch .git/x", affinity.apart_from = ["front"] }
