@@ -468,6 +468,12 @@ class ExpressionTyper:
         absent: set[str],
     ) -> None:
         name, _, attribute = ref.partition(".")
+        if node is None and name in block.finals:
+            message = f"{quoted(name)} is a `finally` node, so `outputs` cannot read it"
+            hint = "only another `finally` node can read it; to return its result, move it to `nodes`"
+            self.flow.report.error("GR209", message, expr.at, span=ref_span(expr, ref), suggestion=hint)
+            types[ref] = "any"
+            return
         if node is None:  # the outputs of the flow
             source, waiting = block.nodes.get(name), None
         else:

@@ -89,8 +89,9 @@ CODES: tuple[Code, ...] = (
         """
         A flow is serialized, and its steps run in other processes. Tasks must therefore be defined at module level, and
         values must be numbers, strings, lists, dicts, dates or records such as dataclasses. This code is also reported
-        when a flow is a generator, when an app's flow is a sub-flow outside its app, or when a file has no flow, or has
-        several and none was selected with `file.py:flow`. An async flow's steps are checked only as it runs.
+        when a flow is a generator or calls Trio, when an app's flow is a sub-flow outside its app, or when a file has
+        no flow, or several and none was selected with `file.py:flow`. An async flow's steps are checked only as it
+        runs.
         """,
         """
         from graft import flow, task

@@ -210,7 +210,7 @@ CODES: tuple[Code, ...] = (
     code(
         "GR021",
         "missing node kind",
-        "Every node needs a key that defines what it does, such as `run` or `python`.",
+        "A node needs a kind, such as `run` or `python`, unless it has only `needs` and `doc`.",
         """
         [nodes.a]
         timeout = '5s'

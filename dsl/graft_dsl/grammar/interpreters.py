@@ -17,6 +17,15 @@ def program_name(words: Sequence[str]) -> str:
     return words[0].rpartition("/")[2] if words else ""
 
 
+def shebang_program(script: str) -> str:
+    """Return the interpreter that a script's `#!` line names, directly or through `env`, or "" if there is none."""
+    line = script.lstrip().partition("\n")[0]
+    words = line[2:].split() if line.startswith("#!") else []
+    if program_name(words) == "env":
+        words = [word for word in words[1:] if not word.startswith("-") and "=" not in word]
+    return words[0] if words else ""
+
+
 def with_script_option(words: Sequence[str]) -> list[str]:
     """Append the inline-script option if it is missing: `bash` becomes `bash -c`."""
     option = OPTIONS.get(program_name(words))

@@ -14,6 +14,7 @@ from graft.plan.placement import EXECUTOR_NAME
 from graft.plan.quantities import CPU, DURATION_TEXT, MEMORY
 from graft_dsl.declarations import MAPPING
 from graft_dsl.grammar.keys import (
+    KINDLESS_KEYS,
     MODIFIERS,
     ONCE_KEYS,
     PARAM,
@@ -129,6 +130,7 @@ def _node() -> Schema:
         "oneOf": [
             *({"required": [kind]} for kind in KINDS),
             {"required": ["use"], "propertyNames": {"enum": list(MODIFIERS)}},  # the template supplies the kind
+            {"required": ["needs"], "propertyNames": {"enum": list(KINDLESS_KEYS)}},
         ],
         "allOf": [{"if": {"required": [kind]}, "then": {"$ref": f"#/definitions/node-{kind}"}} for kind in KINDS],
         "dependencies": {m.name: _require_key(m.requires) for m in MODIFIERS.values() if m.requires},

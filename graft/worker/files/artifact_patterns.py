@@ -5,6 +5,7 @@ from __future__ import annotations
 import glob
 import os
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -14,10 +15,10 @@ from graft.plan.artifacts import below_scratch
 from graft.plan.tags import displayed
 from graft.plan.types import kind
 from graft.worker.failures import StepFailure
-from graft.worker.files.access import is_os_safe
+from graft.worker.files.access import is_os_safe, relative_if_inside
 
 
-def evaluate_pattern(pattern: str | Tree, evaluate: Callable[[Tree], Any]) -> str:
+def evaluate_pattern(pattern: str | Tree, evaluate: Callable[[Tree], Any], directory: Path) -> str:
     """Return a glob pattern in which interpolated values match only themselves. Raises StepFailure."""
     if isinstance(pattern, str):
         return pattern
@@ -29,6 +30,7 @@ def evaluate_pattern(pattern: str | Tree, evaluate: Callable[[Tree], Any]) -> st
             text += _escape(evaluate(part))
     if not text or not is_os_safe(text):
         raise StepFailure("expression", f"`artifacts` must be a path, got {text!r}")
+    text = relative_if_inside(text, directory)
     if os.path.isabs(below_scratch(text) or text) or os.pardir in text.split("/"):
         title = f"`artifacts` is outside the step's working directory: {text}"
         raise StepFailure("expression", title, "use a relative path without `..`")

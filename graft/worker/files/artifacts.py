@@ -241,7 +241,7 @@ class StepFiles:
                     directories.append(Path.cwd())
         locations = []
         for pattern in node.artifacts:
-            name = evaluate_pattern(pattern, self._attempt.evaluate)
+            name = evaluate_pattern(pattern, self._attempt.evaluate, directory)
             paths = (self._output_path(base, name, written=written_part(pattern)) for base in directories)
             locations.append(list(dict.fromkeys(paths)))
         return locations

@@ -495,7 +495,7 @@ def test_help_lists_flow_params(graft: Graft, write: Any) -> None:
     write("flow.toml", PARAMS)
     result = graft("run", "flow.toml", "--help")
     assert result.code == 0
-    about = result.out[result.out.index("Parameters of shop:") : result.out.index("\nOptions:")]
+    about = result.out[result.out.index("Parameters of shop:") : result.out.index("\nNodes of shop")]
     assert about == golden("""
         Parameters of shop:
           --order-id STRING     which order [matches ^ord_[a-z0-9]+$; required]
