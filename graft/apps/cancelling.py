@@ -22,7 +22,7 @@ from graft.sdk.outbox import table
 from graft.sdk.waiters import Waiter
 from graft.use_cases.connections.location import Location, LocationArguments
 
-FindToken = Callable[[Waiter, str], Awaitable[str]]
+FindToken = Callable[[Waiter, str, Location], Awaitable[str]]
 
 _SYNC_HINT: Final = "`outbox` must return a synchronous connection"
 
@@ -39,14 +39,14 @@ async def handle_by_id(
         handle.id = (await session_at(location, waiter, is_app=True).summary(handle.id)).run_id
     except UnknownRun:
         # If the relay has taken the row in between, the handle finds the run.
-        handle._outbox_token = await find_token(waiter, handle.id)
+        handle._outbox_token = await find_token(waiter, handle.id, location)
     return handle
 
 
 def read_token(connection: object, recipient: table.Recipient, run_id: str) -> str:
     """Return the token of the outbox row that has a run's id, or an empty string."""
     driver = adapt(connection, is_async=False, async_hint=_SYNC_HINT)
-    return table.find_token(driver, recipient, run_id) if table.has_table(driver) else ""
+    return table.find_token(driver, recipient, run_id)
 
 
 def read_committed_token(connect: Callable[[], object], recipient: table.Recipient, run_id: str) -> str:

@@ -215,6 +215,9 @@ def find_payload(driver: Driver, recipient: Recipient, run_id: str) -> tuple[str
 
 def find_token(driver: Driver, recipient: Recipient, run_id: str) -> str:
     """Return the token of a start that has yet to be relayed, given the `id` of its handle, or an empty string."""
+    # The transaction of `has_table` could wait for SQLite's write lock.
+    if not run_sync(_has_table(driver)):
+        return ""
     column = "token" if run_id.startswith(TOKEN_PREFIX) else "run_id"
     select = f"SELECT token FROM {TABLE} WHERE {column} = :value AND app = :app AND namespace = :namespace ORDER BY id"
     rows = _execute(driver, select, **recipient._asdict(), value=run_id.removeprefix(TOKEN_PREFIX)).fetchall()
