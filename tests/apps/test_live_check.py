@@ -320,3 +320,33 @@ def test_the_command_warns_and_exits_if_the_database_of_the_outbox_is_silent(pro
     assert (code, out.splitlines()[-1]) == (0, "shop:app: no unfinished runs")
     assert "the starts in the outbox were not checked" in err
     assert "did not respond within 0.05 s" in err
+
+
+SIMULATED_OUTBOX = """
+import os, sqlite3
+import graft
+
+PATH = os.environ["DATABASE_URL"].removeprefix("sqlite:///")
+app = graft.App("shop", outbox=lambda: sqlite3.connect(PATH, timeout=60))
+
+@app.task
+def send() -> None: ...
+"""
+
+
+@pytest.mark.slow
+def test_the_command_reads_the_real_outbox_of_an_app_with_simulated_services(project, tmp_path):
+    database = {"DATABASE_URL": f"sqlite:///{tmp_path / 'site.db'}"}
+    project.write("pyproject.toml", '[tool.graft.sim]\nservices = { DATABASE_URL = "postgresql" }\n')
+    project.write("shop.py", SIMULATED_OUTBOX)
+    project.python(
+        f"import os; os.environ.update({database!r})\n"
+        "from graft.database import create_outbox\n"
+        "from shop import app, send\n"
+        "with app: pass\n"
+        "with app.outbox() as db: create_outbox(db); send.using(connection=db, id='stranded').enqueue()"
+    )
+    project.write("shop.py", SIMULATED_OUTBOX.replace("send", "deliver"))
+    code, out, err = project.graft("check", "shop:app", "--live", **database)
+    assert code == 1, err
+    assert "stranded" in out
