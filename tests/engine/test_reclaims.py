@@ -9,7 +9,9 @@ from msgspec.structs import replace
 from graft.engine import commands as c
 from graft.engine.driver.engine_time import EngineTime
 from graft.engine.effects import StartAttempt
-from graft.engine.reclaims import DETACHED, ENDED, NOT_YET
+from graft.engine.reclaims import DETACHED, ENDED, NOT_YET, is_exclusive
+from graft.engine.replay_rules import TYPE_RECLAIM_RULES
+from graft.engine.scheduler.type_limits import type_pools
 from graft.plan import DeclaredPool, ErrorRecord
 from graft.plan.apps import app_base, grace_slot, slot_kind
 from graft.statuses import LOST_MEMBER
@@ -187,3 +189,23 @@ def test_the_grace_period_excludes_time_without_a_leader():
     assert is_detached_after(4)
     assert not is_detached_after(1)
     assert site.work.lost == 1
+
+
+@pytest.mark.parametrize(
+    ("limits", "default", "uses", "rules", "is_limited"),
+    [
+        ({"http": 1}, 0, (), c.RULES, False),
+        ({"http": 1}, 0, (), TYPE_RECLAIM_RULES - 1, True),
+        ({"http": 1}, 0, MUTEX, c.RULES, True),
+        ({"python": 1}, 0, (), c.RULES, True),
+        ({}, 1, (), c.RULES, True),
+    ],
+)
+def test_a_type_limit_counts_only_for_the_steps_that_it_limits(limits, default, uses, rules, is_limited):
+    site = Site(evolve(task("work"), uses=uses))
+    site.configure(type_pools(limits, default))
+    site.state.meta.rules = rules
+    assert is_exclusive(site.state, site.work) == is_limited
+    site.expire()
+    site.state.meta.rules = rules  # A registration has raised it.
+    assert site.reclaim() == (ENDED if is_limited else None)
