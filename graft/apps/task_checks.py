@@ -21,6 +21,7 @@ from graft.async_flows.calls import option_refusals
 from graft.async_flows.templates import OPTION_ERRORS, compile_call
 from graft.errors import InvalidFlow, UsageError
 from graft_dsl.diagnostics import Diagnostic
+from graft_dsl.python.attached_options import NOT_INHERITED, find_uninherited_options
 from graft_dsl.python.locations import Positions
 from graft_dsl.python.references import Misuse
 from graft_dsl.python.steps import FlowFunction, Task
@@ -38,7 +39,7 @@ def check_imported_tasks(base: Path, module: str) -> list[Diagnostic]:
     """Return the errors and warnings about the tasks that this process has imported for a flow's module."""
     declared = list(dict.fromkeys(_declarations(base.absolute(), module.partition(".")[0])))
     flows = [flow for flow in declared if isinstance(flow, FlowFunction)]
-    diagnostics = []
+    diagnostics = [warning for flow in flows if flow.is_async for warning in _warnings_in(flow)]
     for task in declared:
         if not isinstance(task, Task) or not task.options():
             continue
@@ -75,7 +76,7 @@ def _problems_in(flow: FlowFunction, task: Task[..., Any], base: Path) -> list[D
     if flow.is_async and (refusals := list(option_refusals(task.options(), is_declared=True))):
         return [_unsupported(task, problem, hint) for problem, hint in refusals]
     try:
-        plan = compile_call(flow, task, base)
+        compiled = compile_call(flow, task, base)
     except InvalidFlow as error:
         # The other errors concern the arguments and the neighbours of a call, which are unknown.
         codes = OPTION_ERRORS | _FLOW_ERRORS | _CALL_ERRORS
@@ -88,15 +89,26 @@ def _problems_in(flow: FlowFunction, task: Task[..., Any], base: Path) -> list[D
         return [_unsupported(task, str(error), error.suggestion)]
     if flow.app is not None:
         try:
-            check_plan(plan)
+            check_plan(compiled.plan)
         except UsageError as error:
             return [_unsupported(task, error.message, error.hint)]
-    return []
+    return [warning for warning in compiled.warnings if warning.code == NOT_INHERITED]
+
+
+def _warnings_in(flow: FlowFunction) -> Iterator[Diagnostic]:
+    """Yield the warnings about the undos and checks in the source of an async flow."""
+    file = flow.function.__code__.co_filename
+    for misuse, (line, _, column, _) in find_uninherited_options(flow):
+        yield evolve(_diagnostic(misuse.code, str(misuse), misuse.suggestion, file, line, column), severity="warning")
 
 
 def _unsupported(task: Task[..., Any], problem: str, hint: str | None) -> Diagnostic:
     """Return an error that points to a task's decorator."""
     location = Positions().locate(next(iter(task._keys.values())).site)
     line, _, column, _ = location.position
-    source = linecache.getline(location.file, line).rstrip()
-    return Diagnostic(_UNSUPPORTED, problem, location.file, line, column + 1, len(source) + 1, source, suggestion=hint)
+    return _diagnostic(_UNSUPPORTED, problem, hint, location.file, line, column)
+
+
+def _diagnostic(code: str, problem: str, hint: str | None, file: str, line: int, column: int) -> Diagnostic:
+    source = linecache.getline(file, line).rstrip()
+    return Diagnostic(code, problem, file, line, column + 1, len(source) + 1, source, suggestion=hint)

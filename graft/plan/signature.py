@@ -29,6 +29,7 @@ class Signature(msgspec.Struct, frozen=True):
     untyped_operands: tuple[TaskOperand, ...] = ()
     unpassable: tuple[tuple[str, str], ...] = ()  # a parameter or "return", and a class in it that has no codec
     is_wrapped: bool = False  # `params` are those inside a decorator, which may supply some itself
+    task_options: tuple[str, ...] = ()  # those of its `@task` decorator that differ from a node's defaults
 
 
 class SignatureResolver(Protocol):

@@ -253,6 +253,7 @@ def signature_of(function: PythonFunction) -> Signature:
         untyped_operands=untyped_operands(function),
         unpassable=tuple((name, cls) for name, hint in annotations.items() if (cls := unpassable_class(hint))),
         is_wrapped=function.is_wrapped,
+        task_options=function.task_options,
     )
 
 

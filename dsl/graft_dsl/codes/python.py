@@ -374,4 +374,28 @@ CODES: tuple[Code, ...] = (
         fix=("book(undo=cancel)", "book().undo(cancel)"),
         language="python",
     ),
+    code(
+        "GR615",
+        "a task's option is not inherited",
+        """
+        An undo, a check or a hook inherits only `retry`, `timeout` and `uses` from its task, and a `once` undo also its
+        effect and check. It does not inherit a computed timeout, a pool that is undeclared or too small, or the retry
+        policy of a `once` task that has no `on`. A node in a flow file inherits nothing.
+        """,
+        """
+        from graft import flow, shell, task
+
+
+        @task(runs_on={"zone": "eu"})
+        def cancel() -> None:
+            print("cancelled")
+
+
+        @flow
+        def trip():
+            shell("echo booked").undo(cancel)
+        """,
+        fix=(".undo(cancel)", '.undo(cancel.using(runs_on={"zone": "eu"}))'),
+        language="python",
+    ),
 )

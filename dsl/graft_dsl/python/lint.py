@@ -248,15 +248,15 @@ def find_nondeterministic_calls(function: Callable[..., Any]) -> Iterator[tuple[
     ):
         return
     for node in nodes_of(function):
-        if isinstance(node, ast.Call) and _is_nondeterministic(_resolve(node.func, function.__globals__)):
+        if isinstance(node, ast.Call) and _is_nondeterministic(resolve_name(node.func, function.__globals__)):
             yield ast.unparse(node.func), span_of(node)
 
 
-def _resolve(node: ast.expr, names: dict[str, Any]) -> Any:
+def resolve_name(node: ast.expr, names: dict[str, Any]) -> Any:
     """Resolve a dotted name, following only the attributes of modules and classes."""
     if isinstance(node, ast.Name):
         return names.get(node.id)
-    if isinstance(node, ast.Attribute) and isinstance(owner := _resolve(node.value, names), (ModuleType, type)):
+    if isinstance(node, ast.Attribute) and isinstance(owner := resolve_name(node.value, names), (ModuleType, type)):
         return getattr(owner, node.attr, None)
     return None
 
