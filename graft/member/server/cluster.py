@@ -13,6 +13,7 @@ leadership, and a few seconds cost it its steps. Put heavy work in steps, which 
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import AsyncIterator, Collection, Iterable
 from contextlib import asynccontextmanager
 
@@ -25,7 +26,7 @@ from graft.member.cluster.member import ClusterRuns
 from graft.member.cluster.operators import ClusterOperators
 from graft.member.discovery import open_discovery
 from graft.member.discovery.discovery import RunningDiscovery
-from graft.member.discovery.kinds import make_source
+from graft.member.discovery.kinds import is_configured, make_source
 from graft.member.discovery.records import DiscoveryContext
 from graft.member.server.background import LogSink
 from graft.member.server.configuration import member_capacity
@@ -114,6 +115,7 @@ class Factory:
         self._transport = transport
         self._address = ""  # the advertised address, once listening
         self._discovery: RunningDiscovery | None = None
+        self._is_discovering = trio.Event()
         self.cluster: Cluster | None = None  # set while open
 
     @asynccontextmanager
@@ -132,6 +134,7 @@ class Factory:
             def on_listening(address: str) -> None:
                 """Start discovery now that the port to announce is known."""
                 self._address = address
+                self._is_discovering = trio.Event()
                 if not is_single_node(self._settings):
                     nursery.start_soon(self._discover)
 
@@ -143,6 +146,7 @@ class Factory:
                 on_listening=on_listening,
                 web=self._web,
                 relay=relay,
+                configured_peers=self._configured_peers,
             ) as serving:
                 self.cluster = Cluster(serving)
                 try:
@@ -153,7 +157,16 @@ class Factory:
 
     async def _discover(self) -> None:
         async with open_discovery(self._settings, address=self._address) as self._discovery:
+            self._is_discovering.set()
             await trio.sleep_forever()
+
+    async def _configured_peers(self) -> list[str]:
+        if is_single_node(self._settings) or not is_configured(self._settings, os.environ):
+            await trio.lowlevel.checkpoint()
+            return []
+        await self._is_discovering.wait()
+        assert self._discovery is not None
+        return [peer.address for peer in await self._discovery.first_look()]
 
     def _peers(self) -> Iterable[str]:
         return [peer.address for peer in self._discovery.peers] if self._discovery else []

@@ -28,7 +28,7 @@ from graft.storage.failures import translate
 
 FILE: Final = "member.json"
 FORMAT: Final = 1
-FAILOVER_FIELDS: Final = ("superseded", "promoting_from", "recovering", "fenced_by", "rejoins_as")  # stored only if set
+OPTIONAL_FIELDS: Final = ("superseded", "promoting_from", "recovering", "fenced_by", "rejoins_as", "is_imported")
 LOST_HINT: Final = (
     "start with an empty data directory and join again, or restore a backup if this was the only member; "
     "without the file this member cannot tell which cluster it belongs to"
@@ -49,6 +49,7 @@ class DirectoryIdentity:
         fenced_by: The address of the member that reported `cluster` as superseded.
         rejoins_as: The role in which a formerly fenced member joins, regardless of its settings.
         recovering: Whether `graft recover` has yet to protect the runs.
+        is_imported: Whether the data comes from `graft restore` or `graft run`, and has yet to be served.
     """
 
     member: str
@@ -63,6 +64,7 @@ class DirectoryIdentity:
     fenced_by: str = ""
     rejoins_as: str = ""
     recovering: bool = False
+    is_imported: bool = False
 
 
 def cluster_id(name: str, founders: Iterable[raft.RaftMember], nonce: int = 0) -> str:
@@ -97,6 +99,7 @@ def load_identity(directory: Path) -> DirectoryIdentity | None:
             str(fields.get("fenced_by", "")),
             str(fields.get("rejoins_as", "")),
             bool(fields.get("recovering")),
+            bool(fields.get("is_imported")),
         )
     except FileNotFoundError:
         return None
@@ -121,7 +124,7 @@ def save_identity(directory: Path, identity: DirectoryIdentity) -> None:
         "forgot": identity.forgot,
         "met": list(identity.met),
     }
-    fields |= {name: value for name in FAILOVER_FIELDS if (value := getattr(identity, name))}
+    fields |= {name: value for name in OPTIONAL_FIELDS if (value := getattr(identity, name))}
     path, temporary = directory / FILE, directory / (FILE + ".new")
     try:
         with open(temporary, "wb") as file:
@@ -221,4 +224,5 @@ def _new_identity(store: Store, settings: Settings) -> DirectoryIdentity:
     if _is_empty(store):
         return identity  # bootstrap assigns the cluster
     founder = raft.RaftMember(identity.member, incarnation, "voter")
+    identity = evolve(identity, is_imported=True)
     return assign_cluster(identity, cluster_id(settings.service_name, [founder]), [founder])

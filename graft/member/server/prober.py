@@ -50,6 +50,7 @@ LOG_INTERVAL_SECONDS: Final = 5.0  # before repeating the same log message
 
 DUPLICATE: Final = "duplicate"
 REPLACED: Final = "replaced"
+RUNNING: Final = "running"
 EMPTY_HINT: Final = "empty the data directory to rejoin"
 COPY_HINT: Final = (
     "stop whichever process runs on the copy; it can join with an empty data directory and a different node_id"
@@ -264,7 +265,8 @@ class Prober:
     """The sender and handler of a member's probes.
 
     `persist` is a blocking function that saves the identity. `foreign_members` describes, by address, the members of
-    other clusters that responded. A peer's claimed name must match its certificate.
+    other clusters that responded. `is_starting` is set while a member checks that it may resume its cluster. A peer's
+    claimed name must match its certificate.
     """
 
     def __init__(
@@ -287,6 +289,7 @@ class Prober:
         self._changed = trio.Event()  # set on new peer state or an invitation
         self._fenced = trio.Event()
         self.foreign_members: dict[str, str] = {}
+        self.is_starting = False
 
     async def save(self) -> None:
         """Persist the current identity. Raises StorageError."""
@@ -323,7 +326,7 @@ class Prober:
         await self._check_duplicate(request, caller)
         await self._check_replaced(request)
         self._accept_invitation(request.role)
-        if not self.identity.cluster and request.member != self.identity.member:
+        if not self.identity.cluster and request.member != self.identity.member and not request.is_passive:
             self._record_peer(request)
         self._update_address(request)
         founders = await self._commit_proposal()
@@ -334,13 +337,26 @@ class Prober:
             founders=encode_founders(founders),
             version=self.profile.version,
             leader=self._cluster.leader or "",
-            state="running" if self.identity.cluster else "founding" if founders else "empty",
+            state=self._state(),
             address=self.profile.address,
             superseded=self.identity.superseded,
-            process=self.profile.process,
+            process=0 if self.is_foreign(request) else self.profile.process,
         )
 
+    def _state(self) -> str:
+        if not self.identity.cluster:
+            return "founding" if self._proposal() else "empty"
+        return "starting" if self.is_starting else RUNNING
+
+    def is_foreign(self, message: Any) -> bool:
+        """Return whether this member and the sender belong to different clusters."""
+        return bool(self.identity.cluster) and message.cluster not in ("", self.identity.cluster)
+
     async def _check_duplicate(self, request: Any, caller: Caller) -> None:
+        if self.is_foreign(request):
+            # A recovered copy must not stop its original as a duplicate, neither here nor by the `process` of a reply.
+            # `graft.member.server.other_clusters` decides which of them exits.
+            return
         same = (request.member, request.incarnation) == (self.identity.member, self.identity.incarnation)
         if same and request.process and self.profile.process not in (0, request.process):
             conflict = f"{self.identity.member} at {self.profile.address} is another process with this data directory"
@@ -433,8 +449,8 @@ class Prober:
 
     # Outgoing probes
 
-    async def send_probe(self, address: str, role: str = "") -> Any:
-        """Probe `address` and return the reply. A `role` invites the peer to join.
+    async def send_probe(self, address: str, role: str = "", *, is_passive: bool = False) -> Any:
+        """Probe `address` and return the reply. A `role` invites the peer to join. A passive probe has no effect.
 
         Raises Unreachable, UsageError, Rejected, or Denied (also if the peer's name does not match its certificate).
         """
@@ -446,8 +462,9 @@ class Prober:
             cluster=self.identity.cluster,
             address=self.profile.address,
             process=self.profile.process,
-            superseded=self.identity.superseded,
+            superseded=() if is_passive else self.identity.superseded,
             role=role,
+            is_passive=is_passive,
         )
         async with open_channel(address, security=self._security) as channel:
             reply = await channel.call("Cluster", "Probe", request, timeout=PROBE_TIMEOUT_SECONDS)
@@ -455,7 +472,8 @@ class Prober:
         if channel.peer not in ("", reply.member):
             text = f"the peer claims to be {reply.member}, but its certificate identifies {channel.peer}"
             self._reject_impostor(text, address, channel.peer)
-        await self._fence_if_superseded(reply)
+        if not is_passive:
+            await self._fence_if_superseded(reply)
         self.check_release(reply)
         return reply
 
@@ -552,7 +570,7 @@ class Prober:
 
     def _track_foreign_member(self, reply: Any, address: str) -> None:
         self.foreign_members.pop(address, None)
-        if self.identity.cluster and reply.cluster not in ("", self.identity.cluster):
+        if self.is_foreign(reply):
             self.foreign_members[address] = f"{reply.member} at {address} belongs to {reply.cluster}"
 
     async def _join(self, decision: JoinCluster, role: str) -> dict[str, str] | str:

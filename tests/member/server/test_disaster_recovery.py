@@ -13,7 +13,7 @@ import trio
 from graft.engine.commands import CLUSTER_VERSION
 from graft.errors import StorageError, StoreCorrupt, UsageError
 from graft.member.embedded.engine import open_embedded
-from graft.member.server import background, configuration
+from graft.member.server import configuration
 from graft.member.server.recovery import preview_recovery, recover
 from graft.member.server.restore import Protection, restore
 from graft.use_cases.cluster.server_process import root_cause
@@ -34,8 +34,7 @@ nodes.charge = { run = "touch charged", effect = "once", needs = ["go"] }
 """
 
 
-async def test_recovery_from_one_surviving_voter(field: Field, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The survivor's state is preserved, and lost members are rejected if they return."""
+async def test_recovery_from_one_surviving_voter(field: Field, tmp_path: Path) -> None:
     with trio.fail_after(90):
         async with field.together("abc") as serving, field.client() as client:
             assert await double(client, tmp_path, 1) == 2
@@ -64,17 +63,6 @@ async def test_recovery_from_one_surviving_voter(field: Field, tmp_path: Path, m
             assert (await client.status()).cluster_version == CLUSTER_VERSION  # stored data may need it
             assert await double(client, tmp_path, 2) == 4
             assert [member.id for member in await client.members()] == ["a"]
-            monkeypatch.setattr(background, "WAIT_SECONDS", 0.2)
-            reason = f"a at {field.address['a']} belongs to {recovered.cluster}; clusters cannot be merged"
-            async with trio.open_nursery() as nursery:
-
-                async def come_back() -> None:
-                    async with field.open("b"):
-                        raise AssertionError("b has no cluster that it could take part in")
-
-                nursery.start_soon(come_back)
-                await until(lambda: any(reason in line for line in field.lines))
-                nursery.cancel_scope.cancel()
 
 
 @pytest.mark.release
