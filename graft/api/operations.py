@@ -24,6 +24,7 @@ DRY_RUN: Final = "dry-run"
 # Clients of earlier releases recognize these errors by their text instead of their `ErrorCode`, so it must not change.
 DRY_RUN_PASSED: Final = "this was a dry run: the upgrade passed its checks"  # the message of that `RunConflict`
 SAME_PLAN: Final = "already uses this plan"  # ends the message for an upgrade that would change nothing
+INVALID_UPGRADE_DATA: Final = "the data of an upgrade must be a list of node paths"
 
 
 @frozen
@@ -54,7 +55,8 @@ class Upgrade:
     base: str = ""
     keep: Sequence[str] = ()
     reason: str = ""
-    data: list[str] | str | None = None  # the paths of nodes to run again, or `DRY_RUN`
+    # The paths of nodes to run again. A dry run has `DRY_RUN`, or `{DRY_RUN: paths}`.
+    data: list[str] | str | dict[str, list[str]] | None = None
     path: str | None = None  # a step of a finished run to rerun from, as in `Retry`
     force: bool = False  # likewise
     stale: Sequence[str] = field(default=(), kw_only=True)  # likewise

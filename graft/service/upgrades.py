@@ -19,18 +19,22 @@ from typing import Any, Final
 
 import msgspec
 import trio
+from msgspec.structs import replace
 
-from graft.api.operations import SAME_PLAN
+from graft.api.operations import INVALID_UPGRADE_DATA, SAME_PLAN
 from graft.api.run_query import RunQuery
 from graft.api.runs import RunView
 from graft.api.undone_results import ReuseCheck
 from graft.api.validation import validate_values
+from graft.engine import Engine
 from graft.engine.commands import UpgradeRun
 from graft.engine.driver.host import Host
 from graft.engine.driver.state.answers import may_answer
+from graft.engine.driver.state.loader import Loader
 from graft.engine.driver.state.secret_params import decrypt
 from graft.engine.driver.state.values import Values
-from graft.engine.graph import BlockGraph
+from graft.engine.graph import BlockGraph, plan_graph
+from graft.engine.operations.upgrade import check_upgrade
 from graft.engine.records import Run, Scope
 from graft.errors import Denied, ErrorCode, InvalidParams, RunConflict, UnknownRun, UsageError
 from graft.expressions.trees import free_vars
@@ -71,7 +75,7 @@ def plan_upgrade(
     old = values.plan(run.no).plan
     plan = align_plan(old, _as_selected(values, run, flow))
     if stale is not None and not (isinstance(stale, list) and all(isinstance(path, str) for path in stale)):
-        raise UsageError("the data of an upgrade must be a list of node paths")
+        raise UsageError(INVALID_UPGRADE_DATA)
     changes = compare_plans(old, plan, keep, stale or ())
     if unknown := set(keep) - {change.path for change in changes if change.fate != "gone"}:
         hint = "--keep takes the path of a node that both flows have, such as build or ship/label"
@@ -97,6 +101,34 @@ def plan_upgrade(
         from_step=from_step,
         stale=stale_steps,
     )
+
+
+def find_rejection(host: Host, run: Run, plan: Plan, command: UpgradeRun) -> str | None:
+    """Return the reason why the engine would reject an upgrade, if any, by checking it on a copy of the run."""
+    engine = Engine()
+    Loader(engine, host.view).load_copy(run.no)
+    return check_upgrade(engine.state, engine.state.runs[run.no], plan_graph(plan, command.plan), command)
+
+
+def find_nodes_to_keep(
+    host: Host, run: Run, plan: Plan, command: UpgradeRun, keep: Sequence[str], stale: Sequence[str]
+) -> list[str]:
+    """Return the nodes that a rejected upgrade must also keep in order to be accepted, or [] if that cannot help."""
+    old = host.values.plan(run.no).plan
+
+    def is_accepted(more: Sequence[str]) -> bool:
+        changes = compare_plans(old, plan, [*keep, *more], [path for path in stale if path not in more])
+        rerun, inside = nodes_to_rerun(changes)
+        return find_rejection(host, run, plan, replace(command, rerun=rerun, inside=inside)) is None
+
+    paths = [change.path for change in compare_plans(old, plan, keep, stale) if change.fate == "changed"]
+    if not is_accepted(paths):
+        return []
+    for path in list(paths):
+        fewer = [other for other in paths if other != path]
+        if is_accepted(fewer):
+            paths = fewer
+    return paths
 
 
 def _as_selected(values: Values, run: Run, flow: Plan) -> Plan:

@@ -39,14 +39,13 @@ STATE_CHANGED: Final = "`state` of the flow has changed, and steps of the run ha
 KIND_CHANGED: Final = "a flow of the run has changed between `def` and `async def`: start a new run"
 VALIDATORS_CHANGED: Final = "an async flow has gained a param that Python code validates: start a new run"
 ORDINALS_CHANGED: Final = "the plan was made for a run that had another one"
+KEEP_OR_WAIT: Final = ": keep that, or wait until the run has ended"  # the service replaces this advice
 
 
 def upgrade(s: State, run: Run, command: UpgradeRun) -> str | None:
     """Upgrade a run, or return a rejection reason. The plan stays unchanged if attempts must stop first."""
     analysis = _UpgradeAnalysis(s, run, s.plans[command.plan], ChangedNodes(command.rerun, command.inside))
-    if rejection := _check_plan(s, run, analysis.graph) or analysis.check_compatibility():
-        return rejection
-    if rejection := reopen.check_from_step(s, run, command.from_step, *command.stale):
+    if rejection := _check(s, run, command, analysis):
         return rejection
     if run.status in FINAL:
         if conflict := admission.check_reopen(s, run, command.from_step):
@@ -56,13 +55,29 @@ def upgrade(s: State, run: Run, command: UpgradeRun) -> str | None:
         reopen.next_generation(s, run, command.note, command.from_step, analysis.change, command.stale)
         return None
     if run.status != "queued":
-        return _upgrade_live(s, run, command, analysis)
+        _upgrade_live(s, run, command, analysis)
+        return None
     answers.drop_early(s, run, analysis.invalidates)
     _install_plan(s, run, command)
     _start_generation(s, run, command.note)
     switch_plan(s, s.scopes[run.no, 0])
     _record_pause(s, run)
     return None
+
+
+def check_upgrade(s: State, run: Run, graph: PlanGraph, command: UpgradeRun) -> str | None:
+    """Return the reason why a run cannot take the plan `graph`, if any. This reads no other run."""
+    return _check(s, run, command, _UpgradeAnalysis(s, run, graph, ChangedNodes(command.rerun, command.inside)))
+
+
+def _check(s: State, run: Run, command: UpgradeRun, analysis: _UpgradeAnalysis) -> str | None:
+    if rejection := _check_plan(s, run, analysis.graph) or analysis.check_compatibility():
+        return rejection
+    if rejection := reopen.check_from_step(s, run, command.from_step, *command.stale):
+        return rejection
+    if run.status in FINAL or run.status == "queued":
+        return None
+    return _check_live(s, run, analysis)
 
 
 def _check_plan(s: State, run: Run, graph: PlanGraph) -> str | None:
@@ -76,11 +91,7 @@ def _check_plan(s: State, run: Run, graph: PlanGraph) -> str | None:
     return STATE_CHANGED if old.state != new.state and s.scopes[run.no, 0].state_updates else None
 
 
-def _upgrade_live(s: State, run: Run, command: UpgradeRun, analysis: _UpgradeAnalysis) -> str | None:
-    """Reject the upgrade of a running run, stop the attempts in its way, or else carry it out.
-
-    A rejection is not rolled back, so every check precedes the first change.
-    """
+def _check_live(s: State, run: Run, analysis: _UpgradeAnalysis) -> str | None:
     if s.scopes[run.no, 0].status != "running":
         return IS_ENDING
     live_scopes = list(analysis.scopes())
@@ -93,6 +104,13 @@ def _upgrade_live(s: State, run: Run, command: UpgradeRun, analysis: _UpgradeAna
             return f"{s.node_of(step).name} begins anew by the new plan, and is being undone: wait for that"
     if (name := analysis.find_partial_subflow(below)) is not None:
         return f"{name} begins anew by the new plan, and only as a whole can it be undone: wait until it has ended"
+    return None
+
+
+def _upgrade_live(s: State, run: Run, command: UpgradeRun, analysis: _UpgradeAnalysis) -> None:
+    """Stop the attempts in the way of a running run's upgrade, or else carry it out."""
+    live_scopes = list(analysis.scopes())
+    below = {steps.key_of(step): list(analysis.below(step)) for live in live_scopes for step in live.leaving}
 
     # By this note, the repeated command tells its own pause from a user's, which must outlast the upgrade.
     pause_note = f"to be {command.note}"
@@ -101,7 +119,7 @@ def _upgrade_live(s: State, run: Run, command: UpgradeRun, analysis: _UpgradeAna
             steps.interrupt(s, step, command.note)
         if not run.paused:
             pause_start.pause(s, run, MANUAL, MANUAL, note=pause_note)
-        return None
+        return
 
     # Decisions made under the old plan are void, so those that are outstanding now are requested again below.
     undecided = [step for step in s.steps_of_run(run.no) if step.status == "ready"]
@@ -116,7 +134,6 @@ def _upgrade_live(s: State, run: Run, command: UpgradeRun, analysis: _UpgradeAna
     else:
         s.effects += (steps.decide(s, step) for step in undecided if step.status == "ready" and not step.deleted)
         s.effects += (scopes.decide_outputs(s, live) for live in concluding if live.no not in stopped)
-    return None
 
 
 def _switch_run(
@@ -423,7 +440,7 @@ class _UpgradeAnalysis:
                 name = self._s.graph_of(scope).nodes[scope.node].name
                 unit = "items" if scope.kind == "map" else "rounds"
                 reason = f"{name} is in the middle of its {unit}, and something has changed in those that have ended"
-                return f"{reason}: keep that, or wait until the run has ended"
+                return reason + KEEP_OR_WAIT
         return None
 
     def find_partial_subflow(self, below: dict[StepKey, list[Scope]]) -> str | None:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from attrs import frozen
 
-from graft.errors import Denied, ErrorCode, GraftError, RunConflict, UnknownRun
+from graft.errors import Denied, ErrorCode, GraftError, UnknownRun
 from graft.plan.apps import split_app_base
 from graft.statuses import FINAL
 from graft.use_cases.bulk.live_checks import FATAL_ERRORS
@@ -93,12 +93,7 @@ class BulkUpgrade:
         if not self.is_preview:
             await upgrade_run(*arguments, stale, self.reason)
             return UpgradeResult(run_id, UPGRADED, tuple(notes))
-        try:
-            notes.append(await check_upgrade(*arguments, path=None, force=False))
-        except RunConflict as error:
-            # A dry run does not know of changed files.
-            if not (error.code == ErrorCode.SAME_PLAN and stale.rerun):
-                raise
+        notes.append(await check_upgrade(*arguments, path=None, force=False, stale=stale))
         return UpgradeResult(run_id, UPGRADED, tuple(filter(None, notes)))
 
 

@@ -143,8 +143,9 @@ def test_incompatible_upgrade_is_rejected_with_reason(
     write("flow.toml", FLOW)
     graft("run", "flow.toml", "--id", "r")
     write("new.toml", flow)
-    result = graft("upgrade", "r", "--to", "new.toml", *more)
-    assert (result.code, message in result.err) == (2, True), result.err
+    for mode in (["--plan"], []):
+        result = graft("upgrade", "r", "--to", "new.toml", *more, *mode)
+        assert (result.code, message in result.err) == (2, True), result.err
     assert recorded_lines() == ["fetch", "build"]
 
 
@@ -199,3 +200,47 @@ def test_upgrade_uploads_current_files(graft: Graft, write: Write, tmp_path: Pat
         result = graft("upgrade", "r", "--to", "flow.toml", "--server", address)
         assert result.code == 0, result.err
         assert "echo fixed" in graft("logs", "r", "b", "--server", address).out
+
+
+ALBUM = """
+name = "album"
+[nodes.images]
+for_each = ["a", "b"]
+max_parallel = 1
+nodes.resize = { run = "echo small" }
+nodes.go = { wait = "signal", needs = ["resize"] }
+"""
+
+
+@pytest.mark.parametrize(
+    ("flow", "keep", "advice"),
+    [
+        (ALBUM.replace("small", "large") + "[nodes.more]\nvalue = 1\n", (), "images/resize"),
+        (ALBUM + 'nodes.thumb = { run = "true" }', ("--keep", "images/thumb"), None),
+        (ALBUM.replace("small", "large") + 'nodes.thumb = { run = "true" }', (), None),
+    ],
+)
+def test_preview_refuses_a_partial_map_with_advice_that_works(graft, write, flow, keep, advice):
+    write("flow.toml", ALBUM)
+    graft("run", "flow.toml", "--id", "r")
+    assert graft("signal", "r", "go").code == 3
+    write("new.toml", flow)
+    upgrade = ("upgrade", "r", "--to", "new.toml")
+    preview = graft(*upgrade, *keep, "--plan")
+    refused = graft(*upgrade, *keep)
+    assert (preview.code, preview.err) == (2, refused.err)
+    assert "images is in the middle of its items" in refused.err
+    if advice is None:
+        assert "keep" not in refused.err.partition("error")[2]
+        return
+    assert f"`--keep {advice}`" in refused.err
+    assert graft(*upgrade, "--keep", advice, "--plan").code == 0
+    assert graft(*upgrade, "--keep", advice).code == 3
+
+
+def test_preview_refuses_to_forget_an_effect(graft, write):
+    write("flow.toml", "[nodes.pay]\nrun = 'true'\neffect = 'once'\n[nodes.b]\nneeds = ['pay']\nrun = 'false'\n")
+    assert graft("run", "flow.toml", "--id", "r").code == 1
+    write("flow.toml", "[nodes.b]\nrun = 'true'\n")
+    preview = graft("upgrade", "r", "--to", "flow.toml", "--plan")
+    assert (preview.code, "the new flow has to keep it" in preview.err) == (2, True)
