@@ -82,7 +82,7 @@ class Attachment:
             return uses
         settings = self.flow.options()
         of_flow = settings.get("resources") or {}
-        of_task = {}
+        of_task: Mapping[str, Any] = {}
         # An included file may declare the same pool, and its limit must not be replaced.
         if isinstance(self.task, AppTask) and "include" not in settings:
             of_task = self.task.flow.options().get("resources") or {}
