@@ -189,6 +189,7 @@ class ScheduleView:
         due_at: The oldest scheduled time that has not been handled. It is in the past if the schedule is late.
         description: The cron expression in words.
         has_scheduler: False if no process would start its runs. A cluster always has one.
+        flow_path: For a flow without `name`, the path that tells it from others with the same default name.
     """
 
     name: str
@@ -205,6 +206,7 @@ class ScheduleView:
     due_at: int | None = None
     description: str = ""
     has_scheduler: bool = field(default=True, eq=False, metadata=LOCAL)
+    flow_path: str = ""
 
 
 @frozen

@@ -6,6 +6,7 @@ changed in these ways, which such a comparison ignores:
 - An unannotated param with the default None has the type `any` instead of `none`.
 - A `check` gets the arguments of its task.
 - An exception class in `retry` or `catch` adds a class pattern.
+- An unnamed flow records its path, which also changes if its directory is moved.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from graft.plan.records import Block, Node, Plan
 
 def without_corrections(plan: Plan) -> Plan:
     """Return a form of `plan` that is only for comparing with the same form of another."""
-    return evolve(plan, blocks=tuple(map(_block, plan.blocks)), hooks=tuple(map(_node, plan.hooks)))
+    return evolve(plan, flow_paths=(), blocks=tuple(map(_block, plan.blocks)), hooks=tuple(map(_node, plan.hooks)))
 
 
 def comparable_params(block: Block) -> tuple[Param, ...]:

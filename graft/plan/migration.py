@@ -19,6 +19,7 @@ from graft.namespaces import DEFAULT_NAMESPACE
 from graft.plan.calls import FUNCTION_NAME, is_function
 from graft.plan.codec import plan_hash
 from graft.plan.corrections import comparable_params
+from graft.plan.flow_paths import inherit_flow_paths
 from graft.plan.placement import with_executor
 from graft.plan.records import Block, Node, Plan
 from graft.plan.validators import is_validator, retain_validators, validated_params
@@ -40,6 +41,7 @@ def align_plan(old: Plan, new: Plan) -> Plan:
 
     It inherits the `--executor` of `old` unless it has its own.
     """
+    new = inherit_flow_paths(old, new)
     new = align_validators(old, with_executor(new, new.executor or old.executor))
     places: dict[int, tuple[str, ...]] = {}
     for before, number in _pairs(old, new):
@@ -71,8 +73,8 @@ def as_written(plan: Plan) -> Plan:
 
 
 def short_hash(plan: Plan) -> str:
-    """Return a plan's abbreviated hash, ignoring upgrades and its namespace."""
-    return plan_hash(evolve(as_written(plan), namespace=DEFAULT_NAMESPACE))[:8]
+    """Return a plan's abbreviated hash, ignoring upgrades, its namespace and its paths."""
+    return plan_hash(evolve(as_written(plan), namespace=DEFAULT_NAMESPACE, flow_paths=()))[:8]
 
 
 def names_of(block: Block) -> tuple[str, ...]:

@@ -11,6 +11,7 @@ from typing import Any, Final
 import pytest
 
 from graft.plan import plan_hash
+from graft.plan.flow_paths import without_flow_paths
 from graft.plan.joins import DEFAULT_JOIN, JOINS
 from graft.plan.state import REDUCERS
 from graft.usercode import signature
@@ -70,10 +71,10 @@ def test_toml_and_python_compile_to_the_same_plan(directory: Path, monkeypatch: 
     monkeypatch.chdir(directory)
     forget(*(file.stem for file in Path().glob("*.py")))
     in_toml, in_python = compile_file(Path("flow.toml"), python=signature), compile_python("flow.py")
-    assert in_python.plan == in_toml.plan
+    assert in_python.plan == without_flow_paths(in_toml.plan)
     assert (in_python.schedules, in_python.retention) == (in_toml.schedules, in_toml.retention)
     assert in_python.triggers == in_toml.triggers
-    assert plan_hash(in_python.plan) == plan_hash(in_toml.plan)
+    assert plan_hash(in_python.plan) == plan_hash(without_flow_paths(in_toml.plan))
 
 
 def test_long_example_compiles_to_the_same_plan(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,6 +12,7 @@ from hypothesis import example
 
 from graft.errors import InvalidFlow
 from graft.plan import encode
+from graft.plan.flow_paths import without_flow_paths
 from graft_dsl import compile_file, compile_text, format_text
 from graft_dsl.toml.syntax import scan
 from tests.support.flow_documents import documents, flows
@@ -79,7 +80,8 @@ def test_golden_files_keep_their_plan(directory: Path, tmp_path: Path, monkeypat
     for path in directory.rglob("*.toml"):
         target = tmp_path / path.relative_to(directory)
         target.write_text(format_text(path.read_text()))
-    assert encode(compile_file(tmp_path / "flow.toml", python=signatures_of(directory)).plan) == encode(before)
+    after = compile_file(tmp_path / "flow.toml", python=signatures_of(directory)).plan
+    assert encode(without_flow_paths(after)) == encode(without_flow_paths(before))
 
 
 @pytest.mark.parametrize("path", EXAMPLES, ids=lambda path: f"{path.parent.name}/{path.name}")

@@ -14,6 +14,7 @@ import pytest
 
 from graft.errors import InvalidFlow
 from graft.plan import decode, encode, plan_hash
+from graft.plan.flow_paths import without_flow_paths
 from graft_dsl import compile_file
 from tests.support.python_flows import forget, signatures_of
 
@@ -57,7 +58,7 @@ def test_golden(name: str, rewrite: bool, monkeypatch: pytest.MonkeyPatch) -> No
     else:
         assert plan_hash(decode(encode(compiled.plan))) == plan_hash(compiled.plan)
         document = without_blanks(json.loads(encode(compiled.plan))["plan"])
-        files["plan.json"] = pretty({"hash": plan_hash(compiled.plan), **document}) + "\n"
+        files["plan.json"] = pretty({"hash": plan_hash(without_flow_paths(compiled.plan)), **document}) + "\n"
         assert compiled.warnings == ()
     assert bool(files["diagnostics.txt"]) == name.startswith("bad_"), files["diagnostics.txt"]
     for file, content in files.items():

@@ -8,6 +8,7 @@ import pytest
 
 from graft.errors import InvalidFlow
 from graft.plan import plan_hash
+from graft.plan.flow_paths import without_flow_paths
 from graft.usercode import signature
 from graft_dsl import Compiled, Diagnostic, compile_file
 from tests.support.python_flows import build_named, compile_python, exported, forget
@@ -92,7 +93,7 @@ def test_plan_is_independent_of_caller_and_callee_language() -> None:
     plans = [compiled(SHIP % (name, name)).plan for name in ("parts/pack.toml", "parts/pack.py", "parts/pack.py:pack")]
     Path("ship.py").write_text(SHIP_IN_PYTHON % 'pack = flow("parts/pack.toml")')
     plans.append(compile_python("ship.py").plan)
-    assert len({plan_hash(plan) for plan in plans}) == 1
+    assert len({plan_hash(without_flow_paths(plan)) for plan in plans}) == 1
 
 
 def test_export_does_not_collide_with_a_called_toml_file() -> None:
@@ -103,7 +104,8 @@ def test_export_does_not_collide_with_a_called_toml_file() -> None:
     assert list(texts) == ["both.toml", "pack-2.toml"]
     for name, text in texts.items():
         Path(name).write_text(text)
-    assert plan_hash(compile_file(Path("both.toml")).plan) == plan_hash(compile_python("first.py:both").plan)
+    in_toml = without_flow_paths(compile_file(Path("both.toml")).plan)
+    assert plan_hash(in_toml) == plan_hash(compile_python("first.py:both").plan)
 
 
 def test_missing_file_is_reported_once_per_call_site() -> None:

@@ -29,7 +29,8 @@ def file_of(name: str) -> str:
     return name if not is_python_flow(name) else file if file.endswith(".py") else ""
 
 
-PROJECT_MARKS: Final = ((".git", ".hg", ".jj"), ("pyproject.toml", ".graftignore"))
+REPOSITORY_MARKS: Final = (".git", ".hg", ".jj")
+PROJECT_MARKS: Final = (REPOSITORY_MARKS, ("pyproject.toml", ".graftignore"))
 """Project root markers. Repositories take precedence, since their packages may share files."""
 
 

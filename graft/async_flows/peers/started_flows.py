@@ -30,6 +30,7 @@ from graft.errors import UsageError
 from graft.plan import Plan, encode
 from graft.plan.apps import app_base
 from graft.plan.deployment import KEEP_ALL
+from graft.plan.flow_paths import without_flow_paths
 from graft.plan.signature import Signature
 from graft.programs.dag_builder import build_in_process, inspection, python_target
 from graft.programs.flow_files import find_flow
@@ -96,7 +97,8 @@ class _Compilation:
         base = ""
         if not isinstance(flow, FlowFunction):
             compiled = self._compile_file(str(flow.path) if isinstance(flow, FlowFile) else flow)
-            plan = _relative_to(self._base, compiled)
+            # The files may be a copy, whose location must not get into the history.
+            plan = without_flow_paths(_relative_to(self._base, compiled))
         elif flow.app is not None and self._recorder is None:
             compiled = self._compile_object(flow, flow.app.directory, flow.app._target_of, flow.app.name)
             plan = compiled.plan

@@ -272,7 +272,7 @@ def _register(s: State, action: PeerAction, start: PeerStart) -> None:
     s.write("plans", bytes.fromhex(graph.hash), action.plan.encode())
     pools.declare(s, pools.declared(graph).items())
     if action.retention is not None:
-        removal.set_retention(s, graph.plan.stored_name, action.retention)
+        removal.set_retention(s, graph.plan, action.retention)
 
 
 def _send(s: State, step: Step, peer: PeerRun, command: CallPeer, handlers: Handlers) -> PeerRun | None:

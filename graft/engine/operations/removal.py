@@ -16,6 +16,8 @@ from graft.engine.registries import aliases, carried_files
 from graft.engine.registries.triggers import pinned_runs
 from graft.engine.scheduler import pools
 from graft.engine.state import State
+from graft.plan import Plan
+from graft.plan.flow_paths import retained_flow, retention_key
 from graft.statuses import FINAL
 
 
@@ -95,13 +97,20 @@ def drop_plans(s: State, command: DropPlans) -> str | None:
         s.plans.pop(hash, None)
     pools.drop(s, command.unused_pools)
     for flow in command.unused_flows:
-        if flow not in s.deployments:
-            set_retention(s, flow, (0, 0))
+        if retained_flow(flow) not in s.deployments:
+            _store_retention(s, flow, (0, 0))
     return None
 
 
-def set_retention(s: State, flow: str, retention: tuple[int, int]) -> None:
-    """Set a flow's retention policy. `(0, 0)` clears it."""
+def set_retention(s: State, plan: Plan, retention: tuple[int, int]) -> None:
+    """Set a flow's retention policy. `(0, 0)` clears it. It also replaces one that was recorded without a path."""
+    key = retention_key(plan)
+    if key != plan.stored_name:
+        _store_retention(s, plan.stored_name, (0, 0))
+    _store_retention(s, key, retention)
+
+
+def _store_retention(s: State, flow: str, retention: tuple[int, int]) -> None:
     record = s.retentions.get(flow)
     if retention == (0, 0):
         if record is not None:

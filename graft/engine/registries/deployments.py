@@ -111,7 +111,7 @@ def _activate(s: State, deployment: Deployment, version: DeployedVersion, note: 
     schedules.declare(s, SetSchedules(version.plan, version.base, version.schedules))
     triggers.declare(s, deployment.name, version.triggers)
     pools.declare(s, pools.declared(s.plans[version.plan]).items())
-    set_retention(s, deployment.name, version.retention)
+    set_retention(s, s.plans[version.plan].plan, version.retention)
 
 
 def remove(s: State, command: RemoveDeployment) -> str | None:

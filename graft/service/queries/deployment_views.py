@@ -24,6 +24,7 @@ from graft.namespaces import belongs_to, namespace_of, unqualified
 from graft.plan import Plan
 from graft.plan.apps import split_app_base
 from graft.plan.deployment import RunRetention, decode_schedule, decode_trigger
+from graft.plan.flow_paths import flow_path
 from graft.utilities.suggestions import most_similar
 
 
@@ -119,10 +120,11 @@ def _plan(view: StateView, version: DeployedVersion) -> Plan:
     return graph.plan
 
 
-def schedule_view(schedule: Schedule, now: int) -> ScheduleView:
+def schedule_view(view: StateView, schedule: Schedule, now: int) -> ScheduleView:
     """Describe a schedule, with its next time after `now` (wall ms)."""
     declared = decode_schedule(schedule.rule)
     next_at = None if schedule.paused else next(scheduled_times(declared, max(schedule.last_time, now)), None)
+    graph = view.plan(schedule.plan)
     return ScheduleView(
         name=schedule.name,
         flow=schedule.flow,
@@ -137,4 +139,5 @@ def schedule_view(schedule: Schedule, now: int) -> ScheduleView:
         past=tuple(MomentView(firing.moment, firing.run_id, firing.why, firing.missed) for firing in schedule.past),
         due_at=None if schedule.paused else next(scheduled_times(declared, schedule.last_time), None),
         description=declared.cron and describe_cron(declared.cron),
+        flow_path="" if graph is None else flow_path(graph.plan),
     )

@@ -1214,7 +1214,7 @@ class ArtifactView(_message.Message):
     def __init__(self, path: _Optional[str] = ..., name: _Optional[str] = ..., size: _Optional[int] = ..., sha256: _Optional[str] = ..., mode: _Optional[int] = ...) -> None: ...
 
 class ScheduleView(_message.Message):
-    __slots__ = ("name", "flow", "cron", "tz", "every_ms", "overlap", "catch_up", "jitter_ms", "paused", "next_at", "past", "due_at", "description")
+    __slots__ = ("name", "flow", "cron", "tz", "every_ms", "overlap", "catch_up", "jitter_ms", "paused", "next_at", "past", "due_at", "description", "flow_path")
     NAME_FIELD_NUMBER: _ClassVar[int]
     FLOW_FIELD_NUMBER: _ClassVar[int]
     CRON_FIELD_NUMBER: _ClassVar[int]
@@ -1228,6 +1228,7 @@ class ScheduleView(_message.Message):
     PAST_FIELD_NUMBER: _ClassVar[int]
     DUE_AT_FIELD_NUMBER: _ClassVar[int]
     DESCRIPTION_FIELD_NUMBER: _ClassVar[int]
+    FLOW_PATH_FIELD_NUMBER: _ClassVar[int]
     name: str
     flow: str
     cron: str
@@ -1241,7 +1242,8 @@ class ScheduleView(_message.Message):
     past: _containers.RepeatedCompositeFieldContainer[MomentView]
     due_at: int
     description: str
-    def __init__(self, name: _Optional[str] = ..., flow: _Optional[str] = ..., cron: _Optional[str] = ..., tz: _Optional[str] = ..., every_ms: _Optional[int] = ..., overlap: _Optional[str] = ..., catch_up: _Optional[str] = ..., jitter_ms: _Optional[int] = ..., paused: _Optional[str] = ..., next_at: _Optional[int] = ..., past: _Optional[_Iterable[_Union[MomentView, _Mapping]]] = ..., due_at: _Optional[int] = ..., description: _Optional[str] = ...) -> None: ...
+    flow_path: str
+    def __init__(self, name: _Optional[str] = ..., flow: _Optional[str] = ..., cron: _Optional[str] = ..., tz: _Optional[str] = ..., every_ms: _Optional[int] = ..., overlap: _Optional[str] = ..., catch_up: _Optional[str] = ..., jitter_ms: _Optional[int] = ..., paused: _Optional[str] = ..., next_at: _Optional[int] = ..., past: _Optional[_Iterable[_Union[MomentView, _Mapping]]] = ..., due_at: _Optional[int] = ..., description: _Optional[str] = ..., flow_path: _Optional[str] = ...) -> None: ...
 
 class MomentView(_message.Message):
     __slots__ = ("at", "run_id", "why", "missed")

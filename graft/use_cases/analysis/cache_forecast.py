@@ -24,8 +24,8 @@ from graft.engine.driver.state.cache_misses import (
     describe_key_change,
     nearest_result,
 )
-from graft.engine.driver.state.cached_results import MAX_SEARCHED, NEEDS
-from graft.engine.registries.cache import CachedResult, node_prefix, result_key
+from graft.engine.driver.state.cached_results import MAX_SEARCHED, NEEDS, NeededKeys, find_result
+from graft.engine.registries.cache import CachedResult, node_prefix
 from graft.member.embedded.lookups import Lookup, LookupRunner, open_lookup_engine, without_limits
 from graft.namespaces import qualify
 from graft.service.local import LocalService
@@ -149,9 +149,10 @@ class _MissReasons:
             return ""
         name = state.name_of(state.steps[assignment.key])
         context = MissContext(self._view, self._history.paths, self._host.values, assignment.key, assignment.node)
-        same_key = self._view.cached_result(result_key(name, lookup.parts))
+        path_part = NeededKeys(self._host.engine, self._host.values).path_part(assignment.key)
+        same_key = find_result(self._view, name, lookup.parts, path_part)
         earlier = same_key or nearest_result(
-            self._earlier_results(name, assignment.path), assignment.path, lookup.parts
+            self._earlier_results(name, assignment.path), assignment.path, (*lookup.parts, *path_part)
         )
         if earlier is None:
             return ""

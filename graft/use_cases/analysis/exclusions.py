@@ -6,6 +6,7 @@ from collections.abc import Iterable, Set
 from typing import TYPE_CHECKING
 
 from graft.plan import Plan
+from graft.plan.flow_paths import inherit_flow_paths
 from graft.plan.partial_runs import isolate_like, still_excluded
 from graft.plan.targets import with_same_targets
 from graft.statuses import NOT_SELECTED, REUSED
@@ -23,6 +24,7 @@ def excluded_nodes(view: RunView, plan: Plan, rerun: Set[str], named: Iterable[s
 
 def as_selected(view: RunView, flow: Plan) -> Plan:
     """Return the plan that a run gets from `flow`, which differs if it was started with `--only` or `--up-to`."""
+    flow = inherit_flow_paths(view.plan, flow)
     if view.plan.up_to:
         return with_same_targets(view.plan, flow)
     is_partial = any(step.reason in (NOT_SELECTED, REUSED) for step in view.steps)

@@ -15,6 +15,7 @@ from graft.api.json_records import walk_steps
 from graft.api.undone_results import ABANDONED, ReuseCheck, undo_targets
 from graft.engine.driver.state.secret_params import mask
 from graft.errors import UsageError
+from graft.plan.flow_paths import flow_path, is_other_flow
 from graft.plan.targets import omitted_nodes
 from graft.statuses import BAD, FINAL, NOT_SELECTED, REUSED
 from graft.use_cases.analysis.changes import changed_nodes
@@ -50,7 +51,7 @@ async def find_previous_run(source: RunReader, plan: Plan, params: dict[str, Any
     missing: list[str] = []  # outcomes missing from the newest run
     for summary in await source.list(MAX_RUNS_SEARCHED, name=plan.name):
         view = await source.get(summary.run_id)
-        if view.params != mask(plan.root.params, params):
+        if view.params != mask(plan.root.params, params) or is_other_flow(flow_path(plan), flow_path(view.plan)):
             continue
         decisions = _decisions(view, plan)
         refuted = decisions.others | decisions.unsure

@@ -79,6 +79,7 @@ def compile_flow(
         InvalidFlow: The flow has errors.
     """
     import graft_dsl
+    from graft_dsl.flow_paths import with_flow_paths
 
     if target.endswith(TESTS_SUFFIX):
         raise UsageError(f"{target} is a test file, not a flow", hint="run it with `graft test`")
@@ -102,7 +103,7 @@ def compile_flow(
                 compiled = graft_dsl.compile_file(path, **options)
             else:
                 documents = build(python_flow, inspector())
-                compiled = evolve(graft_dsl.compile_documents(documents, path, **options), path=file)
+                compiled = with_flow_paths(evolve(graft_dsl.compile_documents(documents, path, **options), path=file))
         except OSError as error:
             raise read_error(path, error) from error
 

@@ -17,7 +17,7 @@ from graft.plan import Plan
 from graft.plan.deployment import RunRetention
 from graft.service.maintenance.retention import Pruner
 from graft.worker.logs.store import LogStore
-from graft_dsl import compile_text
+from graft_dsl import compile_file, compile_text
 from tests.apps.attached import open_standalone
 from tests.member.cluster.members import open_cluster
 from tests.support.steady_clock import steady_clock  # noqa: F401
@@ -252,3 +252,38 @@ async def test_a_run_with_a_generated_id_is_kept_while_its_start_may_be_resent(t
         now += DAY_MS
         await pruner.prune()
         assert engine.run_ids() == ["newest"]
+
+
+def unnamed_plans(tmp_path: Path) -> list[Plan]:
+    """Return the plans of `api/flow.toml` and `web/flow.toml`, and one without a path, as from an older client."""
+    files = [tmp_path / service / "flow.toml" for service in ("api", "web")]
+    for file in files:
+        file.parent.mkdir()
+        file.write_text("nodes.a.value = 1")
+    return [*(compile_file(file).plan for file in files), compile_text("nodes.a.value = 1").plan]
+
+
+async def test_unnamed_flows_have_their_own_policies(tmp_path: Path) -> None:
+    api, web, old = unnamed_plans(tmp_path)
+    async with open_embedded(tmp_path / "data") as engine:
+        await end(engine, old, "old", RunRetention(keep=1))
+        for number in range(3):
+            await end(engine, api, f"api{number}", RunRetention(keep=2))
+            await end(engine, web, f"web{number}", RunRetention())
+        await Pruner(engine.host).prune()
+        assert engine.run_ids() == ["web2", "api2", "web1", "api1", "web0"]
+        await end(engine, web, "web3", RunRetention(keep=1))
+        await Pruner(engine.host).prune()
+        assert engine.run_ids() == ["web3", "api2", "api1"]
+        await engine.remove(engine.run_ids())
+        await until(lambda: not engine.host.engine.state.retentions)
+
+
+async def test_a_run_without_a_path_stays_while_any_policy_of_its_name_keeps_it(tmp_path: Path) -> None:
+    api, web, old = unnamed_plans(tmp_path)
+    async with open_embedded(tmp_path / "data") as engine:
+        await end(engine, old, "old")
+        await end(engine, api, "api", RunRetention(keep=1))
+        await end(engine, web, "web", RunRetention(keep=2))
+        await Pruner(engine.host).prune()
+        assert engine.run_ids() == ["web", "api", "old"]
