@@ -78,6 +78,8 @@ def test_a_saga_of_the_previous_release_is_rolled_back(program_of, tmp_path, nam
     code, output = run(program_of(V0_8_0), "run", f"sagas.py:{name}", "--id", "trip")
     assert code == 3, output
     (tmp_path / "go").touch()
+    code, output = run(graft_command(), "run", f"sagas.py:{name}", "--id", "trip")
+    assert code == 3, output  # It is still the same flow.
     code, output = run(graft_command(), "retry", "trip")
     assert code == 1, output
     assert (tmp_path / "log").read_text().splitlines() == expected

@@ -17,6 +17,8 @@ def parse(text: str) -> dict: return json.loads(text)
 def forget(ctx, parsed=None) -> None: ...
 @task(undo=forget)
 def remember() -> int: return 1
+@task(queue='mail')
+def apologize() -> None: ...
 
 def logged(function):
     return functools.wraps(function)(lambda *args, **kwargs: function(*args, **kwargs))
@@ -147,6 +149,7 @@ HINTS = [  # the code, a part of its hint, the flow, and its result
     ("GR614", "`.undo(forget)`", "return ran(parse('{}'«, undo=→).undo(»forget))", True),
     ("GR614", "`.undo(forget)`", "return ran(«parse.using(undo=forget)('{}')→parse('{}').undo(forget)»)", True),
     ("GR614", "`.undo(forget)`", "return ran(remember()«→.undo(forget)»)", True),
+    ("GR615", "using(queue=…)", "return ran(parse('{}').undo(apologize«→.using(queue='mail')»))", True),
     ("GR613", "async sub-flow", "return ran(«signal('paid', returns=Payment)→payment()»)", True),
     (
         "GR612",
