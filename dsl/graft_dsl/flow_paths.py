@@ -4,30 +4,22 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import TYPE_CHECKING
-
-from attrs import evolve
 
 from graft.plan.flow_paths import flow_key
 from graft_dsl.declarations import FlowDecl
 from graft_dsl.plan_builder import relative_directory
 from graft_dsl.reader.files import REPOSITORY_MARKS, ProjectBoundary
 
-if TYPE_CHECKING:
-    from graft_dsl.compiler import Compiled
 
-
-def with_flow_paths(compiled: Compiled) -> Compiled:
-    """Record the paths of a flow and its sub-flows. Workers must not, because they may compile a copy of the files."""
-    if compiled.app:  # An app owns the names of its flows.
-        return compiled
+def find_flow_paths(root: FlowDecl) -> tuple[tuple[str, str], ...]:
+    """Return the `Plan.flow_paths` of a flow and its sub-flows."""
     paths = {}
-    flows = [compiled.declared]
+    flows = [root]
     for flow in flows:
         flows += dict.fromkeys(node.flow for node in flow.nodes() if node.flow is not None and node.flow not in flows)
         if (file := _unnamed_file(flow)) is not None:
-            paths[flow_key(relative_directory(flow.base, compiled.declared.base), flow.name)] = _portable_path(file)
-    return evolve(compiled, plan=evolve(compiled.plan, flow_paths=tuple(sorted(paths.items()))))
+            paths[flow_key(relative_directory(flow.base, root.base), flow.name)] = _portable_path(file)
+    return tuple(sorted(paths.items()))
 
 
 def _unnamed_file(flow: FlowDecl) -> Path | None:

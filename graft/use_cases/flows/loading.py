@@ -79,7 +79,7 @@ def compile_flow(
         InvalidFlow: The flow has errors.
     """
     import graft_dsl
-    from graft_dsl.flow_paths import with_flow_paths
+    from graft_dsl.compiler import with_flow_paths
 
     if target.endswith(TESTS_SUFFIX):
         raise UsageError(f"{target} is a test file, not a flow", hint="run it with `graft test`")
