@@ -62,6 +62,11 @@ class Upgrade:
     stale: Sequence[str] = field(default=(), kw_only=True)  # likewise
 
 
+def is_dry_run(data: object) -> bool:
+    """Return whether the `data` of an `Upgrade` asks only for its checks."""
+    return data == DRY_RUN or (isinstance(data, dict) and data.keys() == {DRY_RUN})
+
+
 @frozen
 class Resolve:
     """A request to record whether an uncertain step took effect. See `Client.resolve`."""

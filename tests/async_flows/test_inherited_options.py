@@ -8,7 +8,7 @@ from graft import App, Context, Retry, flow, task
 from graft.statuses import CHECK_INCONCLUSIVE
 from graft.use_cases.flows.flow_objects import compile_object
 from tests.async_flows.sites import local, probe, steady_clock  # noqa: F401
-from tests.support.waiting import until
+from tests.support.waiting import pause, until
 
 # ruff: noqa: F811
 
@@ -93,7 +93,7 @@ async def test_it_times_out_and_is_retried_as_its_task_declares(local, function)
 @app.task(uses={"till": 1}, resources={"till": 1})
 async def refund() -> None:
     probe.calls.append("begin")
-    await trio.sleep(1)
+    await pause(1)
     probe.calls.append("end")
 
 

@@ -41,6 +41,7 @@ def test_a_preview_names_every_changed_variable(graft, write, monkeypatch, comma
     assert preview.code == 0
     assert "A_9, STAGE" in preview.err
     assert "value-" not in preview.err + preview.out
+    assert "A_9, STAGE" in graft(*command.split(), "--plan").err  # The run has kept its environment.
 
 
 @pytest.mark.parametrize("command", ["resume r", "upgrade r --to flow.py", "upgrade --all --to flow.py"])
@@ -51,6 +52,8 @@ def test_a_preview_of_an_interrupted_run_names_them(graft, write, monkeypatch, c
     monkeypatch.setenv("COLOR", "red")
     preview = graft(*command.split(), "--plan")
     assert "differs in COLOR" in preview.err + preview.out
+    again = graft(*command.split(), "--plan")
+    assert "differs in COLOR" in again.err + again.out
 
 
 def test_a_preview_reads_the_env_file_of_the_run(graft, write, monkeypatch):
