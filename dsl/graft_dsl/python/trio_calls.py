@@ -12,11 +12,11 @@ from graft_dsl.python.references import Misuse
 from graft_dsl.python.sources import Definition, Position, nodes_of, span_of
 
 REPLACEMENTS: Final = {
-    **{name: f"graft.{name}" for name in ("open_nursery", "move_on_after", "fail_after", "CancelScope", "sleep")},
+    **{name: f"graft.{name}" for name in ("open_nursery", "move_on_after", "fail_after", "sleep")},
     **{name: f"anyio.{name}" for name in ("Event", "Lock", "Semaphore", "Condition", "CapacityLimiter")},
     "open_memory_channel": "anyio.create_memory_object_stream",
-    "sleep_forever": "anyio.sleep_forever",
-    "current_time": "graft.now",
+    # `graft.CancelScope` has no `deadline`, and `graft.now` returns no number.
+    **{name: f"anyio.{name}" for name in ("CancelScope", "current_time", "sleep_forever")},
     "run_process": "graft.exec_",
 }
 """The durable equivalents of Trio's names."""

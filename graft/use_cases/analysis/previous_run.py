@@ -49,9 +49,13 @@ async def find_previous_run(source: RunReader, plan: Plan, params: dict[str, Any
     """Return the newest run with an outcome for every `required` node, or raise UsageError."""
     candidates: list[tuple[RunView, frozenset[str]]] = []  # newest first, with their undecided nodes
     missing: list[str] = []  # outcomes missing from the newest run
+    other_path = ""  # of the newest unnamed flow in another directory
     for summary in await source.list(MAX_RUNS_SEARCHED, name=plan.name):
         view = await source.get(summary.run_id)
-        if view.params != mask(plan.root.params, params) or is_other_flow(flow_path(plan), flow_path(view.plan)):
+        if view.params != mask(plan.root.params, params):
+            continue
+        if is_other_flow(flow_path(plan), flow_path(view.plan)):
+            other_path = other_path or flow_path(view.plan)
             continue
         decisions = _decisions(view, plan)
         refuted = decisions.others | decisions.unsure
@@ -65,10 +69,13 @@ async def find_previous_run(source: RunReader, plan: Plan, params: dict[str, Any
             or _missing_outcomes(view, required)
             or [f"{name} ({NOT_SELECTED})" for name in sorted(_left_out(view, required))]
         )
+    hint = "run the whole flow once, or a node and its dependencies with --up-to NODE; `graft runs` lists the runs"
+    if other_path:
+        hint += f". Those of {other_path} do not count: without `name`, {flow_path(plan)} is another flow"
     raise UsageError(
         f"no earlier run of {plan.name} with these parameters has results for "
         + ", ".join((missing or sorted(required))[:8]),
-        hint="run the whole flow once, or a node and its dependencies with --up-to NODE; `graft runs` lists the runs",
+        hint=hint,
     )
 
 

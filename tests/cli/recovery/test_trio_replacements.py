@@ -136,3 +136,8 @@ def test_trio_in_a_step_is_not_blamed_on_the_flow(graft, write, statement):
     result = graft("run", "uses_trio.py")
     assert result.code == (1 if "misplaced" in statement else 0)
     assert "an async flow cannot use" not in result.err
+
+
+def test_the_error_of_a_trio_nursery_names_its_replacement(graft, write):
+    write("main.py", "import graft, trio\n@graft.flow\nasync def main():\n    async with trio.open_nursery(): ...")
+    assert "an async flow cannot use Trio: use `graft.open_nursery`" in graft("run", "main.py").err
