@@ -463,6 +463,22 @@ def test_the_outcome_depends_on_the_order_of_steps(body, module, expected):
     assert bool(result) == bool(expected)
 
 
+def test_a_harmless_race_does_not_hide_one_inside_tasks():
+    module = """
+    @task
+    def reserve(name: str) -> None:
+        sql("")
+        with closing(sqlite3.connect("shop.db")) as db:
+            [(taken,)] = db.execute("select count(*) from seats")
+        if taken < 2:
+            sql(f"insert or ignore into seats values ('{name}', 'held')")
+    """
+    simulator = simulator_of("await reserve.map(['ann', 'bob', 'cat'])", module, faults=["task_crash"])
+    inside, between = review(simulator).splitlines()
+    assert "3 rows instead of 2" in inside
+    assert "how steps interleave" in between
+
+
 @pytest.mark.release
 def test_handlers_are_interleaved_although_the_last_signal_may_come_first():
     body = """

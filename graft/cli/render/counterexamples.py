@@ -8,9 +8,10 @@ from typing import Any
 
 from attrs import frozen
 
-from graft.cli.render.simulation_summary import labelled_lines
+from graft.cli.render.simulation_summary import labelled_lines, see_tips
 from graft.cli.render.terminal import Paint, out, supports_unicode, width
 from graft.formatting import join_names
+from graft.sim.flow.advice import Advice
 from graft.sim.flow.counterexamples import cause_lines, is_operator_action, relevant_lines, suggest_fix
 from graft.sim.flow.invariants import Finding
 from graft.sim.flow.world import FlowResult, TraceLine
@@ -45,13 +46,13 @@ class TracePrinter:
         fix = labelled_lines("help", suggest_fix(finding, run.result), "green", self.paint, width(sys.stdout))
         out("\n".join([*fix, *labelled_lines("rerun", run.command, "cyan", self.paint, None), ""]))
 
-    def print_run(self, result: FlowResult) -> None:
+    def print_run(self, result: FlowResult, advice: Sequence[Advice]) -> None:
         """Print a run in which every invariant held."""
         self.print_trace(result.story)
         reason = f": {result.error}" if result.error else ""
         if missed := sorted((result.trial.only or frozenset()).difference(result.struck)):
             out(f"faults not triggered in this run: {join_names(missed)}")
-        out(f"all invariants held; final status: {result.status}{reason}")
+        out(f"all invariants held{see_tips(advice)}; final status: {result.status}{reason}")
         out(f"trace {result.trace_hash}")
 
     def print_trace(self, trace: Sequence[TraceLine], topic: str = "") -> None:

@@ -92,8 +92,22 @@ class Assessment:
         if self.exposure:
             caveats.append("real data was exposed")
         if not caveats:
-            return "no violations: all invariants held in every run"
+            return f"no violations: all invariants held in every run{see_tips(self.advice)}"
+        if tips := _count_tips(self.advice):
+            caveats.append(tips)
         return f"no violations, but {' and '.join(caveats)}"
+
+
+def _count_tips(advice: Sequence[Advice]) -> str:
+    """Return a phrase such as `2 tips`, or "" if there are none."""
+    count = sum(not entry.is_warning for entry in advice)
+    return counted(count, "tip") if count else ""
+
+
+def see_tips(advice: Sequence[Advice]) -> str:
+    """Return the clause that qualifies a pass, since a tip may show a real bug."""
+    tips = _count_tips(advice)
+    return tips and f", but see {tips}"
 
 
 def summary_lines(
@@ -122,7 +136,7 @@ def _verdict_lines(assessment: Assessment, sweep: FlowSweep, paint: Paint) -> It
     if sweep.explored and assessment.color == "green":
         is_complete = all(entry.tried == entry.there_are for entry in sweep.explored.values())
         outcome = f"{explored_faults(sweep)}: {'all' if is_complete else 'these'} survived"
-        yield paint(f"{outcome}{assessment.real_share}", "green")
+        yield paint(f"{outcome}{see_tips(assessment.advice)}{assessment.real_share}", "green")
         return
     yield paint(assessment.verdict, assessment.color)
     if sweep.explored:
@@ -236,10 +250,10 @@ def observation_lines(summary: SweepSummary) -> Iterator[str]:
     sweep = summary.sweep
     if summary.untried:
         total = sweep.additional.total() + summary.untried
-        yield (
-            f"note: {summary.untried} of {counted(total, 'run')} with a targeted fault not tried; "
-            f"use --seeds {total} to try them all, without --budget"
-        )
+        note = f"note: {summary.untried} of {counted(total, 'run')} with a targeted fault not tried"
+        # The gap of an untried fault inside a task names a number of seeds that covers these runs too.
+        has_gap = any(count["tried"] < count["of"] for count in summary.coverage.task_faults.values())
+        yield note if has_gap else f"{note}; use --seeds {total} to try them all, without --budget"
     if sweep.statuses["running"] and not (sweep.statuses["succeeded"] or sweep.additional["succeeded"]):
         yield "note: no run finished, except by failing or being cancelled; check that the flow is meant to be endless"
     if sweep.helped:

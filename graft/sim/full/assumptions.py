@@ -17,7 +17,7 @@ from graft.sim.flow.review.records import Tip
 from graft.sim.flow.world import FlowTrial
 from graft.sim.full.environment import FinishedRun, RunEnvironment, Script
 from graft.sim.full.idempotency import SAMPLES
-from graft.sim.full.interleaving import outcome_difference
+from graft.sim.full.interleaving import outcome_differences
 from graft.utilities.safe_text import one_line
 
 _PASS_VALUES: Final = (
@@ -55,9 +55,9 @@ def _problem(run: RunEnvironment, repeat: Callable[[Script], FinishedRun], scrip
         if script.deletes_once:
             # A task may rightly report that there was nothing to delete.
             actual = evolve(actual, outputs=run.finished.outputs, published=run.finished.published)
-        if outcome_difference(actual, [run.finished]) is None:
+        if not outcome_differences(actual, [run.finished]):
             return ""
-        difference = outcome_difference(actual, [repeat(Script(sample)) for sample in range(SAMPLES)])
+        differences = outcome_differences(actual, [repeat(Script(sample)) for sample in range(SAMPLES)])
     except UsageError as error:
         return one_line(f"the run could not be simulated: {error.message}")
-    return "" if difference is None else one_line(f"the run {difference.describe()}")
+    return one_line(f"the run {differences[0].describe()}") if differences else ""

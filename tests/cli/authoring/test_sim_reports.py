@@ -9,10 +9,16 @@ from xml.etree import ElementTree
 
 import pytest
 
+from graft.cli.render.simulation_summary import Assessment, summary_lines
+from graft.cli.render.terminal import Paint
 from graft.platform.landlock import abi_version
+from graft.sim.flow.advice import Advice
 from graft.sim.flow.counterexamples import MAX_LINES, relevant_lines
+from graft.sim.flow.coverage import CoverageReport, Gap
+from graft.sim.flow.sweep import Coverage, FlowSweep
 from graft.sim.flow.world import TraceLine
 from graft.testing import simulate
+from graft.use_cases.simulation.driver import SweepSummary
 from tests.support.terminals import graft_process
 
 GALLERY = Path(__file__).resolve().parents[3] / "examples" / "sim-gallery"
@@ -207,3 +213,28 @@ def test_the_files_that_steps_leave_for_later_ones_are_listed_unless_they_follow
     code, output, errors = graft_process("sim", "parts.toml", "--real", "--seed=0", "--only=none", cwd=tmp_path)
     assert code == 0, output + errors
     assert ("share one disk, so later steps always found `a.txt`" in output) == bool(setting)
+
+
+@pytest.mark.parametrize(
+    ("gaps", "explored", "headline"),
+    [
+        ((), {}, "no violations: all invariants held in every run, but see 1 tip"),
+        ((Gap("real", "a", "a was mocked"),), {}, "no violations, but 1 coverage gap and 1 tip"),
+        ((), {"crash_points": Coverage(2, 2)}, "2 crash points: all survived, but see 1 tip"),
+    ],
+)
+def test_a_headline_counts_its_tips(gaps, explored, headline):
+    coverage = CoverageReport(gaps=gaps)
+    summary = SweepSummary(FlowSweep(explored=explored), (), 0, advice=[Advice("interleaving", "a", "a race", "lock")])
+    assert next(summary_lines(Assessment(coverage, summary=summary), Paint(on=False))) == headline
+
+
+@pytest.mark.release
+def test_a_report_names_one_number_of_seeds_that_tries_everything(tmp_path):
+    (tmp_path / "flow.toml").write_text("nodes.a.run = 'for n in 1 2 3 4; do echo > $n; done'")
+    _, few, errors = graft_process("sim", "flow.toml", "--real", "--jobs=1", "--seeds=1", cwd=tmp_path)
+    assert "targeted fault not tried" in few, errors
+    (seeds,) = re.findall(r"--seeds (\d+)", few)
+    _, enough, _ = graft_process("sim", "flow.toml", "--real", "--jobs=1", f"--seeds={seeds}", cwd=tmp_path)
+    assert enough.startswith("no violations: ")
+    assert "--seeds" not in enough

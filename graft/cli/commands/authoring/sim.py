@@ -265,7 +265,7 @@ class SimulationReport:
         if self._options.as_json:
             out_json(run_record(result) | _run_coverage(tier, result))
         else:
-            self._printer.print_run(result)
+            self._printer.print_run(result, tier.run_warnings)
 
     def finished(self, tier: TierRuns, summary: SweepSummary | None) -> None:
         self._clear_progress()

@@ -106,13 +106,17 @@ class AwaitedStep:
 
 
 class Tip(NamedTuple):
-    """An observation that deserves advice by itself. Those with the same rule and step are duplicates."""
+    """An observation that deserves advice by itself. Those with the same rule and step are duplicates.
+
+    One race shows in several steps, and one step can have several races. So `race` identifies a race by its outcome.
+    """
 
     rule: str
     step: str
     message: str
     fix: str
     location: str
+    race: str = ""
 
 
 Evidence = Literal["reversal", "record", "block", "wait"]
