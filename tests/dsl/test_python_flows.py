@@ -232,8 +232,8 @@ def test_top_level_options_match_toml() -> None:
     table = next(iter(write_documents(flow(**keys)(nightly).recorded({}), INSPECTION).values())).table
     target = f"{__name__}:join_all"
     assert table["on"] == {
-        "failure": {"python": target, "with": {"parts": ["${ run.id } failed"]}},
-        "success": target,
+        "failure": {"python": target, "with": {"parts": ["${ run.id } failed"]}, "timeout": "5s"},
+        "success": {"python": target, "timeout": "5s"},
     }
     assert table["schedules"] == [{"every": "1h", "params": {"day": "${ str(schedule.date) }"}}]
     assert table["state"] == {"names": {"type": "list[string]", "reduce": "append"}}

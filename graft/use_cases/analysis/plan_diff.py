@@ -18,7 +18,7 @@ from graft.plan.types import render_type
 from graft.use_cases.analysis.outline import describe_node, walk
 
 Facts = dict[str, str]
-STRUCTURAL_FIELDS = frozenset({"name", "nodes", "finals", "block", "directory", "all_blocks"})
+STRUCTURAL_FIELDS = frozenset({"name", "nodes", "finals", "block", "directory", "all_blocks", "flow_paths"})
 """Fields that describe a record's position rather than its behaviour."""
 
 _FILE_KEYS = {"hooks": "on"}  # fields with a different name in flow files
