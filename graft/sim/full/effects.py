@@ -13,7 +13,6 @@ import gc
 import io
 import os
 import re
-import sqlite3
 import sys
 import threading
 import weakref
@@ -32,6 +31,7 @@ from graft.sim.full.sandbox import (
     TrackedConnection,
     absolute_path,
     current_call,
+    sqlite3,
     unconfined,
 )
 from graft.sim.full.scratch import ScratchView

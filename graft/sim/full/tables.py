@@ -5,7 +5,6 @@ from __future__ import annotations
 import csv
 import io
 import shutil
-import sqlite3
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
@@ -67,6 +66,8 @@ def _copy(file: Path, *suffixes: str) -> Iterator[str]:
 
 
 def _read_sqlite(file: Path, name: str) -> dict[str, Table]:
+    import sqlite3
+
     with _copy(file, "-wal", "-journal") as copy, closing(sqlite3.Connection(copy)) as db:
         query = "select name, rootpage from sqlite_master where type = 'table' and name not glob 'sqlite_*'"
         pages, tables = dict(db.execute(query)), {}

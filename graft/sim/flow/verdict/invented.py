@@ -14,8 +14,10 @@ from typing import Final
 from graft.errors import UsageError
 from graft.formatting import join_names
 from graft.plan.sim_settings import mock_table
+from graft.sim.flow.advice import FLOW_FUNCTION
 from graft.sim.flow.coverage import Gap
 from graft.sim.flow.mock_values import is_unconstrained
+from graft.sim.flow.review.records import Tip
 from graft.sim.flow.start_up_clock import clock_hints
 from graft.sim.flow.steps import known_name, task_name
 from graft.sim.flow.world import FlowResult, Scenario
@@ -38,7 +40,9 @@ def describe_failure(scenario: Scenario, result: FlowResult) -> tuple[str, list[
     steps = _invented_results(scenario, result)[:MAX_NAMED]
     params = invented_params(scenario)[:MAX_NAMED]
     subjects = [result.coverage.invented[name] for name in steps] + [f"the param `{name}`" for name in params]
-    hints = [*_hints(scenario, result, steps, params), *clock_hints()]
+    # Under `--real`, the kernel denies some effects of a flow's function for which a worker only warns.
+    tips = (tip for tip in result.remarks if isinstance(tip, Tip) and tip.rule == FLOW_FUNCTION)
+    hints = [*(f"{tip.message}; {tip.fix}" for tip in tips), *_hints(scenario, result, steps, params), *clock_hints()]
     if not subjects:
         return f"the run fails even without faults: {result.error}", hints
     summary = f"the run fails even without faults, on invented values: {result.error}"
