@@ -344,7 +344,7 @@ def test_a_blocked_step_is_mocked_unless_it_is_marked_real(body, reason):
     assert first.text.startswith("`load` was mocked: ")
     assert reason in first.text
     assert ('[sim.http."http://127.0.0.1:9"]' in first.hint) == ("http" in body)
-    assert second.text == "`next` was mocked: it fails without faults: the command exited with 3: no"
+    assert second.text == "`next` was mocked: it fails without the real `load`: the command exited with 3: no"
     with pytest.raises(UsageError, match="`load` cannot be simulated"):
         flow(body, mock="real = true")
 

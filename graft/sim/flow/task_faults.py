@@ -139,8 +139,12 @@ def named_faults(names: Iterable[str]) -> Iterator[Fault]:
             yield Fault(OVERLAPPING_RUNS, name=name)
 
 
-def sampling_ranks(points: Iterable[TaskPoint]) -> dict[str, tuple[int, int, int]]:
-    """Rank points by name, so that any prefix is a good sample: every site comes once before any comes twice."""
+def sampling_ranks(points: Iterable[TaskPoint]) -> dict[str, tuple[int, ...]]:
+    """Rank points by name, so that any prefix is a good sample.
+
+    The steps take turns, so that a build with hundreds of points leaves time for the others. Within a step, every site
+    comes once before any comes twice.
+    """
     shuffled = list(enumerate(points))
     stream(0, "points").shuffle(shuffled)
     modes, seen, ranks = (*CRASHES, *REQUEST_FAILURES), Counter[tuple[str, str]](), {}
@@ -148,4 +152,10 @@ def sampling_ranks(points: Iterable[TaskPoint]) -> dict[str, tuple[int, int, int
         mode = fault.operation.partition("@")[0]
         ranks[fault.name] = (seen[site, mode], modes.index(mode), position)
         seen[site, mode] += 1
-    return ranks
+    turns = Counter[str]()
+    fair_ranks: dict[str, tuple[int, ...]] = {}
+    for _, (fault, site) in sorted(shuffled, key=lambda entry: ranks[entry[1].fault.name]):
+        step = site.partition(" ")[0]  # Unlike the fault's path, this is the same for all items of a map.
+        fair_ranks[fault.name] = (turns[step], *ranks[fault.name])
+        turns[step] += 1
+    return fair_ranks

@@ -51,7 +51,7 @@ from graft.sim.full.http.clients import client_replacements
 from graft.sim.full.http.router import HttpRouter
 from graft.sim.full.imports import import_callable
 from graft.sim.full.memory import TaskMemory
-from graft.sim.full.protection import SERVICES_HINT, Refusals, denied_by_kernel
+from graft.sim.full.protection import SERVICES_HINT, Refusals, denied_by_kernel, is_supervised
 from graft.sim.full.real_files import find_open_database, is_ignored
 from graft.sim.full.sandbox import OperationBlocked, Sandbox, project_modules, unconfined
 from graft.sim.full.scratch import MAX_COPY_BYTES, MAX_ENTRIES, ScratchView, Stamp, stamp_of
@@ -70,7 +70,7 @@ from graft.worker.assignment import Assignment
 
 DENIED_HINT: Final = (
     "the kernel lets a real task write only to `tempfile` and to the copy of the working directory (by relative paths, "
-    f"up to {MAX_COPY_BYTES >> 20} MiB and {MAX_ENTRIES:,} entries), and denies it the network\n{SERVICES_HINT}"
+    f"up to {MAX_COPY_BYTES >> 20} MiB and {MAX_ENTRIES:,} entries, without virtual environments)"
 )
 OPEN_HINT: Final = "open it inside the task, which then gets a copy; if no task writes to it, list it in [sim] ignore"
 SAMPLE_MS: Final = 3_661_111  # between the clocks of two samples, which then differ in every field of the time
@@ -384,9 +384,9 @@ class RunEnvironment:
         # Landlock does not report what it denies, and not all libraries keep `errno`. Go uses lower case.
         reason = f"{'' if isinstance(error, OSError) else ': '}{os.strerror(errno.EACCES)}"
         if denied_by_kernel() and reason.lower() in text.lower() and not call.disturbance:
-            self.sandbox.violation = self.sandbox.violation or NotSimulated(
-                call.assignment.path, call.error, DENIED_HINT
-            )
+            # A supervisor would have reported a denied connection above.
+            hint = DENIED_HINT if is_supervised() else f"{DENIED_HINT}, and denies it the network\n{SERVICES_HINT}"
+            self.sandbox.violation = self.sandbox.violation or NotSimulated(call.assignment.path, call.error, hint)
 
     # The user's setup
 

@@ -109,6 +109,11 @@ class ScratchView:
         names = (name for name in self._placeholders if os.path.exists(name) and not is_tool_directory(name))
         return self._relative(names)
 
+    def read_only_tool_directory(self, text: str) -> str:
+        """Return the relative path of a tool directory that was not copied and that a message names, or ""."""
+        names = (name for name in self._placeholders if re.search(rf"{re.escape(name)}(?![\w./-])", text))
+        return min(self._relative(filter(is_tool_directory, names)), default="")
+
     def changes(self) -> tuple[list[str], list[str], list[str]]:
         """Return the relative paths that were written, added and deleted. A written one may also be a directory."""
         stamps = self._scan(str(self.original))

@@ -138,7 +138,7 @@ class TierRuns:
     @classmethod
     def of(cls, compiled: Compiled, options: SimulationOptions) -> TierRuns:
         simulation = compiled.simulation.with_overrides(options.members, options.faults, unattended=options.unattended)
-        simulation = with_other_flows(evolve(simulation, runs_all=options.real))
+        simulation = with_other_flows(evolve(simulation, runs_all=options.real, budget_seconds=options.budget))
         if options.recorded is not None:
             simulation = apply_mocks(compiled.plan, simulation, options.recorded)
         simulator = FlowSimulator.of(compiled.plan, simulation, make_tier(options.tier or CORE))

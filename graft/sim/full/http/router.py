@@ -247,6 +247,9 @@ class HttpRouter:
         prefixes = [prefix for prefix in self._routes if f"{request.location}/".startswith(prefix)]
         return self._routes[max(prefixes, key=len)] if prefixes else None
 
+    def has_route_below(self, url: str) -> bool:
+        return any(prefix.startswith(normalize_url(url)) for prefix in self._routes)
+
     def require_route(self, request: Request) -> HttpRoute:
         if (route := self._route(request)) is None:
             raise Unanswered("no route matches")
