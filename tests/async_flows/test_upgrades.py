@@ -346,8 +346,9 @@ async def test_an_older_cluster_refuses_an_async_flow(project, tmp_path, steady_
     plan, _ = project.compile("return 1")
     async with led_by_c(tmp_path, 11) as cluster:
         for member in "ac":
+            runs = cluster[member].member.runs
             with pytest.raises(Rejected, match="requires cluster version 12, but the cluster is at version 11"):
-                await cluster[member].member.runs.start_run(Start(plan, {}, base=project.directory))
+                await runs.start_run(Start(runs.confine(plan, plan.namespace), {}, base=project.directory))
 
 
 KEYED = """
