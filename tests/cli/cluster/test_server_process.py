@@ -60,10 +60,13 @@ async def test_discovery_receives_ephemeral_port(tmp_path: Path, monkeypatch: py
     opened: list[str] = []
     used: list[DiscoveryContext] = []
 
+    async def first_look():
+        return frozenset()
+
     @asynccontextmanager
     async def open_discovery(settings: Any, *, address: str) -> AsyncIterator[Any]:
         opened.append(address)
-        yield SimpleNamespace(peers=frozenset(), use=used.append)
+        yield SimpleNamespace(peers=frozenset(), use=used.append, first_look=first_look)
 
     monkeypatch.setattr(cluster, "open_discovery", open_discovery)
     monkeypatch.setattr(cluster, "make_source", lambda here: here)
