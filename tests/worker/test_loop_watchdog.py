@@ -14,14 +14,15 @@ from tests.support.attempts import Bench, const, everywhere
 from tests.support.waiting import until
 
 # The real limit applies only while the step is on line 8, so that a stall of the machine is not reported elsewhere.
+# It calls `posix.access`, because the cache may have wrapped `os.access`, and the sample could land in that frame.
 STEPS = f"""
-import os, time, trio
+import posix, time, trio
 from graft.worker.python import watchdogs
 
 async def blocks(log):
     lifted = watchdogs.BLOCKED_SECONDS
     try:
-        while not os.access(log, os.F_OK): watchdogs.BLOCKED_SECONDS = {BLOCKED_SECONDS}; time.sleep(0.01)
+        while not posix.access(log, posix.F_OK): watchdogs.BLOCKED_SECONDS = {BLOCKED_SECONDS}; time.sleep(0.01)
     finally:
         watchdogs.BLOCKED_SECONDS = lifted
 
