@@ -15,8 +15,6 @@ from graft.statuses import NO_ANSWER
 TRANSIENT: Final = frozenset({*ERRORS.values(), *LOST.values(), "http.5xx", "http.429", "http.connect"})
 """The error types that a retry can plausibly fix."""
 
-FLOW_FUNCTION: Final = "flow_function"  # the rule of the tips that repeat a worker's warnings about an async flow
-
 
 @frozen
 class Advice:

@@ -10,6 +10,8 @@ from attrs import Factory, frozen
 
 UNREPEATABLE: Final = "unrepeatable"  # the rule of the tips about what would be a finding if it recurred
 
+FLOW_FUNCTION: Final = "flow_function"  # the rule of the tips that repeat a worker's warnings about an async flow
+
 
 class Item(NamedTuple):
     """A row, line, file or request, and the part of the state that holds it, such as `shop.db:sales`."""

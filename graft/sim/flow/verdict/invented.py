@@ -14,10 +14,9 @@ from typing import Final
 from graft.errors import UsageError
 from graft.formatting import join_names
 from graft.plan.sim_settings import mock_table
-from graft.sim.flow.advice import FLOW_FUNCTION
 from graft.sim.flow.coverage import Gap
 from graft.sim.flow.mock_values import is_unconstrained
-from graft.sim.flow.review.records import Tip
+from graft.sim.flow.review.records import FLOW_FUNCTION, Tip
 from graft.sim.flow.start_up_clock import clock_hints
 from graft.sim.flow.steps import known_name, task_name
 from graft.sim.flow.world import FlowResult, Scenario
