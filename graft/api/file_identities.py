@@ -1,4 +1,4 @@
-"""What a process finds at a path. Processes in different containers may find different files there."""
+"""The identity of the file at a path. Processes in different containers may find different files there."""
 
 from __future__ import annotations
 

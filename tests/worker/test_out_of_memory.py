@@ -1,4 +1,4 @@
-"""Which process the kernel kills when memory runs out, and what its step reports."""
+"""The choice of a victim when memory runs out, and the error that its step reports."""
 
 from pathlib import Path
 

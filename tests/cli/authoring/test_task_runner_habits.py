@@ -1,4 +1,4 @@
-"""What users of Make, just and Task write first."""
+"""Habits that users bring from Make, just and Task."""
 
 import json
 from pathlib import Path
