@@ -13,7 +13,7 @@ from textwrap import dedent
 import pytest
 import trio
 
-from graft.platform import file_tracing, files
+from graft.platform import file_tracing, files, socket_tracing
 from graft.worker.processes import supervisor_client
 
 pytestmark = pytest.mark.skipif(bool(file_tracing.find_obstacle()), reason=file_tracing.find_obstacle())
@@ -223,6 +223,7 @@ ADDRESSES = [
     (socket.AF_UNIX, "server"),
     (socket.AF_UNIX, ""),  # The kernel chooses an abstract name.
 ]
+SOCKET_TRACING = "sys.modules['graft.platform.socket_tracing']"
 
 
 def bind(family, address, kind=socket.SOCK_STREAM):
@@ -244,6 +245,101 @@ async def test_a_connection_to_a_server_is_noted_once(family, address):
         assert text == (f"{Path.cwd()}/{name}" if address else f"@{name[1:].decode()}")
     else:
         assert text in (f"127.0.0.1:{name[1]}", f"[::1]:{name[1]}")
+    assert notes(journal, "blind") == [f"it uses the daemon at {text}"]
+
+
+def listen_as_another_user(family, address):
+    server = bind(family, address)
+    server.listen()
+    os.chown(address if family == socket.AF_UNIX else server.fileno(), 12345, -1)
+    return server
+
+
+def connect_to(server):
+    return f"socket.socket({server.family}).connect({server.getsockname()!r})\n"
+
+
+@needs_root
+@pytest.mark.parametrize(("family", "address"), ADDRESSES[:3])
+async def test_another_users_server_is_no_gap_and_hides_no_later_daemon(family, address):
+    own = "own = socket.create_server(('127.0.0.1', 0)); socket.create_connection(own.getsockname())\n"
+    with listen_as_another_user(family, address) as database, bind(socket.AF_UNIX, "daemon") as daemon:
+        daemon.listen()
+        journal = await trace_python(connect_to(database) + own + connect_to(daemon))
+    assert len(notes(journal, "connect")) == 1
+    assert notes(journal, "blind") == [f"it uses the daemon at {Path.cwd()}/daemon"]
+
+
+@needs_root
+@pytest.mark.parametrize(("name", "link"), [("docker.sock", "link"), ("podman.sock", "link"), ("real", "docker.sock")])
+async def test_a_container_engine_of_another_user_is_a_gap(name, link):
+    os.symlink(name, link)
+    with listen_as_another_user(socket.AF_UNIX, name):
+        journal = await trace_python(f"socket.socket(socket.AF_UNIX).connect({link!r})")
+    assert notes(journal, "blind") == [f"it uses the daemon at {Path.cwd()}/{name}"]
+
+
+@needs_root
+async def test_a_container_engine_on_a_port_is_a_gap(in_supervisor):
+    with listen_as_another_user(*ADDRESSES[0]) as engine:
+        in_supervisor(f"{SOCKET_TRACING}._ENGINE_PORTS = [{engine.getsockname()[1]}]")
+        assert notes(await trace_python(connect_to(engine)), "blind")
+
+
+@pytest.mark.parametrize(("family", "address"), ADDRESSES)
+async def test_a_daemon_is_found_after_a_failed_attempt_to_take_its_address(family, address):
+    with bind(family, address) as daemon:
+        daemon.listen()
+        attempt = f"try: socket.socket({family}).bind({daemon.getsockname()!r})\nexcept OSError: "
+        assert notes(await trace_python(attempt + connect_to(daemon)), "blind")
+
+
+async def test_a_daemon_is_found_if_it_starts_between_two_attempts():
+    os.mkfifo("refused")
+    os.mkfifo("listening")
+
+    def start(daemon):
+        Path("refused").read_text()
+        daemon.listen()
+        Path("listening").write_text("")
+
+    with bind(*ADDRESSES[0]) as daemon:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(trio.to_thread.run_sync, start, daemon)
+            wait = "open('refused', 'w').close(); open('listening').read()\n"
+            journal = await trace_python(f"try: {connect_to(daemon)}except OSError: {wait}{connect_to(daemon)}")
+    assert notes(journal, "blind")
+
+
+async def test_a_socket_that_a_dead_server_has_left_is_no_connection():
+    bind(socket.AF_UNIX, "server").close()
+    journal = await trace_python("assert socket.socket(socket.AF_UNIX).connect_ex('server')")
+    assert notes(journal, "connect") == notes(journal, "blind") == []
+
+
+async def test_local_connections_do_not_read_the_slow_tables_of_tcp(in_supervisor):
+    try:
+        socket_tracing._query_listeners(1)
+    except OSError:
+        pytest.skip("this kernel has no sock_diag")
+    in_supervisor(f"{SOCKET_TRACING}.open = lambda *_: os.dup(-1)")
+    journal = await trace_python("""
+        server = socket.socket()
+        server.bind(("127.0.0.1", 0))
+        assert socket.socket().connect_ex(server.getsockname())
+        server.listen()
+        socket.create_connection(server.getsockname())
+    """)
+    assert notes(journal, "blind") == []
+
+
+@pytest.mark.parametrize(("family", "address"), ADDRESSES[:2])
+async def test_a_daemon_is_found_without_sock_diag(in_supervisor, family, address):
+    in_supervisor(f"{SOCKET_TRACING}._NETLINK_SOCK_DIAG = 99")
+    with bind(family, address) as daemon:
+        daemon.listen()
+        [reason] = notes(await trace_python(connect_to(daemon)), "blind")
+    assert reason.startswith("it uses the daemon")
 
 
 @pytest.mark.parametrize(("family", "address"), ADDRESSES)

@@ -90,12 +90,14 @@ def test_a_hit_warns_if_a_server_has_since_seen_another_version(chain, experimen
         server.listen()
         run = chain(load=connect)
         run()
-        assert (run(), run.warnings) == ({"load"}, [])
+        assert run() == {"load"}
+        [gap] = run.warnings  # The server is a process of the same user, and so may read the project's files.
+        assert "has not seen all the files" in gap
         chain(load=f"{connect}; {experiment}")(code=int(experiment == "false"))
         assert chain(load=connect)() == {"load"}
         assert "--from load" in run.messages
         run("--from", "load")
-        assert (run(), run.warnings) == ({"load"}, [])
+        assert (run(), run.warnings) == ({"load"}, [gap])
 
 
 # Software
