@@ -259,6 +259,13 @@ def bench(session: nox.Session) -> None:
 
 
 @nox.session
+def ratchet(session: nox.Session) -> None:
+    """Check the counts of modules, calls, syncs and forks against their limits; `-- --record` updates those."""
+    _sync(session, "--extra=test")
+    session.run("python", "-m", "tests.bench.ratchet", *session.posargs)
+
+
+@nox.session
 def chaos(session: nox.Session) -> None:
     """Inject faults into real clusters for five minutes; see tests/chaos/__main__.py for options."""
     _sync(session, "--extra=test")

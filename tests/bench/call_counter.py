@@ -1,79 +1,114 @@
-"""A counter of Python calls for every process that finds a copy of this file as `sitecustomize` on its PYTHONPATH.
+"""The ratchet's counter. It runs in every process that finds a copy of this file as `sitecustomize`.
 
-The count is a memory-mapped file next to that copy, named after the process, so reading it causes no calls. It
-includes each resumption of a generator or coroutine, and no function that is written in C.
+Each process writes its counts, by kind and function, to `counts/` next to that copy. Library code counts for the
+nearest caller in Graft. Imports do not count, so it does not matter whether bytecode was cached.
 
-Timers cause calls too, and the busier the machine, the more of them fire during an operation. So the benchmark can slow
-down the clocks and the event loops of all these processes together, through the file `clock`.
+The busier the machine, the more timers would fire, and the more tasks and syncs Graft would treat as slow. So the
+monotonic clocks run `SLOWDOWN` times slower.
+
+Modules are counted too, so this imports few.
 """
 
-import mmap
+import _frozen_importlib as bootstrap
+import atexit
+import marshal
 import os
-import select
-import struct
 import sys
 import threading
 import time
 
-CLOCK = struct.Struct("ddd")
-"""The monotonic time of the latest change of speed, the clocks' lag until then, and their lag per second since."""
+SLOWDOWN = 100
+HERE = os.path.dirname(__file__)
+GRAFT = (f"{HERE}/graft/", f"{HERE}/dsl/")
+SYSTEM_MODULES = {"posix", "io", "_io", "fcntl", "_posixsubprocess"}
+C_FUNCTIONS = {"fsync": "syncs", "fdatasync": "syncs"}
+C_FUNCTIONS |= dict.fromkeys(["fork", "fork_exec", "posix_spawn", "posix_spawnp"], "forks")
+PYTHON_FUNCTIONS = {"sync_file_system": "syncs", "ThreadCache.start_thread_soon": "hops", "Thread.start": "hops"}
+EVENT_LOOPS = {"unrolled_run", "BaseEventLoop._run_once"}
+
+site_modules = set(sys.modules)  # These depend on the `.pth` files of the environment.
+counts = {}
+is_graft = {}
 
 
-def map_file(name, size):
-    with open(os.path.join(os.path.dirname(__file__), name), "a+b") as file:
-        file.truncate(size)
-        return mmap.mmap(file.fileno(), size)
+def find_owner(frame):
+    """Return the code of the nearest frame in Graft, or None for the work of an event loop itself."""
+    while frame is not None:
+        code = frame.f_code
+        name = code.co_filename
+        if name not in is_graft:
+            is_graft[name] = name.startswith(GRAFT)
+        if is_graft[name]:
+            return code
+        if code.co_qualname in EVENT_LOOPS or (code.co_name == "run" and name.endswith("trio/_core/_run.py")):
+            return None
+        frame = frame.f_back
+    return None
 
 
-def start_counting():
-    counter = memoryview(map_file(str(os.getpid()), 8)).cast("Q")
-    own_globals = globals()
+def count(frame, event, function):
+    if event == "call":
+        kind = PYTHON_FUNCTIONS.get(frame.f_code.co_qualname)
+    elif event == "c_call":
+        kind = None
+        if function.__module__ in SYSTEM_MODULES and function.__name__ != "fspath":
+            kind = C_FUNCTIONS.get(function.__name__, "system")
+    else:
+        return
+    owner = find_owner(frame)
+    if owner is None:
+        return
+    key = ("calls", owner.co_filename, owner.co_qualname)
+    counts[key] = counts.get(key, 0) + 1
+    if kind is not None:
+        key = (kind, owner.co_filename, owner.co_qualname)
+        counts[key] = counts.get(key, 0) + 1
 
-    def count(frame, event, argument):
-        counter[0] += frame.f_globals is not own_globals
 
-    threading.settrace(count)
-    sys.settrace(count)
+def import_uncounted(*arguments, find_and_load=bootstrap._find_and_load):
+    profile = sys.getprofile()
+    sys.setprofile(None)
+    try:
+        return find_and_load(*arguments)
+    finally:
+        sys.setprofile(profile)
 
 
-def replace_clocks():
-    clock = map_file("clock", CLOCK.size)
-    monotonic = time.monotonic
-    open_epoll = select.epoll
+def follow_isolated_python(event, arguments):
+    """Count in the process supervisor too, whose options make Python ignore `sitecustomize`."""
+    if event == "subprocess.Popen":
+        command = arguments[1]
+        if command[1:3] == ["-IS", "-c"]:
+            command[3] = (
+                f"import sys; sys.path.insert(0, {HERE!r}); import sitecustomize; del sys.path[0]; {command[3]}"
+            )
 
-    def slowed(read, units_per_second):
-        """Derive a clock from a single reading of the monotonic one, so that it never goes back."""
-        offsets = {}
 
-        def read_slowed(*arguments):
-            if arguments not in offsets:
-                offsets[arguments] = read(*arguments) / units_per_second - monotonic()
-            changed_at, lag, rate = CLOCK.unpack(clock)
-            now = monotonic()
-            seconds = now - lag - rate * (now - changed_at) + offsets[arguments]
-            return seconds if units_per_second == 1 else int(seconds * units_per_second)
+def slow_down(name):
+    read = getattr(time, name)
+    read_ns = getattr(time, f"{name}_ns")
+    setattr(time, name, lambda: read() / SLOWDOWN)
+    setattr(time, f"{name}_ns", lambda: read_ns() // SLOWDOWN)
 
-        return read_slowed
 
-    class SlowedEpoll:
-        def __init__(self):
-            self._epoll = open_epoll()
+def report():
+    sys.setprofile(None)
+    with open(f"{HERE}/counts/{os.getpid()}", "wb") as file:
+        marshal.dump((list(sys.modules.keys() - site_modules), counts.copy()), file)
 
-        def __getattr__(self, name):
-            return getattr(self._epoll, name)
 
-        def poll(self, timeout=-1, max_events=-1):
-            if timeout is not None and timeout > 0:
-                timeout = min(timeout / (1 - CLOCK.unpack(clock)[2]), 86_400)
-            return self._epoll.poll(timeout, max_events)
-
-    for name in ("monotonic", "perf_counter", "time", "clock_gettime"):
-        setattr(time, name, slowed(getattr(time, name), 1))
-        setattr(time, f"{name}_ns", slowed(getattr(time, f"{name}_ns"), 10**9))
-    select.epoll = SlowedEpoll
+def report_and_exit(code, exit_now=os._exit):
+    report()
+    exit_now(code)
 
 
 if __name__ == "sitecustomize":
-    replace_clocks()
-    start_counting()
-    os.register_at_fork(after_in_child=start_counting)
+    slow_down("monotonic")
+    slow_down("perf_counter")
+    bootstrap._find_and_load = import_uncounted
+    os._exit = report_and_exit
+    os.register_at_fork(after_in_child=counts.clear)
+    atexit.register(report)
+    sys.addaudithook(follow_isolated_python)
+    threading.setprofile(count)
+    sys.setprofile(count)

@@ -22,20 +22,6 @@ def test_the_spread_of_a_twin_is_its_largest_difference_in_either_direction():
 
 
 @pytest.mark.release
-def test_counts_cover_each_operation_and_process():
-    output = run_benchmark("counts", "--samples", "4")
-    calls = r"[1-9][\d,]+"
-    for row in (
-        rf"Enqueue \| {calls} \| {calls} \| \d+ \| 1 \| 1 ",
-        rf"Job of `enqueue_many` \| {calls} \| {calls} \| \d+ \| 0\.\d+ \| 0\.\d+ ",
-        rf"Job, with its enqueue \| {calls} \| {calls} \| {calls} ",
-        rf"Await \| {calls} \| {calls} ",
-        rf"DAG step \| \S+ \| {calls} \| {calls} ",
-    ):
-        assert re.search(row, output), output
-
-
-@pytest.mark.release
 def test_starts_are_compared_with_their_targets():
     output = run_benchmark("starts", "--workloads", "many,first,command", "--jobs", "5", "--rounds", "1")
     for title in ("`enqueue_many`, over a loop", "First enqueue", "One-step `graft run`"):
