@@ -139,10 +139,10 @@ class FingerprintFiles:
         if sync:
             self.sync()
 
-    def share(self, starter: str, run_id: str) -> bool:
-        """Give a new run its starter's file, whose content needs no second sync. Return False if that is impossible."""
+    def share(self, other: str, run_id: str) -> bool:
+        """Give a new run the file of another, which needs no second sync. Return False if that is impossible."""
         try:
-            os.link(self._path(starter), self._path(run_id))
+            os.link(self._path(other), self._path(run_id))
         except OSError:
             return False
         self._has_unsynced = True

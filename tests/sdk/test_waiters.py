@@ -2,10 +2,12 @@
 
 import asyncio
 import os
+from contextlib import AsyncExitStack
 
 import pytest
 import trio
 
+from graft.dispatch.environment_fingerprints import FingerprintFiles
 from graft.member.embedded.engine import open_embedded
 from graft.sdk.waiters import EVENT_LOOP, is_small_json
 from graft.worker.hosts.caller import CallerEnvironment
@@ -76,3 +78,18 @@ async def test_concurrent_starts_share_a_sync_that_precedes_their_commits(tmp_pa
     async with open_embedded(tmp_path / "data", caller=caller) as engine, trio.open_nursery() as nursery:
         for number in range(10):
             nursery.start_soon(start, f"run{number}")
+
+
+async def test_only_starts_from_the_same_environment_share_a_fingerprint(tmp_path, monkeypatch):
+    synced = []
+    monkeypatch.setattr("graft.dispatch.environment_fingerprints.sync_file", synced.append)
+    first = CallerEnvironment.capture()
+    monkeypatch.setenv("STAGE", "second")
+    second = CallerEnvironment.capture()
+    callers = {"a": first, "b": first, "c": second, "d": second}
+    files = FingerprintFiles(tmp_path / "data")
+    async with open_embedded(tmp_path / "data", caller=first) as engine, AsyncExitStack() as requests:
+        for run_id, caller in callers.items():
+            await requests.enter_async_context(engine.environments.request("start", run_id, caller))
+        assert [files.read(run_id).differences(first) for run_id in callers] == [[], [], ["STAGE"], ["STAGE"]]
+    assert len(synced) == 2
