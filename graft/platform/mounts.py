@@ -78,7 +78,7 @@ def is_local(directory: str) -> bool:
 
 
 def tracks_mapped_writes(path: str | os.PathLike[str]) -> bool:
-    """Return whether the first write through a memory mapping after `fdatasync` changes a file's times. May block."""
+    """Return whether the first write through a memory mapping after a write-back changes a file's times. May block."""
     return LINUX and file_system_type(path) in TRACKING
 
 

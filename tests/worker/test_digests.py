@@ -75,6 +75,14 @@ def test_a_write_through_a_mapping_is_noticed(parent, monkeypatch):
                 assert digest_in_new_run(file.name, cache) == sha256(array).hexdigest()
 
 
+def test_a_saved_digest_does_not_outlast_a_reboot(file, monkeypatch):
+    identity = saved_digests.Identity(1, 2, 3, 4, 5)
+    saved_digests.save(identity, DIGEST)
+    assert saved_digests.find(identity) == DIGEST
+    monkeypatch.setattr(saved_digests, "boot_id", lambda: "another")
+    assert saved_digests.find(identity) == ""
+
+
 def test_the_table_is_private_bounded_and_harmless_to_damage(file, monkeypatch):
     monkeypatch.setattr(saved_digests, "BUCKETS", 1)
     for inode in range(200):

@@ -2,6 +2,7 @@
 
 They are in one sparse file: a hash table of fixed size, in which a full bucket loses a random record. It needs neither
 locks nor syncs, because a record that a race or a crash has damaged fails its checksum, and merely costs a read.
+A record also ends with its boot, since a power cut may keep a file's times and lose its content.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from contextlib import contextmanager, suppress
 from hashlib import blake2b
 from typing import Final, NamedTuple
 
+from graft.platform.processes import boot_id
 from graft.worker.files.output_locks import machine_directory
 
 BUCKETS: Final = 4096
@@ -73,5 +75,6 @@ def _tag(identity: Identity) -> bytes:
 
 
 def _record(identity: Identity, digest: bytes) -> bytes:
-    checksum = blake2b(b"%d %d %d %d %d " % identity + digest, digest_size=RECORD_BYTES - _DIGEST_END).digest()
+    version = f"{boot_id()} {tuple(identity)}".encode()
+    checksum = blake2b(version + digest, digest_size=RECORD_BYTES - _DIGEST_END).digest()
     return _tag(identity) + digest + checksum
