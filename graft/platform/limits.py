@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import os
 import signal
+import time
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
@@ -63,6 +65,16 @@ def kernel_kills() -> int:
         return int(VMSTAT.read_bytes().partition(b"\noom_kill ")[2].partition(b"\n")[0])
     except (OSError, ValueError):
         return 0
+
+
+def recent_kernel_kills() -> int:
+    """Return `kernel_kills()` as of at most 0.1 s ago. Linux adds up the counters of all processors for each read."""
+    return _kills_in_period(int(time.monotonic() * 10))
+
+
+@lru_cache(maxsize=1)
+def _kills_in_period(period: int) -> int:
+    return kernel_kills()
 
 
 def memory_remark(status: int, kills_before: int) -> str:

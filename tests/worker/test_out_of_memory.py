@@ -36,6 +36,7 @@ def counter(tmp_path, monkeypatch):
     path = tmp_path / "vmstat"
     path.write_text("\noom_kill 0\n")
     monkeypatch.setattr(limits, "VMSTAT", path)
+    limits._kills_in_period.cache_clear()
     return path
 
 

@@ -19,6 +19,7 @@ MAX_EXPANSIONS: Final = 10_000
 
 _SEPARATOR: Final = "\1"  # between the words of an unquoted value
 _BLANK: Final = re.compile(r"(?:[ \t]|\\\n)+|#[^\n]*")
+_PLAIN: Final = re.compile(r"[\w./-]+")
 _REDIRECTION: Final = re.compile(r"([\d&]?(?:<<<|<<-?|>>|[<>]&|>\||<>|[<>]))(?!\()[ \t]*")
 _ARITHMETIC: Final = re.compile(r"\$?\(\((?:[^()`]|(?<!\$)\([^()]*\))*\)\)")
 _VARIABLE: Final = re.compile(r"\$(?:([A-Za-z_]\w*|[\d@*#?$!])|\{(\w*)([^{}]*)\})")
@@ -114,6 +115,9 @@ class _Parser:
         """Read one word, and add the commands that are substituted in it to `nested`."""
         word, quote = "", ""
         while (char := self._peek()) and (quote or char not in f" \t\n;&|()<>{closer}"):
+            if plain := self._match(_PLAIN):
+                word += plain[0]
+                continue
             if char in "$`" and quote != "'":
                 value = self._expansion(depth, nested)
                 word += _SEPARATOR.join(value.split()) if self._splits_values and not (quote or "=" in word) else value

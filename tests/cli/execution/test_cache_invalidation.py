@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from graft.worker.cache.imported_modules import TargetModules
+from graft.worker.cache.imported_modules import TargetModules, imports_in_map
 from tests.support.background import background_server
 
 COMMANDS = {
@@ -275,6 +275,16 @@ def test_an_import_that_is_added_during_a_run_is_found(write, tmp_path):
     assert modules.current() == files[:1]
     write("growing.py", "import added")
     assert modules.current() == files
+
+
+def test_the_items_of_a_map_share_a_search_until_a_module_changes(write, tmp_path):
+    files = [write("script.py", "import added"), tmp_path / "added.py", write("other.py", "")]
+    assert imports_in_map("map", files[:1], [tmp_path]) == files[:1]
+    write("added.py", "")
+    assert imports_in_map("map", files[:1], [tmp_path]) == files[:1]
+    assert imports_in_map("next map", files[:1], [tmp_path]) == files[:2]
+    write("added.py", "import other")
+    assert imports_in_map("next map", files[:1], [tmp_path]) == files
 
 
 BUILD = "run = 'uniq v.txt built'\noutput = '{output}'\noutput_path = 'built'"
