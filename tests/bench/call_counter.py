@@ -91,6 +91,12 @@ def slow_down(name):
     setattr(time, f"{name}_ns", lambda: read_ns() // SLOWDOWN)
 
 
+def announce():
+    """Start from zero, and create an empty report, so that the ratchet waits for this process."""
+    counts.clear()
+    os.close(os.open(f"{HERE}/counts/{os.getpid()}", os.O_CREAT | os.O_WRONLY))
+
+
 def report():
     sys.setprofile(None)
     with open(f"{HERE}/counts/{os.getpid()}", "wb") as file:
@@ -106,8 +112,12 @@ if __name__ == "sitecustomize":
     slow_down("monotonic")
     slow_down("perf_counter")
     bootstrap._find_and_load = import_uncounted
+    # The sizes of pools depend on the number of processors.
+    os.cpu_count = lambda: 2
+    os.sched_getaffinity = lambda pid: {0, 1}
     os._exit = report_and_exit
-    os.register_at_fork(after_in_child=counts.clear)
+    os.register_at_fork(after_in_child=announce)
+    announce()
     atexit.register(report)
     sys.addaudithook(follow_isolated_python)
     threading.setprofile(count)
