@@ -3,6 +3,8 @@
 import errno
 import os
 import shutil
+import subprocess
+import sys
 import threading
 from contextlib import asynccontextmanager
 from functools import partial
@@ -95,6 +97,7 @@ def test_a_command_syncs_its_directories_and_known_outputs(disk, tmp_path):
 )
 def test_a_task_is_synced_unless_it_cannot_have_written(disk, monkeypatch, body, syncs):
     monkeypatch.setattr(written_paths, "QUICK_SECONDS", 1e9)
+    written_paths._start_auditing()
     Path("old").touch()
     source = f"""
         import os
@@ -117,6 +120,33 @@ def test_a_task_is_synced_unless_it_cannot_have_written(disk, monkeypatch, body,
     """
     run_locally("flow.py", source)
     assert len(disk.syncs) == 1 + syncs
+
+
+PROBES = """
+import sys
+from graft.worker.files import written_paths
+from graft.worker.files.written_paths import WriteProbe
+
+hooks = []
+sys.addaudithook(lambda event, _: event == "sys.addaudithook" and hooks.append(event))
+
+written_paths.QUICK_SECONDS = -1
+assert WriteProbe().may_have_written()
+assert not hooks, "a long task has installed the hook"
+
+written_paths.QUICK_SECONDS = 1e9
+first = WriteProbe()
+concurrent = WriteProbe()
+assert first.may_have_written()
+assert concurrent.may_have_written()
+assert not WriteProbe().may_have_written()
+assert len(hooks) == 1
+"""
+
+
+@linux_only
+def test_the_audit_hook_waits_for_a_short_task_and_tasks_that_began_without_it_are_synced():
+    subprocess.run([sys.executable, "-c", PROBES], check=True)  # A hook would stay in this process.
 
 
 def test_a_hit_syncs_only_what_it_restores(disk, tmp_path):
