@@ -17,7 +17,7 @@ import sys
 import threading
 import time
 
-SLOWDOWN = 100
+SLOWDOWN = 50
 HERE = os.path.dirname(__file__)
 GRAFT = (f"{HERE}/graft/", f"{HERE}/dsl/")
 SYSTEM_MODULES = {"posix", "io", "_io", "fcntl", "_posixsubprocess"}
