@@ -31,14 +31,14 @@ counts = {}
 is_graft = {}
 
 
-def find_owner(frame):
+def find_owner(frame, skipped=None):
     """Return the code of the nearest frame in Graft, or None for the work of an event loop itself."""
     while frame is not None:
         code = frame.f_code
         name = code.co_filename
         if name not in is_graft:
             is_graft[name] = name.startswith(GRAFT)
-        if is_graft[name]:
+        if is_graft[name] and name != skipped:
             return code
         if code.co_qualname in EVENT_LOOPS or (code.co_name == "run" and name.endswith("trio/_core/_run.py")):
             return None
@@ -60,6 +60,8 @@ def count(frame, event, function):
         return
     key = ("calls", owner.co_filename, owner.co_qualname)
     counts[key] = counts.get(key, 0) + 1
+    if kind == "syncs" and owner.co_filename.endswith("/platform/disks.py"):
+        owner = find_owner(frame, skipped=owner.co_filename)  # The caller shows which file it is.
     if kind is not None:
         key = (kind, owner.co_filename, owner.co_qualname)
         counts[key] = counts.get(key, 0) + 1
