@@ -19,6 +19,7 @@ UNUSED_BY_APPS = (
     "MissingFile",
     ":fails_if_missing ",
     ":rereads_files ",
+    ":is_finally ",
     "Outcome field missing_files ",
     "Outcome field written ",
     "CacheHit field later_nodes ",

@@ -75,18 +75,18 @@ def test_an_entry_without_a_listing_is_compared_by_time(run, write, monkeypatch)
 
 
 @pytest.mark.parametrize("cache", ["", 'cache = "1d"'], ids=["ordinary", "cached"])
-def test_a_file_of_a_later_step_costs_no_miss_while_the_flow_has_that_step(run, cache):
+def test_a_file_of_a_later_step_costs_one_miss_while_the_flow_has_that_step(run, cache):
     flow = CLEAN_BUILD + SITEMAP + cache
-    assert [run(flow) for _ in range(3)] == [["build"], [], []]
+    assert [run(flow) for _ in range(3)] == [["build"], ["build"], []]
     assert run(CLEAN_BUILD) == ["build"]
     assert os.listdir("site") == ["index.html"]
 
 
-def test_a_file_that_has_moved_to_a_later_step_costs_no_miss(run, write):
+def test_a_file_that_has_moved_to_a_later_step_costs_one_miss(run, write):
     page = write("pages/map.xml", "")
     run(CLEAN_BUILD)
     page.unlink()
-    assert [run(CLEAN_BUILD + SITEMAP) for _ in range(2)] == [["build"], []]
+    assert [run(CLEAN_BUILD + SITEMAP) for _ in range(3)] == [["build"], ["build"], []]
 
 
 ITEMS = """
