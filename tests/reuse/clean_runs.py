@@ -125,10 +125,17 @@ def execute(flow: Flow, plan: Plan, mode: str, task: Task, results: dict[Task, R
     sharing = step.sharing
     if sharing and sharing.reads:
         inputs.append(as_text(files.get(sharing.file)))
+    built = sorted(file for file in files if file.startswith("work/"))
+    if sharing and sharing.packs:
+        inputs.append(as_text("".join(files[file] for file in built)))
 
     value = f"{version}{task.item}({','.join(inputs)})"
+    if sharing and sharing.empties:
+        left |= dict.fromkeys(built)
+    if sharing and sharing.adds_asset:
+        left[f"work/{step.name}.{as_text(files[task.source_file])}"] = "asset\n"
     if sharing and sharing.write:
-        kept = files.get(sharing.file, "") if sharing.write == ">>" else ""
+        kept = files.get(sharing.file, "") if sharing.write == ">>" and not sharing.empties else ""
         left[sharing.file] = f"{kept}{value}\n"
     if sharing and sharing.removes:
         left[sharing.file] = None

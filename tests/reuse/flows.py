@@ -18,7 +18,7 @@ OPENERS = ("sh", "py", "pl", "awk")
 ITEMS = ("a", "b")
 VARIABLE = "FLAVOR"
 # The themes in which steps share a by-product, with its path.
-BY_PRODUCTS = {"status file": "status.log", "work directory": "work/rows.log"}
+BY_PRODUCTS = {"status file": "status.log", "work directory": "work/rows.log", "clean build": "work/rows.log"}
 
 
 @dataclass(frozen=True)
@@ -67,6 +67,9 @@ class Sharing:
     reads: bool = False
     write: str = ""  # ">" or ">>"
     removes: bool = False  # the file's directory
+    empties: str = ""  # that directory, before all else: as a `tree`, by a `pattern` or with `find`
+    adds_asset: bool = False  # a file in that directory, which is named after the content of the step's source
+    packs: bool = False  # It reads all the files in that directory.
 
     @property
     def is_restorable(self) -> bool:
@@ -422,7 +425,14 @@ def _add_by_product(rng: Random, flow: Flow) -> None:
         reads, write = rng.choice([(True, ""), (True, ""), (False, ">"), (False, ">"), (False, ">>"), (True, ">")])
         step.sharing = Sharing(file, is_named, reads, write)
     last.effect = "ordinary"
-    if flow.theme == "work directory":
+    if flow.theme == "clean build":
+        empties = rng.choice(["tree", "tree", "pattern", "find"])
+        first.sharing = Sharing(file, is_named, write=rng.choice([">", ">>", ">>"]), empties=empties)
+        for step in [others[0], *(step for step in others[1:] if rng.random() < 0.5)]:
+            step.source = f"in{step.number}"
+            step.sharing = Sharing(file, is_named, adds_asset=True)
+        last.sharing = Sharing(file, is_named, packs=True)
+    elif flow.theme == "work directory":
         last.sharing = Sharing(file, is_named, reads=True, removes=True)
     else:
         last.sharing = Sharing(file, is_named, reads=True, write=rng.choice(["", ">", ">>"]))

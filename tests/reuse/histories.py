@@ -111,6 +111,9 @@ class _HistoryWriter:
             self._disturbances = ["variable", "variable", self._disturbances[0]]
         elif flow.theme == "gap":
             self._disturbances[0] = "source"
+        elif flow.theme == "clean build":
+            self._sources[0] = flow.steps[1].tasks[0].source_path
+            self._disturbances = ["source", "detour", "by-product", self._disturbances[0]]
         elif flow.theme in BY_PRODUCTS:
             self._disturbances += ["definition", "by-product"]
 
@@ -167,7 +170,9 @@ class _HistoryWriter:
     def add_reruns(self) -> None:
         """Add equal runs, from which the cache learns the by-products, and then a disturbed one that may end early."""
         rng = self._rng
-        for _ in range(rng.choice([1, 2, 2] if self._run_count else [2, 3])):
+        # The first run of a clean build finds nothing to remove, so its record is unlike the later ones.
+        first_counts = [1, 3] if self._flow.theme == "clean build" else [2, 3]
+        for _ in range(rng.choice([1, 2, 2] if self._run_count else first_counts)):
             self._run()
         self._disturb()
         ending = rng.choice(["", "", "--up-to", "fail"])

@@ -13,7 +13,7 @@ from tests.reuse.oracle import Oracle, Violation
 from tests.reuse.sources import render_project
 
 # The seed's remainder selects these themes, so that they leave the flows of the other seeds and of `spread.py` alone.
-CACHE_THEMES = {1: "variable", 2: "gap", 3: "status file", 5: "work directory"}
+CACHE_THEMES = {1: "variable", 2: "gap", 3: "status file", 5: "work directory", 13: "clean build"}
 
 
 def check_seed(seed: int, directory: Path) -> int:
@@ -22,7 +22,7 @@ def check_seed(seed: int, directory: Path) -> int:
     Raises Violation, with a note that has a shell script to reproduce it.
     """
     rng = Random(seed)
-    flow = generate_flow(rng, CACHE_THEMES.get(seed % 8, ""))
+    flow = generate_flow(rng, CACHE_THEMES.get(seed % 16) or CACHE_THEMES.get(seed % 8, ""))
     history = generate_history(rng, flow)
     directory /= "project"
     with ExitStack() as cleanup:

@@ -29,6 +29,7 @@ OPENERS = {
 }
 # This calls io_uring_setup with arguments that the tracer cannot vouch for. It fails, so the trace lacks nothing.
 BLIND_TRACER = "perl -e 'syscall(425, 0, 0)'"
+EMPTYING = {"tree": "rm -rf {0}", "pattern": "rm -rf {0}/*", "find": "mkdir -p {0}; find {0} -type f -delete"}
 GATES = {"approval": {"wait": "approval", "ask": "Continue?"}, "overlap": {"run": "probe run gate"}}
 
 
@@ -203,9 +204,12 @@ def _render_command(step: Step) -> str:
     if step.sharing and step.sharing.reads:
         lines.append(f"shared=$(cat {_shared_word(step.sharing)} | paste -sd+)")
         inputs.append("$shared")
+    if step.sharing and step.sharing.packs:
+        lines.append(f'packed=$(cat "$(dirname {_shared_word(step.sharing)})"/* | paste -sd+)')
+        inputs.append("$packed")
     lines.append(f'value="$VERSION{part}({",".join(inputs)})"')
     if step.sharing:
-        lines += _render_sharing(step.sharing)
+        lines += _render_sharing(step.name, step.sharing)
     output = Task(step, part).output_file
     if step.output == "directory":
         lines += [f"rm -rf {output}", f"mkdir {output}", f'echo "$value" > {output}/1']
@@ -224,13 +228,18 @@ def _shared_word(sharing: Sharing) -> str:
     return sharing.file if sharing.is_named else '"$(cat shared.name)"'
 
 
-def _render_sharing(sharing: Sharing) -> list[str]:
+def _render_sharing(name: str, sharing: Sharing) -> list[str]:
     word = _shared_word(sharing)
+    directory = f'"$(dirname {word})"'
     lines = []
+    if sharing.empties:
+        lines.append(EMPTYING[sharing.empties].format(directory))
+    if sharing.adds_asset:
+        lines.append(f'echo asset > {directory}/"{name}.$source"')
     if sharing.write:
-        lines += [f'mkdir -p "$(dirname {word})"', f'echo "$value" {sharing.write} {word}']
+        lines += [f"mkdir -p {directory}", f'echo "$value" {sharing.write} {word}']
     if sharing.removes:
-        lines.append(f'rm -r "$(dirname {word})"')
+        lines.append(f"rm -r {directory}")
     return lines
 
 
@@ -295,6 +304,8 @@ def _render_module(step: Step) -> str:
         inputs.append("os.environ.get(read(['settings.cfg']), 'unset')")
     if step.sharing and step.sharing.reads:
         inputs.append("'+'.join(shared.read_text().split())")
+    if step.sharing and step.sharing.packs:
+        inputs.append("'+'.join(''.join(map(Path.read_text, sorted(shared.parent.iterdir()))).split())")
     lines = [
         'CODE="A"',
         "import os, shutil, subprocess",
@@ -311,6 +322,12 @@ def _render_module(step: Step) -> str:
     if step.sharing:
         lines.append("    shared = Path(read(['shared.name']))")
     lines.append(f"    value = version + part + '(' + ','.join([{', '.join(inputs)}]) + ')'")
+    if step.sharing and step.sharing.empties == "tree":
+        lines.append("    shutil.rmtree(shared.parent, ignore_errors=True)")
+    elif step.sharing and step.sharing.empties:
+        lines.append("    for file in list(shared.parent.glob('*')): file.unlink()")
+    if step.sharing and step.sharing.adds_asset:
+        lines.append(f"    shared.with_name('{step.name}.' + read([source])).write_text('asset\\n')")
     if step.sharing and step.sharing.write:
         mode = {">": "w", ">>": "a"}[step.sharing.write]
         lines.append("    shared.parent.mkdir(exist_ok=True)")

@@ -188,6 +188,26 @@ def test_suites_with_temporary_directories_hit_on_their_second_run(chain, write,
     assert run() == {"a", "b"}
 
 
+@pytest.mark.parametrize("directory", [".mypy_cache", ".ruff_cache"])
+def test_a_database_in_the_cache_of_a_tool_costs_no_warning(chain, write, directory):
+    write(f"{directory}/3.11/cache.db", "")
+    run = chain(check=f"echo entry 1<> {directory}/3.11/cache.db")
+    assert (run(), run.warnings) == (set(), [])
+    write(f"{directory}/3.11/cache.db", "from an editor")
+    assert (run(), run.warnings) == ({"check"}, [])
+
+
+def test_the_counters_of_another_jvm_cost_no_miss(chain, tmp_path_factory):
+    counters = tmp_path_factory.mktemp("temporary") / "hsperfdata_user/123"
+    counters.parent.mkdir()
+    counters.write_text("1")
+    run = chain(java=f"cat {counters.parent}/*")
+    run()
+    counters.write_text("22")
+    counters.with_name("456").touch()
+    assert run() == {"java"}
+
+
 def test_a_named_directory_counts_only_as_far_as_it_is_used(chain, write):
     write("docs/index", "old")
     write("tool", 'mkdir -p "$2"; date +%N | cat - "$1/index" > "$2/index"')
