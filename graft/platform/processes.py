@@ -88,7 +88,7 @@ def parent_of(pid: int) -> int:
 
 
 def children_of(pid: int) -> set[int]:
-    """Return the children of a single-threaded process, 50 times faster than a full scan.
+    """Return the children of a process's main thread, 50 times faster than a full scan.
 
     If the kernel does not expose them, return {0}, which matches no process.
     """

@@ -4,9 +4,10 @@ import io
 import marshal
 import os
 import shutil
+import signal
 import socket
 import sys
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from textwrap import dedent
 
@@ -14,7 +15,9 @@ import pytest
 import trio
 
 from graft.platform import file_tracing, files, socket_tracing
-from graft.worker.processes import supervisor_client
+from graft.platform.processes import children_of, is_exiting
+from graft.worker.processes import supervisor_client, tracer_pool
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.skipif(bool(file_tracing.find_obstacle()), reason=file_tracing.find_obstacle())
 
@@ -32,7 +35,8 @@ def in_supervisor(monkeypatch):
     """Return a function that makes the supervisor run a statement when it starts."""
 
     def prepare(statement):
-        start = f"import os, command_observer; from graft.platform import file_tracing; {statement}; supervisor.main()"
+        start = f"import os, command_observer, tracer_pool; {statement}; supervisor.main()"
+        start = f"from graft.platform import file_tracing; {start}"
         monkeypatch.setattr(supervisor_client, "_RUN", supervisor_client._RUN.replace("supervisor.main()", start))
 
     return prepare
@@ -51,12 +55,17 @@ async def trace(*argv, **options):
             **options,
         )
         status = await process.wait()
+    journal = journal_of(process)
+    assert status == 0 or notes(journal, "restart"), output.decode()
+    return journal
+
+
+def journal_of(process):
     stream = io.BytesIO(process.journal)
     journal = []
     with suppress(EOFError):
         while True:
             journal.append(marshal.load(stream))
-    assert status == 0 or notes(journal, "restart"), output.decode()
     return journal
 
 
@@ -84,20 +93,174 @@ async def test_tracing_needs_no_memfd_create(in_supervisor):
 @pytest.mark.parametrize(
     "fault",
     [
-        "sys.modules['command_observer'] = None",
+        "sys.modules['tracer_pool'] = None",
         "file_tracing.open_memory_file = lambda: os.dup(-1)",
-        "file_tracing.attach = lambda pid: False",
+        "file_tracing._SEIZE = 0x42FF",
+        "tracer_pool._thread = None",
         "file_tracing.allow_tracer = None",
         "file_tracing.install_filter = lambda: False",
         "file_tracing.install_filter = lambda: os.kill(os.getpid(), 9)",
         "file_tracing._GET_SYSCALL_INFO = 0x42FF",  # as before Linux 5.3
-        "command_observer._Recorder = None",
+        "tracer_pool._serve = None",
+        "tracer_pool.socket.send_fds = None",
     ],
 )
 async def test_a_command_runs_once_and_untraced_if_the_tracer_cannot_start(in_supervisor, fault):
     in_supervisor(fault)
     assert await trace("sh", "-c", "grep TracerPid /proc/self/status >> seen") == []
     assert await trio.Path("seen").read_text() == "TracerPid:\t0\n"
+
+
+# Reuse
+
+
+class Shell:
+    """Scripts under one supervisor. Each first reports its tracer."""
+
+    def __init__(self, supervisor):
+        self.supervisor = supervisor
+
+    async def start(self, script, *, is_traced=True):
+        output = bytearray()
+        process = await self.supervisor.spawn(
+            ["sh", "-c", f"grep TracerPid /proc/$$/status; {script}"],
+            dict(os.environb),
+            Path.cwd(),
+            roots=[f"{Path.cwd()}/"] * is_traced,
+            on_output=lambda _, data: output.extend(data),
+        )
+        await until(lambda: output)
+        process.output = output
+        process.tracer = int(output.split()[1])
+        return process
+
+    async def run(self, script, **options):
+        process = await self.start(script, **options)
+        await process.wait()
+        if process.tracer:
+            await until(lambda: is_idle(process.tracer))
+        return process
+
+    async def check_tracing(self):
+        process = await self.run("cat data")
+        assert process.status == 0
+        assert kinds(journal_of(process), "data") == ["read"]
+        return process
+
+    @property
+    def pid(self):
+        return self.supervisor._link.pid
+
+
+def is_idle(tracer):
+    """Return whether a tracer has exited, or waits with no descriptor but its socket."""
+    if is_exiting(tracer):
+        return True
+    with suppress(OSError):  # It is just exiting.
+        descriptors = os.listdir(f"/proc/{tracer}/fd")
+        return len(descriptors) == 1 and "State:\tS" in Path(f"/proc/{tracer}/status").read_text()
+    return False
+
+
+@asynccontextmanager
+async def open_shell():
+    async with supervisor_client.open_supervisor() as supervisor:
+        yield Shell(supervisor)
+
+
+async def test_a_tracer_is_reused_with_a_fresh_journal_and_leaks_no_descriptor():
+    async with open_shell() as shell:
+        first = await shell.run(f"cat data; touch other; {sys.executable} -ISc 'import os; os.chroot(\"/\")'")
+        assert notes(journal_of(first), "blind")
+        descriptors = len(os.listdir(f"/proc/{shell.pid}/fd"))
+        second = await shell.check_tracing()
+        assert second.tracer == first.tracer
+        assert kinds(journal_of(second), "other") == notes(journal_of(second), "blind") == []
+        assert len(os.listdir(f"/proc/{shell.pid}/fd")) == descriptors
+
+
+@pytest.mark.parametrize("statement", ["pass", "os.posix_spawnp = lambda *_, **__: exec('raise NotImplementedError')"])
+async def test_a_traced_command_starts_in_the_same_state_as_any_other(in_supervisor, statement):
+    in_supervisor(statement)
+    state = "grep -E '^(Umask|Sig[BI])' /proc/self/status; cat /proc/$$/limits /proc/$$/oom_score_adj; ls /proc/self/fd"
+    restrictions = "grep -E '^(NoNewPrivs|Seccomp)' /proc/self/status"
+    async with open_shell() as shell:
+        before = await shell.run(f"{state}; {restrictions}", is_traced=False)
+        await shell.run("umask 777; ulimit -n 20; trap '' TERM; echo 900 > /proc/self/oom_score_adj")
+        traced = await shell.run(state)
+        after = await shell.run(f"{state}; {restrictions}", is_traced=False)
+    assert traced.tracer
+    assert traced.output.partition(b"\n")[2] in before.output
+    assert after.output == before.output
+
+
+async def test_a_tracer_stays_with_a_daemon_that_outlives_its_command():
+    os.mkfifo("request")
+    daemon = "env -i setsid sh -c ': > ready; cat request; : > late; sleep 300' > /dev/null 2>&1"
+    async with open_shell() as shell:
+        first = await shell.start(f"{daemon} & until [ -e ready ]; do :; done")
+        await first.wait()
+        second = await shell.run(": > request; until [ -e late ]; do :; done")
+    assert second.tracer not in (0, first.tracer)
+    assert kinds(journal_of(second), "late") == ["probe"]
+
+
+async def test_the_background_processes_of_a_traced_command_are_killed_and_reported():
+    async with open_shell() as shell:
+        assert not (await shell.check_tracing()).left_processes
+        process = await shell.run("setsid sh -c ': > ready; sleep 300' >&- 2>&- & until [ -e ready ]; do :; done")
+        assert process.left_processes
+        assert (await shell.check_tracing()).tracer == process.tracer
+
+
+async def test_tracing_continues_after_a_cancellation_a_restart_and_a_missing_program():
+    async with open_shell() as shell:
+        cancelled = await shell.start("trap 'cat data; exit' TERM; : > ready; while :; do :; done")
+        await until(Path("ready").exists)
+        await cancelled.close(3600)
+        assert kinds(journal_of(cancelled), "data") == ["read"]
+        await shell.check_tracing()
+        restarted = await shell.run(DEBUGGER)
+        assert notes(journal_of(restarted), "restart")
+        assert (await shell.check_tracing()).tracer != restarted.tracer
+        with pytest.raises(supervisor_client.SpawnFailed, match="No such file"):
+            await shell.supervisor.spawn(["./missing"], {}, Path.cwd(), roots=["/"])
+        await shell.check_tracing()
+
+
+async def test_a_killed_tracer_takes_along_only_its_current_command():
+    async with open_shell() as shell:
+        victim = await shell.start("sleep 300")
+        bystander = await shell.start("until [ -e done ]; do sleep 0.01; done")
+        idle = (await shell.check_tracing()).tracer
+        for tracer in (idle, victim.tracer):
+            os.kill(tracer, signal.SIGKILL)
+        assert await victim.wait() == -signal.SIGKILL
+        await until(lambda: idle not in children_of(shell.pid))
+        await shell.check_tracing()
+        await shell.run(": > done")
+        assert await bystander.wait() == 0
+
+
+async def test_a_killed_supervisor_leaves_no_tracer_or_command():
+    async with open_shell() as shell:
+        running = await shell.start("sleep 300")
+        idle = (await shell.check_tracing()).tracer
+        os.kill(shell.pid, signal.SIGKILL)
+        with pytest.raises(supervisor_client.SupervisorLost):
+            await running.wait()
+        await until(lambda: all(map(is_exiting, (idle, running.tracer, running.pid))))
+        await shell.check_tracing()
+
+
+async def test_few_tracers_remain_after_a_burst():
+    async with open_shell() as shell:
+        burst = [await shell.start("exec sleep 300") for _ in range(tracer_pool._SPARE_TRACERS + 2)]
+        for process in burst:
+            await process.close()
+        await until(lambda: all(is_idle(process.tracer) for process in burst))
+        await shell.run(":", is_traced=False)  # The supervisor tidies up after a command.
+        await until(lambda: sum(not is_exiting(process.tracer) for process in burst) == tracer_pool._SPARE_TRACERS)
 
 
 # Files
