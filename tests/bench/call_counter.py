@@ -20,6 +20,7 @@ import time
 SLOWDOWN = 50
 HERE = os.path.dirname(__file__)
 GRAFT = (f"{HERE}/graft/", f"{HERE}/dsl/")
+INSTALLED = tuple(path for path in (sys.prefix, *sys.path) if not path.startswith(HERE))
 SYSTEM_MODULES = {"posix", "io", "_io", "fcntl", "_posixsubprocess"}
 C_FUNCTIONS = {"fsync": "syncs", "fdatasync": "syncs"}
 C_FUNCTIONS |= dict.fromkeys(["fork", "fork_exec", "posix_spawn", "posix_spawnp"], "forks")
@@ -32,7 +33,7 @@ is_graft = {}
 
 
 def find_owner(frame, skipped=None):
-    """Return the code of the nearest frame in Graft, or None for the work of an event loop itself."""
+    """Return the code of the nearest frame in Graft, or None if the work does not count."""
     while frame is not None:
         code = frame.f_code
         name = code.co_filename
@@ -41,7 +42,9 @@ def find_owner(frame, skipped=None):
         if is_graft[name] and name != skipped:
             return code
         if code.co_qualname in EVENT_LOOPS or (code.co_name == "run" and name.endswith("trio/_core/_run.py")):
-            return None
+            return None  # The number of a loop's iterations depends on the load.
+        if code.co_name == "realpath" and os.fsdecode(frame.f_locals.get("filename", "")).startswith(INSTALLED):
+            return None  # Its cost depends on where the checkout is.
         frame = frame.f_back
     return None
 
