@@ -19,12 +19,14 @@ CI_SEEDS = {
     23: "a cache hit leaves another run's file in its output directory",
     40: "a step reads a directory that a concurrent run has overwritten",
     44: "an approval does not warn of an overwritten file",
+    45: "the hit of a clean build leaves a later step's outdated file",
     59: "a hit leaves a later step's version of a status file",
+    1981: "a hit does not rebuild a deleted file that its step appends to",
 }
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", release_unless(range(60), CI_SEEDS.__contains__))
+@pytest.mark.parametrize("seed", release_unless(sorted({*range(60), *CI_SEEDS}), CI_SEEDS.__contains__))
 def test_a_successful_run_equals_a_clean_run_or_names_the_stale_step(seed, tmp_path):
     checked_commands = check_seed(seed, tmp_path)
     assert checked_commands >= 3
