@@ -327,6 +327,7 @@ def test_a_miss_that_would_recur_names_the_declaration_that_ends_it(chain, clean
     run()
     assert run() == set()
     assert 'had changed or removed raw; for a hit, declare it with `output = "file"`' in run.messages
+    assert "unless it is secret: Graft then stores a copy" in " ".join(run.messages.split())
     chain(**steps, options="cache = '1d'\noutput = 'file'\noutput_path = 'raw'")()
     assert run() == {"extract"}
 
