@@ -10,6 +10,7 @@ Modules are counted too, so this imports few.
 """
 
 import _frozen_importlib as bootstrap
+import _thread
 import atexit
 import marshal
 import os
@@ -109,8 +110,18 @@ def report():
 
 
 def report_and_exit(code, exit_now=os._exit):
-    report()
-    exit_now(code)
+    try:
+        report()
+    finally:  # A process that tests the tracer's filter can open no file.
+        exit_now(code)
+
+
+def start_counted_thread(function, arguments, start=_thread.start_new_thread):
+    def run():
+        sys.setprofile(count)
+        function(*arguments)
+
+    return start(run, ())
 
 
 if __name__ == "sitecustomize":
@@ -121,6 +132,7 @@ if __name__ == "sitecustomize":
     os.cpu_count = lambda: 2
     os.sched_getaffinity = lambda pid: {0, 1}
     os._exit = report_and_exit
+    _thread.start_new_thread = start_counted_thread
     os.register_at_fork(after_in_child=announce)
     announce()
     atexit.register(report)
