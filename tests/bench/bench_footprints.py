@@ -20,13 +20,13 @@ from tests.compatibility.releases import V0_5_0, check_out
 ROUNDS = 7
 ROOT = Path(__file__).parents[2]
 CACHED = '[nodes.s{0}]\nrun = "cat input > out{0}"\ncache = "1d"\n'
-SHELL = 'nodes.work = { for_each = "${ range(1000) }", run = \'%s\', env = { N = "${ item }" } }'
+SHELL = 'nodes.work = { for_each = "${ range(500) }", run = \'%s\', env = { N = "${ item }" } }'
 FLOWS = {
     "200 cached steps": "".join(map(CACHED.format, range(200))),
     "a step that names 1 GiB": 'nodes.size.run = "wc -c large"',
     "a cached one": 'nodes.size = { run = "wc -c large", cache = "1d" }',
-    "1,000 shell steps": SHELL % 'echo "$N"',
-    "1,000 that read and write a file": SHELL % 'cat input > "out$N"',
+    "500 shell steps": SHELL % 'echo "$N"',
+    "500 that read and write a file": SHELL % 'cat input > "out$N"',
     "5,000 Python steps": 'nodes.work = { for_each = "${ range(5000) }", python = "tasks:same", with.n = "${ item }" }',
 }
 

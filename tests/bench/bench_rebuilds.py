@@ -2,6 +2,7 @@
 
 Each tool counts the lines of every file with two processes, and adds up the counts. Every result is checked. The
 figures are wall times: of one first build, and the medians of the later runs. A tool that is not on PATH is skipped.
+`python -m tests.bench.bench_rebuilds 500` selects a workload by its number of files.
 """
 
 import os
@@ -89,6 +90,8 @@ def measure(tool, directory, files, rounds):
 
 def main():
     for files, mebibytes, tools in WORKLOADS:
+        if sys.argv[1:] and str(files) not in sys.argv[1:]:
+            continue
         for tool in filter(lambda tool: shutil.which(TOOLS[tool][2][0]), tools):
             with tempfile.TemporaryDirectory() as temporary:
                 directory = Path(temporary)

@@ -38,7 +38,7 @@ def main() -> int:
     for name, tally in tallies.items():
         print(_format_row(name, [tally]))
     print(_format_row("total", list(tallies.values())))
-    print(ROW.format("target", 0, "at most 10%", "at most 5%"))
+    print(ROW.format("target", 0, "", "at most 5%"))
     failed = [name for name, has_passed in zip(tallies, verdicts, strict=True) if not has_passed]
     if failed:
         print(f"\nfailed: {', '.join(failed)}")
