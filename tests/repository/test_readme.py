@@ -68,7 +68,7 @@ def test_the_pipeline_is_an_example() -> None:
 
 def test_the_pipeline_resumes_after_a_kill(project: Path) -> None:
     with ExitStack() as stack:
-        for command, shown in split_transcript(find_blocks("console")[0]):
+        for command, shown in split_transcript(find_blocks("console")[1]):
             if command.endswith("&"):
                 job = stack.enter_context(Program(*arguments_of(command), cwd=project))
                 until_sync(lambda: read_lock_owner(project / ".graft" / LOCK))
@@ -85,8 +85,12 @@ def test_the_pipeline_resumes_after_a_kill(project: Path) -> None:
 
 @pytest.mark.slow
 def test_the_simulation_finds_the_bug_and_the_fix_removes_it(project: Path) -> None:
-    ((sweep, shown),) = split_transcript(find_blocks("console")[1])
-    rerun = shown.rpartition("rerun: ")[2].strip()
+    example = project / "examples/sales/sales.toml"
+    example.parent.mkdir(parents=True)
+    example.symlink_to(project / "flow.toml")
+    ((sweep, shown),) = split_transcript(find_blocks("console")[0])
+    (seed,) = re.findall(r"`(--seed \d+)` replays", README)
+    rerun = sweep.replace("--seeds 50", seed)
     for command in (sweep, rerun):
         output = run(command, project, code=1)
         assert matches(shown, output), output
