@@ -231,6 +231,13 @@ def release(session: nox.Session) -> None:
 
 
 @nox.session
+def version(session: nox.Session) -> None:
+    """Make the edits of a release: `-- date VERSION` before its tag, and `-- freeze VERSION` after it."""
+    _sync(session, "--extra=test", "--group=lint")
+    session.run("python", "-m", "tests.release.versions", *session.posargs)
+
+
+@nox.session
 def docs(session: nox.Session) -> None:
     """Build the documentation in docs/_build/html, with warnings as errors."""
     _sync(session, "--group=docs", "--extra=otel", "--extra=pydantic-ai")  # the references import every module

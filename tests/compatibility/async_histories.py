@@ -28,11 +28,9 @@ from tests.compatibility.releases import (
     V0_3_0,
     V0_4_0,
     V0_5_0,
-    V0_6_0,
-    V0_7_0,
-    V0_8_0,
     check_out,
     open_mixed_fleet,
+    releases_since,
     unpack_archive,
 )
 
@@ -120,10 +118,7 @@ CORRECTED_OUTCOMES = OUTCOMES | {name: {"result": result} for name, result in CO
 EXPECTED = {
     V0_3_0: OUTCOMES,
     V0_4_0: CORRECTED_OUTCOMES | {"task_group": {"result": ["b", "c", "a", "caught"]}},
-    V0_5_0: CORRECTED_OUTCOMES | {"task_group": {"result": ["a", "b", "c", "caught"]}},
-    V0_6_0: CORRECTED_OUTCOMES | {"task_group": {"result": ["a", "b", "c", "caught"]}},
-    V0_7_0: CORRECTED_OUTCOMES | {"task_group": {"result": ["a", "b", "c", "caught"]}},
-    V0_8_0: CORRECTED_OUTCOMES | {"task_group": {"result": ["a", "b", "c", "caught"]}},
+    **dict.fromkeys(releases_since(V0_5_0), CORRECTED_OUTCOMES),
 }
 """A task group cancels its tasks in an order that depends on the run's seed, so each recording has its own."""
 DEPLOYED = ("classes", "large", "wake_up_order", "open_race", "requests", "restart", "sub_flows", "failed", "pinned")

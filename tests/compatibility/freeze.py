@@ -1,6 +1,6 @@
 """Record all that the tests need of a release: `python -m tests.compatibility.freeze RELEASE [PART...]`.
 
-First add the release's commit to `releases.py`, and its results to `async_histories.EXPECTED`. Every part is recorded
+`nox -s version -- freeze VERSION` runs this, after adding the release's commit to `releases.py`. Every part is recorded
 by the release's own code, which comes from the git history. A second recording has other times and random ids, but
 passes the same tests, except that it may need another order for `task_group` in `EXPECTED`.
 """

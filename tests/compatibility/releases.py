@@ -30,7 +30,8 @@ RELEASES = (V0_1_0_FORMAT_1, V0_1_0, V0_2_0, V0_3_0, V0_4_0, V0_5_0, V0_6_0, V0_
 PREVIOUS = RELEASES[-1]
 VERSIONS = {release: f"0.{minor}.0" for minor, release in enumerate(RELEASES[2:], 2)}
 CLUSTER_VERSIONS = {release: version for version, release in enumerate(RELEASES[1:], 10)}
-PREVIOUS_PROTOCOL = 3  # This is `app_wire.VERSION` in the previous release.
+# This is `app_wire.VERSION` in the previous release, because only a freeze records a version.
+PREVIOUS_PROTOCOL = max(int(file.stem) for file in Path(__file__).with_name("protocol").glob("*.txt"))
 ENCRYPTED = f"{V0_2_0}-encrypted"
 STORED = (*RELEASES, ENCRYPTED)  # the fixtures of stored data
 KEY_VARIABLE, KEY = "GRAFT_ENCRYPTION__KEY", "the-master-key-of-the-encrypted-fixture"

@@ -1,4 +1,7 @@
-"""Released import paths can be imported, and are what this version stores."""
+"""The import paths in the public surface can be imported, and are what this version stores.
+
+`docs/internals/index.md#public-surface` defines the surface. No test may need an alias for any other module.
+"""
 
 import pickle
 import pickletools
@@ -86,6 +89,13 @@ def test_an_alias_has_the_objects_of_its_successor(released, current):
     alias, successor = import_module(released), import_module(current)
     names = [name for name, value in vars(successor).items() if callable(value) and not name.startswith("_")]
     assert all(getattr(alias, name) is getattr(successor, name) for name in names)
+
+
+def test_no_alias_is_added_for_an_internal_module():
+    """Those that releases have shipped stay. If a new one is public, list it above with the reason."""
+    public = {name.partition(":")[0] for name in (DOCUMENTED + ENTRY_POINTS + STORED + RECORDS).split()}
+    internal = [alias for alias in MOVED if not any(f"{module}.".startswith(f"{alias}.") for module in public)]
+    assert len(internal) == 0
 
 
 def test_the_released_duration_parsers_keep_their_units():
