@@ -163,9 +163,10 @@ def build_board(view: RunView, updates: Sequence[StepProgress] = ()) -> Board:
 
 def end_lines(view: RunView, *, unicode: bool) -> Iterator[list[Span]]:
     """Render a run's errors, outputs, state and hooks."""
+    report = styles.ErrorReport(view.steps)
     for error in fatal_errors(view):
         yield []
-        yield from styles.error_lines(error)
+        yield from styles.error_lines(error, report)
     if view.outputs:
         yield []
         yield [("outputs", "bold")]

@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterable, Iterator, Sequence
+from functools import cached_property
 from typing import TYPE_CHECKING
 
+from graft.api.json_records import walk_steps
 from graft.cli.render.terminal import Paint, out
 from graft.engine.driver.state.reason_formatting import display_title
 from graft.formatting import status_label
@@ -19,6 +21,7 @@ from graft.use_cases.analysis.failures import error_title
 from graft.utilities.safe_text import one_line, plain_text
 
 if TYPE_CHECKING:
+    from graft.api.runs import StepView
     from graft.plan import ErrorRecord
 
 Span = tuple[str, str]
@@ -69,22 +72,52 @@ def paint_line(spans: Iterable[Span], paint: Paint) -> str:
 DETAIL_LINES = 200  # truncates the tracebacks of deep recursion
 
 
-def error_lines(error: ErrorRecord, *, named: bool = True) -> Iterator[list[Span]]:
+class ErrorReport:
+    """What the errors of one run share: the names of its map items, and the tracebacks and output already shown."""
+
+    def __init__(self, steps: tuple[StepView, ...] = ()) -> None:
+        self._steps = steps
+        self._first_paths: dict[tuple[str, ...], str] = {}
+
+    @cached_property
+    def _items(self) -> dict[str, str]:
+        return {step.path: step.item for step in walk_steps(self._steps) if step.item}
+
+    def name_of(self, path: str) -> str:
+        """Return a step's path, followed by the name of the map item that it is or belongs to."""
+        item_path = path[: path.rfind("]") + 1]
+        return f"{path} {self._items.get(item_path, '')}".rstrip()
+
+    def repetition(self, path: str, kind: str, lines: Sequence[str]) -> list[Span]:
+        """Return the line to show instead of `lines` if another step has shown them. Otherwise, record them."""
+        if not path or not lines:
+            return []
+        first = self._first_paths.setdefault(tuple(lines), path)
+        if first == path:
+            return []
+        return [(f"    same {kind} as {self.name_of(first)}", "dim")]
+
+
+def error_lines(error: ErrorRecord, report: ErrorReport | None = None, *, named: bool = True) -> Iterator[list[Span]]:
     """Render an error with its detail and nested causes. `named` prefixes the path of the failed step."""
+    report = report or ErrorReport()
     head: list[Span] = []
     if named and error.node:
-        head += [(error.node, "bold"), ("  ", "")]
+        head += [(report.name_of(error.node), "bold"), ("  ", "")]
     head.append((display_title(error.type, error_title(error)), "red"))
     if error.attempt > 1:
         head.append((f"  (attempt {error.attempt})", "dim"))
     yield head
     detail = plain_text(error.detail).strip("\n").splitlines() if error.detail != error.title else []
+    if repetition := report.repetition(error.node, "details", detail):
+        yield repetition
+        detail = []
     if len(detail) > DETAIL_LINES:
         yield [(f"    … {len(detail) - DETAIL_LINES} lines omitted; see `graft show --json`", "dim")]
     for line in detail[-DETAIL_LINES:]:
         yield [("    " + line, "dim")]
     for cause in error.cause:
-        for number, spans in enumerate(error_lines(cause)):
+        for number, spans in enumerate(error_lines(cause, report)):
             yield [("    " if number else "  └ ", "dim"), *spans]
 
 

@@ -143,6 +143,21 @@ def test_fmt(graft: Graft, write: Any, tmp_path: Path) -> None:
     assert [entry.name for entry in tmp_path.iterdir()] == ["flow.toml"]
 
 
+def test_fmt_syncs_the_new_text_before_it_replaces_the_source(
+    graft: Graft, write: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = write("flow.toml", "graft=1\n")
+    synced = []
+
+    def record(descriptor: int) -> None:
+        status = os.fstat(descriptor)
+        synced.append((status.st_ino, status.st_size, path.read_text()))
+
+    monkeypatch.setattr("graft.use_cases.files.sync_file", record)
+    assert graft("fmt", "flow.toml").code == 0
+    assert synced == [(path.stat().st_ino, len("graft = 1\n"), "graft=1\n")]
+
+
 def test_fmt_follows_a_link(graft: Graft, write: Any, tmp_path: Path) -> None:
     path = write("real/flow.toml", "graft=1\n")
     (tmp_path / "link.toml").symlink_to(path)

@@ -54,7 +54,7 @@ def test_approval_survives_process_crash(graft: Graft, tmp_path: Path) -> None:
     code, out, _ = graft("resume", "one")
     assert code == 0
     assert json.loads(out) == {"percent": 20, "by": ME}
-    assert "nothing needs attention" in graft("inbox").err
+    assert "the inbox is empty" in graft("inbox").err
 
 
 def test_inbox_shows_allowed_field_values(graft: Graft, write: Any) -> None:

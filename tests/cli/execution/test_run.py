@@ -13,6 +13,7 @@ import pytest
 
 from tests.support.commands import Graft
 from tests.support.screens import golden, steady
+from tests.worker.test_lost_responses import serve
 
 ROOT = Path(__file__).resolve().parents[3]
 SHOP = """
@@ -125,6 +126,63 @@ def test_failure_is_reported_once_in_full(graft: Graft, write: Any) -> None:
     assert result.code == 1
     assert result.err.count("0" * 1500) == 1
     assert graft("show").out.count("exited with 1") == 1
+
+
+def fail_items(graft: Graft, write: Any, items: list[str], action: str) -> str:
+    """Run a map until all its items have failed, and return the summary."""
+    tolerate = len(items) - 1
+    write("flow.toml", f"[nodes.total]\nfor_each = {items}\ntolerate = {tolerate}\n{action}")
+    result = graft("run", "flow.toml", "--id", "r")
+    assert result.code == 1, result.err
+    return result.err.partition(" flow failed in ")[2]
+
+
+@pytest.mark.parametrize(
+    ("action", "repeated"),
+    [
+        ("python = 'regions:total'\nwith.region = '${ item }'", "raise KeyError(region)"),
+        ("run = 'echo no data >&2; false'", "no data"),
+        ("run = 'echo $$; echo no data >&2; false'", "no data"),
+        ("run = 'seq 12 >&2; echo no data >&2; false'", "no data"),
+    ],
+)
+def test_items_that_fail_alike_are_named_and_share_a_traceback(
+    graft: Graft, write: Any, action: str, repeated: str
+) -> None:
+    write("regions.py", "def total(region):\n    raise KeyError(region)")
+    for text in (fail_items(graft, write, ["north", "south"], action), graft("show").out):
+        assert text.count(repeated) == 1
+        assert "\ntotal[0] north  " in text
+        assert "\ntotal[1] south  " in text
+        assert text.count(" as total[") == 1
+
+
+def test_repeated_errors_do_not_displace_a_different_one(graft: Graft, write: Any) -> None:
+    action = "nodes.load = { run = 'echo $TEXT >&2; false', env.TEXT = '${ item }' }"
+    summary = fail_items(graft, write, ["north"] * 6 + ["south"], action)
+    assert "\ntotal[6]/load south  " in summary
+    assert "2 more errors" in summary
+
+
+def test_an_empty_inbox_refers_to_the_failed_runs(graft: Graft, write: Any) -> None:
+    write("flow.toml", "nodes.a.run = 'false'")
+    graft("run", "flow.toml", "--id", "broken", "--data", "elsewhere")
+    result = graft("inbox", "--data", "elsewhere")
+    assert (result.code, result.out) == (0, "")
+    assert "nothing needs attention" not in result.err
+    assert "broken" in graft(*result.err.split("`")[1].split()[1:]).out
+
+
+@pytest.mark.parametrize(("status", "is_undone"), [(504, True), (520, False), (524, False)])
+def test_520_and_524_leave_a_notice_instead_of_an_undo(graft: Graft, write: Any, status: int, is_undone: bool) -> None:
+    with serve(str(status)) as port:
+        request = f"http = {{ url = 'http://127.0.0.1:{port}', method = 'POST' }}"
+        write("flow.toml", f"[nodes.charge]\n{request}\nundo.run = 'touch undone'")
+        result = graft("run", "flow.toml")
+    assert result.code == 1
+    assert f"http.{status}" in result.err
+    assert Path("undone").exists() == is_undone
+    assert ("not undone" in graft("inbox").out) != is_undone
 
 
 def test_start_with_same_id_is_idempotent(graft: Graft, shop: Path) -> None:

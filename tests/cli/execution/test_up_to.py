@@ -54,6 +54,15 @@ def test_targets_run_with_their_dependencies_and_replace_the_outputs(graft, writ
     assert "up to lint, test" in graft("show").out
 
 
+def test_a_node_that_was_left_out_is_not_said_to_have_a_condition(graft, write):
+    write("flow.toml", FLOW + FINALLY)
+    texts = [graft(*UP_TO_TEST, "--id", "part").err]
+    texts += (graft(command, "part").out for command in ("show", "explain", "events"))
+    for text in texts:
+        assert "`when`" not in text
+        assert "left out of the run" in text
+
+
 def test_a_whole_run_shares_the_cache_and_alone_fires_the_success_hook(graft, write):
     write("flow.toml", 'nodes.test = { run = "echo $$", cache = "1d" }\non.success.run = "true"')
     whole = json.loads(graft("run", "flow.toml", "--json").out.splitlines()[-1])

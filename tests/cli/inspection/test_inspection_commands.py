@@ -108,7 +108,7 @@ def test_show(graft: Graft) -> None:
           ⊘ pack                it never started
           – note                <took>  `when` is false: len(fetch.out) > 100
 
-        pick[1]  exit.1: the command exited with 1  (attempt 2)
+        pick[1] tape  exit.1: the command exited with 1  (attempt 2)
             picking tape
     """)
     run, *steps = [json.loads(line) for line in graft("show", "mine", "--json").out.splitlines()]

@@ -246,7 +246,7 @@ def test_tolerated_failures_show_log_tail(graft: Graft, write: Any, tmp_path: Pa
         (tmp_path / "broken").touch()
     result = graft("run", "flow.toml")
     assert result.code == code
-    assert "\ntest[1]  exit.3: the command exited with 3  (tolerated)\n    │ tests of 3\n" in result.err
+    assert "\ntest[1] 3  exit.3: the command exited with 3  (tolerated)\n    │ tests of 3\n" in result.err
     assert "\nlint  exit.4: the command exited with 4  (tolerated)\n    │ untidy\n" in result.err
     assert "end  exit.1: the command exited with 1\n" in result.err or not code
     assert "tests of" not in graft("run", "flow.toml", "--logs", "none").err

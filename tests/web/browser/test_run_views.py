@@ -1,6 +1,7 @@
 """The views of the run page, served by `graft ui`."""
 
 import json
+import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -79,6 +80,16 @@ def test_the_graph_nests_scopes_collapses_maps_and_zooms(ui, page):
     inner.click()
     expect(region(page, "Output")).to_contain_text("9007199254740993")
     assert json.loads(download(page, "Download the output"))["rows"] == 1_300_000
+
+
+def test_the_banner_names_a_failed_item(project, ui, page):
+    (project / "regions.toml").write_text(
+        "[nodes.total]\nfor_each = ['north', 'south']\nrun = 'test $REGION = north'\nenv.REGION = '${ item }'"
+    )
+    run_flow(project, "regions.toml", "--id", "regions", code=1)
+    ui.open(page, "/run/regions")
+    region(page, "Failure").get_by_role("link", name="total[1] south").click()
+    expect(page).to_have_url(re.compile("/step/total"))
 
 
 def test_the_step_panel_explains_a_failure_and_works_by_keyboard(ui, page):

@@ -50,7 +50,7 @@ def command(stale: bool, as_json: bool, location: Location) -> None:
             out_json(inbox_record(item, stale=stale))
         return
     if not items:
-        note("nothing needs attention")
+        note(f"the inbox is empty; `graft runs --where failing --hooks{location.flags}` lists unresolved failures")
         return
     now = now_ms()
     for item in items:

@@ -12,7 +12,15 @@ from graft.plan import ErrorRecord
 from graft.plan.error_types import PLAIN
 from graft.plan.spilled import summarize
 from graft.plan.tags import displayed
-from graft.statuses import APPROVAL, CHECK_INCONCLUSIVE, EXCEPTION_GAVE_UP, NO_APP_WORKER, RELEASE_GAVE_UP, UNPLACEABLE
+from graft.statuses import (
+    APPROVAL,
+    CHECK_INCONCLUSIVE,
+    EXCEPTION_GAVE_UP,
+    NO_APP_WORKER,
+    RELEASE_GAVE_UP,
+    UNPLACEABLE,
+    WHEN_FALSE,
+)
 
 MAX_VALUE: Final = 80  # characters
 MAX_REASON: Final = 200
@@ -90,6 +98,9 @@ DISPLAY_PHRASES: Final = {
 _USER_TEXT: Final = re.compile(rf"{APPROVAL}|\w\.\w+: |(?:^|: )failed: |skipped itself: |\bby (?:a person|\S+): ")
 """The prefixes after which a reason quotes a question, an error message or a `--reason`."""
 
+_LEFT_OUT: Final = f"{WHEN_FALSE}false"
+"""The reason of a node with `when = false`, and so also of one that `--up-to` or `targets` has left out."""
+
 
 @cache
 def _phrase_pattern() -> re.Pattern[str]:
@@ -99,6 +110,8 @@ def _phrase_pattern() -> re.Pattern[str]:
 
 def display_reason(text: str) -> str:
     """Reword a reason for display. Do not match on the result or put it in JSON output."""
+    if text.endswith(_LEFT_OUT) and not _USER_TEXT.search(text):
+        text = text.removesuffix(_LEFT_OUT) + "left out of the run"
     end = prefix.end() if (prefix := _USER_TEXT.search(text)) else len(text)
     return _phrase_pattern().sub(lambda match: DISPLAY_PHRASES[match[0]], text[:end]) + text[end:]
 

@@ -1,8 +1,11 @@
+import { useQuery } from "@tanstack/react-query";
 import { CircleX } from "lucide-react";
-import type { Schemas } from "../api/client";
+import { api, type Schemas, unwrap } from "../api/client";
 import { Code, type Tone } from "../components";
 import { plural } from "../lib/format";
+import { useRunLocation } from "./location";
 import { StepLink } from "./parts";
+import { forRun, liveKey } from "./resources";
 
 type StepError = Schemas["ErrorRecord"];
 
@@ -11,13 +14,25 @@ const MAX_CAUSES = 10;
 const leaves = (error: StepError): StepError[] =>
   error.type === "group" && error.cause?.length ? error.cause.flatMap(leaves) : [error];
 
+/** A link to a step, with the name of the map item that it is or belongs to. */
+function FailedStep({ path }: { path: string }) {
+  const { runId } = useRunLocation();
+  const itemPath = path.slice(0, path.lastIndexOf("]") + 1);
+  const { data } = useQuery({
+    queryKey: liveKey(runId, "step", itemPath),
+    queryFn: () => unwrap(api.GET("/api/v1/runs/{run_id}/step", forRun(runId, { path: itemPath }))),
+    enabled: !!itemPath,
+  });
+  return <StepLink path={path}>{[path, data?.step.label].filter(Boolean).join(" ")}</StepLink>;
+}
+
 /** The first failure of a run in one line, with a link to its step. */
 export function ErrorSummary({ error, line }: { error: StepError; line: string }) {
   const [first = error, ...others] = leaves(error);
   return (
     <section className="run-failure notice row" data-tone="danger" aria-label="Failure">
       <CircleX />
-      {first.node && <StepLink path={first.node} />}
+      {first.node && <FailedStep path={first.node} />}
       <span className="grow truncate" title={line || first.title}>
         {line || first.title}
       </span>
