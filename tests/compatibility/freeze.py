@@ -2,7 +2,7 @@
 
 `nox -s version -- freeze VERSION` runs this, after adding the release's commit to `releases.py`. Every part is recorded
 by the release's own code, which comes from the git history. A second recording has other times and random ids, but
-passes the same tests, except that it may need another order for `task_group` in `EXPECTED`.
+passes the same tests.
 """
 
 import shlex

@@ -129,7 +129,8 @@ def _freeze(version: str) -> None:
     # A new process sees the edited list of releases.
     recorder = ["-m", "tests.compatibility.freeze", find_tagged_commit(ROOT, version)]
     if subprocess.call([sys.executable, *recorder], cwd=ROOT) != 0:
-        raise ReleaseError(f"a recording failed. The edits are made, so repeat only `python {' '.join(recorder)}`")
+        command = " ".join(["python", *recorder, "PART..."])
+        raise ReleaseError(f"a recording failed. The edits are made, so record the remaining parts with `{command}`")
 
 
 def main() -> None:
