@@ -10,6 +10,7 @@ from importlib import import_module
 from typing import Any, BinaryIO
 
 from graft.errors import GraftError
+from graft.plan.python_types import SECRET_RULE, Placeholder
 from graft.plan.tags import Body, describe, is_hint, json_form, tag_body, view
 from graft.values.class_descriptions import field_names, parse_description
 from graft.values.classes import ALIAS_HINT, Importer, find_class, has_finder, load_module, qualified_name
@@ -116,7 +117,9 @@ class Decoder:
                 return sent_class(reference)
 
             def find_class(self, module: str, name: str) -> Any:
-                return super().find_class(load_module(module, importer).__name__, name)
+                found = super().find_class(load_module(module, importer).__name__, name)
+                is_placeholder = isinstance(found, type) and issubclass(found, Placeholder)
+                return _NestedSecret if is_placeholder else found
 
         with self.open(body) as file:
             return Unpickler(file).load()
@@ -183,3 +186,22 @@ def _describe(body: Body) -> str:
     if body["codec"] in ("enum", "namedtuple", "record", "pydantic.model"):
         return f"a stored {body['type'].partition(':')[2].partition('@')[0]}"
     return describe(body)
+
+
+class _NestedSecret:
+    """What a pickled placeholder is read as. A task may ignore it, but fails if it uses it.
+
+    Refusing to pickle one would break the runs that have already done so, because a replay must give the same bytes.
+    """
+
+    def __setstate__(self, state: object) -> None:
+        pass
+
+    def __repr__(self) -> str:
+        return f"<{SECRET_RULE}>"
+
+    def _refuse(self, *_: object) -> Any:
+        raise TypeError(SECRET_RULE)
+
+    __str__ = __format__ = __eq__ = __len__ = __add__ = __radd__ = encode = _refuse
+    __hash__ = object.__hash__

@@ -18,7 +18,7 @@ from typing import Any, BinaryIO, Final, cast
 import msgspec
 
 from graft.plan.calls import HISTORY_VERSION
-from graft.plan.python_types import ITERATED, Placeholder, ValuePath, field_values, is_array
+from graft.plan.python_types import ITERATED, SECRET_RULE, Placeholder, ValuePath, field_values, is_array
 from graft.plan.tags import MAX_ARRAY_ITEMS, TAG, Body, make_tag, tag_body, view, wrap
 from graft.values.class_descriptions import description_of, loss_of
 from graft.values.classes import class_name, class_reference, instance_phrase, sent_with
@@ -251,8 +251,8 @@ class Encoder:
 
     def _tagged(self, value: Any) -> Any:
         cls = type(value)
-        if issubclass(cls, Placeholder):
-            raise _placeholder_error("is")
+        if issubclass(cls, Placeholder) and not self._pickle:
+            raise CodecError("is a `graft.secret` or another placeholder, which cannot be stored", hint=SECRET_RULE)
         if cls in registered:
             return self._custom(value)
         if cls not in self._codecs:
@@ -286,18 +286,12 @@ class Encoder:
         import cloudpickle  # type: ignore[import-untyped]
 
         class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
-            def reducer_override(self, part: Any) -> Any:
-                if issubclass(type(part), Placeholder):
-                    raise _placeholder_error("contains")
-                return super().reducer_override(part)
-
-        class ByValuePickler(Pickler):
             def persistent_id(self, part: Any) -> str | None:
                 """Refer to the classes of a by-value task, so that each receiver uses its own."""
                 return class_reference(part) if isinstance(part, type) and part in sent_with else None
 
         def dump(value: Any, file: BinaryIO) -> None:
-            (ByValuePickler if sent_with else Pickler)(file).dump(value)
+            (Pickler if sent_with else cloudpickle.Pickler)(file).dump(value)
 
         return self.opaque("pickle", value, dump, summary=class_name(type(value)))
 
@@ -324,13 +318,6 @@ class Encoder:
         encoder.run_time_classes = self.run_time_classes
         encoder.warnings = self.warnings
         return encoder
-
-
-def _placeholder_error(verb: str) -> CodecError:
-    return CodecError(
-        f"{verb} a `graft.secret` or another placeholder, which cannot be stored",
-        hint="a secret must be a whole argument of a task: pass it separately, and build the value in the task",
-    )
 
 
 def _failure(value: Any, reason: Exception) -> CodecError:

@@ -37,25 +37,37 @@ def fetch(headers: object = None) -> None:
 
 
 @flow
-async def passes(container: str, pickle: bool):
-    await fetch.using(pickle=pickle)(CONTAINERS[container](secret("TOKEN")))
+async def passes(container: str):
+    await fetch(CONTAINERS[container](secret("TOKEN")))
+
+
+@task(pickle=True)
+def log_in(login: object) -> str:
+    return f"Bearer {login.token}"
+
+
+@flow
+async def pickles(container: str):
+    await log_in(CONTAINERS[container](secret("TOKEN")))
 
 
 @flow
 async def undoes():
-    await fetch.using(pickle=True)().undo(fetch, [secret("TOKEN")])
+    await fetch().undo(fetch, [secret("TOKEN")])
 
 
-@pytest.mark.parametrize(
-    ("container", "pickle"),
-    [(name, pickle) for name in CONTAINERS for pickle in (False, True) if pickle or name != "object"],
-)
-async def test_the_error_states_the_rule(local, container, pickle):
-    error = await local.fail(passes, container=container, pickle=pickle)
+@pytest.mark.parametrize("container", [name for name in CONTAINERS if name != "object"])
+async def test_the_error_states_the_rule(local, container):
+    error = await local.fail(passes, container=container)
     assert "the argument `headers" in error.title
     assert "whole argument" in repr(error)
     assert "pickle" not in error.title
     assert probe.calls == []
+
+
+@pytest.mark.parametrize("container", ["dataclass", "model", "object"])
+async def test_a_pickled_one_fails_when_it_is_used(local, container):
+    assert "whole argument" in repr(await local.fail(pickles, container=container))
 
 
 async def test_an_undo_has_the_same_rule(local):

@@ -6,11 +6,14 @@ the newest older run that evaluated it skipped it, and nothing that affects this
 
 from __future__ import annotations
 
+import os
 from collections.abc import Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from attrs import frozen
 
+from graft.api.bundles import is_directory_base
 from graft.api.json_records import walk_steps
 from graft.api.undone_results import ABANDONED, ReuseCheck, undo_targets
 from graft.engine.driver.state.secret_params import mask
@@ -21,6 +24,7 @@ from graft.statuses import BAD, FINAL, NOT_SELECTED, REUSED
 from graft.use_cases.analysis.changes import changed_nodes
 from graft.use_cases.analysis.failures import undone_steps
 from graft.use_cases.analysis.outline import downstream_nodes, plan_path, run_nodes
+from graft.usercode.environments.flow_base import base_directory
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader
@@ -45,7 +49,9 @@ class _Decisions:
     unsure: frozenset[str]
 
 
-async def find_previous_run(source: RunReader, plan: Plan, params: dict[str, Any], required: set[str]) -> RunView:
+async def find_previous_run(
+    source: RunReader, plan: Plan, base: Path, params: dict[str, Any], required: set[str]
+) -> RunView:
     """Return the newest run with an outcome for every `required` node, or raise UsageError."""
     candidates: list[tuple[RunView, frozenset[str]]] = []  # newest first, with their undecided nodes
     missing: list[str] = []  # outcomes missing from the newest run
@@ -54,7 +60,7 @@ async def find_previous_run(source: RunReader, plan: Plan, params: dict[str, Any
         view = await source.get(summary.run_id)
         if view.params != mask(plan.root.params, params):
             continue
-        if is_other_flow(flow_path(plan), flow_path(view.plan)):
+        if is_other_flow(flow_path(plan), flow_path(view.plan)) and not _has_moved(view, plan, base):
             other_path = other_path or flow_path(view.plan)
             continue
         decisions = _decisions(view, plan)
@@ -77,6 +83,15 @@ async def find_previous_run(source: RunReader, plan: Plan, params: dict[str, Any
         + ", ".join((missing or sorted(required))[:8]),
         hint=hint,
     )
+
+
+def _has_moved(earlier: RunView, plan: Plan, base: Path) -> bool:
+    """Return whether a run with another flow path is of this flow, before `git init` or a rename of its directory."""
+    directory = base_directory(earlier.flow_base)
+    is_same_file = Path(flow_path(earlier.plan)).name == Path(flow_path(plan)).name
+    if not (is_same_file and directory and is_directory_base(directory)):
+        return False
+    return not os.path.exists(directory) or os.path.realpath(directory) == os.path.realpath(base_directory(str(base)))
 
 
 def _decisions(view: RunView, plan: Plan) -> _Decisions:

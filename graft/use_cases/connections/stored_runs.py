@@ -190,6 +190,17 @@ async def open_owner(data: Path, namespace: str = DEFAULT_NAMESPACE) -> AsyncIte
             yield client
 
 
+def would_upgrade(data: str) -> bool:
+    """Return whether opening an engine would lock out the earlier release that last wrote to a directory."""
+    from graft.engine.commands import RULES
+    from graft.service.queries.history import open_history
+
+    if has_owner(data):
+        return False
+    with open_history(Path(data)) as history:
+        return history.view.meta().rules < RULES
+
+
 async def query_deliveries(data: str, namespace: str, stored: DeploymentView) -> DeploymentView:
     """Add the webhook deliveries that the owner has in memory, unless it does not respond."""
     if not (stored.has_webhooks and has_owner(data)):

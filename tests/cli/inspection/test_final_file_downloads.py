@@ -1,4 +1,4 @@
-"""`graft artifacts` gives final files only by name, and never loses a local file to one."""
+"""`graft artifacts` leaves final files out beside artifacts, and never loses a local file to one."""
 
 import json
 import shlex
@@ -34,15 +34,15 @@ def artifacts(graft, write, tmp_path, monkeypatch):
         yield lambda *arguments: graft("artifacts", "r", *arguments, "--server", address)
 
 
-def test_final_files_are_downloaded_only_by_name(artifacts, graft):
+def test_final_files_beside_artifacts_need_a_name(artifacts, graft):
     assert "my settings" in artifacts().out
     assert json.loads(artifacts("--json").out)["name"] == "app"
     assert json.loads(artifacts("ls", "build", "my settings", "--json").out)["name"] == "my settings"
-    result = artifacts("get", "build", "--to", "got")
-    assert (result.code, result.out) == (0, "got/app\n")
+    result = artifacts("get", "build")
+    assert (result.code, result.out) == (0, "app\n")
     advice = shlex.split(result.err.split("`")[1])
-    assert graft(*advice[1:]).out == "got/my settings\n"
-    assert Path("got/my settings").read_bytes() == CONTENT
+    assert graft(*advice[1:]).out == "my settings\n"
+    assert Path("my settings").read_bytes() == CONTENT
 
 
 def test_a_differing_local_file_is_kept(artifacts):

@@ -143,9 +143,10 @@ def test_incompatible_upgrade_is_rejected_with_reason(
     write("flow.toml", FLOW)
     graft("run", "flow.toml", "--id", "r")
     write("new.toml", flow)
-    for mode in (["--plan"], []):
-        result = graft("upgrade", "r", "--to", "new.toml", *more, *mode)
-        assert (result.code, message in result.err) == (2, True), result.err
+    upgrade = ("upgrade", "r", "--to", "new.toml", *more)
+    assert message in graft(*upgrade, "--plan").err
+    result = graft(*upgrade)
+    assert (result.code, message in result.err) == (2, True), result.err
     assert recorded_lines() == ["fetch", "build"]
 
 
@@ -220,7 +221,7 @@ nodes.go = { wait = "signal", needs = ["resize"] }
         (ALBUM.replace("small", "large") + 'nodes.thumb = { run = "true" }', (), None),
     ],
 )
-def test_preview_refuses_a_partial_map_with_advice_that_works(graft, write, flow, keep, advice):
+def test_preview_warns_of_a_partial_map_with_advice_that_works(graft, write, flow, keep, advice):
     write("flow.toml", ALBUM)
     graft("run", "flow.toml", "--id", "r")
     assert graft("signal", "r", "go").code == 3
@@ -228,19 +229,12 @@ def test_preview_refuses_a_partial_map_with_advice_that_works(graft, write, flow
     upgrade = ("upgrade", "r", "--to", "new.toml")
     preview = graft(*upgrade, *keep, "--plan")
     refused = graft(*upgrade, *keep)
-    assert (preview.code, preview.err) == (2, refused.err)
+    assert (preview.code, refused.code) == (0, 2)
+    assert preview.err.partition("would fail:")[2].split() == refused.err.partition("error:")[2].split()
     assert "images is in the middle of its items" in refused.err
     if advice is None:
         assert "keep" not in refused.err.partition("error")[2]
         return
     assert f"`--keep {advice}`" in refused.err
-    assert graft(*upgrade, "--keep", advice, "--plan").code == 0
+    assert "would fail" not in graft(*upgrade, "--keep", advice, "--plan").err
     assert graft(*upgrade, "--keep", advice).code == 3
-
-
-def test_preview_refuses_to_forget_an_effect(graft, write):
-    write("flow.toml", "[nodes.pay]\nrun = 'true'\neffect = 'once'\n[nodes.b]\nneeds = ['pay']\nrun = 'false'\n")
-    assert graft("run", "flow.toml", "--id", "r").code == 1
-    write("flow.toml", "[nodes.b]\nrun = 'true'\n")
-    preview = graft("upgrade", "r", "--to", "flow.toml", "--plan")
-    assert (preview.code, "the new flow has to keep it" in preview.err) == (2, True)
