@@ -26,6 +26,7 @@ SYSTEM_MODULES = {"posix", "io", "_io", "fcntl", "_posixsubprocess"}
 C_FUNCTIONS = {"fsync": "syncs", "fdatasync": "syncs"}
 C_FUNCTIONS |= dict.fromkeys(["fork", "fork_exec", "posix_spawn", "posix_spawnp"], "forks")
 PYTHON_FUNCTIONS = {"sync_file_system": "syncs", "ThreadCache.start_thread_soon": "hops", "Thread.start": "hops"}
+PYTHON_FUNCTIONS["_Check.__init__"] = "hops"  # How many of these share a thread depends on the load.
 EVENT_LOOPS = {"unrolled_run", "BaseEventLoop._run_once"}
 
 site_modules = set(sys.modules)  # These depend on the `.pth` files of the environment.
