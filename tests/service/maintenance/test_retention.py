@@ -107,6 +107,26 @@ async def test_concurrent_callers_read_their_results_before_the_runs_expire(
         assert {(await engine.wait(run_id)).status for run_id in run_ids} == {"succeeded"}
 
 
+async def test_a_run_that_finishes_before_the_pruner_starts_gets_its_grace(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("graft.service.maintenance.retention.GRACE_MS", DAY_MS)
+    async with open_embedded(tmp_path / "data") as engine:
+        pruner = Pruner(engine.host)
+        engine.host.skip_time(1000)
+        for run_id in ("first", "second"):
+            await end(engine, plan(tmp_path), run_id, RunRetention(keep=1))
+        with trio.CancelScope() as scope:
+
+            async def stop(*_: object) -> None:
+                scope.cancel()
+                await trio.sleep_forever()
+
+            monkeypatch.setattr(pruner, "_wait_for_next_pass", stop)
+            await pruner.lead()
+        assert (await engine.wait("first")).status == "succeeded"
+
+
 @pytest.mark.slow
 async def test_sweeping_keeps_up_with_many_concurrent_callers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("graft.service.maintenance.retention.GRACE_MS", 0)
