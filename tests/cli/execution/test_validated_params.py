@@ -8,6 +8,7 @@ from uuid import UUID
 import pytest
 
 from graft.plan.codec import decode, encode, encode_for_client, needed_version
+from graft.plan.flow_paths import without_flow_paths
 from graft.plan.validators import without_validators
 from graft.use_cases.flows.loading import compile_flow
 from tests.support.background import background_server
@@ -320,11 +321,11 @@ def test_only_flows_that_need_a_validator_get_one(graft, define):
         + "@dataclass\nclass Claim:\n    amount: Decimal\n@flow\ndef plain(claim: Claim, n: int = 1):\n    value(n)"
     )
     plan, plain = (compile_flow(f"batches.py:{name}").plan for name in ("load", "plain"))
-    assert (needed_version(plan), decode(encode(plan))) == (12, plan)
+    assert (needed_version(without_flow_paths(plan)), decode(encode(plan))) == (12, plan)
     assert without_validators(plain) == plain
     assert b"params@" not in encode(without_validators(plan))
     assert graft("export", "batches.py:load", "--output", "load.toml").code == 0
-    assert compile_flow("load.toml").plan == plan
+    assert compile_flow("load.toml").plan == without_flow_paths(plan)  # An export has a `name`.
 
 
 @pytest.mark.release
