@@ -189,7 +189,7 @@ def _describe(body: Body) -> str:
 
 
 class _NestedSecret:
-    """What a pickled placeholder is read as. A task may ignore it, but fails if it uses it.
+    """A stand-in for a pickled placeholder. A task may ignore it, but fails if it uses it.
 
     Refusing to pickle one would break the runs that have already done so, because a replay must give the same bytes.
     """

@@ -73,7 +73,7 @@ DETAIL_LINES = 200  # truncates the tracebacks of deep recursion
 
 
 class ErrorReport:
-    """What the errors of one run share: the names of its map items, and the tracebacks and output already shown."""
+    """The shared context of a run's errors: the names of its map items, and the details already shown."""
 
     def __init__(self, steps: tuple[StepView, ...] = ()) -> None:
         self._steps = steps
