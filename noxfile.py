@@ -85,7 +85,8 @@ def types(session: nox.Session) -> None:
     """Type-check the source with mypy, and the public types and the examples with mypy and pyright."""
     _sync(session, "--extra=test", "--group=lint")
     session.run("mypy")
-    session.run("basedpyright")
+    # By default it prefers `.venv`, which `.ci/run` may be creating at this moment.
+    session.run("basedpyright", f"--pythonpath={session.bin}/python")
 
 
 @nox.session
