@@ -83,6 +83,13 @@ def test_a_saved_digest_does_not_outlast_a_reboot(file, monkeypatch):
     assert saved_digests.find(identity) == ""
 
 
+def test_no_digest_is_trusted_if_the_boot_is_unknown(file, monkeypatch):
+    monkeypatch.setattr(saved_digests, "boot_id", lambda: "")
+    identity = saved_digests.Identity(1, 2, 3, 4, 5)
+    saved_digests.save(identity, DIGEST)
+    assert saved_digests.find(identity) == ""
+
+
 def test_the_table_is_private_bounded_and_harmless_to_damage(file, monkeypatch):
     monkeypatch.setattr(saved_digests, "BUCKETS", 1)
     for inode in range(200):

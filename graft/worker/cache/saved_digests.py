@@ -44,6 +44,8 @@ def find(identity: Identity) -> str:
 
 def save(identity: Identity, digest: str) -> None:
     """Save a digest, in place of that of the file's earlier version."""
+    if not boot_id():
+        return
     tag = _tag(identity)
     with suppress(OSError), _open_table() as table:
         tags = [record[:_TAG_BYTES] for record in _read_bucket(table, tag)]
