@@ -74,6 +74,18 @@ def test_a_hit_keeps_a_file_that_its_step_removes_only_when_old(graft):
     assert graft("run", "flow.toml").out == renewed
 
 
+def test_a_hit_keeps_a_file_that_its_step_removes_only_when_new(graft):
+    FLOW.write_text("""
+        nodes.prune = { run = "mkdir -p out; find out -type f -mmin -5 -delete", cache = "1d" }
+        nodes.login = { run = "test -e out/token || printf %9d $$ > out/token; cat out/token", needs = ["prune"] }
+        outputs.token = "${ login.out }"
+    """)
+    assert graft("run", "flow.toml").code == 0
+    FLOW.write_text(FLOW.read_text().replace("; cat", "; touch -t 200001010000 out/token; cat"))
+    renewed = graft("run", "flow.toml").out
+    assert graft("run", "flow.toml").out == renewed
+
+
 PICKLED_SECRET = """
 import graft
 

@@ -89,6 +89,16 @@ def test_a_hit_keeps_a_file_that_its_step_would_spare(define, write):
     assert Path("logs/log").read_text() == "\n\n\n"
 
 
+def test_a_hit_removes_a_file_within_the_ages_that_its_step_has_removed(define, write):
+    stamp = "nodes.stamp = { run = 'touch -t $(cat year)01010000 dist/stamp', needs = ['first'] }"
+    run = define("rm -rf dist; mkdir dist", stamp)
+    hits = []
+    for year in (2004, 2002, 2003, 2001, 2005, 2005):  # Each run meets the file of the one before.
+        write("year", str(year))
+        hits.append(run())
+    assert hits == [0, 0, 0, 1, 0, 0]
+
+
 @pytest.mark.parametrize("deleted", ["out", "out/all.log"])
 @pytest.mark.parametrize(
     "code",
