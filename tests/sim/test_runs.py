@@ -268,7 +268,8 @@ _PLANS = st.builds(
     held_bytes=st.sampled_from([0, 200, 512 * 1024 * 1024]),
     silence_seconds=st.sampled_from([0.0, 0.3, 30.0]),
     nearly_full=st.booleans(),
-    bandwidth=st.integers(0, 10**9),
+    # The catch-up check sends 2 MB, and simulates every heartbeat until they have arrived.
+    bandwidth=st.just(0) | st.integers(30_000, 10**9),
 )
 
 
