@@ -88,5 +88,7 @@ def memory_remark(status: int, kills_before: int) -> str:
 
 def raise_oom_score(amount: int = 2 * MAX_OOM_SCORE) -> None:
     """Make Linux kill this process and its future children sooner when memory runs out: by default, first of all."""
+    if not LINUX:
+        return
     with suppress(OSError):
         OWN_OOM_SCORE.write_text(str(min(int(OWN_OOM_SCORE.read_text()) + amount, MAX_OOM_SCORE)))
