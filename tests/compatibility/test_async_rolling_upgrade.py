@@ -134,6 +134,8 @@ class Load:
     async def finish_order(self, number):
         await self.client.signal(f"order-{number}", "paid", number)
         view = await self.client.wait(f"order-{number}")
+        while view.waiting == "never: signal: never":  # This counts as needing input until its timeout ends it.
+            view = await self.client.wait(f"order-{number}")
         assert view.outputs == {"result": 2 * number}, (view.error, view.waiting)
 
     async def keep_ordering(self):
