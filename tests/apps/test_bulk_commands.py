@@ -41,7 +41,6 @@ async def test_filters_know_the_queue_and_an_older_member_rejects_them(tmp_path,
         for run_id, (name, params) in starts.items():
             await client.start_flow(name, params, run_id=run_id)
             await until(lambda run_id=run_id: finished(client, run_id))
-        await member.engine.candidates._update(tmp_path / "data")
         await until(lambda: member.engine.candidates.is_complete)
 
         async def find(where):

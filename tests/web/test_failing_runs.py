@@ -36,7 +36,7 @@ async def failing(api):
 
 
 @pytest.mark.parametrize("is_indexed", [False, True])
-async def test_no_success_supersedes_an_unscheduled_failure(api, monkeypatch, tmp_path, is_indexed):
+async def test_no_success_supersedes_an_unscheduled_failure(api, monkeypatch, is_indexed):
     monkeypatch.setattr("graft.web.routes.overview.SCANNED_RUNS", 2)
     monkeypatch.setattr(run_index, "PAGE_SIZE", 2)
     if is_indexed:
@@ -50,14 +50,13 @@ async def test_no_success_supersedes_an_unscheduled_failure(api, monkeypatch, tm
     for customer in (4, 5, 6):
         await bill(api, customer, f"paid{customer}")
     if is_indexed:
-        await api.engine.candidates._update(tmp_path)
         await until(lambda: api.engine.candidates.is_complete)
     assert await failing(api) == ["failed3", "failed2", "failed1"]
     assert len((await api.read("/runs", where="not failing"))["items"]) == 7
 
 
 @pytest.mark.parametrize("is_indexed", [False, True])
-async def test_a_later_run_of_its_schedule_supersedes_a_failure(api, monkeypatch, tmp_path, is_indexed):
+async def test_a_later_run_of_its_schedule_supersedes_a_failure(api, monkeypatch, is_indexed):
     monkeypatch.setattr(indexer, "MIN_RUNS", 0 if is_indexed else indexer.MIN_RUNS)
     await api.schedule("schedules = [{ cron = '0 6 * * *' }]\nnodes.a.wait = 'approval'")
     for day, answer in ((1, "reject"), (3, "reject"), (2, "approve")):
@@ -66,7 +65,6 @@ async def test_a_later_run_of_its_schedule_supersedes_a_failure(api, monkeypatch
         await api.post_ok(f"/runs/{run_id}/{answer}", path="a")
         await api.engine.wait_end(run_id)
     if is_indexed:
-        await api.engine.candidates._update(tmp_path)
         await until(lambda: api.engine.candidates.is_complete)
     assert await failing(api) == ["f@2024-03-03T06:00:00Z"]
 
