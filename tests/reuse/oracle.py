@@ -239,7 +239,11 @@ class Oracle:
         if command.verb == "run" and task in self._direct_tasks(command) and self._edit_style == "in place":
             is_needed = any(task in self._flow.parents(other) for other in self._runs[command.run_id].selected)
             is_needed_output = is_needed and task.step.declares_output and task.output_file in files
-            if is_needed_output or files & {task.source_file, task.step.code_file}:
+            inputs = {task.source_file, task.step.code_file}
+            # Releases up to 0.8.0 did not refuse this, so it is only a warning.
+            if task.step.language == "python" and task.step.source_directory == "outside":
+                inputs.remove(task.source_file)
+            if is_needed_output or files & inputs:
                 raise Violation("missing refusal", cause)
 
     def _direct_tasks(self, command: Command) -> set[Task]:

@@ -65,6 +65,36 @@ def test_a_directory_counts_wherever_it_is(graft, write, tmp_path, kind, step):
     assert result_after_edit(graft, flow, lambda: write("project/incoming/second", "new")) == "new"
 
 
+@pytest.fixture
+def lake(write, tmp_path_factory):
+    """Return a directory outside the project, which the flow's function gets as a string."""
+    lake = tmp_path_factory.mktemp("lake")
+    (lake / "first").touch()
+    write("listing.py", "import os\ndef last(place):\n    return max(os.listdir(place))\n")
+    write("flow.toml", f"nodes.a = {{ python = 'listing:last', with.place = '{lake}', {PURE} }}" + GATE)
+    return lake
+
+
+def test_an_outside_directory_counts_for_a_function(graft, lake):
+    assert result_after_edit(graft, "flow.toml", (lake / "second").touch) == "second"
+
+
+def test_a_partial_run_only_warns_of_a_functions_outside_directory(graft, write, lake):
+    write("open", "")
+    assert graft("run", "flow.toml").code == 0
+    (lake / "first").write_text("edited")
+    result = graft("run", "flow.toml", "--from", "gate")
+    assert result.code == 0
+    assert "first, which a reads, has changed" in result.err
+
+
+def test_a_shared_directory_does_not_count_for_a_function(graft, monkeypatch, lake):
+    monkeypatch.setenv("HOME", str(lake))
+    assert graft("run", "flow.toml", "--id", "r").code == 1
+    (lake / "second").touch()
+    assert graft("retry", "r", "--stale", "fail").code == 1
+
+
 @pytest.mark.parametrize("limit", ["MAX_HASHED_FILES", "MAX_HASHED_BYTES"])
 def test_an_outside_directory_beyond_the_limits_is_left_out_with_a_warning(graft, write, tmp_path, monkeypatch, limit):
     monkeypatch.setattr(file_references, limit, 1)
