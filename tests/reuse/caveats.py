@@ -44,5 +44,7 @@ class Caveats:
 
     def lacks_gap_warning(self, observation: Observation, finished: set[Task], run: Run) -> bool:
         """Return whether a step with a gap has finished, by a hit or a miss, without a warning."""
-        has_gap = any(task.step.has_gap and run.results[task].value is not None for task in finished)
+        # A function that rewrites its own input is not cached, so its gap does not matter.
+        cached = (task for task in finished if not task.step.rewrites_input_in_python)
+        has_gap = any(task.step.has_gap and run.results[task].value is not None for task in cached)
         return has_gap and not GAP.search(observation.stderr + observation.stdout)

@@ -127,6 +127,10 @@ class Step:
         return self.effect == "cached" and (self.blinds_tracer or self.language == "python")
 
     @property
+    def rewrites_input_in_python(self) -> bool:
+        return self.language == "python" and bool(self.sharing and self.sharing.reads and self.sharing.write)
+
+    @property
     def code_file(self) -> str:
         return {"shell": "", "script": f"code{self.number}.sh", "python": f"code{self.number}.py"}[self.language]
 
