@@ -125,6 +125,22 @@ def test_a_clean_build_drops_earlier_additions_to_its_product(define, clean):
     assert hits == 1
 
 
+def test_a_clean_build_hits_by_the_third_run_if_a_later_step_adds_one_file_and_replaces_another(define):
+    later = "nodes.later = { run = 'echo > out/logo; echo 2 > out/all', needs = ['first'] }"
+    run = define("rm -rf out; mkdir out; echo 1 > out/all", later)
+    assert [run(), run(), run()] == [0, 0, 1]
+    assert files_in("out") == {"all", "logo"}
+    assert Path("out/all").read_text() == "2\n"
+
+
+def test_a_clean_build_is_not_told_to_declare_a_file_that_it_removes(graft, define, write):
+    run = define("rm -rf out; mkdir out", "nodes.log = { run = 'cat text > out/log', needs = ['first'] }")
+    for text in ("a", "ab", "abc"):  # A hit removes only a file of the size that the step has removed.
+        write("text", text)
+        run()
+    assert "first ran because out/log was missing or had changed\n" in graft("run", "flow.toml").err
+
+
 def test_a_later_step_finds_an_appended_scratch_file(define):
     run = define("echo 1 >> $GRAFT_SCRATCH/x", "nodes.read = { run = 'cat $GRAFT_SCRATCH/x', needs = ['first'] }")
     assert [run(), run()] == [0, 0]
