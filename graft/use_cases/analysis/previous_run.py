@@ -20,7 +20,7 @@ from graft.engine.driver.state.secret_params import mask
 from graft.errors import UsageError
 from graft.plan.flow_paths import flow_path, is_other_flow
 from graft.plan.targets import omitted_nodes
-from graft.statuses import BAD, FINAL, NOT_SELECTED, REUSED
+from graft.statuses import BAD, BLOCKED_BY_FAILURE, FINAL, NOT_SELECTED, REUSED
 from graft.use_cases.analysis.changes import changed_nodes
 from graft.use_cases.analysis.failures import undone_steps
 from graft.use_cases.analysis.outline import downstream_nodes, plan_path, run_nodes
@@ -100,10 +100,16 @@ def _decisions(view: RunView, plan: Plan) -> _Decisions:
     left_out = _left_out(view, names)
     ran = {step.node for step in steps if step.status != "skipped" and step.reason != REUSED}
     unsure = left_out & {after for name in ran for after in downstream_nodes(plan.root, name)}
-    skipped = {step.node for step in steps if step.status == "skipped"} - left_out
+    skipped = {step.node for step in steps if _outcome(step) == "skipped"} - left_out
     changed = set(changed_nodes(view.plan, plan, skipped))
-    others = {step.node for step in steps if step.status == "succeeded" or step.status in BAD}
+    others = {step.node for step in steps if _outcome(step) in {"succeeded", BLOCKED_BY_FAILURE, *BAD}}
     return _Decisions(frozenset(skipped - changed), frozenset(others | changed), left_out - unsure, frozenset(unsure))
+
+
+def _outcome(step: StepView) -> str:
+    """Return a step's status, unless it was skipped only because of a failure and so decides nothing."""
+    is_blocked = step.status == "skipped" and step.reason == BLOCKED_BY_FAILURE
+    return BLOCKED_BY_FAILURE if is_blocked else step.status
 
 
 def _left_out(view: RunView, names: set[str]) -> frozenset[str]:
@@ -114,7 +120,7 @@ def _left_out(view: RunView, names: set[str]) -> frozenset[str]:
 def _missing_outcomes(view: RunView, required: set[str]) -> list[str]:
     """Return the required nodes that neither succeeded nor were skipped, with their statuses."""
     omitted = omitted_nodes(view.plan, required)
-    statuses = {step.node: step.status for step in view.steps if step.node not in omitted}
+    statuses = {step.node: _outcome(step) for step in view.steps if step.node not in omitted}
     without = sorted(name for name in required if statuses.get(name) not in REUSABLE_STATUSES)
     return [f"{name} ({statuses[name]})" if name in statuses else name for name in without]
 

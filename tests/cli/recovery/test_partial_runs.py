@@ -74,3 +74,23 @@ def test_a_retry_keeps_the_reused_results_that_follow_a_skipped_node(graft, writ
     result = graft("retry", "part")
     assert result.code == 0
     assert executed() == announced(result) == {"test", "release"}
+
+
+@pytest.mark.parametrize("needs", [["test"], ["test", "lint"]])
+@pytest.mark.parametrize("has_partial_run", [False, True])
+def test_a_node_that_a_failure_has_blocked_does_not_count_as_skipped(graft, write, needs, has_partial_run):
+    flow = f"""
+        fail_fast = false
+        nodes.lint.run = "true"
+        nodes.build.run = "test -e fixed"
+        nodes.test = {{ needs = ["build"], run = "true" }}
+        nodes.deploy = {{ needs = {needs}, run = "touch deployed" }}
+    """
+    write("flow.toml", flow)
+    assert graft("run", "flow.toml").code == 1
+    if has_partial_run:  # It leaves out `test`, so the failed run would decide.
+        assert graft("run", "flow.toml", "--only", "lint").code == 0
+    result = graft("run", "flow.toml", "--only", "deploy")
+    assert result.code == 2
+    assert "has results for test (" in result.err
+    assert not Path("deployed").exists()
