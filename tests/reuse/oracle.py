@@ -227,8 +227,14 @@ class Oracle:
         """Check that Graft dealt with a task that made a successful run differ from a clean one, because of `files`."""
         cause = f"{task.path} is stale because of {', '.join(sorted(files)) or 'its definition'}"
         changed = staleness.changed_files(task)
-        # A warning may name only one of several changed files.
-        if not any(warning.names(task) and (not files or warning.covers(files | changed)) for warning in warnings):
+
+        def excuses(warning: Message) -> bool:
+            # A warning may name only one of several changed files. For a whole map, that may be another item's.
+            items = task.step.tasks if task.step.path in warning.paths else [task]
+            candidates = files.union(*map(staleness.changed_files, items))
+            return warning.names(task) and (not files or warning.covers(candidates))
+
+        if not any(map(excuses, warnings)):
             raise Violation("silently stale", cause)
         if not files & changed:
             return
