@@ -306,16 +306,17 @@ def fuzz(session: nox.Session) -> None:
 def simulate(session: nox.Session) -> None:
     """Simulate Raft clusters with 20,000 seeds, and 2,000 with nearly full stores, or `-- --seeds A:B`."""
     _sync(session)
-    session.run("python", "-m", "graft.sim", *(session.posargs or ["--seeds", "0:20000", "--jobs", "2"]))
+    session.run("python", "-m", "tests.simulators", *(session.posargs or ["--seeds", "0:20000", "--jobs", "2"]))
     if not session.posargs:
-        session.run("python", "-m", "graft.sim", "--nearly-full", "--seeds", "0:2000", "--jobs", "2")
+        session.run("python", "-m", "tests.simulators", "--nearly-full", "--seeds", "0:2000", "--jobs", "2")
 
 
 @nox.session
 def simulate_engine(session: nox.Session) -> None:
     """Simulate the workflow engine with 50,000 seeds, or `-- --seeds A:B`."""
     _sync(session)
-    session.run("python", "-m", "graft.sim", "--engine", *(session.posargs or ["--seeds", "0:50000", "--jobs", "2"]))
+    arguments = session.posargs or ["--seeds", "0:50000", "--jobs", "2"]
+    session.run("python", "-m", "tests.simulators", "--engine", *arguments)
 
 
 @nox.session
@@ -336,9 +337,9 @@ def mutate_flows(session: nox.Session) -> None:
 def fresh_seeds(session: nox.Session) -> None:
     """Run the simulators and the property tests with random seeds. CI uses fixed ones."""
     _sync(session, "--extra=test")
-    session.run("python", "-m", "graft.sim", "--fresh", "300", "--jobs", "2", "--quiet")
-    session.run("python", "-m", "graft.sim", "--engine", "--fresh", "500", "--jobs", "2", "--quiet")
-    session.run("python", "-m", "graft.sim", "--executors", "--fresh", "500", "--jobs", "2", "--quiet")
+    session.run("python", "-m", "tests.simulators", "--fresh", "300", "--jobs", "2", "--quiet")
+    session.run("python", "-m", "tests.simulators", "--engine", "--fresh", "500", "--jobs", "2", "--quiet")
+    session.run("python", "-m", "tests.simulators", "--executors", "--fresh", "500", "--jobs", "2", "--quiet")
     session.run("python", "-m", "tests.sim.sweep", "--fresh", "--core", "200", "--full", "10", "--jobs", "2")
     session.run("python", "-m", "tests.reuse", "--fresh", "--budget", "120")
     session.run("python", "-m", "tests.reuse.spread", "--fresh", "--budget", "120")
@@ -367,7 +368,7 @@ def bugbank(session: nox.Session) -> None:
     """Search for the planted bugs in nine seed ranges, and update docs/internals/bug-bank.md."""
     _sync(session)
     table = ["--table", "docs/internals/bug-bank.md"]
-    session.run("python", "-m", "graft.sim", "--bugs", "--jobs", "2", *(session.posargs or table))
+    session.run("python", "-m", "tests.simulators", "--bugs", "--jobs", "2", *(session.posargs or table))
 
 
 @nox.session

@@ -17,4 +17,4 @@ POINTS: tuple[str, ...] = (
     "snapshot.early",  # send a snapshot even though the log would suffice
     "window.closed",  # stop sending to a follower that has messages in flight
 )
-"""All injection points. A sweep must trigger each of them (`graft.sim.raft.sweep`)."""
+"""All injection points. A sweep must trigger each of them (`tests.simulators.raft.sweep`)."""

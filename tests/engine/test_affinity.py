@@ -11,13 +11,13 @@ from graft.engine.commands import RegisterPlan, SetStandbys, StartRun
 from graft.engine.driver.environment import Capacity
 from graft.errors import UsageError
 from graft.plan import encode
-from graft.sim.engine.runner import check_replay, run_trial, run_world
-from graft.sim.engine.trial import draw_with_affinity
-from graft.sim.engine.world import EngineWorld
-from graft.sim.raft.bugbank.mutation import Bug, edit, planted
 from graft.use_cases.analysis.selection import Selection, check_anchors
 from graft.use_cases.analysis.unschedulable import unschedulable_nodes
 from graft_dsl import compile_text
+from tests.simulators.engine.runner import check_replay, run_trial, run_world
+from tests.simulators.engine.trial import draw_with_affinity
+from tests.simulators.engine.world import EngineWorld
+from tests.simulators.raft.bugbank.mutation import Bug, edit, planted
 from tests.support.engines import EngineHarness
 from tests.support.matrices import sizes
 

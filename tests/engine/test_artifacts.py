@@ -7,7 +7,7 @@ from graft.engine.records import ARTIFACTS, digest, value_key
 from graft.plan import Node, Plan, Retry, encode
 from graft.plan.actions import RunAction
 from graft.plan.records import Block
-from graft.sim.engine.harness import EngineHarness
+from tests.simulators.engine.harness import EngineHarness
 
 
 def plan(**more: object) -> Plan:

@@ -6,9 +6,9 @@ import pytest
 
 from graft.engine.commands import AppendAudit, SetQuota, StartRun, decode_command, encode_command, needed_version
 from graft.engine.records import CHANGES, DENIALS, TRAFFIC, canonical_json, entry_hash
-from graft.sim.engine.harness import EngineHarness
 from graft.use_cases.analysis.audit import Head, Verifier, parse_checkpoint
 from graft_dsl import compile_text
+from tests.simulators.engine.harness import EngineHarness
 
 
 def batch(texts, number=1, capacity=100, sender="a"):

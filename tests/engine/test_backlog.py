@@ -32,9 +32,9 @@ from graft.plan import Concurrency, DeclaredPool, Node, Retry, encode
 from graft.plan.actions import PeerAction, SleepAction, UntilAction, WaitAction
 from graft.plan.apps import app_base, slot_kind
 from graft.plan.calls import encode_activation, is_function
-from graft.sim.engine.apps.scripts import Stage, activate, as_async
-from graft.sim.engine.harness import StoredRows
 from graft.statuses import INTERNAL
+from tests.simulators.engine.apps.scripts import Stage, activate, as_async
+from tests.simulators.engine.harness import StoredRows
 from tests.support.engines import EngineHarness, flow, task
 from tests.support.operation_counts import assert_bounded, count_operations
 

@@ -9,7 +9,7 @@ from graft.plan import Block, Catch, ForEach, Node
 from graft.plan.actions import FlowAction, GroupAction, PythonAction
 from graft.plan.codec import needed_version
 from graft.plan.joins import JOINS
-from graft.sim.engine.harness import load
+from tests.simulators.engine.harness import load
 from tests.support.engines import EngineHarness, flow, group, task
 
 

@@ -9,9 +9,9 @@ from graft.engine import items, steps
 from graft.engine.records import Scope
 from graft.engine.state import State
 from graft.plan import Concurrency, Plan
-from graft.sim.engine.runner import run_world
-from graft.sim.engine.trial import draw
-from graft.sim.engine.world import EngineWorld
+from tests.simulators.engine.runner import run_world
+from tests.simulators.engine.trial import draw
+from tests.simulators.engine.world import EngineWorld
 from tests.support.engines import EngineHarness, ForEach, flow, task
 from tests.support.matrices import sampled
 from tests.support.recorded_logs import replay

@@ -28,9 +28,9 @@ from graft.plan.actions import PythonAction
 from graft.platform.system import SystemClock, SystemEntropy
 from graft.raft.driver import Founding
 from graft.raft.driver.overlay import Overlay
-from graft.sim.engine.harness import load, load_and_apply
 from graft.storage import MemoryStore
 from graft.worker import Outcome
+from tests.simulators.engine.harness import load, load_and_apply
 from tests.support.engines import EngineHarness, GroupAction, flow, group
 
 KEY = (1, 0, 0)

@@ -11,8 +11,8 @@ from graft.engine.invariants import check
 from graft.engine.scheduler import machines
 from graft.engine.scheduler.fair_queue import STARVATION_THRESHOLD
 from graft.plan.quantities import CPU, MEMORY, ONE_CPU, parse_amount, render_amount
-from graft.sim.engine.runner import run_trial
-from graft.sim.engine.trial import draw
+from tests.simulators.engine.runner import run_trial
+from tests.simulators.engine.trial import draw
 from tests.support.engines import EngineHarness, flow, task
 from tests.support.matrices import sampled
 

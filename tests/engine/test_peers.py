@@ -9,7 +9,7 @@ from graft.engine.registries import aliases
 from graft.plan import Node, encode, plan_hash
 from graft.plan.actions import PeerAction
 from graft.plan.calls import encode_activation
-from graft.sim.engine.apps.scripts import Stage, activate, as_async
+from tests.simulators.engine.apps.scripts import Stage, activate, as_async
 from tests.support.engines import EngineHarness, flow, task
 
 CHILD = flow(task("work"))

@@ -4,11 +4,11 @@ import pytest
 
 from graft.engine.commands import RegisterPlan, SetClockOffset, StartRun
 from graft.plan import Concurrency, DeclaredPool, encode
-from graft.sim.engine import injectors
-from graft.sim.engine.apps.faults import draw_app
-from graft.sim.engine.runner import run_trial
 from graft.sim.rng import stream
 from tests.engine.test_limits import driven_with
+from tests.simulators.engine import injectors
+from tests.simulators.engine.apps.faults import draw_app
+from tests.simulators.engine.runner import run_trial
 from tests.support.engines import flow, task
 from tests.support.matrices import seed_sweep
 

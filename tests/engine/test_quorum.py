@@ -9,9 +9,9 @@ from attrs import evolve
 from graft.engine.commands import SetVoters
 from graft.engine.scheduler import placement, quorum
 from graft.engine.scheduler.quorum import WAIT_MS
-from graft.sim.engine.runner import run_trial
-from graft.sim.engine.trial import draw, draw_with_affinity
 from graft_dsl import compile_text
+from tests.simulators.engine.runner import run_trial
+from tests.simulators.engine.trial import draw, draw_with_affinity
 from tests.support.engines import EngineHarness
 from tests.support.matrices import sizes
 

@@ -11,9 +11,9 @@ from graft.plan import Node
 from graft.plan.actions import ValueAction
 from graft.plan.spilled import blob_reference
 from graft.service.queries.run_views import describe_placement
-from graft.sim.engine.runner import RankingWorld, check_replay, run_world
-from graft.sim.engine.trial import draw, draw_with_affinity
 from tests.engine.test_affinity import plan
+from tests.simulators.engine.runner import RankingWorld, check_replay, run_world
+from tests.simulators.engine.trial import draw, draw_with_affinity
 from tests.support.engines import EngineHarness, ForEach, GroupAction, flow, group, task
 from tests.support.matrices import sizes
 

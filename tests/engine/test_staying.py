@@ -7,10 +7,10 @@ import pytest
 from graft.engine.commands import RULES, DrainMember, RecordFiles
 from graft.engine.replay_rules import STAYING_RULES
 from graft.engine.scheduler.staying import DATABASE_WAIT_MS, WAIT_MS, WARNING_MS
-from graft.sim.engine.runner import check_replay, run_world
-from graft.sim.engine.trial import draw_with_affinity
-from graft.sim.engine.world import EngineWorld
 from graft_dsl import compile_text
+from tests.simulators.engine.runner import check_replay, run_world
+from tests.simulators.engine.trial import draw_with_affinity
+from tests.simulators.engine.world import EngineWorld
 from tests.support.engines import EngineHarness
 from tests.support.matrices import sizes
 

@@ -7,10 +7,10 @@ import pytest
 from graft.engine.scheduler.type_limits import SINCE, supported_pools, type_pools
 from graft.plan import DeclaredPool, Node
 from graft.plan.actions import PythonAction, RunAction
-from graft.sim.engine.injectors import INJECTORS
-from graft.sim.engine.runner import check_replay, run_world
-from graft.sim.engine.trial import draw
-from graft.sim.engine.world import EngineWorld
+from tests.simulators.engine.injectors import INJECTORS
+from tests.simulators.engine.runner import check_replay, run_world
+from tests.simulators.engine.trial import draw
+from tests.simulators.engine.world import EngineWorld
 from tests.support.engines import EngineHarness
 from tests.support.plans import plan_of
 

@@ -10,8 +10,8 @@ from graft.executors.interface import Job, JobStatus, Unavailable
 from graft.executors.layout import outcome_name, request_name
 from graft.executors.tracking.driver import open_tracker
 from graft.executors.tracking.records import TrackerConfig
-from graft.sim.executors.conditions import Conditions
-from graft.sim.executors.engine import SimulatedExecutor, SimulatedJobStore
+from tests.simulators.executors.conditions import Conditions
+from tests.simulators.executors.engine import SimulatedExecutor, SimulatedJobStore
 from tests.support.waiting import pause
 
 pytestmark = pytest.mark.pure

@@ -1,7 +1,7 @@
 """Random walks over a small cluster, with message faults, crashes, partitions, reconfiguration and corruption.
 
-A quick safety net with its own simple invariants; `graft.sim` is the thorough one. Each seed determines one walk, and
-`walk` raises AssertionError if an invariant is violated.
+A quick safety net with simple invariants; `tests.simulators` is the thorough one. A seed determines a walk,
+and `walk` raises AssertionError if an invariant is violated.
 """
 
 from __future__ import annotations

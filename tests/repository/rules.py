@@ -30,6 +30,7 @@ MAY_SLEEP = (
     "tests/compatibility/async_project/",
     "tests/promises/",  # Its clock is virtual.
     "tests/retries/",  # So is this one's.
+    "tests/simulators/",  # And theirs.
     "tests/use_cases/cooperation/flows.py",
     "tests/support/waiting.py",
 )

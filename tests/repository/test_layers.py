@@ -44,6 +44,7 @@ BREACHES = [
     ("graft/ids.py", "import os", "pure-cores"),
     ("graft/engine/driver/orchestrator.py", "import trio", "simulated-flows"),
     ("graft/sim/flow/world/simulation.py", "import graft.storage.store", "simulated-flows"),
+    ("graft/sim/tiers.py", "import tests.simulators.raft", "no-tests"),
     ("dsl/graft_dsl/__init__.py", "import graft.engine", "language"),
     ("dsl/graft_dsl/__init__.py", "import graft.interfaces", "language"),
     ("graft/worker/__init__.py", "import graft_dsl", "language-users"),

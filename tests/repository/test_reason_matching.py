@@ -17,7 +17,6 @@ EXEMPT = {
     "dispatch/jobs/runner.py": "the reasons of executors",
     "executors/": "the reasons of Kubernetes and Slurm",
     "service/attribution.py": "a user's `--reason`",
-    "sim/raft/": "the reasons for which a member stops",
     "utilities/toml_parser.py": "syntax errors",
 }
 METHODS = re.compile(r"(starts|ends)with|remove(pre|suf)fix|r?(partition|split|find|index)|replace")

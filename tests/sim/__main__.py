@@ -15,8 +15,8 @@ from contextlib import ExitStack
 from functools import partial
 from multiprocessing import get_context
 
-from graft.sim.raft.bugbank.full_tier import HUNTS
 from tests.sim.bug_search import hunt_members
+from tests.simulators.raft.bugbank.full_tier import HUNTS
 
 LIMIT = 1_000
 

@@ -9,10 +9,10 @@ from attrs import frozen
 from graft.sim.flow.invariants import Finding
 from graft.sim.flow.sweep import FlowSimulator
 from graft.sim.full.tier import TrioTier
-from graft.sim.raft.bugbank import planted
-from graft.sim.raft.bugbank.full_tier import MemberHunt
-from graft.sim.raft.bugbank.runtime import FLOW
 from graft_dsl import compile_text
+from tests.simulators.raft.bugbank import planted
+from tests.simulators.raft.bugbank.full_tier import MemberHunt
+from tests.simulators.raft.bugbank.runtime import FLOW
 
 
 @frozen

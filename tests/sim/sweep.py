@@ -26,9 +26,9 @@ from typing import Final
 from attrs import frozen
 
 from graft.sim.flow.sweep import run_seeds
-from graft.sim.sweeps import add_budget_options, describe_seeds, limit_seeds
 from graft.sim.tiers import CORE, FULL
 from graft.testing.simulation import TestedFlow
+from tests.simulators.sweeps import add_budget_options, describe_seeds, limit_seeds
 
 EXAMPLES: Final = Path("examples")
 GALLERY: Final = EXAMPLES / "sim-gallery"

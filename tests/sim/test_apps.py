@@ -5,13 +5,13 @@ from collections import Counter
 import pytest
 
 from graft.plan.apps import NO_WORKER, REPLAY, WORKER_LEFT
-from graft.sim.__main__ import main
-from graft.sim.engine.apps.faults import INJECTORS, draw_app
-from graft.sim.engine.apps.world import AppWorld
-from graft.sim.engine.bugs import APP_BUGS, find_bug
-from graft.sim.engine.runner import run_trial, run_world
-from graft.sim.engine.trial import loads
 from graft.statuses import LOST_MEMBER
+from tests.simulators.__main__ import main
+from tests.simulators.engine.apps.faults import INJECTORS, draw_app
+from tests.simulators.engine.apps.world import AppWorld
+from tests.simulators.engine.bugs import APP_BUGS, find_bug
+from tests.simulators.engine.runner import run_trial, run_world
+from tests.simulators.engine.trial import loads
 from tests.support.matrices import release_unless, seed_sweep
 
 SITUATIONS = {
@@ -35,7 +35,7 @@ def test_apps_survive_the_faults_of_workers_releases_and_members(seeds):
     fired = Counter()
     for seed in seeds:
         result = run_trial(draw_app(seed))
-        assert not result.rule, f"python -m graft.sim --engine --apps --shrink {seed}\n{result.text}"
+        assert not result.rule, f"python -m tests.simulators --engine --apps --shrink {seed}\n{result.text}"
         fired += result.fired
     assert fired.keys() >= {*INJECTORS, *SITUATIONS, "die", "reload", "retry", "cancel_step", "pause"}
 

@@ -6,11 +6,11 @@ import pytest
 
 from graft.engine import suspicion
 from graft.engine.scheduler.concurrency_keys import KeyIndex
-from graft.sim.engine.apps.backlog import draw_backlog
-from graft.sim.engine.apps.recoveries import RecoveryWorld
-from graft.sim.engine.apps.replicas import check_replicas
-from graft.sim.engine.runner import run_trial
 from tests.engine.test_backlog import KEYED, Shop
+from tests.simulators.engine.apps.backlog import draw_backlog
+from tests.simulators.engine.apps.recoveries import RecoveryWorld
+from tests.simulators.engine.apps.replicas import check_replicas
+from tests.simulators.engine.runner import run_trial
 from tests.support.matrices import seed_sweep
 
 
@@ -20,7 +20,7 @@ def test_shelving_changes_no_outcome(seeds):
     fired = Counter()
     for seed in seeds:
         result = run_trial(draw_backlog(seed))
-        assert not result.rule, f"python -m graft.sim --engine --backlog --shrink {seed}\n{result.text}"
+        assert not result.rule, f"python -m tests.simulators --engine --backlog --shrink {seed}\n{result.text}"
         fired += result.fired
     assert fired.keys() >= {"shelved_slot", "shelved_key", "shelved_message", "left_on_disk"}
 

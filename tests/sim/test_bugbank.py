@@ -14,11 +14,22 @@ from types import CodeType
 import pytest
 
 from graft.raft import outbox
-from graft.sim.__main__ import main, render_harmless, render_table
-from graft.sim.raft.bugbank import BUGS, BY_NAME, KINDS, Bug, Edit, StaleEdit, hunt, planted, regressions, shipped
-from graft.sim.raft.bugbank.mutation import resolve_target
-from graft.sim.raft.phases import run
-from graft.sim.raft.sweep import BugSearch
+from tests.simulators.__main__ import main, render_harmless, render_table
+from tests.simulators.raft.bugbank import (
+    BUGS,
+    BY_NAME,
+    KINDS,
+    Bug,
+    Edit,
+    StaleEdit,
+    hunt,
+    planted,
+    regressions,
+    shipped,
+)
+from tests.simulators.raft.bugbank.mutation import resolve_target
+from tests.simulators.raft.phases import run
+from tests.simulators.raft.sweep import BugSearch
 from tests.support.matrices import release_unless
 
 LIMIT = 2_000

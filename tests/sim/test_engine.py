@@ -7,17 +7,17 @@ import pytest
 from graft.engine.commands import decode_command
 from graft.plan import Block, Catch, Node, Plan, joins
 from graft.plan.actions import PythonAction, RunAction
-from graft.sim.__main__ import main
-from graft.sim.engine import runner as playing
-from graft.sim.engine.bugs import BUGS, find_bug
-from graft.sim.engine.command import shrink_trial
-from graft.sim.engine.harness import EngineHarness
-from graft.sim.engine.injectors import INJECTORS
-from graft.sim.engine.reference_model import FlatFlow
-from graft.sim.engine.runner import run_trial
-from graft.sim.engine.trial import KINDS, Trial, draw, loads
-from graft.sim.engine.world import EngineWorld
-from graft.sim.raft.bugbank.mutation import Bug, edit, planted
+from tests.simulators.__main__ import main
+from tests.simulators.engine import runner as playing
+from tests.simulators.engine.bugs import BUGS, find_bug
+from tests.simulators.engine.command import shrink_trial
+from tests.simulators.engine.harness import EngineHarness
+from tests.simulators.engine.injectors import INJECTORS
+from tests.simulators.engine.reference_model import FlatFlow
+from tests.simulators.engine.runner import run_trial
+from tests.simulators.engine.trial import KINDS, Trial, draw, loads
+from tests.simulators.engine.world import EngineWorld
+from tests.simulators.raft.bugbank.mutation import Bug, edit, planted
 from tests.support.matrices import release_unless
 
 
@@ -59,7 +59,7 @@ def test_every_fault_kind_has_an_injector() -> None:
 
 
 QUICK = [bug for bug in BUGS if bug.name in ("21", "23", "25", "26", "27", "30")]
-"""The others take longer: `python -m graft.sim --engine --bugs`."""
+"""The others take longer: `python -m tests.simulators --engine --bugs`."""
 
 
 @pytest.mark.parametrize(

@@ -2,10 +2,10 @@
 
 import pytest
 
-from graft.sim.__main__ import main
-from graft.sim.executors.bugs import BUGS, find_bug
-from graft.sim.executors.world import run_seed
-from graft.sim.raft.bugbank.mutation import planted
+from tests.simulators.__main__ import main
+from tests.simulators.executors.bugs import BUGS, find_bug
+from tests.simulators.executors.world import run_seed
+from tests.simulators.raft.bugbank.mutation import planted
 from tests.support.matrices import sizes
 
 pytestmark = [pytest.mark.pure, pytest.mark.slow]

@@ -28,16 +28,16 @@ from graft.sim.full.loop import VirtualClock
 from graft.sim.full.threads import SimulatedThreads, SlowDisk
 from graft.sim.full.tier import TrioTier
 from graft.sim.heap import Heap
-from graft.sim.raft.bugbank import planted
-from graft.sim.raft.bugbank.full_tier import HUNTS, MemberHunt
-from graft.sim.raft.bugbank.mutation import Bug, edit, synthetic
-from graft.sim.raft.bugbank.runtime import FLOW
 from graft.sim.rng import SplitMix
 from graft.sim.store import SimulatedStore
 from graft.testing.simulation import TestedFlow
 from graft_dsl import compile_file, compile_text
 from tests.sim.bug_search import hunt_members, simulator
 from tests.sim.real_flows import small_working_directory  # noqa: F401
+from tests.simulators.raft.bugbank import planted
+from tests.simulators.raft.bugbank.full_tier import HUNTS, MemberHunt
+from tests.simulators.raft.bugbank.mutation import Bug, edit, synthetic
+from tests.simulators.raft.bugbank.runtime import FLOW
 from tests.support.matrices import release_unless, sizes
 
 GALLERY = Path(__file__).resolve().parents[2] / "examples" / "sim-gallery"

@@ -13,7 +13,7 @@ from graft.raft.effects import Persist, SwitchToSnapshot
 from graft.raft.messages import AppendReply, SnapshotReply, VoteReply
 from graft.raft.records import Configuration, Entry, EntryKind, HardState, RaftMember, SnapshotMeta
 from graft.sim.disk import DiskImage
-from graft.sim.raft.invariants import ShadowState, SharedLedger, Violation, is_quorum, voter_sets
+from graft.sim.raft_checks.invariants import ShadowState, SharedLedger, Violation, is_quorum, voter_sets
 from graft.sim.rng import SplitMix
 
 ABC = Configuration((RaftMember("a", 1), RaftMember("b", 1), RaftMember("c", 1)))

@@ -12,9 +12,9 @@ from attrs import evolve
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from graft.sim.raft.history import ConflictingResponses, Operation, Value, merge_attempts
-from graft.sim.raft.linearizability import Verdict, check
 from graft.sim.rng import SplitMix
+from tests.simulators.raft.history import ConflictingResponses, Operation, Value, merge_attempts
+from tests.simulators.raft.linearizability import Verdict, check
 
 KINDS = {"w": "write", "r": "read", "cas": "cas"}
 

@@ -9,12 +9,12 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from graft.interfaces import Change
-from graft.sim.clocks import MemberClock
 from graft.sim.heap import Heap
 from graft.sim.network import PARTITION_SHAPES, Network, Rates, both_ways
-from graft.sim.raft.registers import ANSWERS, REGISTERS, RegisterCommand, Registers, decode
 from graft.sim.rng import SplitMix
 from graft.sim.trace import Trace, first_divergence
+from tests.simulators.clocks import MemberClock
+from tests.simulators.raft.registers import ANSWERS, REGISTERS, RegisterCommand, Registers, decode
 from tests.support.matrices import sampled
 
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from graft.engine import steps
-from graft.sim.engine.command import main
-from graft.sim.engine.trial import draw_with_placement, loads
 from graft.sim.flow.sweep import run_seeds
 from tests.sim.test_capacity import SECOND, simulate_runs
 from tests.sim.test_flows import written
+from tests.simulators.engine.command import main
+from tests.simulators.engine.trial import draw_with_placement, loads
 
 TASK = "run = 'true'\neffect = 'pure'\n"
 

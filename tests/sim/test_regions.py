@@ -7,20 +7,20 @@ from attrs import evolve
 
 from graft.errors import UsageError
 from graft.plan.sim_settings import REGION_FAULTS
-from graft.sim.engine import regions as engine_regions
-from graft.sim.engine.runner import run_trial
 from graft.sim.faults import Fault
 from graft.sim.flow.sweep import FlowSimulator
 from graft.sim.flow.world import FlowTrial
-from graft.sim.raft.bugbank.mutation import edit, planted, synthetic
-from graft.sim.raft.faults import SECOND, loads
-from graft.sim.raft.phases import run
-from graft.sim.raft.recovery_check import Burst
-from graft.sim.raft.region_plans import draw_regional
-from graft.sim.raft.sweep import run_seeds
-from graft.sim.raft.world import World
 from graft.sim.tiers import make_tier
 from graft_dsl import compile_text
+from tests.simulators.engine import regions as engine_regions
+from tests.simulators.engine.runner import run_trial
+from tests.simulators.raft.bugbank.mutation import edit, planted, synthetic
+from tests.simulators.raft.faults import SECOND, loads
+from tests.simulators.raft.phases import run
+from tests.simulators.raft.recovery_check import Burst
+from tests.simulators.raft.region_plans import draw_regional
+from tests.simulators.raft.sweep import run_seeds
+from tests.simulators.raft.world import World
 from tests.support.matrices import release_unless, sizes
 
 NO_HOLD = ("engine.steps:_join_queue", "hold_suspect(s, step)", "pass")
@@ -96,7 +96,7 @@ def test_generated_plans_survive_region_faults(seeds):
     fired = Counter()
     for seed in (*range(seeds), 363, 686):  # the last two fail over with evicted scopes
         result = run_trial(engine_regions.draw_regional(seed))
-        assert not result.rule, f"python -m graft.sim --engine --regions --shrink {seed}\n{result.text}"
+        assert not result.rule, f"python -m tests.simulators --engine --regions --shrink {seed}\n{result.text}"
         fired += result.fired
     assert fired.keys() >= {*engine_regions.INJECTORS, "lost_effects"}
 

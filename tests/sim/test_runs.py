@@ -13,13 +13,14 @@ from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
-from graft.sim.__main__ import main, replay_command
 from graft.sim.faults import Fault
 from graft.sim.network import Rates
-from graft.sim.raft.bugbank import BY_NAME, hunt, planted
-from graft.sim.raft.bugbank import regressions as found
-from graft.sim.raft.chaos import INJECTORS
-from graft.sim.raft.faults import (
+from graft.sim.trace import first_divergence
+from tests.simulators.__main__ import main, replay_command
+from tests.simulators.raft.bugbank import BY_NAME, hunt, planted
+from tests.simulators.raft.bugbank import regressions as found
+from tests.simulators.raft.chaos import INJECTORS
+from tests.simulators.raft.faults import (
     GAPS,
     KINDS,
     SECOND,
@@ -30,10 +31,17 @@ from graft.sim.raft.faults import (
     loads,
     span,
 )
-from graft.sim.raft.phases import run
-from graft.sim.raft.shrink import shrink
-from graft.sim.raft.sweep import MIN_SEEDS_FOR_COVERAGE, MIN_SEEDS_FOR_RARE, RARE, REQUIRED, Summary, run_seeds, sweep
-from graft.sim.trace import first_divergence
+from tests.simulators.raft.phases import run
+from tests.simulators.raft.shrink import shrink
+from tests.simulators.raft.sweep import (
+    MIN_SEEDS_FOR_COVERAGE,
+    MIN_SEEDS_FOR_RARE,
+    RARE,
+    REQUIRED,
+    Summary,
+    run_seeds,
+    sweep,
+)
 from tests.support.matrices import release_unless, sampled, sizes
 
 ROOT = Path(__file__).parent.parent.parent
@@ -49,7 +57,7 @@ REGRESSIONS = [
 
 def _hashes(seeds: list[int], hash_seed: str) -> list[str]:
     script = (
-        "import sys; from graft.sim.raft.faults import draw; from graft.sim.raft.phases import run\n"
+        "import sys; from tests.simulators.raft.faults import draw; from tests.simulators.raft.phases import run\n"
         "print(*(run(draw(int(seed))).trace_hash for seed in sys.argv[1:]))"
     )
     environment = {**os.environ, "PYTHONHASHSEED": hash_seed, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))}

@@ -9,8 +9,8 @@ from graft.interfaces import LogEntry, Switch, WriteBatch
 from graft.raft import Configuration, Entry, EntryKind, HardState
 from graft.raft.driver.hard_state import encode_hard_state, to_stored
 from graft.sim.disk import DiskImage
-from graft.sim.raft.registers import ANSWERS, REGISTERS, RegisterCommand, Registers
 from graft.sim.store import SimulatedStore
+from tests.simulators.raft.registers import ANSWERS, REGISTERS, RegisterCommand, Registers
 
 
 def entries(first: int, last: int, term: int) -> list[LogEntry]:

@@ -5,13 +5,13 @@ from collections import Counter
 import pytest
 
 from graft.plan import Concurrency
-from graft.sim.engine.apps.checks import OutcomeModel
-from graft.sim.engine.apps.streams import INJECTORS, draw_streams
-from graft.sim.engine.bugs import STREAM_BUGS, find_bug
-from graft.sim.engine.runner import run_trial
-from graft.sim.engine.trial import Trial, loads
 from graft.sim.faults import Fault
 from tests.engine.test_releases import started, task
+from tests.simulators.engine.apps.checks import OutcomeModel
+from tests.simulators.engine.apps.streams import INJECTORS, draw_streams
+from tests.simulators.engine.bugs import STREAM_BUGS, find_bug
+from tests.simulators.engine.runner import run_trial
+from tests.simulators.engine.trial import Trial, loads
 from tests.support.matrices import seed_sweep
 from tests.support.plans import plan_of
 
@@ -24,7 +24,7 @@ def test_attempts_survive_the_loss_of_their_streams(seeds):
     fired = Counter()
     for seed in seeds:
         result = run_trial(draw_streams(seed))
-        assert not result.rule, f"python -m graft.sim --engine --streams --shrink {seed}\n{result.text}"
+        assert not result.rule, f"python -m tests.simulators --engine --streams --shrink {seed}\n{result.text}"
         fired += result.fired
     assert fired.keys() >= {*INJECTORS, *SITUATIONS}
 

@@ -15,8 +15,8 @@ from tests.sim.traces import ME, Player, compare
 ROOT = Path(__file__).resolve().parents[2]
 SETS = """
 import sys
-from graft.sim.raft.bugbank import planted
-from graft.sim.raft.bugbank.mutation import edit, synthetic
+from tests.simulators.raft.bugbank import planted
+from tests.simulators.raft.bugbank.mutation import edit, synthetic
 from tests.sim.traces import main
 
 first = "next(iter({member for _, member in loads}), None)"

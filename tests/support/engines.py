@@ -1,11 +1,11 @@
-"""Plan builders for engine tests, and re-exports of `graft.sim.engine.harness`."""
+"""Plan builders for engine tests, and re-exports of `tests.simulators.engine.harness`."""
 
 from __future__ import annotations
 
 from graft.engine.records import id_key
 from graft.plan import Block, ForEach, Node, Plan
 from graft.plan.actions import GroupAction, PythonAction, RunAction
-from graft.sim.engine.harness import EngineHarness, check_stored, load, load_and_apply, store
+from tests.simulators.engine.harness import EngineHarness, check_stored, load, load_and_apply, store
 
 
 def task(name: str, **options: object) -> Node:

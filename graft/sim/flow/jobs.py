@@ -1,6 +1,6 @@
 """Mocked jobs on external executors, which keep running while the engine hands them from member to member.
 
-This models the guarantees of the job tracker, which `graft.sim.executors` tests.
+This models the guarantees of the job tracker, which `tests.simulators.executors` tests.
 """
 
 from __future__ import annotations

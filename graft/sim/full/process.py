@@ -55,7 +55,7 @@ from graft.sim.full.real_tasks import TaskCrashed, run_step
 from graft.sim.full.threads import SimulatedThreads, SlowDisk
 from graft.sim.heap import MICRO
 from graft.sim.patches import patched
-from graft.sim.raft.invariants import SharedLedger
+from graft.sim.raft_checks.invariants import SharedLedger
 from graft.sim.rng import SplitMix
 from graft.storage import MemorySnapshots
 from graft.storage.blobs.memory import MemoryBlobs

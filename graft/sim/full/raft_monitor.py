@@ -21,9 +21,9 @@ from graft.raft.driver.hard_state import from_stored
 from graft.raft.messages import Message
 from graft.raft.records import Entry
 from graft.sim.disk import DiskImage
-from graft.sim.raft.invariants import PROMISES, ShadowState, SharedLedger, Violation
-from graft.sim.raft.oracles.acks import AckOracle
-from graft.sim.raft.oracles.disk import DiskOracle
+from graft.sim.raft_checks.acks import AckOracle
+from graft.sim.raft_checks.disk import DiskOracle
+from graft.sim.raft_checks.invariants import PROMISES, ShadowState, SharedLedger, Violation
 
 
 class MonitoredCore(Raft):
@@ -48,7 +48,7 @@ class MonitoredCore(Raft):
 
 
 class RaftMonitor:
-    """The Raft monitor of one process. Implements `graft.sim.raft.oracles.disk.WatchedProcess`."""
+    """The Raft monitor of one process. Implements `graft.sim.raft_checks.disk.WatchedProcess`."""
 
     def __init__(self, ledger: SharedLedger, image: DiskImage, core: Raft, recovered: RecoveredState) -> None:
         config = core.state.config

@@ -12,9 +12,9 @@ from xml.etree import ElementTree
 
 import pytest
 
-from graft.sim.raft.bugbank import planted
-from graft.sim.raft.bugbank.full_tier import HUNTS
-from graft.sim.raft.bugbank.runtime import FLOW
+from tests.simulators.raft.bugbank import planted
+from tests.simulators.raft.bugbank.full_tier import HUNTS
+from tests.simulators.raft.bugbank.runtime import FLOW
 from tests.support.commands import Graft
 
 EXAMPLES = Path(__file__).resolve().parents[3] / "examples"

@@ -31,10 +31,10 @@ from graft.plan import Block, Node, Plan, encode, plan_hash
 from graft.plan.actions import ValueAction
 from graft.raft.driver import driver
 from graft.raft.driver.overlay import Overlay
-from graft.sim.engine.runner import run_world
-from graft.sim.engine.trial import draw
-from graft.sim.engine.world import EngineWorld
 from graft.storage import MemoryStore
+from tests.simulators.engine.runner import run_world
+from tests.simulators.engine.trial import draw
+from tests.simulators.engine.world import EngineWorld
 from tests.support.engines import flow, task
 from tests.support.recorded_logs import GOLDEN, read_log
 
