@@ -99,6 +99,9 @@ class OutputClaim:
         self._files = None if any(path.is_pattern for path in self._paths) else files
         self._ledger = WriteLedger(resources.output_locks.directory(), assignment)
         self._run, self._writer = self._ledger.run, self._ledger.writer
+        self._owner = f"{assignment.run_id}/{assignment.path}"
+        # What its entries hash. The items of a map are one `writer`, and this tells them apart.
+        self._signature = build_inputs or self._owner
         self._requested_ns = self._granted_ns = time.time_ns()
         self._lock: OutputLock | None = None
         self._before: dict[str, FileVersion] | None = None
@@ -109,8 +112,7 @@ class OutputClaim:
         """Wait for the lock, and note which files exist already. For `function` see `LockRequest`."""
         access = self._resources.file_systems.access
         regions, returned, read = await access(self._files, lambda: list(map(_regions, self._claimed)))
-        owner = f"{self._assignment.run_id}/{self._assignment.path}"
-        request = LockRequest(self._run, self._writer, owner, self._paths, regions, function, returned, read)
+        request = LockRequest(self._run, self._writer, self._owner, self._paths, regions, function, returned, read)
         lock = self._lock = await self._resources.output_locks.acquire(request, on_wait)
         self._resources.background.start_soon(lock.send_heartbeats)
         self._granted_ns = time.time_ns()
@@ -136,7 +138,8 @@ class OutputClaim:
         for dead in lock.abandoned:
             for file, version in _versions(dead.request.paths).items():
                 if file_clock_ns(dead.from_ns) <= version.ctime_ns <= dead.until_ns:
-                    self._ledger.put(file, LedgerEntry(version.ctime_ns, dead.request.run, dead.request.writer))
+                    run, writer, owner = dead.request.run, dead.request.writer, dead.request.owner
+                    self._ledger.put(file, LedgerEntry(version.ctime_ns, run, writer, short_digest(owner)))
 
     @property
     def variables(self) -> dict[str, str]:
@@ -174,7 +177,7 @@ class OutputClaim:
         except OSError:  # reading it reports the error
             return "ours"
         if self._before is None or self._before.get(file) != version:
-            return "foreign" if self._extended_entry(file) else "ours"
+            return "foreign" if self._extended_foreign_entry(file) else "ours"
         if self._requested_ns < version.ctime_ns:  # written while this attempt waited
             return "foreign"
         entry = self._ledger.get(file)
@@ -184,23 +187,41 @@ class OutputClaim:
         return "old" if version.ctime_ns < workspace.since_ns and not workspace.in_scratch(file) else "ours"
 
     def _extended_entry(self, file: str) -> LedgerEntry | None:
-        """Return the entry of another run if this attempt appended to the file as that run left it."""
+        """Return the entry of a file's last writer if this attempt has extended the file as that one left it."""
         if not (self._before and file in self._tails and self._tails[file].is_extended_by(file)):
             return None
         entry = self._ledger.get(file)
-        if entry is None or entry.run == self._run or entry.ctime_ns != self._before[file].ctime_ns:
+        return entry if entry is not None and entry.ctime_ns == self._before[file].ctime_ns else None
+
+    def _extended_foreign_entry(self, file: str) -> LedgerEntry | None:
+        """Return the entry of another run if this attempt appended to the file as that run left it."""
+        entry = self._extended_entry(file)
+        if entry is None or entry.run == self._run:
             return None
         is_reused = self._assignment.workspace.follows_reuse and entry.writer != self._writer
         return entry if not is_reused and self._appends_to(file) else None
 
+    def _extends_earlier_attempt(self, file: str) -> bool:
+        """Return whether this attempt appended to the file as an earlier attempt at the same step left it."""
+        # After `graft.restart`, a new step has the path of an old one.
+        is_repeat = self._assignment.attempt > 1 or self._assignment.is_restart
+        if not is_repeat or (entry := self._extended_entry(file)) is None:
+            return False
+        return entry == self._ledger.entry(entry.ctime_ns, self._signature) and self._appends_to(file)
+
     def check_not_appended(self, files: Iterable[str]) -> None:
-        """Raise StepFailure if one of the files starts with the output of another run. Blocks."""
-        if file := next(filter(self._extended_entry, files), None):
+        """Raise StepFailure if a file starts with the output of another run or of an earlier attempt. Blocks."""
+        for file in files:
+            if self._extended_foreign_entry(file):
+                writer = "another run"
+            elif self._extends_earlier_attempt(file):
+                writer = "an earlier attempt"
+            else:
+                continue
             raise StepFailure(
                 "output_schema",
-                f"the step appended to {os.path.relpath(file, self._assignment.base)}, which another run wrote",
-                "let the step empty the file first, or write it to $GRAFT_SCRATCH; "
-                "to accumulate across runs, let the step `touch` the file first",
+                f"the step appended to {os.path.relpath(file, self._assignment.base)}, which {writer} wrote",
+                "let the step empty the file first; to keep what is there, let the step `touch` the file first",
             )
 
     def check_uncontested(self, file: Path) -> None:
@@ -234,7 +255,7 @@ class OutputClaim:
             for file in self._before.keys() - after.keys():
                 self._ledger.put(file, LedgerEntry(0, self._run, REMOVED))
             for file, version in after.items() - self._before.items():
-                if foreign := self._extended_entry(file):  # a retry must not take the file for its run's
+                if foreign := self._extended_foreign_entry(file):  # a retry must not take the file for its run's
                     self._ledger.put(file, foreign._replace(ctime_ns=version.ctime_ns))
-                elif (entry := self._ledger.entry(version.ctime_ns, self._build_inputs)) != self._ledger.get(file):
+                elif (entry := self._ledger.entry(version.ctime_ns, self._signature)) != self._ledger.get(file):
                     self._ledger.put(file, entry)

@@ -37,7 +37,7 @@ class LedgerEntry(NamedTuple):
     ctime_ns: int  # the file's ctime after the write
     run: str
     writer: str
-    digest: str = ""  # hashes an incremental command's inputs, or a result file's content
+    digest: str = ""  # hashes an incremental command's inputs, another step's path, or a result file's content
 
 
 def short_digest(text: str) -> str:

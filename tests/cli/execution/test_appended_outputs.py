@@ -93,3 +93,36 @@ def test_an_artifact_with_the_content_of_another_run_is_reported(graft):
     write_flow(command(APPEND, 'artifacts = ["out/*"]'))
     assert [run(graft, 1), run(graft, 1)] == ["1", "1 1"]
     assert "ignored leftover files: out/n.txt" in graft("logs", "last", "make").out
+
+
+RETRY = '\nretry = { attempts = 2, initial = "1ms" }'
+FAIL_ONCE = "if [ ! -e tried ]; then touch tried; exit 1; fi"
+
+
+@pytest.mark.parametrize("retry", [RETRY, ""], ids=["automatic", "manual"])
+def test_appending_to_the_output_of_a_failed_attempt_fails_and_deletes_nothing(graft, retry):
+    write_flow(command(f"{APPEND}; {FAIL_ONCE}") + retry)
+    result = graft("run", "flow.toml", "--n", "1")
+    if not retry:
+        result = graft("retry", "last")
+    assert result.code == 1
+    assert "appended to out/n.txt, which an earlier attempt wrote" in result.err
+    assert Path("out/n.txt").read_text() == "1\n1\n"
+
+
+@pytest.mark.parametrize(("start", "expected"), [(": > out/n.txt", "1"), ("touch out/n.txt", "1 1")])
+def test_a_retry_may_append_to_a_file_that_it_has_reset_or_touched(graft, start, expected):
+    write_flow(command(f"{start}; {APPEND}; {FAIL_ONCE}") + RETRY)
+    assert run(graft, 1) == expected
+
+
+def test_a_retry_keeps_the_log_that_it_appends_to_as_an_artifact(graft):
+    write_flow(command(f"{APPEND}; {FAIL_ONCE}", 'artifacts = ["out/*"]') + RETRY)
+    assert run(graft, 1) == "1 1"
+    assert "leftover" not in graft("logs", "last", "make").out
+
+
+def test_a_retried_item_may_append_to_what_another_item_wrote(graft):
+    script = f"if [ -e out/n.txt ]; then {FAIL_ONCE}; fi; {APPEND}"
+    write_flow(command(script) + RETRY + "\nfor_each = [1, 2]\nmax_parallel = 1")
+    assert run(graft, 1) == "1 1"
