@@ -38,6 +38,7 @@ from graft.engine.driver.host import Host
 from graft.engine.records import id_key
 from graft.errors import FREE_SPACE_HINT, NoRoom, StorageError
 from graft.interfaces import Counter, Usage
+from graft.plan.quantities import render_size
 from graft.service.maintenance.blob_collector import referenced_values
 from graft.service.maintenance.early_compaction import EarlyCompaction
 from graft.service.maintenance.retention import IDLE_FACTOR, removes_early
@@ -255,7 +256,10 @@ class SpaceMonitor:
             return None
         if isinstance(command, StartRun | FireSchedule | FireTrigger | RetryRun):
             self._host.environment.instruments.add(STARTS_REJECTED)
-        return NoRoom(self._describe(member, report), hint=FREE_SPACE_HINT)
+        hint = FREE_SPACE_HINT
+        if size := self._host.engine.state.meta.final_file_bytes:
+            hint = f"the final files of successful runs take {render_size(size)}, and are deleted with them; {hint}"
+        return NoRoom(self._describe(member, report), hint=hint)
 
     def _is_existing_work(self, command: Any) -> bool:
         """Return whether the command is a duplicate start, or continues a run that is still active or is ending."""

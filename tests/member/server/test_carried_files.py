@@ -47,7 +47,9 @@ def cluster(tmp_path):
             await until(lambda: all(len(process.member.host.engine.state.members) == 3 for process in members.values()))
             await until(lambda: all(process.has_joined for process in members.values()))
             await until(lambda: members["a"].member.host.engine.state.meta.first_lasting_run)
-            yield SimpleNamespace(run=run, run_python=run_python, exchange=exchange, client=client, directory=directory)
+            yield SimpleNamespace(
+                run=run, run_python=run_python, exchange=exchange, client=client, directory=directory, members=members
+            )
 
     return serve
 

@@ -130,7 +130,7 @@ async def start_from_count(flows, source):
 
 
 @pytest.mark.release
-async def test_a_new_run_starts_with_final_files_until_they_are_evicted(cluster, monkeypatch, tmp_path):
+async def test_a_new_run_starts_with_final_files_until_they_are_evicted(cluster):
     async with cluster() as flows:
         client = flows.client
         first = await flows.run(PARTS)
@@ -138,8 +138,7 @@ async def test_a_new_run_starts_with_final_files_until_they_are_evicted(cluster,
         assert (read_by(second), second.warnings) == ("1 2", ())
         await wait_for_status(client, 8)
 
-        monkeypatch.setattr(release, "disk_level", lambda usage: release.Level.WARNING)
-        monkeypatch.setattr(release, "TARGET_FREE_BYTES", 1 << 60)
+        await release.evict(flows.members["a"].member.host, 1 << 60)
         await wait_for_status(client, 0)
         assert await client.final_files(first.run_id) == ()
         with pytest.raises(RunConflict, match="evicted to free space: ") as refusal:

@@ -154,6 +154,16 @@ def give(node: Node, quota_bytes: int) -> None:
     node.store._quota = Quota(quota_bytes)
 
 
+async def test_a_refusal_says_how_much_the_final_files_take(base: Path) -> None:
+    async with small_cluster(base, {"a": 1 << 20}) as cluster:
+        leader = await cluster.leader()
+        leader.member.host.engine.state.meta.final_file_bytes = 3 << 20
+        give(leader, leader.store.usage().used_bytes)
+        error = await until_refused(lambda: cluster.start(FILL, leader, x="y"))
+        assert "the final files of successful runs take 3.0 MiB" in error.hint
+        assert "graft prune" in error.hint
+
+
 async def test_only_new_work_is_rejected_near_the_quota(base: Path) -> None:
     async with small_cluster(base, dict.fromkeys("abc", 1 << 20)) as cluster:
         leader = await cluster.leader()
