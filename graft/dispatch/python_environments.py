@@ -69,7 +69,6 @@ class _Route:
     for_commands: CallerEnvironment | None
     digest: str = ""
     warning: str = ""  # why the declared environment is not used
-    must_warn: bool = False  # in the log of the next attempt
     error: UsageError | None = None
     selected: trio.Event | None = None  # while a selection is in progress
     for_jobs: CallerEnvironment | None = None  # that of the default worker, once a job needs it
@@ -178,7 +177,7 @@ class PythonEnvironments(Stage):
         origin, settings = caller or self._default_environment(namespace), self._hosts.settings.for_namespace(namespace)
         is_member = self._is_server and caller is None and os.environ.get(SWITCH) != AUTOMATIC
         try:
-            selected = await self._select_for(declaration, origin, settings, is_member=is_member)
+            selected = await self._select(declaration, origin, settings, not is_member or settings.builds_environments)
         except UsageError as error:
             for route in routes:
                 route.error = error
@@ -190,7 +189,7 @@ class PythonEnvironments(Stage):
                 activated = replace(activated, interpreter=os.fsencode(selected.interpreter), import_path=())
             for route in routes:
                 route.digest, route.flow = selected.digest, f"{route.flow}/{selected.digest}"
-                route.warning, route.must_warn = selected.warning, bool(selected.warning and declaration.header)
+                route.warning = selected.warning
                 if activated != origin:
                     route.for_commands = activated
                     route.for_python = activated if selected.interpreter or caller else None
@@ -207,20 +206,6 @@ class PythonEnvironments(Stage):
             return own
         variables = host_environment(os.environ, settings.pass_environment, settings.environment, None)
         return replace(own, variables=variables)
-
-    async def _select_for(
-        self, declaration: Declaration, origin: CallerEnvironment, settings: HostSettings, *, is_member: bool
-    ) -> PythonEnvironment:
-        """Select an environment. Raises UsageError only if a build fails that a member's operator has enabled."""
-        from graft.usercode.environments.selection import fallback_environment
-
-        may_build = not is_member or settings.builds_environments
-        try:
-            return await self._select(declaration, origin, settings, may_build)
-        except UsageError as error:
-            if is_member and may_build:
-                raise
-            return fallback_environment(error, os.fsdecode(origin.interpreter))
 
     async def _select(
         self, declaration: Declaration, origin: CallerEnvironment, settings: HostSettings, may_build: bool
@@ -275,9 +260,6 @@ class PythonEnvironments(Stage):
 
     def _apply(self, route: _Route, attempt: Attempt) -> None:
         assignment, attempt.warning = attempt.assignment, route.warning
-        if route.must_warn:
-            route.must_warn = False
-            assignment = replace(assignment, workspace=replace(assignment.workspace, warning=route.warning))
         if route.digest:
             assignment = replace(assignment, workspace=replace(assignment.workspace, packages=route.digest))
         if route.directory and (route.for_python is None or route.for_python.directory != route.directory):

@@ -22,19 +22,16 @@ if TYPE_CHECKING:
 
 
 def flow_environment(base: Path, file: Path | None) -> PythonEnvironment | None:
-    """Return the flow's environment, built if necessary, or None if this interpreter is used."""
+    """Return the flow's environment, built if necessary, or None if this interpreter is used. Raises UsageError."""
     if is_switched_off():
         return None
     if file is not None:
         _checked_header(file)
     if (declaration := find_declaration(base, file)) is None:
         return None
-    from graft.usercode.environments.selection import fallback_environment, select_environment
+    from graft.usercode.environments.selection import select_environment
 
-    try:
-        environment = select_environment(declaration, _report)
-    except UsageError as error:
-        environment = fallback_environment(error, sys.executable)
+    environment = select_environment(declaration, _report)
     if environment.warning:
         _warn(environment.warning)
     return environment if environment.interpreter else None

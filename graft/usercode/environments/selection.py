@@ -1,7 +1,7 @@
 """The choice of an interpreter for a flow: this one if it has what the flow declares, or else a built one.
 
-If neither is possible, the flow uses this interpreter with a warning: it may not need what is missing, and it ran in
-releases that did not read declarations.
+A failed build is an error, and so is a script header that cannot be satisfied. A flow that merely lies in a project may
+not need its packages, so where nothing can be built, it uses this interpreter with a warning.
 """
 
 from __future__ import annotations
@@ -19,11 +19,12 @@ import msgspec
 from msgspec.structs import replace
 
 from graft.errors import UsageError
-from graft.usercode.environments.declarations import Declaration
+from graft.usercode.environments.declarations import SWITCH, Declaration
 from graft.usercode.environments.installed import OWN_NAMES, Installation, Unsatisfied, Versions, canonical
 
 ACTIVE: Final = "GRAFT_ACTIVE_ENVIRONMENT"  # the `PythonEnvironment` that this command was restarted in, as JSON
 DISABLED_HINT: Final = "set `resources.build_environments = true` on the members, or install the packages there"
+OFF_HINT: Final = f"to use the packages that are installed with Graft instead, set {SWITCH}=off"
 
 
 class PythonEnvironment(msgspec.Struct, frozen=True):
@@ -48,7 +49,7 @@ class PythonEnvironment(msgspec.Struct, frozen=True):
 def select_environment(
     declaration: Declaration, notify: Callable[[str], None] = lambda _: None, *, may_build: bool = True
 ) -> PythonEnvironment:
-    """Return the environment for a flow, building it if necessary. This blocks. Raises UsageError if uv fails."""
+    """Return the environment for a flow, building it if necessary. This blocks. Raises UsageError."""
     try:
         return current_environment(declaration)
     except Unsatisfied as error:
@@ -56,15 +57,15 @@ def select_environment(
     if may_build:
         try:
             return replace(_built_environment(declaration, notify), declaration=ascii(declaration))
-        except (Unsatisfied, OSError) as error:
-            hint = f"no environment can be built: {error}"
-    return fallback_environment(UsageError(problem, hint=hint), "it")
-
-
-def fallback_environment(error: UsageError, interpreter: str) -> PythonEnvironment:
-    """Return the unchanged environment, with a warning that explains why."""
-    lines = [f"{error.message}; using {interpreter} anyway", *(error.hint or "").splitlines()]
-    return PythonEnvironment(warning="\n  ".join(lines))
+        except Unsatisfied as error:
+            hint = f"no environment can be built: {error}\n{OFF_HINT}"
+        except OSError as error:
+            raise UsageError(f"cannot build the Python environment for {declaration.source}", hint=str(error)) from None
+        except UsageError as error:
+            raise UsageError(error.message, hint=f"{error.hint}\n{OFF_HINT}" if error.hint else OFF_HINT) from None
+    if declaration.header is not None:
+        raise UsageError(problem, hint=hint)
+    return PythonEnvironment(warning="\n  ".join([f"{problem}; using it anyway", *hint.splitlines()]))
 
 
 def current_environment(declaration: Declaration) -> PythonEnvironment:

@@ -193,8 +193,9 @@ def test_member_builds_only_if_enabled(project):
     with project.member("false") as server:
         for flow in ("flow.toml", "flows"):
             assert "resources.build_environments" in project.graft(f"run {flow} {server}", 1)
-        project.graft(f"run unused.toml --id unused {server}")
-        assert "resources.build_environments" in project.graft(f"logs unused {server}")
+        # A flow that merely lies in a project may not need its packages.
+        project.write("flows/unused.toml", 'nodes.a.run = "true"')
+        project.graft(f"run flows/unused.toml {server}")
 
 
 @pytest.mark.release
@@ -208,7 +209,7 @@ def test_member_builds_headers_and_locked_projects(project):
         assert project.seen() == "222"
         project.graft(f"run flow.toml --no-bundle --no-cache {server}")
         assert project.seen() == "111"
-        project.graft(f"run unused.toml {server}", 1)
+        assert "uv cannot build" in project.graft(f"run unused.toml {server}", 2)
 
 
 @pytest.mark.release
@@ -238,14 +239,20 @@ def test_restored_runs_with_equal_plans_keep_their_own_headers(project):
     assert project.seen() == "1212"
 
 
-@pytest.mark.parametrize(
-    "text", [header("tiny==3"), "# /// script\n", '# /// script\n# requires-python = "<3"\n# ///\n']
-)
-def test_unusable_header_is_only_a_warning(project, text):
-    project.write("flow.toml", text + 'graft = 1\nnodes.a.run = "true"')
-    output = project.graft("run flow.toml")
-    assert "warning: " in output
+@pytest.mark.parametrize("text", [header("tiny==3"), '# /// script\n# requires-python = "<3"\n# ///\n'])
+def test_an_environment_that_cannot_be_built_stops_the_run(project, text):
+    project.write("flow.toml", text + 'nodes.a.run = "touch began"')
+    output = project.graft("run flow.toml", 2)
     assert "script header" in output
+    assert "GRAFT_PYTHON_ENVIRONMENT=off" in output
+    assert not (project.directory / "began").exists()
+    project.variables["GRAFT_PYTHON_ENVIRONMENT"] = "off"
+    project.graft("run flow.toml")
+
+
+def test_a_malformed_header_is_only_a_warning(project):
+    project.write("flow.toml", '# /// script\nnodes.a.run = "true"')
+    assert re.search("warning: .*script header", project.graft("run flow.toml"))
 
 
 @pytest.mark.release
