@@ -286,17 +286,6 @@ async def test_a_success_that_beats_the_cancel_is_a_success(bench: Bench) -> Non
     assert outcome.status in ("succeeded", "cancelled")  # but never anything else
 
 
-async def test_cancelled_thread_is_abandoned(bench: Bench) -> None:
-    go = bench.base / "go"
-    pending = start_step(bench, "steps:lingers", until=str(go))
-    await until((bench.base / "go.began").exists)
-    pending.cancel()
-    assert (await pending.wait()).status == "cancelled"
-    go.touch()
-    note = "graft the step was stopped, but its thread cannot be interrupted and runs until the function returns"
-    assert bench.log() == [note]
-
-
 @everywhere
 async def test_abandoned_thread_releases_its_slot(bench: Bench) -> None:
     bench.worker.limit_slots(1)

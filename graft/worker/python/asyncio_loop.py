@@ -60,9 +60,10 @@ class StepLoop(asyncio.SelectorEventLoop):
         """Call `function` in a daemon thread. An abandoned thread of the default executor would block our exit."""
         async with self._thread_slots:
             done = self.create_future()
-            trio.lowlevel.start_thread_soon(function, lambda result: self.call_soon_threadsafe(done.set_result, result))
             if (call := _current.get()) is not None:
                 _track(done, call.threads)
+                function = call.stoppable(function)
+            trio.lowlevel.start_thread_soon(function, lambda result: self.call_soon_threadsafe(done.set_result, result))
             return (await asyncio.shield(done)).unwrap()
 
     async def wait_from_trio(self, future: Future[Any]) -> None:
@@ -132,10 +133,17 @@ class AsyncioCall:
             elif isinstance(self._result, outcome.Value):
                 self._on_late_result(self._result.value)
             raise
-        finally:
-            if self.threads:
-                self._attempt.log.note("a thread of the step cannot be interrupted and runs until its function returns")
+        if self.threads:
+            self._attempt.log.note("the step has left a thread, which runs until its function returns")
         return self._result.unwrap()
+
+    def stoppable(self, function: Callable[[], Any]) -> Callable[[], Any]:
+        """Return a function for a thread, which ends with the step if that is stopped."""
+        step = self._attempt.python_step
+        # A task that a library has started inherits this call, and may use threads for other steps after it.
+        if step is None or self._finished.done():
+            return function
+        return partial(step.threads.call, function)
 
     def _start(self, function: Callable[[], Awaitable[Any]]) -> None:
         _current.set(self)

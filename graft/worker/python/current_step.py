@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Protocol, cast
 from graft.plan.start_context import StoredContext
 from graft.usercode import calling_step as library
 from graft.usercode.calling_step import OWNER_ATTRIBUTE, StepRun
+from graft.worker.python.step_threads import StepThreads
 
 if TYPE_CHECKING:
     from graft.worker.assignment import Assignment
@@ -57,6 +58,7 @@ class PythonStep:
         self.is_finished = False  # the function has returned, or its thread was abandoned
         self.is_abandoned = False  # its thread was abandoned
         self.is_in_thread = False  # the function is currently running in a thread
+        self.threads = StepThreads()  # that of the function, or those of `asyncio.to_thread`
         self.slot: ThreadSlot | None = None
         self.variables: list[bytes] = []  # `NAME=value`, added to the environment of its subprocesses
         self.arguments: dict[str, Any] = {}  # as the function received them; only if the step is cached
