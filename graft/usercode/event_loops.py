@@ -3,9 +3,10 @@
 The scan follows everything that a function refers to through user code: globals, closures, classes, instances and local
 imports. It stops at libraries, which it classifies by the imports of the module that defines the object.
 
-1. Any use of Trio selects Trio, the default. So does code that may reach Trio unseen (dynamic imports, `eval`), that
-   adapts to its loop (sniffio), or that starts an asyncio loop itself, unless it also calls `asyncio.to_thread`.
-2. Otherwise, any use of asyncio or of a library that is named after it selects asyncio.
+1. Any use of Trio selects Trio, the default. So does code that adapts to its loop (sniffio), or that starts an asyncio
+   loop itself, unless it also calls `asyncio.to_thread`.
+2. Otherwise, any use of asyncio or of a library that is named after it selects asyncio. Code that may reach Trio unseen
+   (dynamic imports, `eval`) selects Trio only if nothing needs asyncio, which a lock or a queue alone does not.
 3. A *portable* library, such as httpx, works on both, but its clients cannot move between loops. A task that uses one
    follows the other functions in its modules that use it.
 4. Otherwise, a task that awaits something runs on asyncio if one of its libraries imports only asyncio.
@@ -47,7 +48,7 @@ _NEEDS_NO_LOOP: Final = re.compile(r"is[a-z]+|\w*Error|Queue(Empty|Full)|set_eve
 _STARTS_LOOP: Final = frozenset({"run", "Runner", "new_event_loop"})
 _DYNAMIC_BUILTINS: Final = frozenset({"__import__", "eval", "exec"})
 _DYNAMIC: Final = re.compile(
-    r"(_frozen_)?importlib\S*:(import_module|module_from_spec|entry_points)|pkgutil:resolve_name|(runpy|sniffio)\b.*"
+    r"(_frozen_)?importlib\S*:(import_module|module_from_spec|entry_points)|pkgutil:resolve_name|runpy\b.*"
 )
 _PRIMITIVES: Final = re.compile(r"Lock|Event|\w*(Semaphore|Queue|Mixin)")  # these need a loop only when they block
 _ASYNCIO_NAME: Final = re.compile(r"(^|\.)aio|asyncio|\.async_api|^tornado\.")
@@ -221,6 +222,7 @@ class _Scan:
         self._paths: set[tuple[str, ...]] = set()
         self._source = functools.cache(ModuleSource)
         self._uses_primitives = False
+        self._is_dynamic = False  # it runs code that the scan cannot see
         self._asyncio_names: set[str] = set()
         seen = set()
         for value in self._values:
@@ -230,6 +232,8 @@ class _Scan:
                     self._visit(value)
         if self._asyncio_names & _STARTS_LOOP and "to_thread" not in self._asyncio_names:
             self.loops.add("trio")
+        if self._is_dynamic and not self.loops and not self.prefers_asyncio:
+            self.loops.add("trio")
         # A lock around a module's SQLite connection works on Trio, whose thread owns the connection.
         if self._uses_primitives and not any(type(value).__module__ == "sqlite3" for value in self._values):
             self.loops.add("asyncio")
@@ -237,7 +241,7 @@ class _Scan:
     def _visit(self, value: Any) -> None:
         kind = type(value)
         if value is sys.modules:
-            self.loops.add("trio")
+            self._is_dynamic = True
         elif kind is FunctionType:
             self._visit_function(value)
         elif issubclass(kind, ModuleType):
@@ -294,7 +298,7 @@ class _Scan:
         """Follow the local imports of some code, and return the other names that it reads."""
         self.awaits |= names.awaits
         if any(name in _DYNAMIC_BUILTINS for name, *_ in names.outer):
-            self.loops.add("trio")
+            self._is_dynamic = True
         for module, *attributes in names.imported:
             self._follow_import(module, attributes)
         return names.outer
@@ -351,6 +355,8 @@ class _Scan:
         """Record what the use of `module.name` implies, and return whether it is user code."""
         top = module.partition(".")[0]
         if _DYNAMIC.fullmatch(f"{module}:{name}"):
+            self._is_dynamic = True
+        if top == "sniffio":
             self.loops.add("trio")
         if loop := _loop_of(module):
             self._asyncio_names.update([name] if loop == "asyncio" else ())

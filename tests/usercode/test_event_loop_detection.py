@@ -84,6 +84,10 @@ async def trio_unloaded():
 async def trio_imported_by_name(name):
     import importlib
     async with limit: await importlib.import_module(name).sleep(1)
+async def asyncio_imported_by_name(name):
+    import importlib
+    await asyncio.sleep(1, importlib.import_module(name))
+async def asyncio_evaluated(text): await asyncio.sleep(eval(text))
 async def trio_builtin_import(name):
     async with limit: await __import__(name).sleep(1)
 async def trio_loaded_module(name):
