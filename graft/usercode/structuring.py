@@ -35,8 +35,10 @@ from graft.usercode.annotations import class_fields
 from graft.usercode.secret import Secret
 
 Converter = Callable[[Any], Any]
-IsInstance = Callable[[type], bool]
-"""A test of whether a value's producer declares that it returns instances of a class."""
+IsInstance = Callable[[type], bool | None]
+"""A test of whether the tables in a value are stored instances of a class. It is None for a literal of a flow, because
+a plan does not record that.
+"""
 UNIONS = (typing.Union, types.UnionType)
 
 
@@ -236,7 +238,9 @@ class Structurer:
                 key: fields[key] if key in fields else self.convert(Any, part, location) for key, part in value.items()
             }
         if self._is_instance and has_hooks(cls) and len(fields) == len(hints):
-            return _restore(cls, fields, self._is_instance)
+            is_instance = self._is_instance(cls)
+            if is_instance is not False:
+                return _restore(cls, fields, is_literal=is_instance is None)
         return self.construct(cls, fields)
 
 
@@ -299,12 +303,11 @@ def _construct(cls: Any, fields: dict[str, Any]) -> Any:
     return instance
 
 
-def _restore(cls: Any, fields: dict[str, Any], is_instance: IsInstance) -> Any:
-    """Rebuild an instance whose hook has probably run before.
+def _restore(cls: Any, fields: dict[str, Any], *, is_literal: bool) -> Any:
+    """Rebuild an instance whose hook has run before, so its fields keep their values.
 
-    JSON does not tell an instance from a dict with the same keys. A hook that validates or normalizes is right for
-    both, so it runs. One that changes the fields every time it runs, or needs an `InitVar`, is skipped. The
-    fields of a declared instance always keep their values.
+    The hook runs on a copy, for the attributes that it derives and that JSON does not hold. A literal may also be a
+    dict, so it gets the fields from a hook that is right for both: one that validates or normalizes.
     """
     hook = getattr(cls, "__post_init__", None)
     if hook is not None and len(inspect.signature(hook).parameters) > 1:
@@ -312,7 +315,7 @@ def _restore(cls: Any, fields: dict[str, Any], is_instance: IsInstance) -> Any:
     try:
         instance = _construct(cls, copy.deepcopy(fields))
     except Exception:
-        if issubclass(cls, msgspec.Struct) or not is_instance(cls):
+        if issubclass(cls, msgspec.Struct) or is_literal:
             raise
         return _assign(object.__new__(cls), fields)
     once = field_values(instance)
@@ -320,7 +323,7 @@ def _restore(cls: Any, fields: dict[str, Any], is_instance: IsInstance) -> Any:
         return instance
     with suppress(Exception):  # a hook that rejects its own output
         if field_values(_construct(cls, copy.deepcopy(once))) == once:
-            inputs = () if is_instance(cls) else {name for name, _, _ in class_fields(cls) or ()}
+            inputs = {name for name, _, _ in class_fields(cls) or ()} if is_literal else ()
             return _assign(instance, {name: part for name, part in fields.items() if name not in inputs})
         return _assign(instance if isinstance(instance, msgspec.Struct) else object.__new__(cls), fields)
     return (
@@ -330,13 +333,13 @@ def _restore(cls: Any, fields: dict[str, Any], is_instance: IsInstance) -> Any:
     )
 
 
-def is_reset_by_hook(instance: Any) -> bool:
-    """Return whether a field would change if an undeclared instance were stored and rebuilt."""
-    if has_hooks(type(instance)):
-        with suppress(Exception):  # the receiving step reports the error
-            fields = field_values(instance)
-            return field_values(_restore(type(instance), fields, lambda _: False)) != fields
-    return False
+def is_changed_by_hook(instance: Any) -> bool:
+    """Return whether an instance would change or be rejected if it were constructed from its fields, like a dict."""
+    fields = field_values(instance)
+    try:
+        return bool(field_values(_construct(type(instance), copy.deepcopy(fields))) != fields)
+    except Exception:
+        return True
 
 
 def _assign(instance: Any, fields: dict[str, Any]) -> Any:

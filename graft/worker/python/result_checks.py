@@ -24,7 +24,6 @@ from graft.plan.python_types import (
     SEQUENCES,
     PythonType,
     ValuePath,
-    annotated_type,
     class_kind,
     field_values,
     is_zoned,
@@ -35,7 +34,7 @@ from graft.plan.signature import Signature
 from graft.usercode import NodeResult, PythonFunction
 from graft.usercode.losses import Loss, ambiguous_parts, find_losses, is_untyped, members_of, part_annotation
 from graft.usercode.signatures import resolved_signature, result_annotation, result_type
-from graft.usercode.structuring import IsInstance, is_reset_by_hook
+from graft.usercode.structuring import IsInstance, has_hooks, is_changed_by_hook
 from graft.worker.code_provider import Resolver
 from graft.worker.failures import StepFailure
 
@@ -59,17 +58,18 @@ _PLAIN: Final = frozenset({str, int, float, bool, type(None)})
 
 def constructed_arguments(function: PythonFunction, dataflow: StepDataflow, resolve: Resolver) -> dict[str, IsInstance]:
     """Return the arguments that come from Python code: results of functions, and literals of a Python flow."""
-    producers = dict.fromkeys(dataflow.literal_arguments if function.is_task else (), ()) | dataflow.returned_arguments
-    return {name: partial(_is_returned, targets, resolve) for name, targets in producers.items()}
+    literals = dataflow.literal_arguments if function.is_task else ()
+    producers = dict.fromkeys(literals, ()) | dataflow.returned_arguments
+    return {name: partial(_is_instance, targets, name in literals, resolve) for name, targets in producers.items()}
 
 
-def _is_returned(targets: tuple[str, ...], resolve: Resolver, cls: type) -> bool:
-    """Return whether one of the functions declares `cls` in its result. Called only if a hook changes a value."""
+def _is_instance(targets: tuple[str, ...], has_literal: bool, resolve: Resolver, cls: type) -> bool | None:
+    """Return whether one of the functions declares `cls` in its result. An undeclared instance has a hint instead."""
     for target in targets:
         with suppress(Exception):  # its module may be importable only where that step ran
             if cls.__qualname__ in class_names(result_type(resolve(target))):
                 return True
-    return False
+    return None if has_literal else False
 
 
 def class_names(type_: PythonType) -> set[str]:
@@ -102,24 +102,6 @@ def check_handoffs(function: PythonFunction, result: Any, dataflow: StepDataflow
         return
     handoffs, declared = _visible_handoffs(function, dataflow), result_type(function)
     _check("the result", result, declared, uses_in_tasks(handoffs, partial(resolved_signature, resolve)), False)
-    root = _Located(result, class_kind(result.__class__), declared, "the result")
-    for handoff in handoffs:
-        undeclared: set[str] = set()
-        with suppress(Exception):  # its module may be importable only where that step runs
-            annotation = resolve(handoff.target).params[str(handoff.position[0])].annotation
-            undeclared = class_names(annotated_type(annotation)) - class_names(declared)
-        parts, seen = list(_follow(root, handoff.path)) if undeclared else [], set()
-        for part in parts:  # extended with nested values while iterating
-            if (name := type(part.value).__qualname__) in undeclared and is_reset_by_hook(part.value):
-                raise StepFailure(
-                    "output_schema",
-                    f"{part.where} has the undeclared type {name}, whose post-init hook would reset a field "
-                    f"before {handoff.target} receives it",
-                    f"declare the {name} in the function's return annotation",
-                )
-            if id(part.value) not in seen:
-                seen.add(id(part.value))
-                parts += _step(part, None)
 
 
 def handoff_losses(
@@ -131,10 +113,29 @@ def handoff_losses(
     """
     yield from (("", loss) for loss in find_losses(result, result_annotation(function)))
     root = _Located(result, class_kind(result.__class__), ANY, "")
+    yield from (("", loss) for loss in _undeclared_instances(root, function))
     for handoff, annotation in _annotated_handoffs(function, dataflow, resolve):
         for part in _follow(root, handoff.path):
             for loss in find_losses(part.value, annotation, part.where):
                 yield f"`{handoff.position[0]}` of {handoff.target}", loss
+
+
+def _undeclared_instances(root: _Located, function: PythonFunction) -> Iterator[Loss]:
+    """Yield an instance of each class whose post-init hook would do harm if a receiver took the instance for a dict."""
+    if _is_builtin(root.value):
+        return
+    settled = class_names(result_type(function))
+    parts = [root]
+    seen = set()
+    for part in parts:  # extended with nested values while iterating
+        cls = type(part.value)
+        is_open = cls.__qualname__ not in settled and part.kind in MAPPINGS and has_hooks(cls)
+        if is_open and is_changed_by_hook(part.value):
+            settled.add(cls.__qualname__)
+            yield Loss(part.where, part.value, is_untyped=False)
+        if id(part.value) not in seen:
+            seen.add(id(part.value))
+            parts += _step(part, None)
 
 
 def ambiguous_receivers(

@@ -65,6 +65,10 @@ def test_a_step_gets_its_arguments_as_they_were_at_the_call(graft, flow_of, body
     assert result_of(graft("run", flow_of(body, head=TASKS), "-q")) == expected
 
 
+def test_an_undeclared_instance_keeps_a_field_that_its_hook_would_reset(graft, flow_of):
+    assert result_of(graft("run", flow_of("return status(paid())", head=TASKS), "-q")) == "paid"
+
+
 @pytest.mark.parametrize(
     ("body", "message"),
     [
@@ -97,9 +101,8 @@ def test_a_flow_that_would_differ_from_python_does_not_compile(flow_of, body, me
             ("exceeds(loose('1200'), loose('500'))", "`a > b` in `money:exceeds`"),
             ("largest(loose.map(['9', '10'], executor='process'))", "`max(prices)`"),
             ("dearest(order())", "the result.lines[0].net has the undeclared type Decimal"),
-            ("status(paid())", "would reset a field"),
         ],
-        in_ci={0, 2, 3},
+        in_ci={0, 2},
     ),
 )
 def test_a_step_fails_if_a_later_task_would_misread_its_result(graft, flow_of, body, message):

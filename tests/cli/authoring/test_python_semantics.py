@@ -276,6 +276,12 @@ def test_a_declared_instance_keeps_a_field_that_its_hook_would_reset(graft, flow
     assert result_of(graft("run", flow_of("return see(edited())", head=head), "-q")) == "Email(text='B')"
 
 
+def test_the_hook_runs_for_a_returned_dict_and_not_again_for_an_instance(graft, flow_of):
+    head = CLASSES % ("[{'cents': 1}, Price(2)]", "list[Price]")
+    result = graft("run", flow_of("return see(make().x)", head=head), "-q")
+    assert result_of(result) == "[Price(cents=100), Price(cents=200)]"
+
+
 def test_outside_input_is_still_constructed(graft, flow_of):
     target = flow_of("return see(x)", "x: Price", CLASSES % (0, "Price"))
     assert result_of(graft("run", target, "-q", "--x", '{"cents": 1}')) == "Price(cents=100)"
