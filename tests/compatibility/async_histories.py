@@ -10,14 +10,13 @@ A local run stores the absolute directory of its flow, so the archive is always 
 also lets the release finish the runs, which must give the results of `expected_outcomes`.
 """
 
-import fcntl
 import json
 import os
 import shutil
 import subprocess
 import sys
 import tempfile
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager
 from importlib.metadata import version
 from pathlib import Path
 
@@ -28,6 +27,7 @@ from tests.compatibility.releases import (
     FIXTURES,
     V0_3_0,
     check_out,
+    claim_directory,
     open_mixed_fleet,
     unpack_archive,
 )
@@ -131,28 +131,6 @@ def installed_versions():
     return {"python": "{}.{}".format(*sys.version_info), **{library: version(library) for library in LIBRARIES}}
 
 
-@contextmanager
-def claim_directory():
-    """Create `DIRECTORY` for the block, after waiting for any other process that uses it."""
-    lock = os.open(DIRECTORY.with_suffix(".lock"), os.O_RDONLY | os.O_CREAT, 0o644)
-    try:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        _remove_directory()
-        DIRECTORY.mkdir(mode=0o700)
-        try:
-            yield
-        finally:
-            _remove_directory()
-    finally:
-        os.close(lock)
-
-
-def _remove_directory():
-    for directory, _, _ in os.walk(DIRECTORY):
-        os.chmod(directory, 0o700)  # A shared workspace is read-only.
-    shutil.rmtree(DIRECTORY, ignore_errors=True)
-
-
 def unpack(release):
     """Unpack the archive, edit the project as its author might have since, and return the recorded versions."""
     unpack_archive(f"{release}-async", DIRECTORY)
@@ -204,9 +182,9 @@ def record(release, program):
 def main(release):
     with tempfile.TemporaryDirectory() as code:
         program = check_out(release, Path(code))
-        with claim_directory():
+        with claim_directory(DIRECTORY):
             record(release, program)
-        with claim_directory():
+        with claim_directory(DIRECTORY):
             unpack(release)
             outcomes = [*drive(program, "finish", OUTCOMES).items(), *trio.run(finish_deployed, program).items()]
     task_group = dict(outcomes)["task_group"]

@@ -12,26 +12,22 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.compatibility import app_runs, async_histories, background_runs, make_fixture
+from tests.compatibility import app_runs, async_histories, background_runs, killed_runs, make_fixture
 from tests.compatibility.async_histories import python_of
 from tests.compatibility.releases import FIXTURES, check_out
 
 HERE = Path(__file__).parent
 
 
-def record_surface(release, checkout, program):
-    facts = subprocess.check_output([*python_of(program), HERE / "public_surface.py", checkout, *program])
-    (HERE / "surface" / f"{release}.txt").write_bytes(facts)
-
-
 def record_protocol(release, checkout, program):
-    """Describe the release's version of the protocol of apps, unless an earlier release has the same version."""
+    """Describe the release's protocol of apps, in place of that of the release before it."""
     python = [*python_of(program), "-P"]
     code = "from graft.worker.hosts.app_wire import VERSION; print(VERSION)"
     version = int(subprocess.check_output([*python, "-c", code]))
-    file = HERE / "protocol" / f"{version}.txt"
-    if not file.exists():
-        file.write_bytes(subprocess.check_output([*python, HERE / "worker_protocol.py"]))
+    description = subprocess.check_output([*python, HERE / "worker_protocol.py"])
+    for file in (HERE / "protocol").glob("*.txt"):
+        file.unlink()
+    (HERE / "protocol" / f"{version}.txt").write_bytes(description)
 
 
 def record_stored_data(release, checkout, program):
@@ -50,9 +46,9 @@ def record_engine_logs(release, checkout, program):
 
 
 PARTS = {
-    "surface": record_surface,
     "protocol": record_protocol,
     "stored-data": record_stored_data,
+    "killed": lambda release, *_: killed_runs.main(release),
     "engine-logs": record_engine_logs,
     "app": lambda release, *_: app_runs.main(release),
     "background": lambda release, *_: background_runs.main(release),

@@ -2,7 +2,7 @@
 
 Append `-encrypted` to the release to record it with a master key. The archive in `fixtures/` contains:
 
-* `standalone/`: the directory of a `graft run` that was killed, with unapplied log entries;
+* `standalone/`: the directory of four local runs, the last of which was killed (`killed_runs.py` records log tails);
 * `data/a`, `data/b`, `data/c`: a killed cluster. `b` has installed a snapshot, and `c` has missed every run in `RUNS`;
 * `backup`: a backup of that cluster;
 * `outputs.json`: the release's own view of the standalone runs.
@@ -23,7 +23,7 @@ from pathlib import Path
 
 import trio
 
-from tests.compatibility.releases import FIXTURES, KEY, KEY_VARIABLE, V0_1_0_FORMAT_1, open_mixed_fleet
+from tests.compatibility.releases import FIXTURES, KEY, KEY_VARIABLE, open_mixed_fleet
 from tests.support.waiting import until_sync
 
 RUNS = {"finished": 0, "failed": 1, "sleeping": 3, "crashed": None}  # exit codes of `graft run --no-wait`
@@ -102,10 +102,9 @@ def record_standalone(graft, flow_file):
     Path("outputs.json").write_text(json.dumps(outputs))
 
 
-async def record_cluster(release, graft, flow_file):
-    retained = "storage.keep_log_entries" if release == V0_1_0_FORMAT_1 else "storage.retain_entries"
+async def record_cluster(graft, flow_file):
     program = ["env", "-u", "PYTHONPATH", graft]  # the fleet would put this tree on its path
-    async with open_mixed_fleet(Path(), settings={retained: 100}) as fleet:
+    async with open_mixed_fleet(Path(), settings={"storage.retain_entries": 100}) as fleet:
         for member in "abc":
             fleet.start(member, program)
         await fleet.all_live()
@@ -150,7 +149,7 @@ def main(release, executable):
         flow_file.write_text(FLOW.replace("FLOW_FILE", flow_file.name))
         try:
             record_standalone(graft, flow_file)
-            trio.run(record_cluster, release, graft, flow_file)
+            trio.run(record_cluster, graft, flow_file)
         finally:
             flow_file.unlink()
         pack(release, Path(), ["standalone", "data", "backup", "outputs.json"])

@@ -4,11 +4,12 @@ import fcntl
 import io
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
 import tarfile
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 
 import pytest
@@ -29,6 +30,7 @@ V0_8_0 = "71d55a62d"
 V0_9_0 = "48bfe44c6"
 RELEASES = (V0_1_0_FORMAT_1, V0_1_0, V0_2_0, V0_3_0, V0_4_0, V0_5_0, V0_6_0, V0_7_0, V0_8_0, V0_9_0)
 PREVIOUS = RELEASES[-1]
+UNSUPPORTED = RELEASES[-2]  # the newest release that this tree does not talk to
 VERSIONS = {release: f"0.{minor}.0" for minor, release in enumerate(RELEASES[2:], 2)}
 CLUSTER_VERSIONS = {release: version for version, release in enumerate(RELEASES[1:], 10)}
 # This is `app_wire.VERSION` in the previous release, because only a freeze records a version.
@@ -58,6 +60,28 @@ def unpack_fixture(release, directory):
     """Unpack the archive that `make_fixture` wrote, and return the release's own output for each command line."""
     unpack_archive(release, directory)
     return json.loads((directory / "outputs.json").read_text())
+
+
+@contextmanager
+def claim_directory(directory):
+    """Create a directory with a fixed path for the block, after waiting for any other process that uses it."""
+    lock = os.open(directory.with_suffix(".lock"), os.O_RDONLY | os.O_CREAT, 0o644)
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        _remove_directory(directory)
+        directory.mkdir(mode=0o700)
+        try:
+            yield
+        finally:
+            _remove_directory(directory)
+    finally:
+        os.close(lock)
+
+
+def _remove_directory(directory):
+    for path, _, _ in os.walk(directory):
+        os.chmod(path, 0o700)  # A shared workspace is read-only.
+    shutil.rmtree(directory, ignore_errors=True)
 
 
 def check_out(release, directory, paths=("graft", "dsl")):

@@ -9,15 +9,15 @@ import trio
 
 from tests.compatibility.async_histories import (
     DEPLOYED,
+    DIRECTORY,
     EXPECTED,
     LIBRARIES,
-    claim_directory,
     drive,
     finish_deployed,
     installed_versions,
     unpack,
 )
-from tests.compatibility.releases import V0_3_0, releases_since
+from tests.compatibility.releases import V0_3_0, claim_directory, releases_since
 from tests.support.matrices import release_except
 
 pytestmark = [
@@ -29,7 +29,7 @@ pytestmark = [
 @pytest.fixture
 def changed_libraries(release):
     """Unpack the runs, and yield the libraries whose version differs from the recorded one."""
-    with claim_directory():
+    with claim_directory(DIRECTORY):
         recorded = unpack(release)
         installed = installed_versions()
         if installed["python"] != recorded["python"]:
