@@ -42,12 +42,6 @@ STAGES = [
     ),
     # Without the fork server, every command does its own imports.
     Stage("manual", "pytest -n auto docs", ("docs",), {"GRAFT_TEST_FORK": "0"}),
-    Stage(
-        "previous",
-        f"{PYTHON} -m tests.compatibility.previous_suite",
-        (*PRODUCT, "tests/compatibility", "tests/cli/conftest.py", "tests/support/forking"),
-        SERVERS,
-    ),
     Stage("field", f"{PYTHON} -m tests.field --jobs 2", (*PRODUCT, "tests/field")),
     Stage("field-cluster", f"{PYTHON} -m tests.field.cluster", (*PRODUCT, "tests/field")),
     Stage("field-busy", f"{PYTHON} -m tests.field.cluster --at-once", (*PRODUCT, "tests/field")),

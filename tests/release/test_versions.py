@@ -17,11 +17,11 @@ from tests.release import versions
 from tests.release.versions import (
     CHANGELOG,
     CHART,
-    DIFFERENCES,
     ENGINE,
     JOB_COMMAND,
     MESSAGES,
     RELEASES,
+    TRANSPORT,
     VERSION,
     ReleaseError,
     plan_dating,
@@ -48,14 +48,14 @@ def commit(root: Path, edits: versions.Edits) -> None:
 @pytest.fixture
 def root(tmp_path: Path) -> Path:
     """Return a repository that is ready for its release, which this tree is not at all times."""
-    for file in (VERSION, ENGINE, JOB_COMMAND, CHART, RELEASES, DIFFERENCES, MESSAGES):
+    for file in (VERSION, ENGINE, JOB_COMMAND, CHART, RELEASES, TRANSPORT, MESSAGES):
         (tmp_path / file).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(versions.ROOT / file, tmp_path / file)
     engine = re.sub(r"(?<=\nCLUSTER_VERSION: Final = )\d+", str(MINOR + 9), (tmp_path / ENGINE).read_text())
     changelog = "# Changelog\n\n## Unreleased\n\n- News.\n"
     shutil.copytree(versions.ROOT / "tests/compatibility/protocol", tmp_path / "tests/compatibility/protocol")
     git(tmp_path, "init", "--quiet")
-    commit(tmp_path, {ENGINE: engine, CHANGELOG: changelog, DIFFERENCES: '# Help.\n"test" = "A wrong result."\n'})
+    commit(tmp_path, {ENGINE: engine, CHANGELOG: changelog})
     return tmp_path
 
 
@@ -70,15 +70,20 @@ def test_a_release_is_dated_and_frozen(root: Path) -> None:
     git(root, "tag", "--annotate", "--message=Release", f"v{__version__}")
     tagged = git(root, "rev-parse", "--short=9", "HEAD")
     # Later commits are not part of the release.
-    commit(root, {ENGINE: "RULES: Final = 999\n"})
+    commit(root, {ENGINE: (root / ENGINE).read_text().replace(f"\nRULES: Final = {RULES}", "\nRULES: Final = 999")})
     commit(root, plan_freezing(root, __version__))
     assert runpy.run_path(str(root / VERSION))["__version__"] == FOLLOWING
-    assert runpy.run_path(str(root / JOB_COMMAND))["EARLIER_RELEASES"][__version__] == RULES
+    assert runpy.run_path(str(root / JOB_COMMAND))["EARLIER_RELEASES"] == {__version__: RULES}
     releases = runpy.run_path(str(root / RELEASES))
     assert releases["PREVIOUS"] == tagged
     assert releases["VERSIONS"][tagged] == __version__
     assert releases["CLUSTER_VERSIONS"][tagged] == MINOR + 9
-    assert (root / DIFFERENCES).read_text() == "# Help.\n"
+    engine = (root / ENGINE).read_text()
+    assert f"\nFLOOR_VERSION: Final = {MINOR + 9}\n" in engine
+    assert f"_RULES_SINCE: Final = {{FLOOR_VERSION: {RULES}, " in engine
+    member_conflict = runpy.run_path(str(root / TRANSPORT))["member_conflict"]
+    assert f"runs a Graft before {__version__}" in member_conflict("a", MINOR + 8, MINOR + 10)
+    assert member_conflict("a", MINOR + 9, MINOR + 10) is None
     assert f"this is graft {FOLLOWING}" in (root / MESSAGES).read_text()
 
 

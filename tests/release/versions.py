@@ -1,7 +1,8 @@
 """The mechanical edits of a release: `nox -s version -- date|freeze VERSION`. CONTRIBUTING.md has the checklist.
 
-`date` prepares the commit that gets the tag. `freeze` makes the tagged commit the previous release, and starts the next
-version. Each computes all its edits before it writes one, so a refusal leaves the tree unchanged. Neither commits.
+`date` prepares the commit that gets the tag. `freeze` makes the tagged commit the previous release, moves the floor to
+it, and starts the next version. Each computes all its edits before it writes one, so a refusal leaves the tree
+unchanged. Neither commits.
 """
 
 from __future__ import annotations
@@ -16,15 +17,15 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 VERSION = "graft/version.py"
 ENGINE = "graft/engine/commands.py"
+TRANSPORT = "graft/transport/compatibility.py"
 JOB_COMMAND = "graft/executors/jobs/command.py"
 CHANGELOG = "CHANGELOG.md"
 CHART = "examples/deploy/helm/Chart.yaml"
 RELEASES = "tests/compatibility/releases.py"
-DIFFERENCES = "tests/compatibility/expected_differences.toml"
 MESSAGES = "tests/bad_input/messages.txt"
 
 CLUSTER_VERSION_OFFSET = 9
-"""Release 0.N supports cluster version N+9. The manual says so, and `releases.py` relies on it."""
+"""Release 0.N supports cluster version N+9. `releases.py` relies on it."""
 
 Edits = dict[str, str]
 """The new text of each file, by its path in the tree."""
@@ -56,7 +57,7 @@ def plan_dating(root: Path, version: str, today: datetime.date) -> Edits:
 
 
 def plan_freezing(root: Path, version: str) -> Edits:
-    """Return the edits that add the tagged release to the earlier ones, and raise the tree's version."""
+    """Return the edits that add the tagged release to the earlier ones, move the floor, and raise the version."""
     minor = _check_tree(root, version)
     commit = find_tagged_commit(root, version)
     if not _is_dated(_git(root, "show", f"{commit}:{CHANGELOG}"), version):
@@ -68,11 +69,14 @@ def plan_freezing(root: Path, version: str) -> Edits:
     edits: Edits = {}
     _replace(edits, root, VERSION, re.escape(version), following)
     _replace(edits, root, MESSAGES, re.escape(f"graft {version}"), f"graft {following}")
-    _replace(edits, root, JOB_COMMAND, r"^EARLIER_RELEASES: Final = \{", rf'\g<0>"{version}": {rules}, ')
     _replace(edits, root, RELEASES, r"^(RELEASES = \([^)]*\w),?\s*\)", rf'{name} = "{commit}"\n\1, {name})')
-    # The entries name tests of the release before this one.
-    lines = (root / DIFFERENCES).read_text().splitlines(keepends=True)
-    edits[DIFFERENCES] = "".join(line for line in lines if line.startswith("#"))
+
+    floor = f"FLOOR_VERSION: Final = {minor + CLUSTER_VERSION_OFFSET}"
+    for file in (ENGINE, TRANSPORT):
+        _replace(edits, root, file, r"^FLOOR_VERSION: Final = \d+", floor)
+    _replace(edits, root, ENGINE, r"\{FLOOR_VERSION: \d+", f"{{FLOOR_VERSION: {rules}")
+    _replace(edits, root, TRANSPORT, re.escape(f"0.{minor - 1}.0"), version)
+    _replace(edits, root, JOB_COMMAND, r"^(EARLIER_RELEASES: Final = ).+", rf'\1{{"{version}": {rules}}}')
     return edits
 
 
@@ -108,7 +112,8 @@ def _find_constant(source: str, name: str) -> int:
 
 
 def _replace(edits: Edits, root: Path, file: str, pattern: str, replacement: str) -> None:
-    edits[file], count = re.subn(pattern, replacement, (root / file).read_text(), flags=re.MULTILINE)
+    text = edits.get(file) or (root / file).read_text()
+    edits[file], count = re.subn(pattern, replacement, text, flags=re.MULTILINE)
     if count == 0:
         raise ReleaseError(f"nothing in {file} matches {pattern}: update tests/release/versions.py")
 
@@ -125,7 +130,7 @@ def write_edits(root: Path, edits: Edits) -> None:
 
 def _freeze(version: str) -> None:
     write_edits(ROOT, plan_freezing(ROOT, version))
-    subprocess.run([sys.executable, "-m", "ruff", "format", "--quiet", JOB_COMMAND, RELEASES], cwd=ROOT, check=True)
+    subprocess.run([sys.executable, "-m", "ruff", "format", "--quiet", RELEASES], cwd=ROOT, check=True)
     # A new process sees the edited list of releases.
     recorder = ["-m", "tests.compatibility.freeze", find_tagged_commit(ROOT, version)]
     if subprocess.call([sys.executable, *recorder], cwd=ROOT) != 0:
