@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from typing import Any
 
 import msgspec
@@ -14,13 +14,16 @@ from graft.plan.types import convert, render_type
 from graft_dsl.suggest import closest, format_names, quoted
 
 
-def coerce_params(flow: Plan | Iterable[Param], raw: Mapping[str, Any], *, from_text: bool = True) -> dict[str, Any]:
+def coerce_params(
+    flow: Plan | Iterable[Param], raw: Mapping[str, Any], *, from_text: bool | Container[str] = True
+) -> dict[str, Any]:
     """Convert `raw` to the declared param types and fill in defaults.
 
     Args:
         flow: A plan, or its param declarations.
         raw: Command-line strings or typed values, by param name.
-        from_text: Parse a string given for an `any` param as JSON, if possible.
+        from_text: Whether strings come from a command line, or the names of those that do. There, `null` is null for an
+            optional param, and a string for an `any` param is parsed as JSON if possible.
 
     Raises:
         InvalidParams: With every missing, unknown or invalid param.
@@ -30,7 +33,8 @@ def coerce_params(flow: Plan | Iterable[Param], raw: Mapping[str, Any], *, from_
     values: dict[str, Any] = {}
     for name, param in params.items():
         if name in raw:
-            value, violations = _coerce(param, raw[name], from_text)
+            is_text = from_text if isinstance(from_text, bool) else name in from_text
+            value, violations = _coerce(param, raw[name], is_text)
             values[name] = value
             problems += violations
         elif param.default is not None:

@@ -24,7 +24,6 @@ import click
 import msgspec
 from click.core import ParameterSource
 
-from graft.cli.render.terminal import warn
 from graft.errors import UsageError
 from graft.plan import Block, Param
 from graft.plan.quantities import render_measure
@@ -168,14 +167,12 @@ def _toml(text: str) -> dict[str, Any]:
 
 
 def _joined(flag: str, values: Sequence[str]) -> list[Any]:
-    """Combine every occurrence of a list option into one list."""
+    """Combine every occurrence of a list option into one list. Only an option that is given once is split."""
     items: list[Any] = []
-    is_split = False
     for value in values:
         text = value.strip()
         if text[:1] not in ("[", "{"):
-            items += [part.strip() for part in text.split(",")] if text else []
-            is_split |= "," in text
+            items += [value] if len(values) > 1 else [part.strip() for part in text.split(",") if text]
             continue
         try:
             parsed = read_json(text)
@@ -183,8 +180,6 @@ def _joined(flag: str, values: Sequence[str]) -> list[Any]:
             hint = "a value that begins with [ or { is read as JSON"
             raise UsageError(f"{flag}: {_describe_error(error)}", hint=hint) from None
         items += parsed if isinstance(parsed, list) else [parsed]
-    if is_split and len(values) > 1:
-        warn(f"""{flag} is repeated, and a value was also split at a comma; to keep it whole: {flag} '["a, b"]'""")
     return items
 
 

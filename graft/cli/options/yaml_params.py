@@ -7,7 +7,6 @@ and Python agree on its value.
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Iterable
 from typing import Any, Final
@@ -43,10 +42,6 @@ def parse_yaml_params(text: str, params: Iterable[Param], input_types: Iterable[
     types = {param.name: param.type for param in params}
     type_ = _refined(("record", tuple(types.items())), ("record", tuple(input_types)))
     table = root and _Reader(len(text) + MAX_EXPANSION).value(root, type_)
-    if isinstance(table, dict):  # a string for an untyped parameter is parsed as JSON, so "12" needs its quotes
-        for name, value in table.items():
-            if isinstance(value, str) and head(_required(types.get(name, "string"))) == "any":
-                table[name] = json.dumps(value)
     return {} if table is None else table
 
 

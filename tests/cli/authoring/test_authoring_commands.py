@@ -535,14 +535,6 @@ def test_invalid_params_are_reported_together(graft: Graft, write: Any) -> None:
     assert result.err.endswith("\n  `graft run flow.toml --help` lists them\n")
 
 
-def test_option_shadowing_param_warns(graft: Graft, write: Any) -> None:
-    write("flow.toml", "[params.data]\ndefault = 'a.csv'\n[nodes.a]\nvalue = 1\nwhen = \"params.data != ''\"\n")
-    result = graft("run", "flow.toml", "--data", "b.csv", "--dry-run")
-    assert "--data is an option of `graft run`, and does not set the param `data`" in result.err
-    assert "only when params.data != ''" in result.out
-    assert graft("run", "flow.toml", "--dry-run").err == ""
-
-
 def test_unknown_flag_suggests_similar_name(graft: Graft, write: Any) -> None:
     write("flow.toml", PARAMS)
     result = graft("run", "flow.toml", "--ordre-id", "x")

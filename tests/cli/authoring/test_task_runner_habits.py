@@ -96,17 +96,6 @@ def test_a_default_target_that_was_not_selected_gets_no_warning(graft, write, se
     assert "was skipped" not in result.err
 
 
-@pytest.mark.parametrize(
-    ("values", "count", "warns"),
-    [(["a, b", "c"], 3, True), (["a, b"], 2, False), (["a", "b"], 2, False), (['["a, b"]', "c"], 2, False)],
-)
-def test_a_repeated_option_that_is_also_split_gets_a_warning(graft, write, values, count, warns):
-    write("flow.toml", 'params.files.type = "list[string]"\nnodes.a.value = 1\noutputs.n = "${ len(params.files) }"')
-    result = graft("run", "flow.toml", *(f"--files={value}" for value in values))
-    assert json.loads(result.out) == {"n": count}
-    assert ("split at a comma" in result.err) == warns
-
-
 PATHS = """
 params.root.type = "string"
 outputs.path = "${ build.out.path }"
