@@ -1,8 +1,9 @@
 """Keys of a message that resemble a field which it omits, and which would silently get its default.
 
 A message may have unknown keys, because its sender may be newer than the flow, or another company's webhook. Even `_id`
-need not be meant for `id`, so a resemblance only ever gets a warning. `graft.usercode.message_keys` searches Python
-classes, whose aliases a plan's type does not show.
+need not be meant for `id`, so a resemblance only gets a warning, unless a person has typed the message
+(`graft.use_cases.operations.messages`). `graft.usercode.message_keys` searches Python classes, whose aliases a plan's
+type does not show.
 """
 
 from __future__ import annotations

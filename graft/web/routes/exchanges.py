@@ -2,24 +2,19 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import Annotated
 
 from attrs import frozen
 from msgspec import Meta
 
-from graft.api.inspection import OutlineQuery, RequestQuery, RequestView, StartedQuery
-from graft.api.json_records import walk_steps
+from graft.api.inspection import RequestQuery, RequestView, StartedQuery
 from graft.api.params import ParamView, param_view
 from graft.api.protocol import RunReader
-from graft.plan.actions import WaitAction
-from graft.plan.calls import FORM_LABEL, MAX_REQUEST_ID
+from graft.plan.calls import MAX_REQUEST_ID
 from graft.plan.params import Param
-from graft.plan.records import Node
-from graft.plan.types import Type, head, parse_type, render_type
-from graft.reasons import parse_reason
+from graft.plan.types import Type, head, render_type
 from graft.statuses import REQUEST_PREFIX
-from graft.use_cases.analysis.outline import run_nodes
+from graft.use_cases.operations.messages import read_message_types
 from graft.web.records import Cursor, Limit, RunRow, decode_cursor, encode_cursor, run_row
 from graft.web.routing import Route
 
@@ -96,25 +91,12 @@ async def list_signal_forms(reader: RunReader, run_id: str) -> RequestForms:
 
 
 async def _read_forms(reader: RunReader, run_id: str, *, of_requests: bool) -> RequestForms:
-    view = (await reader.inspect(OutlineQuery(run_id))).view
-    waiting = {step.path: step.reason for step in walk_steps(view.steps) if step.status == "waiting"}
-    forms: dict[str, RequestForm] = {}
-    for path, node in run_nodes(view).items():
-        if not isinstance(node.action, WaitAction) or not node.action.signal:
-            continue
-        if node.action.signal.startswith(REQUEST_PREFIX) == of_requests:
-            name = node.action.signal.removeprefix(REQUEST_PREFIX)
-            if name not in forms or not forms[name].is_awaited:
-                forms[name] = _form(name, _data_type(node), parse_reason(waiting.get(path, "")).kind == "signal")
-    return RequestForms(sorted(forms.values(), key=lambda form: (not form.is_awaited, form.name)))
-
-
-def _data_type(node: Node) -> Type:
-    if text := dict(node.labels).get(FORM_LABEL):
-        # A user can set any label.
-        with suppress(ValueError):
-            return parse_type(text)
-    return node.returns or "any"
+    forms = [
+        _form(signal.removeprefix(REQUEST_PREFIX), expected.type, expected.is_awaited)
+        for signal, expected in (await read_message_types(reader, run_id)).items()
+        if signal.startswith(REQUEST_PREFIX) == of_requests
+    ]
+    return RequestForms(sorted(forms, key=lambda form: (not form.is_awaited, form.name)))
 
 
 def _form(name: str, data_type: Type, is_awaited: bool) -> RequestForm:

@@ -26,9 +26,10 @@ from graft.api.interaction import (
 from graft.api.protocol import RunReader, Service, with_run_id
 from graft.errors import GraftError, UsageError
 from graft.plan.calls import MAX_REQUEST_ID
+from graft.use_cases.operations.messages import refuse_misspelled_keys
 from graft.web.live import END, EVENT_STREAM, KEEPALIVE, RETRY, Watchers, message
 from graft.web.problems import HttpError, problem_response
-from graft.web.records import StartIfAbsent
+from graft.web.records import CheckKeys, StartIfAbsent
 from graft.web.responses import Stream, json_response
 from graft.web.routing import Call, Route
 
@@ -49,6 +50,7 @@ class RunRequest:
     id: Annotated[str, Meta(max_length=MAX_REQUEST_ID)] = ""
     wait: Wait = REPLY_SECONDS
     start: StartIfAbsent | None = None
+    check_keys: CheckKeys = False
 
 
 @frozen
@@ -72,6 +74,8 @@ async def send_request(service: Service, run_id: str, body: RunRequest, request_
     """
     id = body.id or request_id or secrets.token_hex(8)
     request = operations.Request(run_id, body.name, body.data, id)
+    if body.check_keys:
+        await refuse_misspelled_keys(service, request, body.start.flow if body.start else None)
     if body.start is None:
         request = await with_run_id(service, request)
         await service.submit(request)

@@ -16,8 +16,9 @@ from graft.api.json_records import walk_steps
 from graft.api.protocol import Service, run_id_of, with_run_id
 from graft.errors import ErrorCode, GraftError, RunConflict
 from graft.statuses import FINAL
+from graft.use_cases.operations.messages import refuse_misspelled_keys
 from graft.web.problems import Problem, to_problem
-from graft.web.records import ReasonRequest, StartIfAbsent
+from graft.web.records import CheckKeys, ReasonRequest, StartIfAbsent
 from graft.web.routing import Route
 
 ACT: Final = "Workflows/Act"
@@ -78,6 +79,7 @@ class SignalRequest:
     name: Annotated[str, Meta(min_length=1)]
     data: Any = None
     start: StartIfAbsent | None = None
+    check_keys: CheckKeys = False
 
 
 @frozen
@@ -189,6 +191,8 @@ async def signal_run(service: Service, run_id: str, body: SignalRequest, request
     the signal, the request waits up to 30 seconds for it to finish, and then fails with the code `signal_closed`.
     """
     signal = operations.Signal(run_id, body.name, body.data, request_id)
+    if body.check_keys:
+        await refuse_misspelled_keys(service, signal, body.start.flow if body.start else None)
     if body.start is None:
         await service.submit(await with_run_id(service, signal))
     else:

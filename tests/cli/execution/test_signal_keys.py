@@ -1,4 +1,4 @@
-"""The warning about a misspelled key in the signal of a DAG."""
+"""`graft signal` and `graft request` refuse a message with a misspelled key."""
 
 from __future__ import annotations
 
@@ -10,11 +10,12 @@ from graft.api import exit_codes
 from tests.support.commands import Graft
 
 FLOW = """
+name = "gates"
 nodes.first = { wait = "signal", returns = { dry_run = "bool?" } }
 nodes.second = { wait = "signal", returns = { dry_run = "bool?" }, needs = ["first"] }
 """
 MISSPELLED = '{"dryrun": true}'
-WARNING = "the message has a key that is ignored: unknown field `dryrun`; did you mean `dry_run`?"
+PROBLEM = "unknown field `dryrun`; did you mean `dry_run`?"
 
 
 @pytest.fixture(autouse=True)
@@ -23,14 +24,44 @@ def waiting_run(graft: Graft, write: Any, plain_environment: None) -> None:
     assert graft("run", "flow.toml", "--id", "r").code == exit_codes.WAITING
 
 
-@pytest.mark.parametrize("options", [(), ("--json",)])
 @pytest.mark.parametrize("name", ["first", "second"], ids=["awaited", "buffered"])
-def test_the_sender_is_warned(graft: Graft, name: str, options: tuple[str, ...]) -> None:
-    assert f"sent {name} to r\nwarning: {WARNING}\n" in graft("signal", "r", name, MISSPELLED, *options).err
+def test_the_command_refuses_it_and_sends_nothing(graft: Graft, name: str) -> None:
+    result = graft("signal", "r", name, MISSPELLED)
+    assert (result.code, f"invalid data for signal {name}: {PROBLEM}" in result.err) == (2, True), result.err
+    assert graft("signal", "r", "first", "{}").code == exit_codes.WAITING
 
 
-def test_the_summary_names_the_step_that_got_it_from_another_sender(graft: Graft) -> None:
-    graft("signal", "r", "first", MISSPELLED)
-    code, _, err = graft("signal", "r", "second", '{"dry_run": true}')
-    assert code == exit_codes.SUCCEEDED
-    assert [line.strip() for line in err.splitlines() if "warning" in line] == [f"warning: first: {WARNING}"]
+@pytest.mark.parametrize("data", ['{"comment": "hi"}', '{"dryrun": 1, "dry_run": null}'])
+def test_other_unknown_keys_are_ignored(graft: Graft, data: str) -> None:
+    assert "sent first to r" in graft("signal", "r", "first", data).err
+
+
+def test_no_run_is_started_with_it(graft: Graft) -> None:
+    assert graft("deploy", "flow.toml").code == 0
+    for run in ("new", "@new"):
+        assert PROBLEM in graft("signal", run, "first", MISSPELLED, "--start", "gates").err
+    assert "new" not in graft("runs").out
+
+
+@pytest.mark.parametrize(
+    ("command", "wait"),
+    [("signal", 'graft.signal("refund", returns=Refund)'), ("request", 'anext(graft.requests("refund", Refund))')],
+)
+def test_the_class_of_an_async_flow_counts(graft: Graft, write: Any, command: str, wait: str) -> None:
+    write(
+        "refunds.py",
+        f"""
+        from dataclasses import dataclass
+        import graft
+
+        @dataclass
+        class Refund:
+            dry_run: bool = False
+
+        @graft.flow
+        async def refunds() -> None:
+            await {wait}
+        """,
+    )
+    assert graft("run", "refunds.py", "--id", "a").code == exit_codes.WAITING
+    assert f"invalid data for {command} refund: {PROBLEM}" in graft(command, "a", "refund", MISSPELLED).err

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import secrets
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -18,8 +17,8 @@ from graft.api.protocol import last_event
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import StepName, Utf8String, run_argument, waiting_options
 from graft.cli.options.timeouts import parse_timeout
-from graft.cli.render.terminal import note, out_json, warn
-from graft.errors import GraftError, RunConflict, UsageError
+from graft.cli.render.terminal import note, out_json
+from graft.errors import RunConflict, UsageError
 from graft.plan.calls import choose_keys_hint
 from graft.reasons import parse_reason
 from graft.statuses import FINAL, MANUAL
@@ -105,8 +104,6 @@ def submit_response(
                 message += f"\n{_describe_resume(engine, run_id)}"
             note(message)
             answered.append(run_id)
-            if signal:
-                await _warn_of_ignored_key(engine, run_id, signal)
         run_id = answered[0]
         run = await engine.summary(run_id)
         if run.paused == MANUAL:
@@ -123,18 +120,6 @@ def submit_response(
 
     with Interrupts() as interrupts:
         return run_with_service(location, interrupts, body)
-
-
-async def _warn_of_ignored_key(engine: Service, run_id: str, signal: Signal) -> None:
-    """Print the warning that a DAG records for a signal with a misspelled key."""
-    from graft.engine.driver.state.answers import key_warning
-
-    if not isinstance(signal.data, dict | list):
-        return
-    with suppress(GraftError):  # The signal has been sent, and the caller may not be allowed to read the run.
-        view = await engine.get(run_id, brief=True)
-        if text := parse_reason(key_warning(view.plan, signal.name, signal.data)).warning:
-            warn(text)
 
 
 async def _has_yet_to_react(engine: Service, run_id: str) -> bool:
@@ -181,15 +166,18 @@ async def _send(
     """Submit an operation, and return the id of its run. With `start`, that is never a prefix."""
     from graft.api.deployed_flows import submit_with_start
     from graft.use_cases.analysis.rewind_warnings import warning_if_resent
+    from graft.use_cases.operations.messages import refuse_misspelled_keys
 
     def report_wait(run_id: str) -> None:
         note(f"run {run_id} has closed the signal {operation.name}: waiting for it to finish, to start the next run")
 
     if start is not None:
+        await refuse_misspelled_keys(engine, operation, start[0])
         await check(engine, operation.run_id)
         async with warning_if_resent(engine, operation.run_id, note):
             return await submit_with_start(engine, operation, *start, on_wait=report_wait)
     run_id = await resolve_run_id(engine, operation.run_id, answer_id(operation))
+    await refuse_misspelled_keys(engine, evolve(operation, run_id=run_id))
     await check(engine, run_id)
     async with warning_if_resent(engine, run_id, note):
         await engine.submit(evolve(operation, run_id=run_id))

@@ -26,7 +26,7 @@ export function SignalDialog({ runId, signals, onClose }: DialogProps & { signal
   const form = forms.find((candidate) => candidate.name === name) ?? { ...UNTYPED, name };
   const asJson = prefersJson || !hasTypedForm(form);
   async function send(entered: FormData) {
-    const body = { name, data: readRequestData(form, asJson, entered) };
+    const body = { name, data: readRequestData(form, asJson, entered), check_keys: true };
     await unwrap(api.POST("/api/v1/runs/{run_id}/signal", { ...request, body }));
   }
   return (

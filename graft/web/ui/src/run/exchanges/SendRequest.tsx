@@ -33,7 +33,10 @@ interface RequestBody {
 async function sendRequest(runId: string, body: RequestBody) {
   try {
     await unwrap(
-      api.POST("/api/v1/runs/{run_id}/request", { ...forRun(runId), body: { ...body, wait: WAIT_SECONDS } }),
+      api.POST("/api/v1/runs/{run_id}/request", {
+        ...forRun(runId),
+        body: { ...body, wait: WAIT_SECONDS, check_keys: true },
+      }),
     );
   } catch (error) {
     // The response may have been lost, and a pending or rejected request is reported as an error too.
