@@ -11,7 +11,7 @@ therefore charges for a full traversal before a value is compared, sorted, hashe
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 import msgspec
 
@@ -19,8 +19,15 @@ from graft.errors import BudgetExceeded, ExpressionError
 
 MAX_VALUE_DEPTH = 100
 
-Warn = Callable[[str], None]
-"""A receiver of the warnings in `graft.expressions.conditions`."""
+Strictness = Literal["strict", "allows_null", "lenient"]
+"""Which misleading values an evaluation refuses.
+
+`strict` refuses null in a string, text such as "false" in a truth test, and the comparison of a number with text that
+spells one. `allows_null` permits the first, for messages and cleanup. `lenient` permits all, for searches and for runs
+that began without these rules (`Meta.is_strict`).
+
+Invariant: strictness only adds errors. An evaluation that succeeds has the same value at every level.
+"""
 
 UNREAD: Final[Any] = object()
 """The sentinel for a variable that has not been looked up yet."""
@@ -39,11 +46,13 @@ DEFAULT_BUDGET = Budget()
 class Meter:
     """The state of one evaluation: its variable lookup, variable slots and remaining budget."""
 
-    __slots__ = ("budget", "has_tags", "lookup", "operations", "size", "slots", "warn")
+    __slots__ = ("budget", "has_tags", "lookup", "operations", "size", "slots", "strictness")
 
-    def __init__(self, lookup: Callable[[str], Any], budget: Budget, slots: int, warn: Warn | None = None) -> None:
+    def __init__(
+        self, lookup: Callable[[str], Any], budget: Budget, slots: int, strictness: Strictness = "strict"
+    ) -> None:
         self.lookup = lookup
-        self.warn = warn
+        self.strictness = strictness
         self.budget = budget
         self.slots = [UNREAD] * slots
         self.operations = budget.max_operations

@@ -10,6 +10,7 @@ from typing import Any
 
 from graft.errors import ExpressionError
 from graft.expressions.budget import Budget, Meter
+from graft.expressions.conditions import FALSE_WORDS
 from graft.expressions.trees import Tree, brief
 
 Run = Callable[[Meter], Any]
@@ -39,6 +40,7 @@ class Compiler:
         self.names: dict[str, int] = {}  # comprehension variable in scope -> its slot
         self.looked_up: dict[str, int] = {}  # every other variable -> its slot
         self.reads = 0  # variables and comprehension variables read so far
+        self.false_words = FALSE_WORDS  # the text that a truth test refuses at this point of the tree
 
     def compile(self, tree: Tree) -> Run:
         """Compile a tree, folding it to a constant if it reads no variables."""

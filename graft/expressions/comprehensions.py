@@ -12,7 +12,7 @@ from typing import Any
 from graft.errors import ExpressionError
 from graft.expressions.budget import Meter
 from graft.expressions.compiler import Compiler, Run, with_location
-from graft.expressions.conditions import holds
+from graft.expressions.conditions import FALSE_IN_FILTERS, holds
 from graft.expressions.operators import iterate
 from graft.expressions.trees import Tree, walk
 from graft.expressions.typed_operands import stored
@@ -78,7 +78,7 @@ def _compile(
     for names, items, conditions in generators:
         run_items = compiler.compile(items)
         slots = compiler.bind(names)
-        parts.append((slots, items, run_items, [(compiler.compile(test), test) for test in conditions]))
+        parts.append((slots, items, run_items, [(_compile_filter(compiler, test), test) for test in conditions]))
     body = emitter()
     compiler.names = scope
     # Overestimate: charge each loop for the whole comprehension.
@@ -86,6 +86,15 @@ def _compile(
     for slots, items, run_items, conditions in reversed(parts):
         body = _loop(slots, items, run_items, conditions, body, operations, item_bytes)
     return body
+
+
+def _compile_filter(compiler: Compiler, condition: Tree) -> Run:
+    """Compile a filter. Its operands test data too, as in `if line and not starts_with(line, '#')`."""
+    outer = compiler.false_words
+    compiler.false_words = FALSE_IN_FILTERS
+    run = compiler.compile(condition)
+    compiler.false_words = outer
+    return run
 
 
 def _loop(
@@ -115,7 +124,7 @@ def _loop(
             else:
                 _unpack(variables, slots, view(item), items)
             for condition, tree in conditions:
-                if not holds(meter, condition(meter), tree):
+                if not holds(meter.strictness, condition(meter), tree, FALSE_IN_FILTERS):
                     break
             else:
                 body(meter, result)

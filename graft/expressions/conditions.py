@@ -1,9 +1,9 @@
-"""Truth tests, which warn of text such as "false" that counts as true.
+"""Truth tests, which refuse text such as "false" that would count as true.
 
 Any text but the empty one is true, and flows rely on that to test for output. A type cannot tell such a test from a
-command that prints its verdict, so only the value at run time leads to a warning. The result never changes.
+command that prints its verdict, so the value decides, at run time.
 
-`or` does not warn: it may supply a default, and it passes true text on to whatever tests its result.
+`or` refuses nothing: it may supply a default, and it passes true text on to whatever tests its result.
 """
 
 from __future__ import annotations
@@ -11,44 +11,43 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from graft.expressions.budget import Meter
+from graft.errors import ExpressionError
+from graft.expressions.budget import Strictness
 from graft.expressions.trees import Tree, brief
 from graft.expressions.typed_operands import is_true
 
-TESTING_FUNCTIONS: Final = frozenset({"bool", "bit_and", "any", "all", "count"})
+TESTING_FUNCTIONS: Final = frozenset({"bool", "bit_and", "bit_not", "any", "all", "count"})
 
-_FALSE_WORDS: Final = frozenset({"false", "no", "off", "0", "null", "none"})
+FALSE_IN_FILTERS: Final = frozenset({"false"})  # a filter that drops empty lines must keep "0" and "NO"
+FALSE_WORDS: Final = FALSE_IN_FILTERS | {"no", "off", "0", "null", "none"}
 _MAX_LENGTH: Final = 16  # of a word with its padding, so that long text is not copied
-_ADVICE: Final = (
-    'let its step print `true` or `false` and set `returns = "bool"` there, or compare the text with `==` or `!=`'
+_HINT: Final = (
+    "compare the text with `==` or `!=`, convert it with `int()` or `from_json()`, "
+    'or let its step print `true` or `false` and set `returns = "bool"` there'
 )
 
 
-def holds(meter: Meter, value: Any, tree: Tree) -> bool:
-    """Return the truth of `value`, which is the result of `tree`."""
+def holds(strictness: Strictness, value: Any, tree: Tree, refused: frozenset[str] = FALSE_WORDS) -> bool:
+    """Return the truth of `value`, which is the result of `tree`. Raises ExpressionError for a `refused` word."""
     if type(value) is str:
-        _check_text(meter, value, tree, "was")
+        _check_text(strictness, value, tree, refused, "is")
     return is_true(value)
 
 
-def check_arguments(meter: Meter, function: str, values: Sequence[Any], trees: Sequence[Tree]) -> None:
+def check_arguments(
+    strictness: Strictness, function: str, values: Sequence[Any], trees: Sequence[Tree], refused: frozenset[str]
+) -> None:
     """Check the values whose truth one of the `TESTING_FUNCTIONS` is about to test."""
-    if function in ("bool", "bit_and"):
-        _check_text(meter, values[0], trees[0], "was")
+    if function in ("bool", "bit_and", "bit_not"):
+        if type(values[0]) is str:
+            _check_text(strictness, values[0], trees[0], refused, "is")
     elif len(values) == 1 and type(values[0]) is list:
         for item in values[0]:
             if type(item) is str:
-                _check_text(meter, item, trees[0], "contained")
+                _check_text(strictness, item, trees[0], refused, "contains")
 
 
-def _check_text(meter: Meter, value: Any, tree: Tree, verb: str) -> None:
-    if meter.warn is not None and (warning := describe_false_text(value, tree, verb)):
-        meter.warn(warning)
-        meter.warn = None  # a comprehension would repeat it for each item
-
-
-def describe_false_text(value: Any, tree: Tree, verb: str = "was") -> str:
-    """Return the warning for a value that is tested, or "" if it needs none."""
-    if type(value) is not str or len(value) > _MAX_LENGTH or value.strip().lower() not in _FALSE_WORDS:
-        return ""
-    return f'`{brief(tree)}` {verb} the text "{value.strip()}", which counts as true: {_ADVICE}'
+def _check_text(strictness: Strictness, text: str, tree: Tree, refused: frozenset[str], verb: str) -> None:
+    if len(text) <= _MAX_LENGTH and text.strip().lower() in refused and strictness != "lenient":
+        message = f'`{brief(tree)}` {verb} the text "{text.strip()}", which would count as true'
+        raise ExpressionError(message, where=brief(tree), hint=_HINT)

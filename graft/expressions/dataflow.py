@@ -15,6 +15,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from graft.errors import ExpressionError
+from graft.expressions.budget import Strictness
 from graft.expressions.dates import COMPARISONS
 from graft.expressions.trees import Tree, brief, children, operation_of
 from graft.plan import Node, Plan
@@ -66,7 +67,10 @@ class Handoff(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StepDataflow(msgspec.Struct, frozen=True, array_like=True):
-    """The uses of what a Python step returns, and the origins of its arguments."""
+    """The uses of what a step returns, and the origins of its arguments. Most of it concerns only Python steps.
+
+    An older worker ignores the fields that it does not know, and an older member leaves them at their defaults.
+    """
 
     result_uses: tuple[ValueUse, ...] = ()
     state_uses: tuple[ValueUse, ...] = ()
@@ -75,6 +79,8 @@ class StepDataflow(msgspec.Struct, frozen=True, array_like=True):
     handoffs: tuple[Handoff, ...] = ()
     allows_pickle: bool = False  # its arguments may be unpickled
     mapped: tuple[ValuePath, ...] = ()  # the parts of its result that a map iterates over
+    read_paths: tuple[ValuePath, ...] = ()  # the parts of its result that are read (`graft.expressions.result_reads`)
+    strictness: Strictness = "lenient"  # of the expressions for its inputs
 
 
 NO_DATAFLOW: Final = StepDataflow()

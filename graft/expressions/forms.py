@@ -11,8 +11,8 @@ from graft.expressions.budget import UNREAD, Meter
 from graft.expressions.compiler import FAILURES, CompileForm, Compiler, Run, with_location
 from graft.expressions.conditions import TESTING_FUNCTIONS, check_arguments, holds
 from graft.expressions.functions import FUNCTIONS
-from graft.expressions.text import spec_problem, to_formatted, to_text
-from graft.expressions.trees import COMPARE, Tree
+from graft.expressions.text import null_error, spec_problem, to_formatted, to_text
+from graft.expressions.trees import COMPARE, Tree, brief
 from graft.expressions.typed_operands import is_null, is_true, printable, stored, with_tags
 from graft.plan.tags import TAG, field_view, has_tags, view
 
@@ -102,7 +102,8 @@ def _unary(compiler: Compiler, tree: Tree) -> Run:
     _, op, inner = tree
     operand = compiler.compile(inner)
     if op == "not":
-        return lambda meter: not holds(meter, operand(meter), inner)
+        refused = compiler.false_words
+        return lambda meter: not holds(meter.strictness, operand(meter), inner, refused)
     operate = with_tags("unary", {"-": operators.negate, "+": operators.unary_plus}[op])
 
     def unary(meter: Meter) -> Any:
@@ -215,14 +216,15 @@ def _compile_operands(compiler: Compiler, trees: tuple[Tree, ...]) -> list[Run]:
 
 def _and(compiler: Compiler, tree: Tree) -> Run:
     first, *rest = _compile_operands(compiler, tree[1:])
+    refused = compiler.false_words
     if len(rest) == 1:
         second = rest[0]
-        return lambda meter: second(meter) if holds(meter, value := first(meter), tree[1]) else value
+        return lambda meter: second(meter) if holds(meter.strictness, left := first(meter), tree[1], refused) else left
 
     def both(meter: Meter) -> Any:
         value = first(meter)
         for tested, operand in zip(tree[1:], rest, strict=False):
-            if not holds(meter, value, tested):
+            if not holds(meter.strictness, value, tested, refused):
                 break
             value = operand(meter)
         return value
@@ -247,7 +249,8 @@ def _or(compiler: Compiler, tree: Tree) -> Run:
 
 def _if(compiler: Compiler, tree: Tree) -> Run:
     condition, then, otherwise = (compiler.compile(part) for part in tree[1:])
-    return lambda meter: then(meter) if holds(meter, condition(meter), tree[1]) else otherwise(meter)
+    refused = compiler.false_words
+    return lambda meter: (then if holds(meter.strictness, condition(meter), tree[1], refused) else otherwise)(meter)
 
 
 def _list(compiler: Compiler, tree: Tree) -> Run:
@@ -286,8 +289,37 @@ def _dict(compiler: Compiler, tree: Tree) -> Run:
     return build_computed
 
 
+def _interpolated(operand: Run, tree: Tree) -> Run:
+    """Refuse null as the value of an operand that becomes part of a string."""
+    if tree[0] == "const" and tree[1] is not None:
+        return operand
+
+    def checked(meter: Meter) -> Any:
+        value = operand(meter)
+        if meter.strictness == "strict" and is_null(value):
+            raise null_error(brief(tree))
+        return value
+
+    return checked
+
+
+def _joined(operand: Run, tree: Tree) -> Run:
+    """Refuse null among the items of `join`."""
+
+    def checked(meter: Meter) -> Any:
+        value = operand(meter)
+        if meter.strictness == "strict" and type(items := view(value)) is list:
+            for index, item in enumerate(items):
+                if is_null(item):
+                    hint = f"leave it out with `[x for x in {brief(tree)} if x != null]`, or give `x` a `default`"
+                    raise null_error(brief(("index", tree, ("const", index))), hint)
+        return value
+
+    return checked
+
+
 def _format(compiler: Compiler, tree: Tree) -> Run:
-    parts = [compiler.compile(part) for part in tree[1:]]
+    parts = [_interpolated(compiler.compile(part), part) for part in tree[1:]]
 
     def build(meter: Meter) -> str:
         values = [part(meter) for part in parts]
@@ -305,7 +337,7 @@ def _fmt(compiler: Compiler, tree: Tree) -> Run:
     _, inner, spec = tree
     if problem := spec_problem(spec):
         raise ValueError(problem)
-    operand = compiler.compile(inner)
+    operand = _interpolated(compiler.compile(inner), inner)
 
     def build(meter: Meter) -> str:
         value = operand(meter)
@@ -333,16 +365,20 @@ def _call(compiler: Compiler, tree: Tree) -> Run:
     if function.call is None:
         return _default(*arguments)
     if name in TESTING_FUNCTIONS and len(arguments) == 1:
-        arguments = [_tested_argument(name, arguments[0], argument_trees[0])]
+        arguments = [_tested_argument(name, arguments[0], argument_trees[0], compiler.false_words)]
+    if name == "str":
+        arguments[0] = _interpolated(arguments[0], argument_trees[0])
+    if name == "join":
+        arguments[0] = _joined(arguments[0], argument_trees[0])
     if not keywords and len(arguments) == 1:
         return _call_one(with_tags(name, function.call), arguments[0], tree)
     return _call_many(with_tags(name, function.call), arguments, keywords, tree)
 
 
-def _tested_argument(function: str, argument: Run, tree: Tree) -> Run:
+def _tested_argument(function: str, argument: Run, tree: Tree, refused: frozenset[str]) -> Run:
     def tested(meter: Meter) -> Any:
         value = argument(meter)
-        check_arguments(meter, function, (value,), (tree,))
+        check_arguments(meter.strictness, function, (value,), (tree,), refused)
         return value
 
     return tested

@@ -11,7 +11,7 @@ import msgspec
 
 from graft.errors import AbsentValue, ExpressionError
 from graft.expressions.budget import MAX_VALUE_DEPTH, Meter
-from graft.expressions.operators import NOT_FINITE, equal, field, iterate, number, parse_timestamps
+from graft.expressions.operators import NOT_FINITE, check_misses, field, is_same, iterate, number, parse_timestamps
 from graft.expressions.text import to_json, to_text
 from graft.expressions.typed_operands import stored
 from graft.plan.nesting import nests_deeper
@@ -287,7 +287,9 @@ def count_items(meter: Meter, items: Any, value: Any = _MISSING) -> int:
     meter.spend(len(_list(items)))
     if value is _MISSING:
         return sum(map(bool, items))
-    return sum(1 for item in items if equal(meter, item, value))
+    matches = sum(1 for item in items if is_same(meter, item, value))
+    check_misses(meter, value, items)
+    return matches
 
 
 def keys(meter: Meter, x: Any) -> list[str]:

@@ -7,6 +7,7 @@ Operators take the meter first, and the caller adds the location to their errors
 from __future__ import annotations
 
 import operator
+import re
 from collections.abc import Callable, Iterable
 from datetime import datetime
 from math import isfinite
@@ -24,6 +25,8 @@ PLAIN: Final = frozenset({int, float})
 _NUMBERS = PLAIN | {bool}
 _CONTAINERS = frozenset({list, dict})
 NOT_FINITE: Final = "the result is not a finite number"
+_NUMERAL: Final = re.compile(r"\s*[-+]?(\d+(\.\d*)?|\.\d+)([eE][-+]?\d+)?\s*", re.ASCII)
+_MAX_NUMERAL_LENGTH: Final = 64
 
 
 def number(value: Any) -> Any:
@@ -148,7 +151,63 @@ def parse_timestamps(texts: Iterable[Any]) -> list[datetime] | None:
     return timestamps
 
 
+def _number_and_numeral(left: Any, right: Any) -> tuple[float, str] | None:
+    """Return a number and text that spells one, if the operands are those in either order."""
+    value, text = (right, left) if type(left) is str else (left, right)
+    if type(value) in PLAIN and type(text) is str and len(text) <= _MAX_NUMERAL_LENGTH and _NUMERAL.fullmatch(text):
+        return value, text
+    return None
+
+
+def _numeral_error(value: float, text: str) -> ExpressionError:
+    hint = "convert the text with `int()` or `float()`, or the number with `str()`"
+    return ExpressionError(f'cannot compare the number {value} with the text "{text.strip()}"', hint=hint)
+
+
+def _differ_only_as_numerals(left: Any, right: Any) -> tuple[float, str] | None:
+    """Return a number and its spelling, if two unequal values would be equal but for such pairs."""
+    if type(left) is type(right) is list and len(left) == len(right):
+        parts = list(zip(left, right, strict=True))
+    elif type(left) is type(right) is dict and left.keys() == right.keys():
+        parts = [(left[key], right[key]) for key in left]
+    elif pair := _number_and_numeral(left, right):
+        value, text = pair
+        return pair if text.strip() == str(value) or float(text) == value else None
+    else:
+        return None
+    pair = None
+    for first, second in parts:
+        if first != second and (pair := _differ_only_as_numerals(first, second)) is None:
+            break
+    return pair
+
+
+def check_misses(meter: Meter, item: Any, candidates: Iterable[Any]) -> None:
+    """Raise ExpressionError if a search would have found `item`, had a number not been given as text.
+
+    A search is refused only then, since its list may have both kinds on purpose, as `[0, '0']` does.
+    """
+    if meter.strictness == "lenient" or (type(item) is str and _number_and_numeral(0, item) is None):
+        return
+    for candidate in candidates:
+        may_match = type(candidate) is not type(item) or type(item) in _CONTAINERS
+        if may_match and (pair := _differ_only_as_numerals(item, candidate)):
+            raise _numeral_error(*pair)
+
+
 def equal(meter: Meter, left: Any, right: Any) -> bool:
+    """Evaluate `left == right`."""
+    if is_same(meter, left, right):
+        return True
+    if type(left) in _CONTAINERS:
+        check_misses(meter, left, (right,))
+    elif type(left) is not type(right) and meter.strictness != "lenient" and (pair := _number_and_numeral(left, right)):
+        raise _numeral_error(*pair)
+    return False
+
+
+def is_same(meter: Meter, left: Any, right: Any) -> bool:
+    """Return whether two values are equal, whatever their types."""
     if type(left) in _CONTAINERS and type(left) is type(right):
         # Python stops at the first difference, but may walk through all of both.
         meter.visit(left)
@@ -194,17 +253,22 @@ def contains(meter: Meter, item: Any, container: Any) -> bool:
         elif type(item) is str:
             meter.spend(len(item) // 256 * len(container))
             if parse_timestamps((item,)):
-                return any(equal(meter, item, candidate) for candidate in container)
-    elif type(container) is dict:
+                return any(is_same(meter, item, candidate) for candidate in container)
+        if item in container:
+            return True
+        check_misses(meter, item, container)
+        return False
+    if type(container) is dict:
         if type(item) in _CONTAINERS:
             raise ExpressionError(f"record keys must be strings, got {kind(item)}")
+        if type(item) in PLAIN and str(item) in container:
+            check_misses(meter, item, (str(item),))
         return type(item) is str and item in container
-    elif type(container) is str:
-        if type(item) is not str:
-            raise ExpressionError(f"cannot search for {kind(item)} in a string")
-        meter.spend((len(container) + len(item)) // 64)
-    else:
+    if type(container) is not str:
         raise ExpressionError(f"{kind(container)} is not a container")
+    if type(item) is not str:
+        raise ExpressionError(f"cannot search for {kind(item)} in a string")
+    meter.spend((len(container) + len(item)) // 64)
     return item in container
 
 

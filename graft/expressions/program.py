@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Any
 
 from graft.errors import ExpressionError
-from graft.expressions.budget import DEFAULT_BUDGET, Budget, Meter, Warn
+from graft.expressions.budget import DEFAULT_BUDGET, Budget, Meter, Strictness
 from graft.expressions.compiler import Compiler, Run, with_location
 from graft.expressions.comprehensions import compile_dict, compile_list
 from graft.expressions.forms import FORMS
@@ -37,18 +37,20 @@ class Program:
         self._slots = slots
         self._copies = copies
 
-    def __call__(self, lookup: Callable[[str], Any], budget: Budget = DEFAULT_BUDGET, warn: Warn | None = None) -> Any:
+    def __call__(
+        self, lookup: Callable[[str], Any], budget: Budget = DEFAULT_BUDGET, strictness: Strictness = "strict"
+    ) -> Any:
         """Evaluate the expression. The result may alias its inputs, so treat it as immutable.
 
         Args:
             lookup: Returns a variable's value or raises AbsentValue. Called at most once per variable.
             budget: The time and memory limits.
-            warn: Called at most once, if text such as "false" counts as true.
+            strictness: Which misleading values are errors.
 
         Raises:
             ExpressionError: If evaluation fails, including AbsentValue and BudgetExceeded.
         """
-        meter = Meter(lookup, budget, self._slots, warn)
+        meter = Meter(lookup, budget, self._slots, strictness)
         value = self._run(meter)
         if self._copies > MAX_COPIES and isinstance(value, (list, dict)):
             self._check_size(meter, value)

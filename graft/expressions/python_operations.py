@@ -19,9 +19,9 @@ from graft.expressions.conditions import TESTING_FUNCTIONS, check_arguments
 from graft.expressions.dates import COMPARISONS, check_wall_clock_order
 from graft.expressions.functions import DATE_FUNCTIONS
 from graft.expressions.python_values import decode, encode
-from graft.expressions.text import MAX_WIDTH, spec_problem
-from graft.expressions.trees import Tree, operation_of
-from graft.expressions.typed_operands import is_true, printable, with_tags
+from graft.expressions.text import MAX_WIDTH, null_error, spec_problem
+from graft.expressions.trees import Tree, brief, operation_of
+from graft.expressions.typed_operands import is_null, is_true, printable, with_tags
 from graft.plan.python_types import PythonType, either, iterated_type, key_type, parse_python_type, part_type
 from graft.plan.tags import view
 
@@ -85,6 +85,7 @@ def compile_operation(compiler: Compiler, tree: Tree) -> Run:
     apply = with_tags(name, lambda meter, *values, **options: _apply(meter, name, list(values), types, options))
     # A Decimal or an enum member is stored as text, but is not tested as text.
     is_tested = name in TESTING_FUNCTIONS and not types[0].rich_names & {"Decimal", "enum", "key"}
+    refused = compiler.false_words
 
     def run(meter: Meter) -> Any:
         values = [first(meter)]
@@ -98,7 +99,9 @@ def compile_operation(compiler: Compiler, tree: Tree) -> Run:
                 return values[0]
             raise
         if is_tested:
-            check_arguments(meter, name, values, operand_trees)
+            check_arguments(meter.strictness, name, values, operand_trees, refused)
+        if name == "fmt" and meter.strictness == "strict" and is_null(values[0]):
+            raise null_error(brief(operand_trees[0]))
         options = {key: value(meter) for key, value in keywords.items()}
         try:
             # The thread's own context could differ between members, and the result must not.

@@ -36,6 +36,7 @@ class Action:
     shown: ClassVar[tuple[tuple[str, str], ...]] = ()  # (key, field) pairs that views show verbatim
     secrets: ClassVar[tuple[str, ...]] = ()  # fields that may read a declared secret
     credentials: ClassVar[tuple[str, ...]] = ()  # fields whose values are never shown
+    allows_null: ClassVar[tuple[str, ...]] = ()  # fields in whose strings null is written as `null`, and is no error
     outline: ClassVar[Outline] = "box"  # shape in diagrams
     color: ClassVar[str] = "#64748b"
 
@@ -89,6 +90,7 @@ class RunAction(Action):
     errors = ("exit", "signal")
     shown = (("run", "command"),)
     secrets = ("env", "stdin")
+    allows_null = ("stdin",)
     color = "#3b7dd8"
 
     command: str
@@ -115,6 +117,7 @@ class ExecAction(Action):
     slots = 32
     errors = ("exit", "signal")
     secrets = ("env", "stdin")
+    allows_null = ("stdin",)
     color = "#3b7dd8"
 
     argv: Tree
@@ -188,6 +191,7 @@ class NotifyAction(Action):
     shown = (("level", "level"),)
     secrets = ("url",)
     credentials = ("url",)
+    allows_null = ("url", "body", "title")
     color = "#2f9e8f"
 
     url: Tree
@@ -253,6 +257,7 @@ class WaitAction(Action):
     kind = "wait"
     since = 3
     shown = (("wait", "what"),)
+    allows_null = ("ask",)
     outline = "pill"
     color = "#c2571a"
 
@@ -280,6 +285,7 @@ class ValueAction(Action):
 @frozen
 class FailAction(Action):
     kind = "fail"
+    allows_null = ("message",)
     outline = "octagon"
     color = "#c92a2a"
 

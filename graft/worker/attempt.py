@@ -14,6 +14,10 @@ import trio
 from msgspec.structs import replace
 
 from graft.errors import ExpressionError, StoreReadOnly, UsageError
+from graft.expressions.budget import Strictness
+from graft.expressions.result_reads import is_change_read
+from graft.expressions.text import find_null, null_error
+from graft.expressions.trees import brief
 from graft.plan import ErrorRecord, Tree
 from graft.plan.artifacts import files_in, is_stored
 from graft.plan.calls import is_function
@@ -39,11 +43,12 @@ from graft.worker.failures import (
 from graft.worker.files.artifacts import StepFiles
 from graft.worker.files.large_values import AttemptPayloads
 from graft.worker.heartbeat import MAX_TEXT, MAX_VALUE_BYTES, HeartbeatMonitor, ProgressNote, wall_ms
+from graft.worker.logs.redaction import MASK_TEXT
 from graft.worker.logs.store import StepLog
 from graft.worker.logs.tracebacks import user_traceback
 from graft.worker.python.current_step import INIT_LOCK
-from graft.worker.results import encode_result
-from graft.worker.secrets import MASKED, PREFIX
+from graft.worker.results import ALTERED_TEXT, BOM, decode_strictly, encode_result
+from graft.worker.secrets import MASKED, PREFIX, SECRET_HINT
 from graft.worker.spilled_inputs import InputLoader
 from graft.worker.workspace import scratch_to_report
 
@@ -139,7 +144,7 @@ class RunningAttempt:
         self.may_have_written = False  # its code may have changed any file (`graft.worker.files.written_paths`)
         self.written: set[str] = set()  # the paths that it is known to have changed; threads share it
         self.run_waits: list[None] = []  # one for each of its code's waits for another run; threads share it
-        self.has_masked_value = False  # see `mask_value`
+        self.has_masked_value = False  # redaction has changed its result
         self.footprint: FootprintRecorder | None = None  # unless the attempt records none
         self._files: StepFiles | None = None
         self._hashing: ProgressNote | None = None
@@ -403,15 +408,31 @@ class RunningAttempt:
         """Evaluate an input. Raises StepFailure of type `expression`."""
         if tree == EMPTY_TABLE:
             return {}
+        strictness = self._strictness_of(tree)
         try:
             program = self.assignment.programs[tree]
             if self.payloads is None or not program.variables:
-                value = program(self._stored_variable, warn=self.warn)
+                value = program(self._stored_variable, strictness=strictness)
             else:
-                value = InputLoader(self.payloads.read).evaluate(program, self._stored_variable, warn=self.warn)
+                value = InputLoader(self.payloads.read).evaluate(program, self._stored_variable, strictness=strictness)
             return value if self.assignment.node.kind == "python" else exported(value)
         except ExpressionError as error:
             raise StepFailure("expression", error.message, error.hint or "") from None
+
+    def evaluate_text(self, tree: Tree, *, has_items: bool = False) -> Any:
+        """Evaluate an input that becomes a string, or whose items do. Raises StepFailure, also for null."""
+        value = self.evaluate(tree)
+        if self._strictness_of(tree) == "strict" and (source := find_null(tree, value, has_items=has_items)):
+            error = null_error(brief(source))
+            raise StepFailure("expression", error.message, error.hint or "")
+        return value
+
+    def _strictness_of(self, tree: Tree) -> Strictness:
+        strictness = self.assignment.dataflow.strictness
+        action = self.assignment.node.action
+        if strictness == "strict" and any(tree is getattr(action, name) for name in action.allows_null):
+            return "allows_null"
+        return strictness
 
     def lookup(self, name: str) -> Any:
         """Return the value of a variable. Unlike `assignment.lookup`, this loads spilled values."""
@@ -590,16 +611,51 @@ class RunningAttempt:
         return self.redactor.message(text) if self.redactor else text
 
     def mask_value(self, data: bytes, subject: str) -> bytes:
-        """Redact JSON that other steps or the run's caller will compute with, and warn if that changes it."""
+        """Redact JSON that is always read. Raises StepFailure if that changes it."""
         redacted = self.redact_result(data)
         if redacted != data:
-            self.warn_of_mask(subject)
+            self._accept_mask(subject, is_read=True)
         return redacted
 
-    def warn_of_mask(self, subject: str = "the result") -> None:
-        """Warn that redaction has changed a value."""
+    def check_redaction(self, data: bytes, redacted: bytes) -> None:
+        """Raise StepFailure if redaction has changed a part of the result that is read."""
+        is_read = is_change_read(data, redacted, self.assignment.dataflow.read_paths)
+        self._accept_mask("the result", is_read=is_read)
+
+    def warn_of_mask(self) -> None:
+        """Report that redaction has changed the result."""
+        self._accept_mask("the result", is_read=False)
+
+    def _accept_mask(self, subject: str, *, is_read: bool) -> None:
         self.has_masked_value = True
-        self.warn(f"{subject} {MASKED}")
+        title = f"{subject} contains a secret, which cannot be stored"
+        self._accept_change(UnstorableResult("output_schema", title, SECRET_HINT), f"{subject} {MASKED}", is_read)
+
+    def decode_text(self, data: bytes, subject: str, charset: str = "utf-8", *, is_declared: bool) -> str:
+        """Decode a result without its BOM. Invalid bytes raise StepFailure if it `is_declared` or read."""
+        try:
+            return decode_strictly(data, subject, charset)
+        except UnstorableResult as failure:
+            is_read = is_declared or bool(self.assignment.dataflow.read_paths)
+            self._accept_change(failure, f"{failure.title}; invalid bytes were replaced with U+FFFD", is_read)
+        return data.decode(charset, "replace").removeprefix(BOM)
+
+    def may_reuse(self, result: bytes) -> bool:
+        """Return False for a cached result that may have been altered when nothing read it, and is read now."""
+        if not self.assignment.dataflow.read_paths:
+            return True
+        return not (ALTERED_TEXT.search(result) or (MASK_TEXT.encode() in result and self.redactor))
+
+    def _accept_change(self, failure: StepFailure, note: str, is_read: bool) -> None:
+        """Report that a value is stored with a change, or raise `failure` if something would compute with that."""
+        if is_read and self.assignment.dataflow.strictness != "lenient":
+            raise failure from None
+        self.log.flush()
+        # Graft cannot see whether Python code uses the result of an awaited step, or of a run.
+        if is_read or self.assignment.is_awaited or is_function(self.assignment.node):
+            self.warn(note)
+        else:
+            self.log.note(note)
 
     def redact_result(self, data: bytes) -> bytes:
         """Redact secrets from a JSON result. Raises StepFailure of type `output_schema`."""

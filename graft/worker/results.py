@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import dataclasses
 import json
 import math
@@ -31,6 +30,11 @@ UNENCODABLE = {
 }
 """Descriptions of values that cannot be encoded although JSON supports their type."""
 JSON_HINT = "use numbers, strings, lists, dicts, dates, attrs classes or dataclasses"
+BOM = "\ufeff"
+ALTERED_TEXT = re.compile(f'\ufffd|^\\[?"{BOM}'.encode())  # in JSON: a replaced byte, or a BOM that was kept
+ENCODING_HINT = (
+    'convert it to UTF-8, as with `iconv -f WINDOWS-1252 -t UTF-8`, or keep its bytes with `output = "file"`'
+)
 LARGE_BYTES = 64 * 1024
 """Larger results are copied before they are queued, because msgspec over-allocates its buffer by up to 50%."""
 
@@ -140,20 +144,27 @@ def check_size(size: int, max_bytes: int) -> None:
         )
 
 
-def decode_json(data: bytes, subject: str) -> Any:
+def decode_strictly(data: bytes, subject: str, charset: str = "utf-8") -> str:
+    """Decode command output or a response body, without its BOM. Raises UnstorableResult."""
+    try:
+        return data.decode(charset).removeprefix(BOM)
+    except UnicodeDecodeError as error:
+        title = f"{subject} is not {charset.upper()} text: byte {error.start}"
+        raise UnstorableResult("output_schema", title, ENCODING_HINT) from None
+
+
+def decode_json(data: bytes, subject: str, charset: str = "utf-8") -> Any:
     """Parse command output or a response body as JSON. Raises StepFailure of type `output_schema`."""
-    data = data.removeprefix(codecs.BOM_UTF8)
+    text = decode_strictly(data, subject, charset)
+    data = text.encode(errors="surrogatepass")
     if not data.strip():
         raise StepFailure("output_schema", f"{subject} is empty, not JSON")
     if nests_deeper(data, MAX_JSON_DEPTH):
         raise StepFailure("output_schema", f"{subject} is JSON that nests deeper than {MAX_JSON_DEPTH} levels")
     try:
         return msgspec.json.decode(data)
-    except ValueError as error:  # includes invalid UTF-8
-        try:
-            reason, position = _locate_syntax_error(data.decode(), str(error))
-        except UnicodeDecodeError as error:
-            raise StepFailure("output_schema", f"{subject} is not UTF-8 text: byte {error.start}") from None
+    except ValueError as error:
+        reason, position = _locate_syntax_error(text, str(error))
     line = data.count(b"\n", 0, position) + 1
     column = position - data.rfind(b"\n", 0, position)
     title = f"{subject} is not JSON: {reason} at line {line}, column {column}"
@@ -171,7 +182,7 @@ def _locate_syntax_error(text: str, message: str) -> tuple[str, int]:
     try:
         json.loads(text)
     except json.JSONDecodeError as error:
-        return error.msg.lower(), len(text[: error.pos].encode())
+        return error.msg.lower(), len(text[: error.pos].encode(errors="surrogatepass"))
     except (RecursionError, ValueError):  # an integer of thousands of digits
         pass
     for token in _TOKEN.finditer(text):

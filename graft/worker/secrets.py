@@ -19,10 +19,8 @@ from graft.worker.logs.redaction import Redactor, is_too_short, unredacted_warni
 PREFIX = "secrets."
 MAX_SECRET_BYTES = 1024 * 1024
 MAX_CACHED = 64  # files, of which each copy of a bundle has its own
-MASKED = (
-    "contains the value of a secret, so whatever reads it gets `***` in its place; "
-    "leave the secret out, or change it if it also occurs in ordinary data"
-)
+MASKED = "contains the value of a secret, which was replaced with `***`"
+SECRET_HINT = "whatever reads it would get `***`: leave the secret out, or change it if it also occurs in ordinary data"
 MAX_RECENT = 256  # redactors that are kept even if no attempt uses them
 
 

@@ -6,15 +6,15 @@ up. A reference survives only in a field that the expression does not select, or
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any, Final
 
 import msgspec
 
 from graft.errors import BudgetExceeded
-from graft.expressions.budget import DEFAULT_BUDGET, Budget, Warn
+from graft.expressions.budget import DEFAULT_BUDGET, Budget, Strictness
 from graft.expressions.program import Program
-from graft.expressions.trees import Tree, children
+from graft.expressions.result_reads import variable_uses
 from graft.plan.spilled import INLINE_BYTES, MARK, Read, decode_stored, expand, is_spilled, load
 
 BUDGETS_PER_MIB: Final = 3  # enough to render any input as text
@@ -36,7 +36,7 @@ class InputLoader:
         *,
         forwards: bool = False,
         on_large: Callable[[], None] | None = None,
-        warn: Warn | None = None,
+        strictness: Strictness = "strict",
     ) -> Any:
         """Evaluate a program. With `forwards`, the result may contain references.
 
@@ -56,7 +56,7 @@ class InputLoader:
         scale = 1
         while True:
             try:
-                return program(loading_lookup, _scaled_budget(scale), warn)
+                return program(loading_lookup, _scaled_budget(scale), strictness)
             except BudgetExceeded:
                 previous, scale = scale, BUDGETS_PER_MIB * self._size // INLINE_BYTES
                 if self._size <= INLINE_BYTES or scale <= previous:
@@ -102,30 +102,3 @@ class InputLoader:
 
 def _scaled_budget(scale: int) -> Budget:
     return Budget(scale * DEFAULT_BUDGET.max_operations, scale * DEFAULT_BUDGET.max_bytes)
-
-
-def variable_uses(
-    tree: Tree, name: str, is_forwarded: bool, path: tuple[Any, ...] = ()
-) -> Iterator[tuple[tuple[Any, ...], bool]]:
-    """Yield the keys that each use of a variable selects, and whether that part only ends up in the result."""
-    passed: Tree = ()
-    match tree:
-        case ("var", variable):
-            if variable == name:
-                yield path, is_forwarded
-            return
-        case ("attr", inner, key) | ("index", inner, ("const", key)):
-            yield from variable_uses(inner, name, is_forwarded, (key, *path))
-            return
-        case ("list", *parts) | ("call", "default", [*parts], ()):
-            passed, inspected = tuple(parts), []
-        case ("dict", *entries):
-            passed, inspected = tuple(value for _, value in entries), [key for key, _ in entries]
-        case ("if", condition, *branches):
-            passed, inspected = tuple(branches), [condition]
-        case _:
-            inspected = list(children(tree))
-    for subtree in passed:
-        yield from variable_uses(subtree, name, is_forwarded and not path)
-    for subtree in inspected:
-        yield from variable_uses(subtree, name, False)

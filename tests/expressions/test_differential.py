@@ -84,7 +84,7 @@ def test_results_match_python(tree: Tree, environment: dict[str, Any]) -> None:
     # `x.note == null` is the documented test for an absent field, where Python raises.
     assume(not (isinstance(expected, AttributeError | KeyError) and ("== null" in text or "!= null" in text)))
     try:
-        value = as_json(compile_tree(tree)(environment.__getitem__))
+        value = as_json(compile_tree(tree)(environment.__getitem__, strictness="lenient"))
     except BudgetExceeded:
         raise
     except ExpressionError as error:

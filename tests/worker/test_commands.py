@@ -300,7 +300,7 @@ async def test_non_utf8_output(bench: Bench) -> None:
     assert json.loads((await bench.run(r"printf 'a\377b'")).value or b"") == "a\ufffdb"
     assert (
         bench.log()[1]
-        == "graft the output is not UTF-8 (byte 1); invalid bytes were replaced with U+FFFD in the result"
+        == "graft the command's output is not UTF-8 text: byte 1; invalid bytes were replaced with U+FFFD"
     )
     record = error(await bench.run(r"""printf '"a\377b"'""", output="json"))
     assert record.type == "output_schema"

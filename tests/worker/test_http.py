@@ -450,6 +450,15 @@ async def test_unknown_charset_falls_back_to_utf8(bench: Bench, server: Server, 
     assert value(await request(bench, f"{server.url}/x", output="text")) == "héllo"
 
 
+@pytest.mark.parametrize(
+    ("charset", "encoding"), [("", "utf-8-sig"), ("utf-8", "utf-8-sig"), ("latin-1", "latin-1"), ("utf-16", "utf-16")]
+)
+async def test_a_response_is_decoded_with_its_charset(bench: Bench, server: Server, charset, encoding) -> None:
+    server.answers["/x"] = answer(body='"pâte"'.encode(encoding), Content_Type=f"text/plain; charset={charset}")
+    assert value(await request(bench, f"{server.url}/x", output="text")) == '"pâte"'
+    assert value(await request(bench, f"{server.url}/x")) == "pâte"
+
+
 async def test_json_that_is_not_utf8(bench: Bench, server: Server) -> None:
     server.answers["/x"] = answer(body=b'["a\xff"]')
     record = error(await request(bench, f"{server.url}/x"))

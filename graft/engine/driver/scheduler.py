@@ -154,7 +154,7 @@ class Scheduler:
         run_id = scheduled_run_id(schedule.name, firing.scheduled_at)
         try:
             params = scheduled_params(_decode_rule(schedule.rule), graph.plan, firing.scheduled_at)
-            key = concurrency_key(graph.plan, run_id, params, firing.scheduled_at)
+            key = concurrency_key(graph.plan, run_id, params, firing.scheduled_at, self._values.new_run_strictness)
             encrypted = msgspec.json.encode(self._values.encrypt_params(run_id, graph.plan.root, params))
         except GraftError as error:
             return FireSchedule(*args, reason=f"not started: {error.message}"[:MAX_REASON_LENGTH], **options)

@@ -72,5 +72,6 @@ class Successors:
         plan = graph.plan
         run_id = derived_run_id(run, plan, unique_text(run, f"successor {run.generation} {run.id}"))
         stored = msgspec.json.encode(self._values.encrypt_params(run_id, plan.root, params))
-        key = concurrency_key(plan, run_id, params, self._time.clock())
+        # Refusing the key would strand the messages that the run has already accepted.
+        key = concurrency_key(plan, run_id, params, self._time.clock(), "lenient")
         return PassMessages(run.no, run.generation, run_id, graph.hash, stored, base, key, **self._time.stamp())

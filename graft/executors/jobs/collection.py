@@ -19,6 +19,8 @@ from graft.executors.jobs.logs import LogReceiver
 from graft.executors.jobs.records import Report, decode, failure, output_name
 from graft.executors.jobs.run_files import RunFiles
 from graft.executors.jobs.write_back import Conflict
+from graft.expressions.dataflow import StepDataflow
+from graft.expressions.result_reads import is_change_read
 from graft.plan import ErrorRecord
 from graft.plan.error_types import JOB_FAILED
 from graft.plan.spilled import MARK
@@ -27,6 +29,7 @@ from graft.worker.assignment import Assignment, Outcome
 from graft.worker.files.write_ledger import writer_of
 from graft.worker.hosts.wire import validate_outcome
 from graft.worker.logs.redaction import Redactor
+from graft.worker.secrets import SECRET_HINT
 
 CONFLICT_HINT: Final = (
     "the job worked in a copy, and the file was changed meanwhile or was not part of that copy; "
@@ -86,7 +89,9 @@ class Collector:
         if not moves and not self.redactor:
             return outcome
         outcome = relocate_outcome(outcome, moves, self.blobs if assignment.may_spill else None)
-        return validate_outcome(_redact(outcome, self.redactor) if self.redactor else outcome, assignment)
+        return validate_outcome(
+            _redact(outcome, self.redactor, assignment.dataflow) if self.redactor else outcome, assignment
+        )
 
     def _write_back(
         self, assignment: Assignment, report: Report, moves: Mapping[bytes, bytes], stored: set[str]
@@ -112,7 +117,7 @@ def _move(path: bytes, moves: Mapping[bytes, bytes]) -> bytes:
     return next((new + path[len(old) :] for old, new in moves.items() if (path + b"/").startswith(old + b"/")), path)
 
 
-def _redact(outcome: Outcome, redactor: Redactor) -> Outcome:
+def _redact(outcome: Outcome, redactor: Redactor, dataflow: StepDataflow) -> Outcome:
     def redact_error(error: ErrorRecord) -> ErrorRecord:
         title, detail = redactor.text(error.title), redactor.text(error.detail)
         return evolve(error, title=title, detail=detail, cause=tuple(map(redact_error, error.cause)))
@@ -120,4 +125,9 @@ def _redact(outcome: Outcome, redactor: Redactor) -> Outcome:
     value, state = (
         redactor.json(data) if data and MARK not in data else data for data in (outcome.value, outcome.state)
     )
+    if outcome.status == "succeeded" and dataflow.strictness != "lenient":
+        is_read = bool(outcome.value and value and is_change_read(outcome.value, value, dataflow.read_paths))
+        if is_read or state != outcome.state:
+            title = f"the {'result' if is_read else 'state update'} contains a secret, which cannot be stored"
+            return replace(failure("output_schema", title, SECRET_HINT), is_permanent=True)
     return replace(outcome, value=value, state=state, error=outcome.error and redact_error(outcome.error))

@@ -11,6 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from graft.executors.interface import JobRejected
+from graft.expressions.result_reads import variable_uses
 from graft.plan import Node
 from graft.plan.spilled import decode_stored
 from graft.worker.assignment import Assignment
@@ -19,7 +20,6 @@ from graft.worker.hosts.wire import Start
 from graft.worker.inputs import trees_of
 from graft.worker.logs.redaction import is_too_short
 from graft.worker.secrets import PREFIX, SecretResolver
-from graft.worker.spilled_inputs import variable_uses
 
 VARIABLE: Final = "GRAFT_JOB_SECRETS"
 MAX_BYTES: Final = 120 << 10  # Linux limits a variable to 128 KiB

@@ -47,7 +47,7 @@ def _display_value(node: Node, field: str, expression: Tree | str, lookup: Looku
     if field in node.action.credentials:
         return MASK_TEXT
     variables = partial(_masked_lookup, lookup=lookup)
-    value = InputLoader(_reject_read).evaluate(compile_tree(expression), variables, forwards=True)
+    value = InputLoader(_reject_read).evaluate(compile_tree(expression), variables, forwards=True, strictness="lenient")
     if isinstance(node.action, FlowAction) and isinstance(value, dict):
         value = mask(lookup.block(node.action.block).params, value)
     if len(data := msgspec.json.encode(value)) > MAX_BYTES:

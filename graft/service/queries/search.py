@@ -327,7 +327,7 @@ class RunFilter:
             return {**value, **dict.fromkeys(absent)} if absent else value
 
         try:
-            return bool(self._program(look_up))
+            return bool(self._program(look_up, strictness="lenient"))
         except ExpressionError as error:
             if has_missing:
                 return False

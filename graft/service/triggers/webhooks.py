@@ -273,7 +273,9 @@ def _delivery_id(trigger: ActiveTrigger, delivery: Delivery, data: dict[str, Any
     """Return a delivery's id. By default, a scheme that signs one uses only that, so a replay cannot change it."""
     scheme = trigger.declared.source
     if trigger.declared.delivery_id is not None:
-        value = evaluate(trigger.declared.delivery_id, data, "delivery_id")
+        value = evaluate(
+            trigger.declared.delivery_id, data, "delivery_id", strictness=trigger.host.values.new_run_strictness
+        )
     elif scheme == "standard":
         value = signatures.standard_header(delivery.headers, "id")
     elif scheme == "slack":  # a command or an interaction has no `event_id`, but its `trigger_id` makes the body unique

@@ -24,7 +24,6 @@ import trio
 
 from graft.expressions import free_vars
 from graft.ids import KEYED_METHODS, header_key
-from graft.plan import Tree
 from graft.plan.actions import HttpAction
 from graft.platform.files import SHORTAGE_ERRNOS
 from graft.worker.attempt import RunningAttempt
@@ -108,10 +107,13 @@ def build_request(
     attempt: RunningAttempt, action: HttpAction, client: httpx2.AsyncClient
 ) -> tuple[httpx2.Request, Url]:
     """Evaluate the inputs, and return the request and its URL. Raises StepFailure of type `expression`."""
-    headers = [(name, as_text(value)) for name, value in _table(attempt, action.headers, "headers").items()]
+    headers = [
+        (name, as_text(value))
+        for name, value in _table(attempt.evaluate_text(action.headers, has_items=True), "headers").items()
+    ]
     names = {name.lower() for name, _ in headers}
     if action.bearer is not None:
-        headers.append(("Authorization", f"Bearer {as_text(attempt.evaluate(action.bearer))}"))
+        headers.append(("Authorization", f"Bearer {as_text(attempt.evaluate_text(action.bearer))}"))
     if invalid := [name for name, value in headers if not f"{name}{value}".isascii()]:
         raise _invalid_request(ValueError(f"the header {invalid[0]!r} contains non-ASCII characters"))
     content: bytes | None = None
@@ -120,7 +122,7 @@ def build_request(
         if "content-type" not in names:
             headers.append(("Content-Type", "application/json"))
     elif action.body is not None:
-        content = as_text(attempt.evaluate(action.body)).encode("utf-8", "surrogatepass")
+        content = as_text(attempt.evaluate_text(action.body)).encode("utf-8", "surrogatepass")
     if action.method in KEYED_METHODS and "idempotency-key" not in names:
         headers.append(("Idempotency-Key", header_key(attempt.assignment.idempotency_key)))
     if attempt.assignment.traceparent and "traceparent" not in names:
@@ -128,8 +130,8 @@ def build_request(
     if action.output == "file" and "accept-encoding" not in names:
         headers.append(("Accept-Encoding", "identity"))
     try:
-        url = parse_url(escape_values(action.url, as_text(attempt.evaluate(action.url)), attempt.evaluate))
-        url = url.with_query(_pairs(_table(attempt, action.query, "query")))
+        url = parse_url(escape_values(action.url, as_text(attempt.evaluate_text(action.url)), attempt.evaluate))
+        url = url.with_query(_pairs(_table(attempt.evaluate(action.query), "query")))
         return _request(client, action.method, url, headers, content), url
     except (ValueError, TypeError, httpx2.InvalidURL) as error:
         if secrets := _url_secrets(action):  # the error may quote any part of the URL
@@ -149,8 +151,7 @@ def _invalid_request(error: Exception) -> StepFailure:
     return StepFailure("expression", f"invalid request: {error}")
 
 
-def _table(attempt: RunningAttempt, tree: Tree, name: str) -> dict[str, Any]:
-    table = attempt.evaluate(tree)
+def _table(table: Any, name: str) -> dict[str, Any]:
     if not isinstance(table, dict):
         raise StepFailure("expression", f"`{name}` must be a table, got {as_text(table)[:80]}")
     return table
@@ -322,19 +323,21 @@ async def _receive(
     collected = bytearray()
     check_size(await _read(response, limit, _buffer_sink(collected)), limit)
     body = bytes(collected)
+    charset = _charset(attempt, response)
     if action.output == "json":
-        return _json(body, response, label) if body.strip() else None
-    text = _text(attempt, body, response)
+        return _json(body, charset, response, label) if body.strip() else None
+    text = attempt.decode_text(body, f"the response to {label}", charset, is_declared=True)
     return text if action.output == "text" else split_lines(text)
 
 
-def _text(attempt: RunningAttempt, body: bytes, response: httpx2.Response) -> str:
+def _charset(attempt: RunningAttempt, response: httpx2.Response) -> str:
     charset = response.charset_encoding or "utf-8"
     try:
-        return body.decode(charset, "replace")
+        b" ".decode(charset, "replace")
     except (LookupError, ValueError):  # unknown, or a codec that is not a charset (`base64`, `undefined`)
         attempt.log.note(attempt.redact(f"unknown response charset {charset[:80]!r}; decoding as UTF-8"))
-        return body.decode("utf-8", "replace")
+        return "utf-8"
+    return charset
 
 
 def _buffer_sink(body: bytearray) -> Sink:
@@ -415,10 +418,10 @@ def retry_after_ms(headers: Any, wall: float | None = None) -> int | None:
     return max(0, int(seconds * 1000))
 
 
-def _json(body: bytes, response: httpx2.Response, label: str) -> Any:
+def _json(body: bytes, charset: str, response: httpx2.Response, label: str) -> Any:
     kind = response.headers.get("Content-Type", "no content type").partition(";")[0]
     try:
-        return decode_json(body, f"the response to {label} ({kind})")
+        return decode_json(body, f"the response to {label} ({kind})", charset)
     except StepFailure as failure:
         if "json" not in kind:
             hint = 'use `output = "text"` for a response that is not JSON'

@@ -121,7 +121,7 @@ def _split(tree: Tree, text: str, evaluate: Evaluate) -> list[_Part]:
         case ("const", _):
             return [_Part(text)]
         case ("format", *operands) | ("binary", "+", *operands):
-            texts = [_FORMAT({"value": evaluate(operand)}.__getitem__) for operand in operands]
+            texts = [_FORMAT({"value": evaluate(operand)}.__getitem__, strictness="lenient") for operand in operands]
             if "".join(texts) == text:  # not a sum of numbers
                 return [part for pair in zip(operands, texts, strict=True) for part in _split(*pair, evaluate)]
         case ("if" | "or" | "and", *_) | ("call", "default", *_):

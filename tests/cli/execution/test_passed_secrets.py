@@ -12,7 +12,7 @@ from graft_dsl import compile_text
 
 KEYS = {"staging": "stage-hunter2", "production": "prod-Tr0ub4dor-x", "own": "own-0815"}
 PARAM = '[params.key]\ntype = "string"\nsecret = true\n'
-PUSH = "[nodes.push]\nrun = 'echo \"${#KEY} $KEY\"'\nenv = { KEY = '${ params.key }' }\n"
+PUSH = "[nodes.push]\nrun = 'echo ${#KEY}; echo $KEY >&2'\nenv = { KEY = '${ params.key }' }\n"
 DEPLOY = f"{PARAM}{PUSH}[outputs]\nout = '${{ push.out }}'\n"
 CALL = "secrets.staging.env = 'STAGING_KEY'\n[nodes.call]\nflow = 'deploy.toml'\n"
 WITH = "with = { key = '${ secrets.staging }' }\n"
@@ -24,8 +24,8 @@ def keys(monkeypatch):
         monkeypatch.setenv(f"{name.upper()}_KEY", key)
 
 
-def masked(name):
-    return f"{len(KEYS[name])} ***"
+def length_of(name):
+    return str(len(KEYS[name]))
 
 
 def test_each_call_reads_its_own_secret_and_nothing_stores_it(graft, write, tmp_path, monkeypatch):
@@ -61,7 +61,7 @@ def test_each_call_reads_its_own_secret_and_nothing_stores_it(graft, write, tmp_
     )
     result = graft("run", "flow.toml", "--given", "given-99", "--id", "r")
     assert result.code == 0, result.err
-    assert json.loads(result.out)["all"] == [*map(masked, ("staging", "own", "production", "production")), "8 ***"]
+    assert json.loads(result.out)["all"] == [*map(length_of, ("staging", "own", "production", "production")), "8"]
     shown = [result, graft("logs", "r"), graft("show", "r", "--json"), graft("show", "r", "mapped[0]/push")]
     assert [output.code for output in shown] == [0] * len(shown)
     stored = [path.read_bytes() for path in tmp_path.rglob("*") if path.is_file() and path.name != "production.key"]
@@ -99,7 +99,7 @@ def test_task_receives_what_it_would_from_a_secret_param(graft, write):
 
         @task
         def push(key: str, wrapped: Secret) -> str:
-            return f"{len(f'{key}')} {key} {type(wrapped).__name__}"
+            return f"{len(f'{key}')} {type(wrapped).__name__}"
 
         @task(expands=True)
         def grow() -> NodeResult:
@@ -117,7 +117,7 @@ def test_task_receives_what_it_would_from_a_secret_param(graft, write):
     )
     result = graft("run", "flow.py:main", "-q")
     assert result.code == 0, result.err
-    assert json.loads(result.out) == {name: f"{masked(name)} Secret" for name in ("staging", "production")}
+    assert json.loads(result.out) == {name: f"{length_of(name)} Secret" for name in ("staging", "production")}
 
 
 def test_calls_with_the_same_secret_share_a_block(write, tmp_path, monkeypatch):

@@ -1,4 +1,4 @@
-"""Redaction that changes a value, and not only a log, is reported in the run's summary."""
+"""Redaction fails a step if it would change a value that something reads."""
 
 import pytest
 
@@ -45,6 +45,20 @@ DECLARING_FLOWS = """
         return await from_variable()
 
     @flow
+    async def starter():
+        return await graft.arun(from_variable)
+
+    @flow
+    async def chatters():
+        await log_in()
+        await shell("echo postgres:1$((2 * 3))")
+
+    @flow
+    async def reads():
+        await log_in()
+        await shell("echo postgres:1$((2 * 3))", output="text")
+
+    @flow
     async def restarts(image: str = ""):
         await log_in()
         await shell("echo postgres", output="none")
@@ -59,18 +73,68 @@ def common_password(monkeypatch):
     monkeypatch.setenv("DB_PASSWORD", "postgres")
 
 
-def test_every_run_with_a_redacted_result_warns(graft, write):
-    write("flow.toml", FLOW % 'run = "echo postgres:16"\n    cache = "1d"')
-    for _ in range(2):
-        result = graft("run", "flow.toml")
-        assert result.code == 0
-        assert "find: the result contains the value of a secret" in result.err
+FIND = """run = '''echo '{"image": "postgres:16", "id": 7}' '''\n output = "json"\n cache = "1d"\n"""
+REFUSED = "contains a secret, which cannot be stored"
 
 
-def test_a_redacted_state_update_warns(graft, write):
+@pytest.mark.parametrize(
+    "reader",
+    [
+        "[nodes.use]\nvalue = '${ find.out.image }'",
+        "[nodes.use]\nwhen = 'len(find.out) > 0'\nvalue = 1",
+        "[nodes.group.nodes.use]\nrun = 'true'\nenv = { ALL = '${ json(find.out) }' }",
+        "[nodes.use]\nrun = 'true'\nneeds = ['find']\nundo = { run = 'true', env = { I = '${ find.out.image }' } }",
+        "[finally.use]\nvalue = '${ default(find.out.image, 1) }'",
+        "[outputs]\nimage = '${ find.out.image }'",
+    ],
+)
+def test_a_result_that_is_read_fails_its_step_even_if_it_was_cached(graft, write, reader):
+    write("flow.toml", FLOW % FIND)
+    assert graft("run", "flow.toml").code == 0
+    write("flow.toml", FLOW % (FIND + reader))
+    result = graft("run", "flow.toml")
+    assert (result.code, f"the result {REFUSED}" in result.err) == (1, True), result.err
+
+
+@pytest.mark.parametrize(
+    ("nodes", "reader"),
+    [
+        (FIND, "find.status"),
+        (FIND, "find.out.id"),
+        (FIND + "for_each = [1]", "find.out[0].id"),
+        ("nodes.a.run = 'echo postgres'\nnodes.b.value = 1", "find.out.b"),
+    ],
+)
+def test_a_secret_in_a_part_that_nothing_reads_is_only_redacted(graft, write, nodes, reader):
+    write("flow.toml", FLOW % f"{nodes}\n[outputs]\nread = '${{ {reader} }}'")
+    result = graft("run", "flow.toml")
+    assert (result.code, "warning" in result.err) == (0, False), result.err
+
+
+@pytest.mark.parametrize(
+    ("nodes", "subject"),
+    [
+        ("nodes.a.value = 'postgres:16'\nnodes.b.value = '${ a.out }'", "the result"),
+        ("nodes.g.nodes.a.run = 'echo postgres'\noutputs.all = '${ g.out }'", "the result"),
+        ("nodes.a = { for_each = ['postgres:16'], value = 1 }", "`for_each`"),
+        ("nodes.a = { flow = 'sub.toml', with = { image = 'postgres:16' } }", "the param `image` of `sub`"),
+        ("nodes.a = { flow = 'sub.toml', with = { key = '${ params.key }' } }", "an output"),
+    ],
+)
+def test_a_secret_param_changes_no_value_of_a_flow(graft, write, nodes, subject):
+    key = "params.key = { type = 'string', secret = true, default = '' }\n"
+    write("sub.toml", f"name = 'sub'\n{key}params.image.default = ''\nnodes.a.value = 1\noutputs.db = 'postgres:16'")
+    write("flow.toml", key + nodes)
+    assert graft("run", "flow.toml", "--key", "something-else").code == 0
+    result = graft("run", "flow.toml", "--key", "postgres")
+    assert (result.code, f"{subject} {REFUSED}" in result.err) == (1, True), result.err
+
+
+def test_a_state_update_is_never_redacted(graft, write):
     write("update.json", '{"image": "postgres:16"}')
     write("flow.toml", FLOW % 'run = "cat update.json > $GRAFT_STATE"')
-    assert "find: the state update contains the value of a secret" in graft("run", "flow.toml").err
+    result = graft("run", "flow.toml")
+    assert (result.code, f"the state update {REFUSED}" in result.err) == (1, True), result.err
 
 
 def test_the_redacted_result_of_an_async_run_warns(graft, write):
@@ -86,6 +150,9 @@ def test_the_redacted_result_of_an_async_run_warns(graft, write):
         ("from_file", 0, ["***:16"]),
         ("raises", 1, ["***:16"]),
         ("parent", 1, ["the result contains a secret"]),
+        ("starter", 1, ["the result contains a secret"]),
+        ("chatters", 0, ["the result contains the value of a secret"]),
+        ("reads", 1, ["the result contains a secret"]),
         ("restarts", 0, ["POSTGRES:16"]),
     ],
 )

@@ -28,12 +28,20 @@ FLOW = """
     [nodes.computed]
     value = { token = "Bearer ${ params.token }", deep = "${ params.deep }" }
     [nodes.items]
-    for_each = ["${ params.token }", "x"]
+    for_each = ["x", "y"]
     run = 'echo "$I"'
-    env = { I = "${ item }" }
+    env = { I = "${ item }${ params.token }" }
+    [nodes.refused_items]
+    for_each = ["${ params.token }", "x"]
+    value = 1
+    on_failure = "continue"
     [nodes.below]
     flow = "below.toml"
-    with = { key = "k:${ params.token }", open = "o:${ params.token }" }
+    with = { key = "k:${ params.token }", open = "o" }
+    [nodes.refused_param]
+    flow = "below.toml"
+    with = { key = "k", open = "o:${ params.token }" }
+    on_failure = "continue"
     [nodes.bad]
     needs = ["told"]
     join = "all_done"
@@ -56,10 +64,8 @@ BELOW = """
     [params.open]
     type = "string"
     [nodes.s]
-    run = 'test "$K" = "k:$WANTED_T"; echo "$O"'
+    run = 'test "$K" = "k:$WANTED_T"; echo "$O$K"'
     env = { K = "${ params.key }", O = "${ params.open }" }
-    [outputs]
-    s = "${ params.key } ${ s.out }"
 """
 STEPS = "def raises(token):\n    raise ValueError(f'no {token}') from KeyError(token)\n"
 
@@ -104,7 +110,7 @@ def test_secrets_do_not_leak_to_output_or_files(flow: Path, graft: Any) -> None:
     steps = {step["path"]: step for step in map(json.loads, graft("show", "p1", "--json").out.splitlines()[1:])}
     for step in ("use", "computed", "below", "items"):
         assert steps[step]["status"] == "succeeded", steps[step]
-    assert graft("logs", "p1", "below/s").out == "o:***\n"
+    assert graft("logs", "p1", "below/s").out.startswith("o***\n")
 
 
 def test_errors_do_not_leak_prefix_of_long_secret(
@@ -178,12 +184,12 @@ def test_outputs_and_results_are_redacted(write: Any, flow: Path, graft: Any) ->
         env = { T = "${ params.token }" }
         output = "json"
         [outputs]
-        a = "${ a.out.t }"
         b = "<${ params.token }>"
         """,
     )
-    assert json.loads(graft("run", "out.toml", "--token", SECRET).out) == {"a": "***", "b": "<***>"}
-    assert json.loads(graft("run", "out.toml", "--token", SECRET, "--ephemeral").out) == {"a": "***", "b": "<***>"}
+    assert json.loads(graft("run", "out.toml", "--token", SECRET, "--id", "r").out) == {"b": "<***>"}
+    assert '"t": "***"' in graft("show", "r", "a").out
+    assert json.loads(graft("run", "out.toml", "--token", SECRET, "--ephemeral").out) == {"b": "<***>"}
 
 
 @pytest.mark.release

@@ -1,4 +1,4 @@
-"""Text such as "false" counts as true in a condition, and the run warns of it."""
+"""Text such as "false" is an error in a condition, and so is comparing a number with text that spells one."""
 
 import json
 from pathlib import Path
@@ -16,18 +16,22 @@ run = "echo %s"
 %s
 """
 GUARDED = 'when = "changed.out and params.release"\nrun = "touch deployed"'
-WARNING = '`changed.out` was the text "false", which counts as true'
+ERROR = '`changed.out` is the text "false", which would count as true'
 
 
-def test_printed_false_deploys_with_a_warning(graft, write):
+def test_printed_false_fails_the_step_before_it_starts(graft, write):
     write("flow.toml", FLOW % ("false", GUARDED))
-    result = graft("run", "flow.toml", "--id", "r")
-    assert result.code == 0, result.err
-    assert Path("deployed").exists()
-    assert f"warning: deploy: {WARNING}" in result.err
+    result = graft("run", "flow.toml")
+    assert (result.code, Path("deployed").exists()) == (1, False)
+    assert ERROR in result.err
     assert 'returns = "bool"' in result.err
-    assert WARNING in graft("show", "r").out
-    assert "deploy" not in graft("inbox").out
+
+
+def test_a_search_compares_params_of_any_type(graft, write):
+    write("flow.toml", "params.n.default = '3'\nnodes.a.value = 1")
+    graft("run", "flow.toml", "--id", "text")
+    result = graft("runs", "--where", "params.n != 3")
+    assert (result.code, "text" in result.out) == (0, True), result.err
 
 
 def test_the_recommended_fix_skips_the_step(graft, write):
@@ -44,21 +48,22 @@ def test_the_recommended_fix_skips_the_step(graft, write):
         "for_each = [1, 2, 3]\nvalue = '${ 1 if changed.out else 2 }'",
         "for_each = '${ [n for n in [1, 2] if changed.out] }'\nvalue = 1",
         "run = 'true'\nenv = { MODE = \"${ 'live' if changed.out else 'dry' }\" }",
+        "for_each = [1]\neach_key = '${ item if changed.out else 2 }'\nvalue = 1",
         "value = 1\n[outputs]\nmode = '${ 1 if changed.out else 2 }'",
     ],
 )
-def test_every_place_of_a_condition_warns_once(graft, write, keys):
+def test_every_place_of_a_condition_refuses_it(graft, write, keys):
     write("flow.toml", FLOW % ("false", keys))
     result = graft("run", "flow.toml", "--quiet")
-    assert (result.code, result.err.count(WARNING)) == (0, 1), result.err
+    assert (result.code, ERROR in result.err) == (1, True), result.err
 
 
 @pytest.mark.parametrize("keys", ['when = "params.flag"', 'repeat = { until = "params.flag", max = 2 }'])
-def test_an_untyped_value_as_the_whole_condition_warns(graft, write, keys):
+def test_an_untyped_value_as_the_whole_condition_is_refused(graft, write, keys):
     write("flow.toml", f"[params.flag]\ntype = 'any'\n[nodes.a]\nrun = 'true'\n{keys}")
     result = graft("run", "flow.toml", "--flag", '"0"', "--json")
-    assert json.loads(result.out.splitlines()[-1])["status"] == "succeeded"
-    assert result.err.count('warning: a: `params.flag` was the text "0"') == 1
+    assert json.loads(result.out.splitlines()[-1])["status"] == "failed"
+    assert '`params.flag` is the text \\"0\\"' in result.out
 
 
 @pytest.mark.parametrize(
@@ -70,7 +75,7 @@ def test_an_untyped_value_as_the_whole_condition_warns(graft, write, keys):
         ("0", "value = \"${ changed.out or '5' }\""),
     ],
 )
-def test_other_uses_of_text_do_not_warn(graft, write, printed, keys):
+def test_other_uses_of_text_pass(graft, write, printed, keys):
     write("flow.toml", FLOW % (printed, keys))
     result = graft("run", "flow.toml")
     assert (result.code, "warning" in result.err) == (0, False), result.err
@@ -105,8 +110,8 @@ def test_the_value_of_another_option_is_not_a_bool_param(graft, write):
     assert json.loads(graft("run", "flow.toml", "--s", "--go=false").out) == {"v": {"go": True, "s": "--go=false"}}
 
 
-@pytest.mark.parametrize("condition", ["changed & release", "fn.any([changed])"])
-def test_a_python_dag_warns(graft, write, condition):
+@pytest.mark.parametrize("condition", ["changed & release", "fn.any([changed])", "~changed"])
+def test_a_python_dag_refuses_it(graft, write, condition):
     write(
         "dag.py",
         f"""
@@ -119,4 +124,4 @@ def test_a_python_dag_warns(graft, write, condition):
         """,
     )
     result = graft("run", "dag.py:ship")
-    assert (result.code, result.err.count('the text "false", which counts as true')) == (0, 1), result.err
+    assert (result.code, 'the text "false", which would count as true' in result.err) == (1, True), result.err

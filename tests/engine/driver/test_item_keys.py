@@ -20,7 +20,7 @@ def outside(name: str) -> Any:
 
 
 def keys(items: Any, tree: Any = ITEM) -> list[str]:
-    return item_keys(items, "item", compile_tree(tree), outside)
+    return item_keys(items, "item", compile_tree(tree), outside, "strict")
 
 
 def test_key_is_string_or_integer() -> None:

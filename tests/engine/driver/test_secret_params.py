@@ -28,7 +28,7 @@ type = "string"
 run = 'echo "$T"'
 env = { T = "${ params.token.key }" }
 [outputs]
-a = "${ a.out }"
+a = "${ params.token.key }"
 """
 PLAN = compile_text(FLOW, filename="pay.toml").plan
 VALUES = {"token": {"key": "hunter2-hunter2", "numbers": [12345678, True, None]}, "open": "hello"}

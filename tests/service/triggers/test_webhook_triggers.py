@@ -218,14 +218,12 @@ async def test_ignored_delivery_does_not_use_up_its_id(triggers):
     assert await triggers.texts() == ["a"]
 
 
-@pytest.mark.parametrize(
-    ("when", "expected"), [("bool(trigger.body.go)", "started"), ("not trigger.body.go", "ignored")]
-)
-async def test_a_firing_warns_of_text_that_counts_as_true(triggers, when, expected):
+@pytest.mark.parametrize("when", ["bool(trigger.body.go)", "not trigger.body.go"])
+async def test_text_that_would_count_as_true_fails_a_firing(triggers, when):
     await triggers.deploy(TOKEN + f"when = '{when}'", FLOW)
-    assert await outcome(triggers, body=b'{"go": "false", "text": "a"}') == expected
+    assert (await post(triggers, body=b'{"go": "false", "text": "a"}')).status_code == 400
     [firing] = (await triggers.status()).firings
-    assert 'warning: `trigger.body.go` was the text "false"' in firing.reason
+    assert '`trigger.body.go` is the text "false"' in firing.reason
 
 
 async def test_ignored_delivery_needs_no_id(triggers):

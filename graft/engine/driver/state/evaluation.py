@@ -41,14 +41,18 @@ from graft.engine.records import NONE
 from graft.engine.replay_rules import CALL_KEY_RULES
 from graft.errors import ExpressionError, InvalidParams, StorageError, UsageError
 from graft.expressions import Program, ProgramCache, compile_tree, render
-from graft.expressions.budget import Warn
+from graft.expressions.budget import Strictness
 from graft.expressions.dataflow import NO_DATAFLOW, PlanDataflow, StepDataflow
+from graft.expressions.result_reads import find_result_reads, is_change_read
+from graft.ids import StepKey
 from graft.plan import Block, ErrorRecord, ForEach, Node, Plan, Tree
 from graft.plan.actions import FailAction, FlowAction, SleepAction, UntilAction, ValueAction, WaitAction
+from graft.plan.calls import is_function
 from graft.plan.computed_limits import limits_at, parse_limit
 from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
 from graft.plan.params import limit_problems
 from graft.plan.pools import key_text
+from graft.plan.python_types import ValuePath
 from graft.plan.quantities import MAX_DURATION_MS
 from graft.plan.queueing import MAX_PRIORITY
 from graft.plan.spilled import INLINE_BYTES, MAX_ENTRY_BYTES, decode_stored, spill_fields, with_json_forms
@@ -56,6 +60,7 @@ from graft.plan.tags import displayed, escape_input, exported, for_validation, l
 from graft.plan.types import convert, kind, parse_timestamp, problems
 from graft.statuses import NO_ANSWER, WHEN_FALSE
 from graft.utilities.caches import LruCache
+from graft.worker.secrets import SECRET_HINT
 from graft.worker.spilled_inputs import InputLoader
 
 CACHED_PLANS: Final = 64
@@ -71,14 +76,16 @@ def item_keys(
     name: str,
     program: Program,
     lookup: Callable[[str], Any],
-    warn: Warn | None = None,
+    strictness: Strictness,
 ) -> list[str]:
     """Evaluate `program` with each item bound to `name`. Raises ExpressionError for an invalid or duplicate key."""
     indexes: dict[str, int | str] = {}
     outside = cache(lookup)  # the same for every item
     for index, item in items.items() if isinstance(items, dict) else enumerate(items):
         own = {name: item, "index": index}
-        key = program(lambda variable, own=own: own[variable] if variable in own else outside(variable), warn=warn)  # type: ignore[misc]
+        key = program(
+            lambda variable, own=own: own[variable] if variable in own else outside(variable), strictness=strictness
+        )  # type: ignore[misc]
         key = plain(key)
         text = str(key) if isinstance(key, (str, int)) and not isinstance(key, bool) else ""
         if not text:
@@ -142,6 +149,7 @@ class Decider:
         self._limits, self._blobs = limits, blobs
         self._programs = LruCache[str, tuple[PlanGraph, ProgramCache]](CACHED_PLANS)
         self._dataflows = LruCache[str, PlanDataflow](CACHED_PLANS)
+        self._reads = LruCache[str, tuple[PlanGraph, dict[int, tuple[ValuePath, ...]]]](CACHED_PLANS)
 
     def programs(self, graph: PlanGraph) -> ProgramCache:
         """Return a plan's compiled expressions. They are keyed by identity, so equal plans cannot share them."""
@@ -150,14 +158,30 @@ class Decider:
             cached = self._programs.put(graph.hash, (graph, ProgramCache()))
         return cached[1]
 
-    def dataflow(self, graph: PlanGraph, node: Node) -> StepDataflow:
-        """Return how the plan uses the result of a node. Like `programs`, this belongs to one plan object."""
-        if node.kind != "python":
-            return NO_DATAFLOW
+    def dataflow(self, graph: PlanGraph, node: Node, key: StepKey) -> StepDataflow:
+        """Return how the plan uses the result of a step. Like `programs`, this belongs to one plan object."""
+        dataflow = self._plan_dataflow(graph).of(node.action) if node.kind == "python" else NO_DATAFLOW
+        paths = self._read_paths(graph, node)
+        if is_function(node):
+            paths = ((),) if self._has_calling_flow(key) else ()
+        return replace(dataflow, read_paths=paths, strictness=self._values.strictness(key))
+
+    def _has_calling_flow(self, key: StepKey) -> bool:
+        """Return whether another flow gets the result of the flow whose scope a key is in."""
+        run, scope, _ = key
+        return scope != 0 or bool(self._values.run(run).starter)
+
+    def _plan_dataflow(self, graph: PlanGraph) -> PlanDataflow:
         cached = self._dataflows.get(graph.hash)
         if cached is None or cached.plan is not graph.plan:
             cached = self._dataflows.put(graph.hash, PlanDataflow(graph.plan))
-        return cached.of(node.action)
+        return cached
+
+    def _read_paths(self, graph: PlanGraph, node: Node) -> tuple[ValuePath, ...]:
+        cached = self._reads.get(graph.hash)
+        if cached is None or cached[0] is not graph:
+            cached = self._reads.put(graph.hash, (graph, find_result_reads(graph.plan)))
+        return cached[1].get(id(node.action), ())
 
     def decide(self, effect: Decide, block: Block, node: Node | None) -> Decision:
         """Evaluate a step's expressions or, for ordinal NONE, a loop's `until` or (without `node`) a flow's outputs."""
@@ -165,12 +189,16 @@ class Decider:
         run, scope, ordinal = effect.key
         iterations = self._values.scope(run, scope).created  # read first: in a thread, the loop may advance meanwhile
         hidden = lookup.secrets()
-        programs = self._loading_programs(
-            self._values.plan_of(self._values.scope(run, scope), ordinal), redacts=bool(hidden)
-        )
+        graph = self._values.plan_of(self._values.scope(run, scope), ordinal)
+        programs = self._loading_programs(graph, self._values.strictness(effect.key), redacts=bool(hidden))
         try:
             decision = self._decide(effect, lookup, block, node, programs)
-            decision = self._spill(redact_decision(decision, hidden) if hidden else decision)
+            if hidden:
+                redacted = redact_decision(decision, hidden)
+                if redacted.data != decision.data and programs.strictness != "lenient":
+                    self._check_redaction(effect, graph, node, decision, redacted)
+                decision = redacted
+            decision = self._spill(decision)
         except (ExpressionError, InvalidValue) as error:
             decision = self._failure(effect, error, hidden)
         except StorageError as error:
@@ -178,11 +206,24 @@ class Decider:
                 raise
             problem = ExpressionError(f"a large value cannot be read or stored: {error.message}", hint=error.hint)
             decision = self._failure(effect, problem, hidden)
-        decision = _with_warning(decision, node, programs, hidden)
         return replace(decision, number=iterations) if node is not None and ordinal == NONE else decision
 
-    def _loading_programs(self, graph: PlanGraph, *, redacts: bool) -> LoadingPrograms:
-        return LoadingPrograms(self.programs(graph), self._blobs, may_spill=self._limits.may_spill, redacts=redacts)
+    def _check_redaction(
+        self, effect: Decide, graph: PlanGraph, node: Node | None, original: Decision, redacted: Decision
+    ) -> None:
+        """Raise InvalidValue if something would read the mask in place of a value."""
+        if original.kind == "outputs" and self._has_calling_flow(effect.key):
+            raise _contains_secret("an output")
+        if original.kind == "items":
+            raise _contains_secret("`for_each`")
+        paths = self._read_paths(graph, node) if node is not None and original.kind == "value" else ()
+        if original.data and redacted.data and is_change_read(original.data, redacted.data, paths):
+            raise _contains_secret("the result")
+
+    def _loading_programs(self, graph: PlanGraph, strictness: Strictness, *, redacts: bool) -> LoadingPrograms:
+        return LoadingPrograms(
+            self.programs(graph), self._blobs, may_spill=self._limits.may_spill, redacts=redacts, strictness=strictness
+        )
 
     def _decide(
         self, effect: Decide, lookup: Lookup, block: Block, node: Node | None, programs: LoadingPrograms
@@ -218,7 +259,7 @@ class Decider:
     def decide_initial(self, graph: PlanGraph, run_id: str, params: bytes) -> tuple[Decision, ...]:
         """Evaluate the initial decisions that depend only on params, which saves a log entry.
 
-        All other decisions, and those that fail, are left to the leader.
+        All other decisions, and those that fail, are left to the leader, which knows how strict the run is.
         """
         block = graph.blocks[0]
         undecided = [ordinal for ordinal in block.sources if needs_decision(block.nodes[ordinal], 0)]
@@ -228,10 +269,9 @@ class Decider:
         decisions: list[Decision] = []
         for ordinal in undecided:
             node = block.nodes[ordinal]
-            programs = self._loading_programs(graph, redacts=False)
+            programs = self._loading_programs(graph, "strict", redacts=False)
             with suppress(NotKnownYet, NeedsThread, ExpressionError, InvalidValue):
-                decision = self._decide_step(Decide((0, 0, ordinal), 1), node, lookup, programs)
-                decisions.append(_with_warning(decision, node, programs, lookup.secrets()))
+                decisions.append(self._decide_step(Decide((0, 0, ordinal), 1), node, lookup, programs))
         return tuple(decisions) if sum(len(decision.data or b"") for decision in decisions) <= MAX_INITIAL_BYTES else ()
 
     def _decide_step(self, effect: Decide, node: Node, lookup: Lookup, programs: LoadingPrograms) -> Decision:
@@ -266,14 +306,16 @@ class Decider:
             case UntilAction(timestamp):
                 return Decision(scope, ordinal, "until", number=_epoch_ms(exported(programs[timestamp](lookup))))
             case WaitAction() as wait:
-                data, line = encode_question("" if wait.ask is None else _text(programs[wait.ask](lookup)))
+                question = "" if wait.ask is None else _text(programs.allowing_null()[wait.ask](lookup))
+                data, line = encode_question(question)
                 return Decision(scope, ordinal, "wait", data=data, reason=line)
             case FailAction(message, error_type):
-                raise InvalidValue(ErrorRecord(error_type, _text(programs[message](lookup))[:INLINE_BYTES]))
+                title = _text(programs.allowing_null()[message](lookup))
+                raise InvalidValue(ErrorRecord(error_type, title[:INLINE_BYTES]))
             case FlowAction(block, with_):
                 flow = lookup.block(block)
                 params = self._params(flow, programs.forward(with_, lookup), programs)
-                data = self._encode_params(lookup, flow, params)
+                data = self._encode_params(lookup, flow, params, programs.strictness)
                 flow_key = None
                 if flow.concurrency is not None and self._acquires_flow_key(effect, lookup):
                     flow_key = _key_of_call(flow, params, lookup, programs)
@@ -310,12 +352,16 @@ class Decider:
                 raise InvalidValue(ErrorRecord("output_schema", error.message)) from None
         return Decision(effect.key[1], effect.key[2], "value", data=self._encode_checked(value, "on_timeout", node))
 
-    def _encode_params(self, lookup: Lookup, block: Block, params: dict[str, Any]) -> bytes:
-        """Encode sub-flow params for storage: encrypt the secret ones and redact the caller's secrets from the rest."""
+    def _encode_params(self, lookup: Lookup, block: Block, params: dict[str, Any], strictness: Strictness) -> bytes:
+        """Encode sub-flow params for storage: encrypt the secret ones and keep the caller's secrets from the rest."""
         secret = {param.name for param in block.params if param.secret}
         if hidden := lookup.secrets():
             redactor = redactor_of(hidden)
-            params = {name: value if name in secret else redactor.value(value) for name, value in params.items()}
+            redacted = {name: value if name in secret else redactor.value(value) for name, value in params.items()}
+            altered = [name for name in params if redacted[name] != params[name]]
+            if altered and strictness != "lenient":
+                raise _contains_secret(f"the param `{altered[0]}` of `{block.name}`", "declare that param as secret")
+            params = redacted
         try:
             params = self._values.encrypt_params(lookup.run_id, block, params)
         except UsageError as error:
@@ -350,7 +396,7 @@ class Decider:
             program = programs.compiled[for_each.each_key]  # its inputs are loaded once, not for each item
             loaded = programs.load(items) if for_each.name in program.variables else items
             keys = item_keys(
-                loaded, for_each.name, program, lambda name: programs.load(lookup(name)), programs.warnings.append
+                loaded, for_each.name, program, lambda name: programs.load(lookup(name)), programs.strictness
             )
             if (hidden := lookup.secrets()) and any(redactor_of(hidden).text(key) != key for key in keys):
                 raise InvalidValue(
@@ -413,12 +459,8 @@ class Decider:
         return params
 
 
-def _with_warning(decision: Decision, node: Node | None, programs: LoadingPrograms, hidden: frozenset[str]) -> Decision:
-    """Add the first warning of a decision's expressions. It names the node, so that a map's items share it."""
-    if not programs.warnings:
-        return decision
-    subject = "outputs" if node is None else node.name
-    return replace(decision, warning=redactor_of(hidden).message(f"{subject}: {programs.warnings[0]}"))
+def _contains_secret(subject: str, hint: str = SECRET_HINT) -> InvalidValue:
+    return InvalidValue(ErrorRecord("output_schema", f"{subject} contains a secret, which cannot be stored", hint))
 
 
 def _check_depth(data: bytes, label: str) -> bytes:
@@ -467,7 +509,9 @@ def redact_key(value: Any, hidden: frozenset[str]) -> str:
     return blake2b(text.encode(), digest_size=16).hexdigest() if is_secret else text
 
 
-def concurrency_key(plan: Plan, run_id: str, params: Mapping[str, Any], started: int) -> str:
+def concurrency_key(
+    plan: Plan, run_id: str, params: Mapping[str, Any], started: int, strictness: Strictness = "strict"
+) -> str:
     """Evaluate the flow's `concurrency.key` for a run that starts at `started` (Unix ms). Raises ExpressionError."""
     concurrency = plan.root.concurrency
     if concurrency is None or concurrency.key is None:
@@ -477,7 +521,9 @@ def concurrency_key(plan: Plan, run_id: str, params: Mapping[str, Any], started:
         "params": escape_input(with_json_forms(params)),
         "run": {"id": run_id, "name": plan.name, "started_at": started_at},
     }
-    key = InputLoader(_reject_large_param).evaluate(compile_tree(concurrency.key), names.__getitem__)
+    key = InputLoader(_reject_large_param).evaluate(
+        compile_tree(concurrency.key), names.__getitem__, strictness=strictness
+    )
     return redact_key(key, plaintext_secrets(plan.root.params, params))
 
 

@@ -7,6 +7,7 @@ abandoned and evaluated again in a thread (`graft.engine.driver.large_decisions`
 from __future__ import annotations
 
 from collections.abc import Callable
+from copy import copy
 from typing import Any, Protocol
 
 import msgspec
@@ -16,7 +17,8 @@ from graft.engine.commands import Decision
 from graft.engine.driver.state.map_items import spill_items
 from graft.errors import ExpressionError
 from graft.expressions import ProgramCache, Tree
-from graft.expressions.conditions import describe_false_text
+from graft.expressions.budget import Strictness
+from graft.expressions.conditions import holds
 from graft.plan.quantities import render_size
 from graft.plan.spilled import INLINE_BYTES, MARK, MAX_EVALUATED_BYTES, spill, spill_fields
 from graft.plan.tags import view
@@ -43,19 +45,31 @@ class LoadingPrograms:
     Without `blobs`, anything that takes long raises NeedsThread, provided that the member `may_spill`.
     """
 
-    def __init__(self, programs: ProgramCache, blobs: DecisionBlobs | None, *, may_spill: bool, redacts: bool) -> None:
+    def __init__(
+        self,
+        programs: ProgramCache,
+        blobs: DecisionBlobs | None,
+        *,
+        may_spill: bool,
+        redacts: bool,
+        strictness: Strictness,
+    ) -> None:
         self.compiled, self._blobs, self._may_spill, self._redacts = programs, blobs, may_spill, redacts
-        self.warnings: list[str] = []  # about text that has counted as true
+        self.strictness = strictness
 
     def __getitem__(self, tree: Tree) -> Callable[[Variables], Any]:
         return lambda lookup: self._evaluate(tree, lookup, forwards=False)
 
     def holds(self, condition: Tree, lookup: Variables) -> bool:
         """Return whether a condition is true."""
-        value = view(self._evaluate(condition, lookup, forwards=False))
-        if warning := describe_false_text(value, condition):
-            self.warnings.append(warning)
-        return bool(value)
+        return holds(self.strictness, view(self._evaluate(condition, lookup, forwards=False)), condition)
+
+    def allowing_null(self) -> LoadingPrograms:
+        """Return the same expressions for a field in `Action.allows_null`."""
+        programs = copy(self)
+        if self.strictness == "strict":
+            programs.strictness = "allows_null"
+        return programs
 
     def forward(self, tree: Tree, lookup: Variables) -> Any:
         """Evaluate an expression for storage. What it only passes on stays a reference, unless it must be redacted."""
@@ -71,7 +85,7 @@ class LoadingPrograms:
 
     def _evaluate(self, tree: Tree, lookup: Variables, *, forwards: bool) -> Any:
         return self._loader().evaluate(
-            self.compiled[tree], lookup, forwards=forwards, on_large=self._leave_loop, warn=self.warnings.append
+            self.compiled[tree], lookup, forwards=forwards, on_large=self._leave_loop, strictness=self.strictness
         )
 
     def _leave_loop(self) -> None:

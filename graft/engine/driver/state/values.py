@@ -21,7 +21,9 @@ from graft.engine.driver.state.view import StateView, missing_error
 from graft.engine.graph import BlockGraph, PlanGraph, Role
 from graft.engine.journal import Journal
 from graft.engine.records import NONE, RAISED, UNDO_INPUTS, Run, Scope, Step, value_key
+from graft.engine.replay_rules import STRICT_RULES
 from graft.errors import AbsentValue, StoreCorrupt
+from graft.expressions.budget import Strictness
 from graft.ids import StepKey
 from graft.namespaces import unqualified
 from graft.plan import Block, ErrorRecord, Node, Param
@@ -260,6 +262,32 @@ class Values:
         """The version of the engine's rules that every member applies."""
         # A reader of a data directory has an empty engine.
         return self._engine.state.meta.rules or self._view.meta().rules
+
+    @property
+    def new_run_strictness(self) -> Strictness:
+        """The strictness of the expressions that start a run now."""
+        return "strict" if self.rules >= STRICT_RULES else "lenient"
+
+    def is_strict(self, run: int) -> bool:
+        """See `Meta.is_strict`. A hook has the rules of the run that triggered it."""
+        meta = self._engine.state.meta
+        return (meta if meta.rules else self._view.meta()).is_strict(self.run(run).caller or run)
+
+    def strictness(self, key: StepKey) -> Strictness:
+        """Return which misleading values the expressions of a step refuse.
+
+        Cleanup follows a failure, so it often lacks a value, and it has to run all the same.
+        """
+        run, number, ordinal = key
+        if not self.is_strict(run):
+            return "lenient"
+        while number != NONE:
+            scope = self.scope(run, number)
+            if scope.of != NONE or (scope.node == NONE and ordinal in self.graph(scope).finals):
+                return "allows_null"
+            number = scope.parent_scope
+            ordinal = scope.parent_ordinal
+        return "strict"
 
     def encrypt_params(self, run_id: str, block: Block, values: Mapping[str, Any]) -> dict[str, Any]:
         """Encrypt a flow's secret params. Raises UsageError if no key is configured."""
