@@ -60,6 +60,10 @@ class StepDeferred(StepSkipped):
     """The step cannot start yet and should be tried again later."""
 
 
+class StepStopped(BaseException):
+    """The step is about to use a file that it lacks. Its `except Exception` must not continue without that."""
+
+
 def describe_stuck_flow(limit_seconds: float, stack: str) -> tuple[str, str]:
     """Return the title and the detail of the error for an async flow's function that has exceeded its time limit."""
     hint = f"move long or blocking work into a task, or raise the limit with {YIELD_VARIABLE}"

@@ -306,6 +306,7 @@ class SupervisorClient:
         on_output: OutputCallback | None = None,
         heartbeat: bool = False,
         roots: Sequence[str] = (),
+        missing: bytes = b"",
         grace_seconds: float | None = None,
     ) -> SupervisedProcess:
         """Start a program in a new process group. This takes milliseconds and cannot be cancelled.
@@ -313,7 +314,8 @@ class SupervisorClient:
         `files` is empty, stdin alone, or all three standard streams. Input defaults to empty, and output to
         `on_output`. `added` extends `environment`, which is only sent when it changes. With `heartbeat`, the program
         also gets HEARTBEAT_FD, whose data arrives as the stream HEARTBEAT. With the `roots` of a project, it is traced.
-        If tracing would change its result, it is then terminated as by `close(grace_seconds)`.
+        It is then terminated as by `close(grace_seconds)` if tracing would change its result, or before it uses a path
+        in `missing` (see `Recorder`).
 
         Raises SpawnFailed, SupervisorLost, or OSError if the supervisor cannot be started.
         """
@@ -337,7 +339,7 @@ class SupervisorClient:
             tag=tag,
             file_count=len(files),
             heartbeat=heartbeat,
-            roots=tuple(map(_encode, roots)),
+            scope=(tuple(map(_encode, roots)), missing) if roots else None,
             grace_ms=int((grace_seconds or 0.0) * 1000),
         )
         await process.wait_started()

@@ -30,8 +30,11 @@ else:
     from command_observer import Recorder
 
 _SPARE_TRACERS: Final = 16  # The items of a map start in bursts, between which most tracers are idle.
-_MAX_REQUEST_BYTES: Final = 1 << 16
+_MAX_REQUEST_BYTES: Final = 1 << 17
 _NOT_ALLOWED: Final = (errno.ENOSYS, "this system does not allow tracing")
+
+TraceScope = tuple[tuple[bytes, ...], bytes]
+"""The `roots` and the `missing` paths of a `Recorder`."""
 
 
 class Trace(NamedTuple):
@@ -54,7 +57,7 @@ class TracerPool:
         self.sockets: dict[int, socket.socket] = {}  # by the pid of the tracer
         self._idle: list[int] = []
 
-    def start(self, spawn: Callable[[], int], roots: tuple[bytes, ...]) -> tuple[int, Trace]:
+    def start(self, spawn: Callable[[], int], scope: TraceScope) -> tuple[int, Trace]:
         """Trace the program that `spawn` starts, and return its id. After an exception, it has not been executed."""
         self._poll()
         tracer = self._idle.pop() if self._idle else self._fork()
@@ -66,7 +69,7 @@ class TracerPool:
             reader, writer = os.pipe()
             on_failure.callback(os.close, reader)
             try:
-                request = marshal.dumps((self._launcher.thread, roots))
+                request = marshal.dumps((self._launcher.thread, *scope))
                 socket.send_fds(self.sockets[tracer], [request], [journal, writer])
             finally:
                 os.close(writer)
@@ -181,12 +184,12 @@ def _trace_next_command(control: socket.socket) -> bool:
     request, descriptors, _, _ = socket.recv_fds(control, _MAX_REQUEST_BYTES, 2)
     if not request:
         return False
-    launcher, roots = marshal.loads(request)
+    launcher, roots, missing = marshal.loads(request)
     journal, restarts = descriptors
     leader = file_tracing.attach_to_next_child(launcher, lambda: os.write(restarts, b"+"))
     if not leader:
         return False
-    recorder = Recorder(journal, restarts, roots, leader)
+    recorder = Recorder(journal, restarts, roots, leader, missing)
     recorder.run()
     os.close(journal)
     os.close(restarts)
