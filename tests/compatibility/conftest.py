@@ -9,12 +9,7 @@ from tests.compatibility.releases import (
     PREVIOUS,
     RELEASES,
     STORED,
-    V0_1_0,
-    V0_1_0_FORMAT_1,
-    V0_2_0,
-    V0_3_0,
-    V0_4_0,
-    V0_5_0,
+    UNSUPPORTED,
     check_out_once,
 )
 from tests.support.matrices import release_unless
@@ -38,35 +33,10 @@ def program_of(request, tmp_path_factory):
 
 
 @pytest.fixture(scope="session")
-def first(program_of):
-    return program_of(V0_1_0_FORMAT_1)
-
-
-@pytest.fixture(scope="session")
-def second(program_of):
-    return program_of(V0_1_0)
-
-
-@pytest.fixture(scope="session")
-def third(program_of):
-    return program_of(V0_2_0)
-
-
-@pytest.fixture(scope="session")
-def fourth(program_of):
-    return program_of(V0_3_0)
-
-
-@pytest.fixture(scope="session")
-def fifth(program_of):
-    return program_of(V0_4_0)
-
-
-@pytest.fixture(scope="session")
-def sixth(program_of):
-    return program_of(V0_5_0)
-
-
-@pytest.fixture(scope="session")
 def previous(program_of):
     return program_of(PREVIOUS)
+
+
+@pytest.fixture(scope="session")
+def unsupported(program_of):
+    return program_of(UNSUPPORTED)

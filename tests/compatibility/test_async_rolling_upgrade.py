@@ -10,7 +10,7 @@ import trio
 
 from graft import __version__
 from graft.engine.commands import CLUSTER_VERSION
-from tests.compatibility.releases import CLUSTER_VERSIONS, V0_3_0, V0_4_0, open_mixed_fleet
+from tests.compatibility.releases import open_mixed_fleet
 from tests.compatibility.test_rolling_upgrade import restart
 from tests.support.forking import graft_command
 from tests.support.waiting import until
@@ -182,9 +182,7 @@ class Load:
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("release", [V0_4_0, V0_3_0])
-async def test_async_runs_continue_throughout_a_rolling_upgrade(release, program_of, tmp_path):
-    previous = program_of(release)
+async def test_async_runs_continue_throughout_a_rolling_upgrade(previous, tmp_path):
     (tmp_path / "project").mkdir()
     (tmp_path / "project/flows.py").write_text(FLOWS)
     settings = {"engine.lease": "60s"}  # A stalled machine must not turn a `once` step uncertain.
@@ -204,8 +202,7 @@ async def test_async_runs_continue_throughout_a_rolling_upgrade(release, program
 
             # Upgrade `a`, roll it back, then upgrade everyone. Each version leads followers of the other.
             for member, program, leader in [("a", None, "a"), ("a", previous, "b"), *((id, None, "c") for id in "abc")]:
-                version = CLUSTER_VERSION if program is None else CLUSTER_VERSIONS[release]
-                await restart(fleet, client, member, program, version)
+                await restart(fleet, client, member, program)
                 await until(lambda leader=leader: client.transfer(leader))
                 waiting += [await load.start_order(), await load.start_order()]
                 await load.run_only_on(member)

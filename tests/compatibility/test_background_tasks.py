@@ -13,7 +13,6 @@ from tests.compatibility.background_runs import SHELVED_RUNS, UNFINISHED_RUNS, M
 from tests.compatibility.releases import (
     PREVIOUS_PROTOCOL,
     V0_5_0,
-    V0_6_0,
     open_mixed_fleet,
     releases_since,
     unpack_archive,
@@ -32,12 +31,13 @@ with sqlite3.connect("mail.db") as db:
 assert run.result(60) == 9
 """
 MIXES = [
-    (release, *mix.split())
-    for release in releases_since(V0_5_0)
-    for mix in ("newer older older", "newer older newer", "newer newer older", "older older newer")
+    ("newer", "older", "older"),
+    ("newer", "older", "newer"),
+    ("newer", "newer", "older"),
+    ("older", "older", "newer"),
 ]
 if app_wire.VERSION == PREVIOUS_PROTOCOL:  # A worker refuses a server with an older protocol.
-    MIXES += [(release, "older", "newer", "newer") for release in releases_since(V0_6_0)]
+    MIXES.append(("older", "newer", "newer"))
 
 each_release = pytest.mark.parametrize("release", release_except(releases_since(V0_5_0), in_ci=[0]))
 
@@ -98,11 +98,10 @@ def test_a_row_that_the_release_relayed_but_did_not_delete_starts_no_second_run(
     assert [effect for effect, _ in mailroom.effects()] == ["deliver-3"]
 
 
-@pytest.mark.parametrize(("release", "server", "worker", "caller"), release_except(MIXES, in_ci=[0]))
+@pytest.mark.parametrize(("server", "worker", "caller"), release_except(MIXES, in_ci=[0]))
 async def test_a_server_a_worker_and_a_caller_have_any_mix_of_releases(
-    server, worker, caller, release, program_of, mailroom, tmp_path
+    server, worker, caller, previous, mailroom, tmp_path
 ):
-    previous = program_of(release)
     programs = {"older": previous, "newer": None}
     async with open_mixed_fleet(tmp_path, "a", {"engine.lease": "60s"}) as fleet:
         fleet.start("a", programs[server])

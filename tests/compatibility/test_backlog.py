@@ -14,6 +14,7 @@ import trio
 
 from tests.apps.harness import kill_owner, owner_of
 from tests.compatibility.async_histories import python_of
+from tests.compatibility.releases import V0_4_0
 from tests.support.backlogs import THIS_TREE, BacklogProject, backlog_size
 from tests.support.waiting import until_sync
 
@@ -65,24 +66,25 @@ def identities(runs):
 
 
 @pytest.fixture(scope="module")
-def written(fifth, tmp_path_factory):
+def written(program_of, tmp_path_factory):
     """The directory of a project of 0.4.0, and that release's list of its unfinished runs."""
+    program = program_of(V0_4_0)
     with closing(BacklogProject(tmp_path_factory.mktemp("backlog"))) as project:
-        worker = project.spawn_worker(fifth)
+        worker = project.spawn_worker(program)
         until_sync(lambda: "working for" in project.read("workers.log"))
-        project.call(*python_of(fifth), "-c", DRIVER, "begin", str(TENTH))
+        project.call(*python_of(program), "-c", DRIVER, "begin", str(TENTH))
         trio.run(project.wait_for_effects, 2 * TENTH)
         worker.terminate()
         worker.wait()
-        project.call(*python_of(fifth), "-c", DRIVER, "enqueue", str(TENTH))
-        runs = list_runs(project, "--live", program=fifth)
-        project.call(*fifth, "backup", "backup")
+        project.call(*python_of(program), "-c", DRIVER, "enqueue", str(TENTH))
+        runs = list_runs(project, "--live", program=program)
+        project.call(*program, "backup", "backup")
     assert len(runs) == RUNS
     return project.directory, runs
 
 
 @pytest.mark.parametrize("source", ["directory", "backup"])
-def test_a_backlog_of_the_fifth_release_opens_whole_and_drains(source, written, tmp_path):
+def test_a_backlog_of_an_old_release_opens_whole_and_drains(source, written, tmp_path):
     directory, runs = written
     shutil.copy(directory / "ledger", tmp_path)
     with closing(BacklogProject(tmp_path)) as project:

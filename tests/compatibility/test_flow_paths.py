@@ -1,44 +1,26 @@
-"""Unnamed flows work with the members, clients and stored data of the last release without their paths."""
+"""An unnamed flow finds its runs of 0.8.0, the last release that did not store its path."""
+
+import subprocess
 
 import pytest
-import trio
 
-from tests.compatibility.releases import open_mixed_fleet
+from tests.compatibility.releases import V0_8_0
 from tests.support.forking import graft_command
 
 FLOW = """
-schedules = [{ cron = "0 3 * * *" }]
-nodes.image = { run = "echo $$", cache = "1d" }
+nodes.image = { run = "echo $$" }
 nodes.push = { value = "${ image.out }" }
 outputs.image = "${ push.out }"
 """
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("member", ["none", "previous", "current"])
-async def test_old_runs_and_entries_are_shared(previous, tmp_path, member):
-    for service in ("api", "web"):
-        (tmp_path / service).mkdir()
-        (tmp_path / service / "flow.toml").write_text(FLOW)
-    current = graft_command()
-    async with open_mixed_fleet(tmp_path, "a") as fleet:
-        flags = []
-        if member != "none":
-            fleet.start("a", previous if member == "previous" else None)
-            await fleet.all_live()
-            flags = fleet.flags()
+def test_an_old_run_is_found_by_its_id_and_reused(program_of, tmp_path):
+    def run(program, *arguments):
+        return subprocess.check_output([*program, "run", "api", *arguments], cwd=tmp_path)
 
-        async def call(program, *arguments):
-            return (await trio.run_process([*program, *arguments, *flags], cwd=tmp_path, capture_stdout=True)).stdout
-
-        old = await call(previous, "run", "api", "--id", "old")
-        assert await call(current, "run", "api", "--id", "old") == old
-        assert await call(current, "run", "api", "--from", "push") == old
-        assert await call(current, "run", "api") == old
-        renewed = await call(current, "run", "api", "--no-cache")
-        assert await call(current, "run", "api") == renewed != old
-        assert await call(current, "run", "web") == (renewed if member == "previous" else old)
-        await call(current, "schedule", "add", "api")
-        await call(current, "deploy", "api")
-        assert b"unchanged" in await call(current, "deploy", "api", "--dry-run")
-        assert await call(previous if flags else current, "run", "flow")
+    (tmp_path / "api").mkdir()
+    (tmp_path / "api/flow.toml").write_text(FLOW)
+    old = run(program_of(V0_8_0), "--id", "old")
+    assert run(graft_command(), "--id", "old") == old
+    assert run(graft_command(), "--from", "push") == old

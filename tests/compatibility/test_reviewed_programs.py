@@ -11,6 +11,7 @@ import pytest
 from graft.api.runs import ArtifactView
 from graft.service.runs import Runs
 from tests.cli.conftest import generous_limits, graft, plain_environment  # noqa: F401
+from tests.compatibility.releases import V0_8_0
 from tests.support.background import background_server
 
 # ruff: noqa: F811 - the imported fixtures are parameters
@@ -102,10 +103,11 @@ async def main():
 
 
 @pytest.mark.slow
-def test_a_run_continues_past_an_unused_secret_in_a_pickle(graft, previous, monkeypatch):
+def test_a_run_continues_past_an_unused_secret_in_a_pickle(graft, program_of, monkeypatch):
     monkeypatch.setenv("TOKEN", "correct horse")
     Path("pickled_secret.py").write_text(PICKLED_SECRET)
-    started = subprocess.run([*previous, "run", "pickled_secret.py", "--id", "r"], capture_output=True, check=False)
+    command = [*program_of(V0_8_0), "run", "pickled_secret.py", "--id", "r"]
+    started = subprocess.run(command, capture_output=True, check=False)
     assert started.returncode == 3
     assert json.loads(graft("signal", "r", "go").out) == {"result": "db"}
 

@@ -1,4 +1,4 @@
-"""A cluster of a real earlier release is upgraded one member at a time while runs keep arriving."""
+"""A cluster of the previous release is upgraded, or rolled back, one member at a time while runs keep arriving."""
 
 import json
 from collections import Counter
@@ -6,14 +6,8 @@ from collections import Counter
 import pytest
 import trio
 
-from graft.engine.commands import CLUSTER_VERSION
-from tests.compatibility.releases import (
-    CLUSTER_VERSIONS,
-    V0_1_0,
-    open_command_line,
-    open_mixed_fleet,
-    releases_since,
-)
+from graft.engine.commands import CLUSTER_VERSION, FLOOR_VERSION
+from tests.compatibility.releases import open_command_line, open_mixed_fleet
 from tests.support.matrices import release_except
 from tests.support.servers import plan_of
 from tests.support.waiting import until
@@ -79,8 +73,9 @@ class Load:
         await until(lambda: self.finished >= goal)
 
 
-async def restart(fleet, client, member, program=None, version=CLUSTER_VERSION):
-    """Restart a member with `program`, by default with this tree, and wait until it has registered with `version`."""
+async def restart(fleet, client, member, program=None):
+    """Restart a member with this tree or the previous release's `program`, and wait until it has registered."""
+    version = CLUSTER_VERSION if program is None else FLOOR_VERSION
     assert await fleet.shut_down(member) == 0
     fleet.start(member, program)
 
@@ -91,10 +86,23 @@ async def restart(fleet, client, member, program=None, version=CLUSTER_VERSION):
     await until(has_registered)
 
 
+async def cluster_versions(fleet):
+    """Return the versions that the members report, after comparing their state hashes."""
+    return {status.cluster_version for status in (await fleet.settled()).values()}
+
+
+# Each restart is a member, its release, and the next leader. Each release leads followers of the other.
+UPGRADE = [("a", "new", "a"), ("b", "new", "c"), ("c", "new", "b")]
+RESTARTS = {
+    "finalized": [*UPGRADE, ("a", "old", "a"), ("a", "new", "c")],
+    "rolled back": [*UPGRADE, ("a", "old", "a"), ("b", "old", "c"), ("c", "old", "b")],
+}
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("release", release_except(releases_since(V0_1_0), in_ci=[0]))
-async def test_no_run_is_lost_or_repeated_during_a_rolling_upgrade(release, program_of, tmp_path):
-    previous = program_of(release)
+@pytest.mark.parametrize("ending", release_except(RESTARTS, in_ci=[0]))
+async def test_no_run_is_lost_or_repeated_during_a_rolling_upgrade(ending, previous, tmp_path):
+    programs = {"old": previous, "new": None}
     settings = {"engine.lease": "60s"}  # a stalled machine must not turn a `once` step uncertain
     async with (
         open_command_line(previous) as run_previous,
@@ -104,25 +112,24 @@ async def test_no_run_is_lost_or_repeated_during_a_rolling_upgrade(release, prog
         for member in "abc":
             fleet.start(member, previous)
         await fleet.all_live()
-        assert {member.version for member in await client.members()} == {CLUSTER_VERSIONS[release]}
+        assert {member.version for member in await client.members()} == {FLOOR_VERSION}
         load = Load(fleet, client, run_previous)
         _, spanning = await load.start(hold=True)
-        # Upgrade `a`, roll it back, then upgrade everyone. Each version leads followers of the other.
-        for member, program, leader in [("a", None, "a"), ("a", previous, "b"), *((id, None, "c") for id in "abc")]:
+        for number, (member, release, leader) in enumerate(RESTARTS[ending], start=1):
+            is_finalized = ending == "finalized" and number == len(RESTARTS[ending])
             load.stopping = False
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(load.keep_running)
                 nursery.start_soon(load.keep_running)
-                version = CLUSTER_VERSION if program is None else CLUSTER_VERSIONS[release]
-                await restart(fleet, client, member, program, version)
+                await restart(fleet, client, member, programs[release])
                 await until(lambda leader=leader: client.transfer(leader))
-                if member == "c":
+                if is_finalized:
                     await until(client.raise_version)
                 await load.check_both_clients()
                 load.stopping = True
-            await fleet.settled()  # compares the state hashes
+            assert await cluster_versions(fleet) == {CLUSTER_VERSION if is_finalized else FLOOR_VERSION}
         await client.signal(spanning, "gate")
         assert (await client.wait(spanning)).outputs == {"total": 6}
-        assert {status.cluster_version for status in (await fleet.settled()).values()} == {CLUSTER_VERSION}
+        await fleet.settled()
         assert Counter(map(int, load.ledger.read_text().split())) == Counter(range(1, load.started + 1))
         assert not [member for member in "abc" if "Traceback" in fleet.log(member)]

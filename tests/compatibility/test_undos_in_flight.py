@@ -66,7 +66,7 @@ async def stranded():
         ("stranded", ["book car", "cancel car"]),
     ],
 )
-def test_a_saga_of_the_previous_release_is_rolled_back(program_of, tmp_path, name, expected):
+def test_a_saga_of_an_earlier_release_is_rolled_back(program_of, tmp_path, name, expected):
     project = tmp_path / "project"
     project.mkdir()
     (project / "sagas.py").write_text(SAGAS.format(root=str(tmp_path)))
