@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, Self, TypeVar, cast
 
 from graft.async_flows import interpreter
 from graft.async_flows.cancellation import CancelStatus, Interruption, TaskCancellation
+from graft.async_flows.rehearsal import Rehearsal
 from graft.async_flows.source_lines import calling_line, calling_project_line
 from graft.async_flows.unwinding import unwinding_position
 
@@ -222,6 +223,9 @@ class FlowLoop(_AbstractLoop):
 
         # Some effects of its code fail the flow (`graft.async_flows.guards`). An app sets it only in tests and checks.
         self.is_guarded = True
+
+        # Set if a simulation, a test or a live check runs its code, which must then change nothing real.
+        self.rehearsal: Rehearsal | None = None
 
         # Its code has had an effect, so it may have more while it is unwound.
         self.has_effects = False

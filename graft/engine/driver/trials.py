@@ -85,7 +85,14 @@ def trial_token(generation: int) -> int:
 
 
 async def try_replay(
-    host: Host, replay: Replay, plan: Plan, base: str, params: bytes | None = None, *, is_upgrade: bool = False
+    host: Host,
+    replay: Replay,
+    plan: Plan,
+    base: str,
+    params: bytes | None = None,
+    *,
+    is_upgrade: bool = False,
+    is_rehearsal: bool = False,
 ) -> Outcome:
     """Run the trial of one flow on this member, with the code of `plan` and `base`, and the run's new `params`."""
     scope = replay.scope
@@ -96,6 +103,7 @@ async def try_replay(
 
     async def activate(start: int) -> Outcome:
         page = trial_page(host.values, host.view, replay, start, f"trial/{token}", is_upgrade=is_upgrade)
+        page.is_rehearsal = is_rehearsal
         lookup = TrialLookup(host.values, replay, page, new_params)
         assignment = host.orchestrator.assigner.trial(scope, replay.graph.block, plan, base, lookup, token)
         return await host.try_attempt(assignment)
