@@ -54,6 +54,7 @@ from graft.worker.workspace import scratch_to_report
 
 if TYPE_CHECKING:
     from graft.worker.cache.footprint_recorder import FootprintRecorder
+    from graft.worker.files.missing_files import FileWatch
     from graft.worker.files.output_claim import OutputClaim
     from graft.worker.logs.redaction import Redactor
     from graft.worker.python.current_step import PythonStep
@@ -140,6 +141,7 @@ class RunningAttempt:
         self._pattern_warnings: list[str] = []
         self.site_warnings: dict[str, str] = {}  # in an app: see `warn_about_site`
         self.has_warned_of_scratch = False
+        self.file_watch: FileWatch | None = None  # if it lacks files, and must not use them
         self.missing_files = ""  # see `Outcome.missing_files`
         self.may_have_written = False  # its code may have changed any file (`graft.worker.files.written_paths`)
         self.written: set[str] = set()  # the paths that it is known to have changed; threads share it
@@ -235,6 +237,7 @@ class RunningAttempt:
 
     def close(self) -> None:
         # Break the reference cycles.
+        self.file_watch = None
         self.python_step = self.observation = self.completion = self.footprint = self.is_in_thread = None
         if self._emitter is not None:
             self._emitter.close()
