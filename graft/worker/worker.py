@@ -334,7 +334,7 @@ class Worker:
             if getattr(action, "role", "") in ("call", "inline"):  # The flow would compute with the mask.
                 title = "the result contains a secret, which cannot be stored"
                 raise UnstorableResult("output_schema", title, is_trusted=True)
-            attempt.warn_of_mask()
+            attempt.check_redaction(data, redacted)
         return Outcome("succeeded", redacted, state=attempt.state, adds=attempt.adds)
 
     def _failure_outcome(self, attempt: RunningAttempt, error: BaseException) -> Outcome:

@@ -14,11 +14,13 @@ pytestmark = pytest.mark.pure
 # The records are shared with a member's own hosts. List here the additions that only those need: raising the version
 # for them would make a new worker refuse the previous release's server.
 UNUSED_BY_APPS = ()
+# An older worker ignores these, and so keeps its earlier rules for values. An older member omits them.
+OPTIONAL_FOR_APPS = (":read_paths ", ":strictness ")
 RELEASED = (Path(__file__).parent / "protocol" / f"{PREVIOUS_PROTOCOL}.txt").read_text().splitlines()
 
 
 def used_by_apps(lines):
-    return [line for line in lines if not any(name in line for name in UNUSED_BY_APPS)]
+    return [line for line in lines if not any(name in line for name in UNUSED_BY_APPS + OPTIONAL_FOR_APPS)]
 
 
 def fields_of(lines):
