@@ -12,7 +12,6 @@ from typing import Any
 
 from graft.errors import ExpressionError
 from graft.expressions.budget import Meter
-from graft.expressions.trees import Tree
 
 MAX_WIDTH = 1000
 MAX_PRECISION = 100
@@ -44,27 +43,6 @@ def null_error(expression: str, hint: str = "") -> ExpressionError:
     """Return the error for an expression whose null would become the text "null"."""
     hint = hint or f"supply a value with `default({expression}, …)`, or skip the step with `when`"
     return ExpressionError(f"`{expression}` is null, which cannot be used in a string", where=expression, hint=hint)
-
-
-def find_null(tree: Tree, value: Any, *, has_items: bool) -> Tree | None:
-    """Return the expression for `value`, the result of `tree`, or for its first item, if that is null."""
-    if value is None:
-        return tree
-    if not (has_items and isinstance(value, list | dict)):
-        return None
-    for key, item in value.items() if isinstance(value, dict) else enumerate(value):
-        if item is None:
-            return _item_source(tree, key)
-    return None
-
-
-def _item_source(tree: Tree, key: Any) -> Tree:
-    source: Tree = ("index", tree, ("const", key))
-    if tree[0] == "list":
-        source = tree[1 + key]
-    elif tree[0] == "dict":
-        source = dict(tree[1:]).get(("const", key), source)
-    return source
 
 
 def to_json(meter: Meter, value: Any, sort_keys: bool = False) -> str:

@@ -37,6 +37,8 @@ class Action:
     secrets: ClassVar[tuple[str, ...]] = ()  # fields that may read a declared secret
     credentials: ClassVar[tuple[str, ...]] = ()  # fields whose values are never shown
     allows_null: ClassVar[tuple[str, ...]] = ()  # fields in whose strings null is written as `null`, and is no error
+    texts: ClassVar[tuple[str, ...]] = ()  # fields whose values become strings
+    text_items: ClassVar[tuple[str, ...]] = ()  # fields whose items become strings
     outline: ClassVar[Outline] = "box"  # shape in diagrams
     color: ClassVar[str] = "#64748b"
 
@@ -91,6 +93,7 @@ class RunAction(Action):
     shown = (("run", "command"),)
     secrets = ("env", "stdin")
     allows_null = ("stdin",)
+    text_items = ("env",)
     color = "#3b7dd8"
 
     command: str
@@ -118,6 +121,7 @@ class ExecAction(Action):
     errors = ("exit", "signal")
     secrets = ("env", "stdin")
     allows_null = ("stdin",)
+    text_items = ("argv", "env")
     color = "#3b7dd8"
 
     argv: Tree
@@ -165,6 +169,8 @@ class HttpAction(Action):
     shown = (("method", "method"),)
     secrets = ("url", "headers", "bearer")
     credentials = ("bearer",)
+    texts = ("url", "bearer", "body")
+    text_items = ("headers",)
     color = "#2f9e8f"
 
     url: Tree

@@ -14,10 +14,7 @@ import trio
 from msgspec.structs import replace
 
 from graft.errors import ExpressionError, StoreReadOnly, UsageError
-from graft.expressions.budget import Strictness
 from graft.expressions.result_reads import is_change_read
-from graft.expressions.text import find_null, null_error
-from graft.expressions.trees import brief
 from graft.plan import ErrorRecord, Tree
 from graft.plan.artifacts import files_in, is_stored
 from graft.plan.calls import is_function
@@ -43,6 +40,7 @@ from graft.worker.failures import (
 from graft.worker.files.artifacts import StepFiles
 from graft.worker.files.large_values import AttemptPayloads
 from graft.worker.heartbeat import MAX_TEXT, MAX_VALUE_BYTES, HeartbeatMonitor, ProgressNote, wall_ms
+from graft.worker.inputs import check_text_input, input_strictness
 from graft.worker.logs.redaction import MASK_TEXT
 from graft.worker.logs.store import StepLog
 from graft.worker.logs.tracebacks import user_traceback
@@ -411,31 +409,17 @@ class RunningAttempt:
         """Evaluate an input. Raises StepFailure of type `expression`."""
         if tree == EMPTY_TABLE:
             return {}
-        strictness = self._strictness_of(tree)
+        strictness = input_strictness(self.assignment, tree)
         try:
             program = self.assignment.programs[tree]
             if self.payloads is None or not program.variables:
                 value = program(self._stored_variable, strictness=strictness)
             else:
                 value = InputLoader(self.payloads.read).evaluate(program, self._stored_variable, strictness=strictness)
+            check_text_input(self.assignment, tree, value)
             return value if self.assignment.node.kind == "python" else exported(value)
         except ExpressionError as error:
             raise StepFailure("expression", error.message, error.hint or "") from None
-
-    def evaluate_text(self, tree: Tree, *, has_items: bool = False) -> Any:
-        """Evaluate an input that becomes a string, or whose items do. Raises StepFailure, also for null."""
-        value = self.evaluate(tree)
-        if self._strictness_of(tree) == "strict" and (source := find_null(tree, value, has_items=has_items)):
-            error = null_error(brief(source))
-            raise StepFailure("expression", error.message, error.hint or "")
-        return value
-
-    def _strictness_of(self, tree: Tree) -> Strictness:
-        strictness = self.assignment.dataflow.strictness
-        action = self.assignment.node.action
-        if strictness == "strict" and any(tree is getattr(action, name) for name in action.allows_null):
-            return "allows_null"
-        return strictness
 
     def lookup(self, name: str) -> Any:
         """Return the value of a variable. Unlike `assignment.lookup`, this loads spilled values."""
@@ -624,10 +608,6 @@ class RunningAttempt:
         """Raise StepFailure if redaction has changed a part of the result that is read."""
         is_read = is_change_read(data, redacted, self.assignment.dataflow.read_paths)
         self._accept_mask("the result", is_read=is_read)
-
-    def warn_of_mask(self) -> None:
-        """Report that redaction has changed the result."""
-        self._accept_mask("the result", is_read=False)
 
     def _accept_mask(self, subject: str, *, is_read: bool) -> None:
         self.has_masked_value = True

@@ -44,6 +44,7 @@ from graft.sim.flow.steps import LATENCY_US, MockAttempt, failed, known_name, st
 from graft.sim.flow.world import FlowTrial, FlowWorld, Scenario
 from graft.statuses import CHECK_DELAYED, FINAL, OutcomeStatus
 from graft.worker.assignment import Assignment, Outcome
+from graft.worker.inputs import evaluate_input
 
 BOOTSTRAP_MS: Final = 60_000  # the cluster is bootstrapped this long before the run
 LEAD_MS: Final = 1  # the time that a start takes to reach the leader
@@ -317,7 +318,7 @@ def _inputs(assignment: Assignment) -> bytes:
     """Return a digest of a step's inputs. Raises `ExpressionError`."""
     action, lookup = assignment.node.action, without_secrets(assignment.lookup)
     trees = [getattr(action, name) for name in evaluated_fields(type(action))]
-    values = [assignment.programs[tree](lookup) if isinstance(tree, tuple) else tree for tree in trees]
+    values = [evaluate_input(assignment, tree, lookup) if isinstance(tree, tuple) else tree for tree in trees]
     return blake2b(msgspec.json.encode(values), digest_size=16).digest()
 
 

@@ -47,6 +47,7 @@ from graft.sim.rng import SplitMix, stream
 from graft.statuses import OutcomeStatus
 from graft.worker.assignment import Assignment, CacheHit, Outcome
 from graft.worker.cache.values import digest_of, expression_part, input_values
+from graft.worker.inputs import evaluate_input
 from graft.worker.python.lost_responses import leaves_in_doubt, rules_out_effect
 
 if TYPE_CHECKING:
@@ -95,16 +96,16 @@ TITLES: Final = {
 _ITEM = re.compile(r"\[[^\[\]]*\]")
 
 
-def cache_key(assignment: Assignment, lookup: Callable[[str], Any], programs: ProgramCache) -> KeyParts:
+def cache_key(assignment: Assignment, lookup: Callable[[str], Any]) -> KeyParts:
     """Return the key of a simulated attempt. Raises ExpressionError.
 
     Files and code are ignored, because they are constant during a simulation.
     """
     node = assignment.node
     assert node.cache is not None, f"{assignment.path} has no cache"
-    inputs = input_values(node, lambda tree: programs[tree](lookup), lookup)
+    inputs = input_values(node, lambda tree: evaluate_input(assignment, tree, lookup), lookup)
     return tuple(
-        expression_part(node, part, programs[part](lookup))
+        expression_part(node, part, evaluate_input(assignment, part, lookup))
         if isinstance(part, tuple)
         else (part, digest_of(inputs if part == INPUTS else None))
         for part in node.cache.key
@@ -491,7 +492,7 @@ class MockWorker:
         if assignment.recall is None:
             return False
         with suppress(ExpressionError):  # invalid inputs are reported when it finishes
-            attempt.cache_key = cache_key(assignment, attempt.lookup, self._programs)
+            attempt.cache_key = cache_key(assignment, attempt.lookup)
             assignment.recall(attempt.cache_key, hits.append)
         if not hits or hits[0] is None:
             return False
@@ -651,7 +652,11 @@ class MockWorker:
         if needs_coroutine(attempt.assignment.node):  # an inline step has the params of its flow, and no arguments
             return {"with_": {}}
         trees = {name: getattr(action, name) for name in evaluated_fields(type(action))}
-        return {name: self._programs[tree](attempt.lookup) for name, tree in trees.items() if isinstance(tree, tuple)}
+        return {
+            name: evaluate_input(attempt.assignment, tree, attempt.lookup)
+            for name, tree in trees.items()
+            if isinstance(tree, tuple)
+        }
 
     def _value(self, attempt: MockAttempt) -> Any:
         """Return the result, after evaluating the inputs to surface the errors that a real worker would hit."""

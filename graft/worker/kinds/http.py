@@ -107,13 +107,10 @@ def build_request(
     attempt: RunningAttempt, action: HttpAction, client: httpx2.AsyncClient
 ) -> tuple[httpx2.Request, Url]:
     """Evaluate the inputs, and return the request and its URL. Raises StepFailure of type `expression`."""
-    headers = [
-        (name, as_text(value))
-        for name, value in _table(attempt.evaluate_text(action.headers, has_items=True), "headers").items()
-    ]
+    headers = [(name, as_text(value)) for name, value in _table(attempt.evaluate(action.headers), "headers").items()]
     names = {name.lower() for name, _ in headers}
     if action.bearer is not None:
-        headers.append(("Authorization", f"Bearer {as_text(attempt.evaluate_text(action.bearer))}"))
+        headers.append(("Authorization", f"Bearer {as_text(attempt.evaluate(action.bearer))}"))
     if invalid := [name for name, value in headers if not f"{name}{value}".isascii()]:
         raise _invalid_request(ValueError(f"the header {invalid[0]!r} contains non-ASCII characters"))
     content: bytes | None = None
@@ -122,7 +119,7 @@ def build_request(
         if "content-type" not in names:
             headers.append(("Content-Type", "application/json"))
     elif action.body is not None:
-        content = as_text(attempt.evaluate_text(action.body)).encode("utf-8", "surrogatepass")
+        content = as_text(attempt.evaluate(action.body)).encode("utf-8", "surrogatepass")
     if action.method in KEYED_METHODS and "idempotency-key" not in names:
         headers.append(("Idempotency-Key", header_key(attempt.assignment.idempotency_key)))
     if attempt.assignment.traceparent and "traceparent" not in names:
@@ -130,7 +127,7 @@ def build_request(
     if action.output == "file" and "accept-encoding" not in names:
         headers.append(("Accept-Encoding", "identity"))
     try:
-        url = parse_url(escape_values(action.url, as_text(attempt.evaluate_text(action.url)), attempt.evaluate))
+        url = parse_url(escape_values(action.url, as_text(attempt.evaluate(action.url)), attempt.evaluate))
         url = url.with_query(_pairs(_table(attempt.evaluate(action.query), "query")))
         return _request(client, action.method, url, headers, content), url
     except (ValueError, TypeError, httpx2.InvalidURL) as error:

@@ -64,3 +64,13 @@ def test_input_and_cleanup_take_null(graft, write, nodes):
 def test_messages_take_null(graft, write, keys):
     write("flow.toml", f"nodes.act = {{ {keys % 'about c/${ order.out.id }'} }}\n{ORDER}")
     assert "about c/null" in graft("run", "flow.toml").err
+
+
+@pytest.mark.parametrize(("key", "code"), [("stdin = 'c/%s'", 0), ("env.ID = '%s'", 1)])
+def test_a_simulation_has_the_same_rules(graft, write, key, code):
+    mock = (
+        """[sim]\ninvariant = [{ at_end = "run.status == 'succeeded'" }]\nmock.order.returns = { id = '${ null }' }"""
+    )
+    write("flow.toml", f"nodes.act = {{ run = 'true', {key % '${ order.out.id }'} }}\n{ORDER}{mock}")
+    result = graft("sim", "flow.toml", "--seed", "0", "--only", "none", "--tier", "core")
+    assert (result.code, "is null" in result.out + result.err) == (code, bool(code)), result
