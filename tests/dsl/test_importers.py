@@ -77,10 +77,57 @@ def test_checkout_only_job_still_becomes_a_node() -> None:
     assert imported("jobs: { a: { steps: [{ uses: actions/checkout@v4 }] } }").document["nodes"]["a"]
 
 
+GIT_CHANGES = [
+    "git add -A",
+    'git -C "$PWD" -c user.name="A B" commit -m x',
+    "test -z $(git status -s) || /usr/bin/git \\\n  push",
+    'echo "$(git stash)"',
+    "bash -c 'git reset --hard'",
+    'subprocess.run(["git", "push"])',
+    "git config user.name Robot",
+    "git config --unset user.name",
+    "git tag v1",
+    "git branch -D main",
+    "git remote set-url origin x",
+    "git fetch --depth=1",
+    "git $COMMAND",
+]
+GIT_READS = [
+    "git diff --exit-code && git log -1 --grep commit",
+    "git config --get user.name; git config user.email > email",
+    "git tag --list 'v*' | tail -1; git branch --show-current; git remote -v; git stash list",
+    "git fetch --tags origin",
+    "# git push\necho 'now run git push'",
+    "apt-get install git make; legit push; ls .git add",
+]
+
+
+@pytest.mark.parametrize("script", GIT_CHANGES + GIT_READS)
+def test_the_checkout_of_a_job_that_changes_the_repository_is_a_todo(script: str) -> None:
+    steps = [{"uses": "actions/checkout@v4"}, {"run": script}]
+    assert ('"todo"' in import_workflow({"jobs": {"a": {"steps": steps}}}, "ci").text()) == (script in GIT_CHANGES)
+
+
+def test_a_job_may_change_its_own_clone() -> None:
+    steps = [{"run": "git clone $URL site; cd site; git commit -am x; git push"}]
+    assert not import_workflow({"jobs": {"a": {"steps": steps}}}, "ci").notes
+
+
+def test_a_schedule_that_lacks_a_value_is_left_as_a_note() -> None:
+    plain = imported("on: { schedule: [{ cron: '0 6 * * *' }] }\njobs: { a: { steps: [{ run: make }] } }")
+    assert plain.document["schedules"] == [{"cron": "0 6 * * *", "tz": "UTC"}]
+    draft = imported("""
+        on: { schedule: [{ cron: '0 6 * * *' }] }
+        jobs: { a: { if: "github.repository == 'a/b'", steps: [{ run: make }] } }
+    """)
+    assert "schedules" not in draft.document
+    assert any("0 6 * * *" in text and "github_repository" in text for _, text in draft.notes)
+
+
 def test_a_workflow_becomes_a_flow_that_compiles() -> None:
     draft = imported(WORKFLOW)
     nodes = draft.document["nodes"]
-    assert draft.document["schedules"] == [{"cron": "0 6 * * 1-5", "tz": "UTC"}]
+    assert "default" not in draft.document["params"]["github_ref"]
     assert draft.document["params"]["level"]["values"] == ["quick", "full"]
     assert draft.document["concurrency"]["when_full"] == "cancel_running"
     assert nodes["test"]["matrix"]["exclude"] == [{"python": "3.11", "os": "mac"}]

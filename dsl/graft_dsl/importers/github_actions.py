@@ -24,7 +24,9 @@ from graft_dsl.importers.draft import MARK, Draft, Path, todo
 from graft_dsl.importers.github_expressions import Untranslatable, VariableResolver, parse_operand, translate_expression
 from graft_dsl.importers.github_operands import Operand, as_value, literal, one_of, printable
 from graft_dsl.importers.github_scripts import (
+    changes_repository,
     expansion_problem,
+    git_calls,
     is_command_position,
     is_shell_syntax,
     leaves_background_process,
@@ -41,6 +43,8 @@ Env = dict[str, Scalar] | str | None
 T = TypeVar("T")
 
 _EXPRESSION = re.compile(r"\$\{\{(.*?)\}\}", re.DOTALL)
+_WITHOUT_ENV = re.compile(r"\$\{\{((?:(?!\benv\.|\}\}).)*)\}\}")
+"""Matches a single expression that reads no `env` variable, and so cannot refer to itself."""
 _STATUS_CALL = re.compile(r"\s*(always|failure|success|cancelled)\(\)\s*")
 _TYPES: Final = {"string": "string", "boolean": "bool", "number": "float", "choice": "string", "environment": "string"}
 _SHELLS: Final = {
@@ -75,6 +79,10 @@ _UNSUPPORTED_JOB_KEYS: Final = {
 _RUNNER_VARIABLE: Final = re.compile(r"\$\{?((?:GITHUB|RUNNER)_\w++)(?!:?[-+=])")
 """Matches GitHub-only variables used without a default."""
 _INCOMPLETE: Final = f"{MARK}: this step is not fully translated. Complete it, then remove this line"
+_CLONE_HINT: Final = (
+    'Replace this step with `git clone "$(git remote get-url origin)" "$GRAFT_SCRATCH/repo"`, start the later ones '
+    'with `cd "$GRAFT_SCRATCH/repo"`, and remove any `--global` from `git config`'
+)
 _DEFAULT_RUNNER: Final = re.compile(r"ubuntu-[\w.-]+")
 
 
@@ -213,7 +221,7 @@ class _Scope:
     """The context of an expression.
 
     `steps` maps the ids of earlier steps to node names, `tolerated` holds those that may fail, and `items` the matrix
-    combinations, if known.
+    combinations, if known. With `allows_empty`, an empty string may stand for a value that only GitHub knows.
     """
 
     table: Path
@@ -221,6 +229,7 @@ class _Scope:
     steps: dict[str, str] = field(factory=dict)
     tolerated: set[str] = field(factory=set)
     items: list[dict[str, Any]] = field(factory=list)
+    allows_empty: bool = False
 
 
 class _Importer:
@@ -232,6 +241,7 @@ class _Importer:
         self._params: dict[str, Any] = {}
         self._secrets: dict[str, Any] = {}
         self._defaults: dict[str, Any] = {}  # `[defaults.run]`
+        self._events: list[str] = []  # the names of those that trigger the workflow
         self._untranslated = 0
         self._is_top_incomplete = False
         self._draft = Draft({"name": flow_name(str(workflow.get("name") or stem))})
@@ -254,6 +264,7 @@ class _Importer:
             document["concurrency"] = concurrency
         document["defaults"] = {"env": {"CI": "true"} | env, "run": self._defaults}
         document["nodes"] = nodes
+        self._supply_scheduled_event()
         keep_going(document)
         flag_shared_workspace(self._draft)
         replace_invalid_parts(self._draft)
@@ -263,6 +274,7 @@ class _Importer:
 
     def _triggers(self, on: Any) -> None:
         events: dict[str, Any] = _table(on) or dict.fromkeys([on] if isinstance(on, str) else on or ())
+        self._events = list(events)
         schedules = [
             {"cron": schedule["cron"], "tz": schedule.get("timezone", "UTC")}
             for schedule in events.pop("schedule", ()) or ()
@@ -279,10 +291,17 @@ class _Importer:
                 (), f"triggers are not imported ({', '.join(events)}); start the flow with `graft run`"
             )
 
+    def _supply_scheduled_event(self) -> None:
+        for schedule in self._draft.document.get("schedules", ()):
+            event = {"github_event_name": "schedule", "github_event_schedule": schedule["cron"]}
+            if params := {name: value for name, value in event.items() if name in self._params}:
+                schedule["params"] = params
+
     def _concurrency(self, value: Any, scope: _Scope) -> dict[str, Any]:
         if value is None:
             return {}
         spec = _without_nulls(value) or {"group": value}
+        scope = evolve(scope, allows_empty=True)  # At worst, runs share a key.
         concurrency: dict[str, Any] = {"key": self._text(str(spec.get("group", "")), scope) or "all", "limit": 1}
         return concurrency | (
             {"when_full": "cancel_running"} if self._read_flag(spec, "cancel-in-progress", scope.table) else {}
@@ -417,6 +436,11 @@ class _Importer:
         env = self._env(job.get("env"), evolve(scope, env={}))
         self._flag_services(job.get("services"), scope)
         is_incomplete = self._is_top_incomplete or self._untranslated > before_job
+        if command := _changing_git_command(job):
+            # The node comes first and is unconditional, so that nothing of the job touches the user's own clone.
+            problem = f"on GitHub, `git {command}` changes a fresh clone; here it would change yours. {_CLONE_HINT}"
+            self._draft.add_note((*scope.table, "nodes", "checkout"), problem)
+            nodes["checkout"] = todo(problem)
         for number, step in enumerate(map(_without_nulls, job.get("steps", ())), 1):
             action = _action(step)
             if (tool := _TOOL.fullmatch(action)) is not None:
@@ -606,6 +630,33 @@ class _Importer:
             return one_of(text, (True, False))
         return Operand(text, "string" if param["type"] == "string" else "number", tuple(param.get("values", ())))
 
+    def _github_param(self, name: str, scope: _Scope) -> Operand:
+        """Translate `github.…` to a param, which is required unless its value in a manual run is known."""
+        param = sanitize_name(name.replace(".", "_"), "param")
+        default = self._manual_value(name)
+        if default is None and scope.allows_empty:
+            self._params.setdefault(param, {"type": "string", "default": "", "doc": f"`{name}` on GitHub"})
+        else:
+            known = {} if default is None else {"default": default}
+            self._params[param] = {"type": "string", **known, "doc": f"`{name}` on GitHub"}
+            kind = "a required param" if default is None else f'a param that defaults to "{default}"'
+            self._draft.add_note(("params", param), f"GitHub sets `{name}`; here it is {kind}")
+        return Operand(f"params.{param}", "string")
+
+    def _manual_value(self, name: str) -> str | None:
+        """Return the value of a variable in a run that no schedule has started, or None if only the user knows it."""
+        events = [event for event in self._events if event != "schedule"]
+        match name:
+            case "github.workspace":
+                return "."
+            case "github.event_name" if "workflow_dispatch" in events:
+                return "workflow_dispatch"
+            case "github.event_name" if len(events) == 1:
+                return events[0]
+            case "github.event.schedule" if events:
+                return ""  # as on GitHub
+        return None
+
     def _variable(self, name: str, scope: _Scope) -> Operand:
         context, _, rest = name.partition(".")
         if "*" in rest:
@@ -618,14 +669,12 @@ class _Importer:
                 operand = self._variable(f"inputs.{rest.removeprefix('event.inputs.')}", scope)
                 values = tuple(map(_plain, operand.values))  # event inputs are always strings
                 return operand if operand.kind == "string" else Operand(f"str({printable(operand)})", "string", values)
+            case "github" if rest == "token":
+                return self._variable("secrets.GITHUB_TOKEN", scope)
+            case "github" if rest == "workflow" and "name" in self._workflow:
+                return literal(_plain(self._workflow["name"]))
             case "github" if rest:
-                param = sanitize_name(name.replace(".", "_"), "param")
-                default = "." if rest == "workspace" else ""
-                self._draft.add_note(
-                    ("params", param), f'GitHub sets `{name}`; here it is a param that defaults to "{default}"'
-                )
-                self._params.setdefault(param, {"type": "string", "default": default, "doc": f"`{name}` on GitHub"})
-                return Operand(f"params.{param}", "string")
+                return self._github_param(name, scope)
             case "secrets" if rest:
                 self._secrets.setdefault(rest, {"env": rest})
                 return Operand(f"secrets.{rest}", "string")
@@ -633,6 +682,9 @@ class _Importer:
                 return _matrix_value(rest, scope.items)
             case "env" if rest in env and "${{" not in _plain(env[rest]):
                 return literal(_plain(env[rest]))
+            case "env" if rest in env and (whole := _WITHOUT_ENV.fullmatch(_plain(env[rest]))):
+                operand = as_value(parse_operand(whole[1], lambda name: self._variable(name, scope)))
+                return Operand(f"str({printable(operand)})", "string")
             case "needs" if rest.endswith(".result") and rest.removesuffix(".result") in self._names:
                 return Operand(f"{node_text(self._names[rest.removesuffix('.result')])}.status", "status")
             case "steps":
@@ -640,6 +692,16 @@ class _Importer:
                 if step in scope.steps and attribute in ("outcome", *(["conclusion"] * (step not in scope.tolerated))):
                     return Operand(f"{node_text(scope.steps[step])}.status", "status")
         raise Untranslatable(f"`{name}`")
+
+
+def _changing_git_command(job: dict[str, Any]) -> str:
+    """Return a git command with which a job would change the repository of the flow's directory, or ""."""
+    steps = [_without_nulls(step) for step in job.get("steps", ())]
+    calls = [call for step in steps for call in git_calls(_plain(step.get("run")))]
+    has_checkout = any(_action(step) == "actions/checkout" for step in steps)
+    if not has_checkout and any(command == "clone" for command, _ in calls):  # It works in a clone of its own.
+        calls = [(command, arguments) for command, arguments in calls if "--global" in arguments]
+    return next((command for command, arguments in calls if changes_repository(command, arguments)), "")
 
 
 def _checkout_options(step: dict[str, Any]) -> str:

@@ -13,6 +13,29 @@ _HERE_DOCUMENT: Final = re.compile(r"""<<-?[ \t]*(['"\\]?)([A-Za-z_][\w-]*)""")
 _COMMAND_START: Final = re.compile(r"(?:\A|(?<!\\)\n|[;&|(`]|\b(?:if|then|else|do))[ \t]*\Z")
 _BACKGROUND: Final = re.compile(r"(?<![&<>|;])&(?![&>])|\bsetsid\b|--daemon")
 _HARMLESS: Final = re.compile(r"\s*(?:(?:echo|printf|true|false|exit|test|sleep|\[)(?:\s[^>]*)?)?")
+_MESSAGE: Final = re.compile(r"""\b(?:echo|printf)(?: +-\w+)* +(?:'[^']*'|"(?:[^"`$]|\$(?!\())*")(?![ \t]*\|(?!\|))""")
+_GIT_CALL: Final = re.compile(
+    r"""(?<![\w.-])git["',]*(?:[ \t]+(?:-[cC][ \t]+(?:"[^"]*"|'[^']*'|[^\s"'])+|-\S+))*"""
+    r"""[ \t]+["']?(?P<command>\$|[\w-]+)(?=(?P<arguments>[^\n;&|<>)`]*))"""
+)
+_GIT_WRITES: Final = frozenset(
+    {"add", "am", "apply", "bisect", "checkout", "cherry-pick", "clean", "commit", "filter-branch", "filter-repo"}
+    | {"init", "merge", "mv", "pull", "push", "rebase", "reset", "restore", "revert", "rm", "sparse-checkout"}
+    | {"subtree", "switch", "update-index", "update-ref", "$"}
+)
+"""The commands that always change a repository. `$` starts a variable, which may be any of them."""
+_GIT_READS: Final = {
+    "branch": r"( -[arv]+)*$|.* (-l|--list|--show-current|--(no-)?(contains|merged)|--points-at|--format|--sort)\b",
+    "config": r"( --(global|local))?( [\w.-]+$| (--)?(get|list)\b| -l$)",
+    "fetch": r"(?!.*(--depth|--shallow|--prune-tags|\w:\w))",
+    "notes": r"$| (list|show)\b",
+    "remote": r"$| (-v|show|get-url)\b",
+    "stash": r" (list|show)\b",
+    "submodule": r"$| (status|summary)\b",
+    "tag": r"$|.* (-l|--list|--(no-)?(contains|merged)|--points-at|--format|--sort)\b",
+    "worktree": r" list\b",
+}
+"""The commands that change a repository unless their arguments match."""
 _CLOSERS: Final = {"'": "'", '"': '"', "#": "\n", "(": ")"}
 
 
@@ -79,3 +102,17 @@ def leaves_background_process(script: str) -> bool:
 def may_write_files(script: str) -> bool:
     commands = re.split(r"[\n;&|()]", re.sub(r"\d?>&\d|#", "", _code(script)))
     return "`" in script or "$(" in script or not all(map(_HARMLESS.fullmatch, commands))
+
+
+def git_calls(script: str) -> list[tuple[str, str]]:
+    """Return the git commands of a script with their arguments. Quoted text counts, since `sh -c` may run it."""
+    code = "".join(
+        char for char, context in zip(script, _contexts(script), strict=False) if context != "#" or char == "\n"
+    )
+    code = _MESSAGE.sub("", code.replace("\\\n", " "))
+    return [(call["command"], " ".join(["", *call["arguments"].split()])) for call in _GIT_CALL.finditer(code)]
+
+
+def changes_repository(command: str, arguments: str) -> bool:
+    """Return whether a git command changes the working tree, the history or the settings, or publishes them."""
+    return command in _GIT_WRITES or (command in _GIT_READS and re.match(_GIT_READS[command], arguments) is None)

@@ -1,6 +1,8 @@
 """An imported workflow or crontab does what the original did, or flags the difference."""
 
 import json
+import re
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -100,6 +102,54 @@ def test_a_step_that_would_differ_is_flagged_and_stops_its_job(graft, imported, 
     assert word in imported({"j": flagged})
     code, output = run(graft)
     assert (code != 0, output) == (True, [])
+
+
+CHECKOUT = {"uses": "actions/checkout@v4"}
+
+
+@pytest.mark.parametrize("first", [[CHECKOUT], [CHECKOUT | {"continue-on-error": True}], []])
+def test_a_job_that_changes_the_repository_stops_before_its_commands(graft, imported, first):
+    steps = [*first, {"if": "inputs.dry", "run": "true"}, MARK, {"run": "git reset --hard"}]
+    assert "git clone" in imported({"j": job(*steps), "other": job({"run": "true"})})
+    assert run(graft) == (1, [])
+
+
+def test_the_suggested_clone_leaves_the_users_files_alone(graft, imported):
+    setup = "git init -q; git -c user.name=a -c user.email=a@b commit -q --allow-empty -m a; git remote add origin $PWD"
+    subprocess.run(setup, shell=True, check=True)
+    Path("private").touch()
+    notes = " ".join(imported({"j": job(CHECKOUT, {"run": "git clean -fd"})}).split())
+    clone, change_directory = re.findall("`([^`]*GRAFT_SCRATCH[^`]*)`", notes)
+    Path("flow.toml").write_text(f"""
+        nodes.clone.run = '{clone}'
+        nodes.clean = {{ needs = ["clone"], run = '{change_directory}; git clean -fd' }}
+    """)
+    assert graft("run", "flow.toml").code == 0
+    assert Path("private").exists()
+
+
+def test_a_schedule_supplies_its_event(graft, imported):
+    conditions = {
+        "backup": "github.event_name == 'schedule'",
+        "report": "github.event.schedule == '0 4 * * 0'",
+        "other": "github.event.schedule == '0 4 * * 1'",
+        "manual": "env.EVENT == 'workflow_dispatch'",
+    }
+    steps = [{"if": condition, "run": f"echo {name} >> out"} for name, condition in conditions.items()]
+    on = {"workflow_dispatch": None, "schedule": [{"cron": "0 4 * * 0"}]}
+    imported({"j": job(*steps)}, on=on, env={"EVENT": "${{ github.event_name }}"})
+    assert graft("backfill", "flow.toml", "--from", "2026-03-01", "--to", "2026-03-01").code == 0
+    assert run(graft) == (0, ["backup", "report", "manual"])
+
+
+@pytest.mark.parametrize("step", [MARK | {"if": "github.ref != 'main'"}, MARK | {"env": {"R": "${{ github.ref }}"}}])
+def test_a_value_that_only_github_knows_is_required(graft, imported, step):
+    imported({"j": job(step)}, concurrency="${{ github.ref }}-${{ github.sha }}")
+    result = graft("run", "flow.toml")
+    assert result.code == 2
+    assert "github_ref" in result.err.replace("-", "_")
+    assert graft("run", "flow.toml", "--github-ref", "topic").code == 0
+    assert Path("out").read_text() == "ran\n"
 
 
 def test_lookalikes_are_not_flagged(imported):
