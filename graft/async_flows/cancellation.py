@@ -15,6 +15,9 @@ does all the same, the steps that handle that are not cleanup.
 
 A task from `asyncio.create_task` is outside its creator's scopes. Their cancellation reaches it because `gather`, a
 `TaskGroup` or a plain `await` *relays* it, with `Task.cancel`. A shield *holds* such a request until its block is left.
+
+It holds every other call of `Task.cancel` from outside it too, such as that of `asyncio.timeout` or of a task group
+whose child has failed. A request comes from inside if its code was started there, which `entered_scopes` tells.
 """
 
 from __future__ import annotations
@@ -22,7 +25,8 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Callable, Iterator
-from typing import NamedTuple
+from contextvars import ContextVar
+from typing import Final, NamedTuple
 
 from attrs import Factory, define
 
@@ -85,6 +89,26 @@ class CancelStatus:
             scope = scope.parent
 
 
+entered_scopes: Final[ContextVar[tuple[CancelStatus, ...]]] = ContextVar("graft_entered_scopes", default=())
+"""The scopes around the running code, or around the code that has created its task or scheduled its callback.
+
+It may also have scopes that were left since. Those hold nothing, so leaving a scope need not reset it.
+"""
+
+
+@define(eq=False)
+class CancelRequest:
+    """A call of `Task.cancel` that does not stem from one of Graft's scopes."""
+
+    message: object
+
+    # The object that has made it, such as a timeout. That withdraws it by calling `Task.uncancel`.
+    requester: object
+
+    # The scopes from inside which it was made. Their shields do not hold it.
+    inside: tuple[CancelStatus, ...]
+
+
 class Interruption(NamedTuple):
     """A call of `Task.cancel` that has interrupted a step."""
 
@@ -125,6 +149,17 @@ class TaskCancellation:
 
     # The shielded scopes in which the task was created, directly or through other tasks.
     creator_shields: tuple[CancelStatus, ...] = ()
+
+    # The requests that a shield holds.
+    held_requests: list[CancelRequest] = Factory(list)
+
+    def withdraw(self, requester: object) -> bool:
+        """Forget a held request, and return whether there was one."""
+        for request in self.held_requests:
+            if request.requester is requester:
+                self.held_requests.remove(request)
+                return True
+        return False
 
     def shields(self) -> tuple[CancelStatus, ...]:
         """Return the scopes around the task that can hold a cancellation."""

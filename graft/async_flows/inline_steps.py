@@ -2,20 +2,13 @@
 
 from __future__ import annotations
 
-import dis
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from contextvars import copy_context
-from datetime import date, timedelta
-from decimal import Decimal
-from enum import Enum
-from functools import lru_cache, partial
-from pathlib import PurePath
-from types import CodeType, FunctionType
 from typing import Any, Final, TypeVar, cast, overload
-from uuid import UUID
 
+from graft.async_flows import current
 from graft.async_flows.calls import create_step, refuse_options
+from graft.async_flows.captures import captured_values
 from graft.async_flows.specs import Closure, StepSpec
 from graft.errors import UsageError
 from graft.import_aliases import keep_released_names
@@ -23,7 +16,6 @@ from graft_dsl.python.recording import in_async_flow
 from graft_dsl.python.steps import task
 
 R = TypeVar("R")
-_IMMUTABLE: Final = (str, bytes, int, float, Decimal, date, timedelta, Enum, UUID, PurePath)
 
 # A closure runs where its coroutine is, and has no code that a cache could identify.
 _REFUSED_OPTIONS: Final = ("cache", "event_loop", "executor", "executor_options", "isolation")
@@ -49,7 +41,7 @@ def step(name: str, function: Callable[..., Any], /, *, key: Any = None, **optio
         name: The name of the step.
         function: A function without parameters, or with only `ctx`.
         key: A value that has to be the same on replay, in place of a task's arguments. By default, it is the
-            strings, numbers and other immutable values that the closure has captured.
+            strings, numbers, frozen records and other immutable values that the closure has captured.
         **options: Step options, such as `retry`, `timeout` and `effect`.
 
     Example::
@@ -63,45 +55,13 @@ def step(name: str, function: Callable[..., Any], /, *, key: Any = None, **optio
         raise TypeError("`graft.step` takes a function: write `lambda: f(x)`, not `f(x)`")
     spec = StepSpec(name, inline, options, closure=Closure(function, copy_context()))
     if key is None:
-        spec.captured = _captured_values(function)
+        spec.captured = captured_values(function, current.running_loop())
     else:
         spec.add_arguments({"key": key})
     for option in _REFUSED_OPTIONS:
         if option in options:
             refuse_options(f"an inline step cannot have `{option}`", "move the function into a `@task`")
     return create_step(spec)
-
-
-def _captured_values(function: object) -> dict[str, Any]:
-    """Return the immutable inputs of a closure by name. They tell steps apart that have no `key`."""
-    values: dict[str, Any] = {}
-    if isinstance(function, partial):
-        values = _captured_values(function.func)
-        values |= {str(index): argument for index, argument in enumerate(function.args)}
-        values |= function.keywords
-    elif isinstance(function, FunctionType):
-        code = function.__code__
-        names = reversed(code.co_varnames[: code.co_argcount])
-        values = dict(zip(names, reversed(function.__defaults__ or ()), strict=False))
-        values |= function.__kwdefaults__ or {}
-        for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
-            if name not in assigned_variables(code):
-                # Reading a variable that is not bound yet raises.
-                with suppress(ValueError):
-                    values[name] = cell.cell_contents
-    return {name: value for name, value in values.items() if _is_immutable(value)}
-
-
-@lru_cache(maxsize=1024)
-def assigned_variables(code: CodeType) -> frozenset[str]:
-    """Return the `nonlocal` variables of a closure, which a replay leaves as they were."""
-    return frozenset(item.argval for item in dis.get_instructions(code) if item.opname == "STORE_DEREF")
-
-
-def _is_immutable(value: object) -> bool:
-    if isinstance(value, (tuple, frozenset)):
-        return all(map(_is_immutable, value))
-    return value is None or isinstance(value, _IMMUTABLE)
 
 
 keep_released_names(__name__)

@@ -87,6 +87,22 @@ def is_in_task_group(caller: FrameType) -> bool:
     return bool(caller.f_globals.get("__name__") == "asyncio.taskgroups")
 
 
+def requester_of(caller: FrameType) -> object:
+    """Return the timeout, the task group or the other object whose method calls `Task.cancel` or `Task.uncancel`."""
+    return caller.f_locals.get("self")
+
+
+def is_in_anyio_delivery(caller: FrameType) -> bool:
+    """Return whether a frame is the one in which anyio cancels the tasks of a scope, having honoured its shields."""
+    return caller.f_code.co_name == "_deliver_cancellation"
+
+
+def is_in_anyio_scope(task: asyncio.Task[Any]) -> bool:
+    """Return whether one of anyio's cancel scopes is around a task. anyio tells that only once it has a deadline."""
+    states = getattr(sys.modules.get("anyio._backends._asyncio"), "_task_states", {})
+    return getattr(states.get(task), "cancel_scope", None) is not None
+
+
 def is_in_asyncio(caller: FrameType) -> bool:
     """Return whether a frame belongs to asyncio, which tests the truth of a coroutine in the `repr` of a task."""
     return bool(caller.f_globals.get("__name__", "").startswith("asyncio."))

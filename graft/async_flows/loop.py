@@ -22,11 +22,12 @@ from contextlib import contextmanager, suppress
 from contextvars import Context
 from functools import partial
 from itertools import count
-from types import AsyncGeneratorType, CoroutineType
+from types import AsyncGeneratorType, CoroutineType, FrameType
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Self, TypeVar, cast
+from weakref import WeakKeyDictionary
 
 from graft.async_flows import interpreter
-from graft.async_flows.cancellation import CancelStatus, Interruption, TaskCancellation
+from graft.async_flows.cancellation import CancelRequest, CancelStatus, Interruption, TaskCancellation, entered_scopes
 from graft.async_flows.rehearsal import Rehearsal
 from graft.async_flows.source_lines import calling_line, calling_project_line
 from graft.async_flows.unwinding import unwinding_position
@@ -42,6 +43,7 @@ T = TypeVar("T")
 IN_A_TASK: Final = "move it into a `@task`, and await that"
 _AS_TASKS: Final = "wrap each in `asyncio.create_task()` first"
 _PRUNE_EVERY: Final = 64  # generators
+_BLOCKS: Final = (asyncio.Timeout, asyncio.TaskGroup)
 
 
 class InlineExecutor(Executor):
@@ -159,6 +161,12 @@ class Task(asyncio.Task[Any]):
             scope = owner.cancellation.handled_scope()
         if scope is not None and loop.hold(self.shields(), partial(self._cancel_when_blocked, scope)):
             return True
+        if scope is None and self._hold_foreign(msg, sys._getframe(1)):
+            return True
+        return self._interrupt(msg, scope)
+
+    def _interrupt(self, msg: object, scope: CancelStatus | None) -> bool:
+        loop = self._flow_loop
         self.cancellation.relayed = scope
         is_anyio = interpreter.is_from_anyio(msg)
         # anyio needs no `Interruption`, since it repeats its cancellation by itself.
@@ -176,7 +184,49 @@ class Task(asyncio.Task[Any]):
         else:
             self._flow_loop.call_soon(self._cancel_when_blocked, scope)
 
+    def _shields_on_path(self) -> tuple[CancelStatus, ...]:
+        """Return its shields and those of the task that it awaits, which would swallow a cancellation that it holds."""
+        waiter = self.waiter
+        return self.cancellation.shields() + (waiter._shields_on_path() if isinstance(waiter, Task) else ())
+
+    def _hold_foreign(self, message: object, caller: FrameType) -> bool:
+        """Return whether a shield holds a cancellation by asyncio, by anyio or by the flow's own code."""
+        loop = self._flow_loop
+        # anyio has its own record of a shield (`CancelScope._anyio_scope`).
+        if self.done() or not self._shields_on_path() or interpreter.is_in_anyio_delivery(caller):
+            return False
+        requester = interpreter.requester_of(caller)
+        return self._hold_request(CancelRequest(message, requester, loop.scopes_around(requester)))
+
+    def _hold_request(self, request: CancelRequest) -> bool:
+        shield = next((scope for scope in self._shields_on_path() if scope not in request.inside), None)
+        if shield is None or not self._flow_loop.follows_version_3():
+            return False
+        # A repeated request, such as one that is relayed for anyio, replaces the earlier one.
+        self.cancellation.withdraw(request.requester)
+        self.cancellation.held_requests.append(request)
+        if self._repeat_requests not in shield.held:
+            shield.held.append(self._repeat_requests)
+        return True
+
+    def _repeat_requests(self) -> None:
+        """Carry out the held requests once the task blocks. Until then, they can be withdrawn."""
+        requests = self.cancellation.held_requests
+        if self.done() or not requests:
+            return
+        # A cancellation that is already on its way takes these along, so that they do not interrupt its cleanup.
+        if self.waiter is None and not self.cancelling():
+            self._flow_loop.call_soon(self._repeat_requests)
+            return
+        self.cancellation.held_requests = []
+        for request in requests:
+            if not self._hold_request(request):
+                self._interrupt(request.message, None)
+
     def uncancel(self) -> int:
+        if self.cancellation.held_requests and self.cancellation.withdraw(interpreter.requester_of(sys._getframe(1))):
+            # It has raised nothing, so its block must let any CancelledError pass.
+            return self.cancelling() + 1
         remaining = super().uncancel()
         interruption = self.cancellation.interruption
         if interruption is not None and remaining < interruption.depth:
@@ -189,6 +239,7 @@ class Task(asyncio.Task[Any]):
     def add_done_callback(self, fn: Callable[[Self], object], /, **options: Any) -> None:
         self.is_observed = True
         self.is_gathered |= sys._getframe(1).f_code is asyncio.gather.__code__
+        self._flow_loop.locate_block(fn)
         super().add_done_callback(fn, **options)
 
     def __await__(self) -> Generator[Any, None, Any]:
@@ -249,6 +300,9 @@ class FlowLoop(_AbstractLoop):
         # The async generators that have started, and that may not have finished.
         self.generators: list[AsyncGeneratorType[Any, Any]] = []
 
+        # The `entered_scopes` of asyncio's timeouts and task groups.
+        self._block_scopes = WeakKeyDictionary[object, tuple[CancelStatus, ...]]()
+
         self._seed = seed
         self._hashes = count()
 
@@ -288,6 +342,10 @@ class FlowLoop(_AbstractLoop):
 
     def shields_hold(self) -> bool:
         """Return whether shields hold relayed cancellations in this history. Call it only if that matters."""
+        raise NotImplementedError
+
+    def follows_version_3(self) -> bool:
+        """Return whether the rules of version 3 apply to this history. Call it only where they differ."""
         raise NotImplementedError
 
     # Running
@@ -452,6 +510,21 @@ class FlowLoop(_AbstractLoop):
         shield.held.append(repeat)
         return True
 
+    def locate_block(self, callback: object) -> None:
+        """Note the scopes around a timeout or a task group when it first registers a callback.
+
+        A loop cannot see such a block being entered. Its later deadlines and tasks may come from inside a shield.
+        """
+        block = getattr(callback, "__self__", None)
+        if isinstance(block, _BLOCKS):
+            self._block_scopes.setdefault(block, entered_scopes.get())
+
+    def scopes_around(self, requester: object) -> tuple[CancelStatus, ...]:
+        """Return the scopes from inside which an object is cancelling a task."""
+        if isinstance(requester, _BLOCKS) and requester in self._block_scopes:
+            return self._block_scopes[requester]
+        return entered_scopes.get()
+
     @contextmanager
     def relaying(self, scope: CancelStatus | None) -> Iterator[None]:
         """Attribute the block's calls of `Task.cancel` to a scope."""
@@ -495,6 +568,7 @@ class FlowLoop(_AbstractLoop):
         self, when: float, callback: Callable[..., object], *args: object, context: Context | None = None
     ) -> asyncio.TimerHandle:
         handle = asyncio.TimerHandle(when, callback, args, self.as_asyncio(), context)
+        self.locate_block(callback)
         self.timer_added(handle, callback)
         return handle
 

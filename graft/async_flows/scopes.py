@@ -10,12 +10,16 @@ import inspect
 import math
 from collections.abc import Awaitable, Callable
 from types import TracebackType
-from typing import Self, TypeVarTuple, cast
+from typing import TYPE_CHECKING, Self, TypeVarTuple, cast
 
-from graft.async_flows.cancellation import CancelStatus, Interruption
+from graft.async_flows import interpreter
+from graft.async_flows.cancellation import CancelStatus, Interruption, entered_scopes
 from graft.async_flows.loop import Task
 from graft.async_flows.step_loop import ScopeDeadline, StepLoop, current_task
 from graft.plan.durations import Duration, to_seconds
+
+if TYPE_CHECKING:
+    import anyio
 
 Args = TypeVarTuple("Args")
 
@@ -30,7 +34,7 @@ class CancelScope:
             ...
 
     Args:
-        shield: Protect the block from the cancellation of enclosing scopes and of the run.
+        shield: Protect the block from every cancellation that comes from outside it.
 
     Attributes:
         cancelled_caught: True if the block was left because this scope was cancelled.
@@ -53,8 +57,20 @@ class CancelScope:
         # The task's interruption, which a shield hides until the block is left.
         self._hidden_interruption: Interruption | None = None
 
+        # Its stand-in among anyio's scopes, if the block is inside one. anyio reads those to decide what is cancelled.
+        self._anyio_scope: anyio.CancelScope | None = None
+
     def __repr__(self) -> str:
         return repr(self._status)
+
+    if not TYPE_CHECKING:  # A type checker would accept any attribute.
+
+        def __setattr__(self, name: str, value: object) -> None:
+            if name in ("deadline", "relative_deadline"):  # as in Trio
+                loop = interpreter.get_running_loop()
+                if not isinstance(loop, StepLoop) or loop.follows_version_3():
+                    raise AttributeError(f"a cancel scope has no `{name}`: call `scope.reschedule(seconds_from_now)`")
+            super().__setattr__(name, value)
 
     @property
     def cancel_called(self) -> bool:
@@ -69,8 +85,13 @@ class CancelScope:
     @shield.setter
     def shield(self, shield: bool) -> None:
         self._status.shield = shield
+        self._update_anyio_shield()
         self._repeat_held_cancellations()
         self._deliver_to_tasks()
+
+    def _update_anyio_shield(self) -> None:
+        if self._anyio_scope is not None and self._loop is not None:
+            self._anyio_scope.shield = self.shield and self._loop.follows_version_3()
 
     def _repeat_held_cancellations(self) -> None:
         if self._loop is not None:
@@ -143,7 +164,13 @@ class CancelScope:
             cancellation.interruption = None
         status.parent = cancellation.scope
         status.task_numbers.add(task.number)
+        if loop.history_version >= 3 and interpreter.is_in_anyio_scope(task):
+            import anyio
+
+            self._anyio_scope = anyio.CancelScope().__enter__()
+            self._update_anyio_shield()
         cancellation.scope = status
+        entered_scopes.set((*(scope for scope in entered_scopes.get() if scope.task_numbers), status))
         self.reschedule(self._seconds)
         self._deliver_to_tasks()
         return self
@@ -157,6 +184,9 @@ class CancelScope:
             loop.refuse("cancel scopes were not left in the reverse order of entering them", hint)
         status.task_numbers.clear()
         status.entered_during = None
+        if self._anyio_scope is not None:
+            self._anyio_scope.__exit__(kind, error, at)
+            self._anyio_scope = None
         self._repeat_held_cancellations()
         self.reschedule(None)
         cancellation.scope = status.parent

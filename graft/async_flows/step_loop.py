@@ -169,6 +169,11 @@ class StepLoop(FlowLoop):
     def shields_hold(self) -> bool:
         return self.history_version >= 2 and self.patches.shields_hold(self.position)
 
+    def follows_version_3(self) -> bool:
+        if self.history_version < 3 or self.is_draining:
+            return False
+        return not self.services.release or self.patches.follows_version_3(self.position)
+
     # Errors
 
     def fail(self, error: BaseException) -> None:

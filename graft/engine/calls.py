@@ -71,6 +71,7 @@ from graft.engine.replay_rules import (
     REWIND_RULES,
     SET_ASIDE_RULES,
     SHIELD_RULES,
+    STRICT_RULES,
     WINNING_RETURN_RULES,
 )
 from graft.engine.scheduler import pools, shared_pools
@@ -150,6 +151,8 @@ def start_entry(s: State) -> Entry:
         return Entry("start", 0, s.meta.clock)
     if s.meta.rules < SHIELD_RULES:
         return Entry("start", 1, s.meta.clock)
+    if s.meta.rules < STRICT_RULES:
+        return Entry("start", 2, s.meta.clock)
     return Entry("start", HISTORY_VERSION, s.meta.clock)
 
 

@@ -7,12 +7,15 @@ among branches. So each branch has a log of its own, which is what the program r
 The reference is Trio itself. It differs in one documented way: its `finally` needs a shield to run steps.
 """
 
+import asyncio
 import random
 from collections import Counter
 from contextlib import nullcontext, suppress
+from dataclasses import dataclass
 from functools import partial
 from types import SimpleNamespace
 
+import anyio
 import pytest
 import trio
 import trio.testing
@@ -47,9 +50,10 @@ class Generator:
     def statement(self, depth, may_fail):
         kinds = ["step"] + ["fail", "raise"] * (may_fail and self.rng.random() < 0.4)
         kinds += ["if", "loop", "try", "finally", "nursery", "timeout", "race", "sibling_fails", "flow"] * depth
+        kinds += ["shield", "shield", "closures"] * depth
         kind, inner = self.rng.choice(kinds), depth - 1
         match kind:
-            case "step" | "fail" | "raise":
+            case "step" | "fail" | "raise" | "closures":
                 return [kind, next(self.numbers)]
             case "if":
                 return [kind, next(self.numbers), self.block(inner, may_fail), self.block(inner, may_fail)]
@@ -61,6 +65,8 @@ class Generator:
                 return [kind, self.block(inner, may_fail), self.block(inner, may_fail)]
             case "flow":
                 return [kind, self.block(inner, may_fail)]
+            case "shield":
+                return [kind, self.rng.choice(["timeout", "group", "cancel", "anyio"]), self.block(inner, False)]
             case "nursery":
                 return [kind, [self.block(inner, False) for _ in range(self.rng.randint(1, 3))]]
         return [kind, self.block(inner, False), self.block(0, False), self.rng.random() < 0.5]
@@ -91,6 +97,10 @@ async def interpret(block, api, log):
                     await interpret(cleanup, api, log)
             case "flow", [body]:
                 log.append(await api.sub_flow(body))
+            case "shield", [canceller, body]:
+                await api.cancel_at_once(canceller, partial(run_shielded, body, api, log))
+            case "closures", [number]:
+                log.append(await api.closures([Order(number + offset) for offset in range(3)]))
             case "nursery", [branches]:
                 log.append(logs := [[] for _ in branches])
                 async with api.open_nursery() as nursery:
@@ -98,6 +108,17 @@ async def interpret(block, api, log):
                         nursery.start_soon(interpret, body, api, own)
             case _:
                 await interrupt(kind, *parts, api, log)
+
+
+async def run_shielded(body, api, log):
+    with api.CancelScope(shield=True):
+        await interpret(body, api, log)
+    await api.block()
+
+
+@dataclass(frozen=True)
+class Order:
+    id: int
 
 
 async def interrupt(kind, body, cleanup, is_strict, api, log):
@@ -173,7 +194,45 @@ async def main(program):
     return await outcome(program, DURABLE)
 
 
+async def cancel_at_once(canceller, function):
+    """Cancel a function with a tool of asyncio or anyio, as soon as it has started."""
+
+    async def fail():
+        raise ZeroDivisionError
+
+    match canceller:
+        case "timeout":
+            with suppress(TimeoutError):
+                async with asyncio.timeout(0):
+                    await function()
+        case "group":
+            try:
+                async with asyncio.TaskGroup() as group:
+                    group.create_task(fail())
+                    await function()
+            except* ZeroDivisionError:
+                pass
+        case "cancel":
+            child = asyncio.create_task(function())
+            await asyncio.sleep(0)
+            child.cancel()
+            await asyncio.wait([child])
+        case "anyio":
+            with anyio.move_on_after(0):
+                await function()
+
+
+async def closures(orders):
+    """Run an inline step for each order. Like the order of a set, theirs differs in each replay."""
+    shuffled = probe.values["rng"].sample(orders, len(orders))
+    ids = await asyncio.gather(*(graft.step("id", lambda order=order: order.id) for order in shuffled))
+    return sorted(zip((order.id for order in shuffled), ids, strict=True))
+
+
 DURABLE = SimpleNamespace(
+    cancel_at_once=cancel_at_once,
+    closures=closures,
+    CancelScope=graft.CancelScope,
     step=step,
     block=block,
     sub_flow=sub_flow,
@@ -193,7 +252,19 @@ async def plain_sub_flow(program):
     return log
 
 
+async def plain_cancel_at_once(canceller, function):
+    with trio.move_on_after(0):
+        await function()
+
+
+async def plain_closures(orders):
+    return [(order.id, order.id) for order in orders]
+
+
 PLAIN = SimpleNamespace(
+    cancel_at_once=plain_cancel_at_once,
+    closures=plain_closures,
+    CancelScope=trio.CancelScope,
     step=plain_step,
     block=trio.sleep_forever,
     sub_flow=plain_sub_flow,

@@ -3,8 +3,13 @@
 import asyncio
 import socket
 from contextvars import ContextVar
+from dataclasses import dataclass, field
 from decimal import Decimal
+from fractions import Fraction
 
+import attrs
+import msgspec
+import pydantic
 import pytest
 
 import graft
@@ -143,6 +148,73 @@ async def test_closures_without_a_key_keep_their_results_in_another_order(local)
     await local.crash()
     await local.runs.signal("r", "go")
     assert await local.result() == {"ann": "hi ann", "bob": "hi bob"}
+
+
+@dataclass(frozen=True)
+class Order:
+    id: int
+    tags: frozenset[str] = frozenset("abc")
+    client: object = field(default_factory=object)
+    loaded_at: int = field(default_factory=lambda: len(probe.calls), compare=False)
+
+    def label(self):
+        probe.calls.append(self.id)
+        return self.id
+
+
+@attrs.frozen
+class AttrsOrder:
+    id: int
+
+
+class StructOrder(msgspec.Struct, frozen=True):
+    id: int
+
+
+class ModelOrder(pydantic.BaseModel, frozen=True):
+    id: int
+
+
+def closure_over(value, number):
+    box = [number]
+    return lambda: value and box[0]
+
+
+CLOSURES = {
+    "dataclass": lambda n: closure_over(Order(n, frozenset("xyz")), n),
+    "attrs": lambda n: closure_over(AttrsOrder(n), n),
+    "struct": lambda n: closure_over(StructOrder(n), n),
+    "model": lambda n: closure_over(ModelOrder(id=n), n),
+    "tuple": lambda n: closure_over((Fraction(n), object()), n),
+    "method": lambda n: Order(n).label,
+}
+
+
+@flow
+async def labels():
+    steps = [(kind, number) for kind in CLOSURES for number in probe.values["numbers"]]
+    results = await asyncio.gather(*(graft.step(kind, CLOSURES[kind](number)) for kind, number in steps))
+    await signal("go")
+    return [kind for (kind, number), result in zip(steps, results, strict=True) if result != number]
+
+
+async def replay_labels(site, numbers):
+    probe.values["numbers"] = [1, 2]
+    await site.start(labels)
+    await site.reach("go")
+    probe.values["numbers"] = numbers
+    await site.crash()
+    await site.runs.signal("r", "go")
+    return await site.result()
+
+
+async def test_closures_over_frozen_records_keep_their_results_in_another_order(local):
+    assert await replay_labels(local, [2, 1]) == []
+
+
+async def test_an_older_history_does_not_compare_frozen_records(local, monkeypatch):
+    monkeypatch.setattr("graft.engine.calls.HISTORY_VERSION", 2)
+    assert await replay_labels(local, [3, 4]) == [kind for kind in CLOSURES for _ in range(2)]
 
 
 @flow

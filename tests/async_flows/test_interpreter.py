@@ -193,3 +193,33 @@ def test_an_endless_loop_in_a_thread_is_found_and_stopped():
     interpreter.raise_in_thread(thread.ident, KeyError)
     thread.join()
     assert is_stopped.is_set()
+
+
+def test_the_requesters_of_a_cancellation_are_recognized():
+    seen = []
+
+    class SpyingTask(asyncio.Task):
+        def cancel(self, msg=None):
+            caller = sys._getframe(1)
+            seen.append(interpreter.is_in_anyio_delivery(caller) or interpreter.requester_of(caller))
+            return super().cancel(msg)
+
+        def uncancel(self):
+            seen.append(interpreter.requester_of(sys._getframe(1)))
+            return super().uncancel()
+
+    async def cancelled():
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(0) as timeout:
+                await asyncio.Event().wait()
+        assert seen == [timeout, timeout]
+        assert not interpreter.is_in_anyio_scope(asyncio.current_task())
+        with anyio.move_on_after(0):
+            assert interpreter.is_in_anyio_scope(asyncio.current_task())
+            await asyncio.Event().wait()
+        assert seen[2] is True
+
+    async def main():
+        await SpyingTask(cancelled())
+
+    asyncio.run(main())

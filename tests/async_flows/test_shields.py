@@ -1,15 +1,16 @@
-"""A shield holds against the run and Graft's scopes, however asyncio passes their cancellation on."""
+"""A shield holds against every cancellation from outside it, and against none from inside."""
 
 import asyncio
 from functools import partial
 
+import anyio
 import pytest
 
 import graft
 from graft import flow, signal
 from graft.async_flows.step_loop import StepLoop
 from tests.async_flows.sites import eviction, local, probe, steady_clock  # noqa: F401
-from tests.async_flows.tasks import echo, gated
+from tests.async_flows.tasks import ShopError, echo, gated
 from tests.support.waiting import until
 
 # ruff: noqa: F811
@@ -24,6 +25,11 @@ async def clean_up():
         await echo("delete")
     with graft.CancelScope(shield=True):
         await echo("release")
+
+
+async def fail_on_signal():
+    await signal("go")
+    raise ShopError
 
 
 async def branch(styles):
@@ -58,6 +64,24 @@ async def branch(styles):
                 asyncio.create_task(signal("go")).add_done_callback(lambda _: scope.cancel())
                 await inner()
             return scope.cancelled_caught
+        case "failing_group":
+            async with asyncio.TaskGroup() as group:
+                group.create_task(inner())
+                group.create_task(fail_on_signal())
+        case "failing_body":
+            async with asyncio.TaskGroup() as group:
+                group.create_task(fail_on_signal())
+                await inner()
+        case "anyio":
+            with anyio.CancelScope() as scope:
+                asyncio.create_task(signal("go")).add_done_callback(lambda _: scope.cancel())
+                await inner()
+            return scope.cancelled_caught
+        case "shield":
+            with graft.CancelScope(shield=True):
+                return await inner()
+        case "step":
+            await gated("stop")
         case "call":
             await inner()
     return await echo("unshielded")
@@ -72,7 +96,7 @@ async def interrupt(site, styles):
     """Cancel the flow during its first shielded step, and let that end once the flow has reacted."""
     await site.start(nested, styles=styles)
     await until(lambda: probe.calls)
-    if styles.startswith(("scope", "timeout", "cancel")):
+    if any(style in styles for style in ("scope", "timeout", "cancel", "failing", "anyio")):
         await site.runs.signal("r", "go")
     else:
         await site.runs.cancel("r")
@@ -96,16 +120,71 @@ async def test_a_shield_holds_against_a_scope(local, styles):
     assert probe.calls == FINISHED
 
 
-@pytest.mark.parametrize("styles", ["timeout", "timeout group", "cancel gather"])
-async def test_asyncio_interrupts_a_shield(local, styles):
+@pytest.mark.parametrize(
+    ("styles", "status"),
+    [
+        ("timeout call", "failed"),
+        ("timeout group call", "failed"),
+        ("timeout task call", "failed"),
+        ("timeout gather call", "failed"),
+        ("cancel gather call", "failed"),
+        ("failing_group call", "failed"),
+        ("failing_body call", "failed"),
+        ("anyio call", "succeeded"),
+        ("anyio task call", "succeeded"),
+        ("shield timeout call", "failed"),
+    ],
+)
+async def test_a_shield_holds_against_asyncio_and_anyio(local, eviction, styles, status):
+    assert (await interrupt(local, styles)).status == status
+    assert probe.calls == FINISHED
+
+
+@pytest.mark.parametrize("style", ["timeout", "cancel", "failing_group", "failing_body", "anyio"])
+async def test_a_cancellation_from_inside_a_shield_is_not_held(local, style):
+    await local.start(nested, styles=f"shield {style} step")
+    await until(lambda: probe.calls)
+    await local.runs.signal("r", "go")
+    await local.end()  # The step's gate stays closed.
+    assert probe.calls == INTERRUPTED
+
+
+@flow
+async def outlasts_timeout():
+    async with asyncio.timeout(3600) as timeout:
+        with graft.CancelScope(shield=True):
+            timeout.reschedule(0)
+            await echo("first")
+    return timeout.expired(), await echo("second")
+
+
+async def test_a_timeout_that_ends_with_the_shield_cancels_nothing(local):
+    await local.start(outlasts_timeout)
+    assert await local.result() == (True, "second")
+
+
+@pytest.mark.parametrize(("version", "styles"), [(1, "group"), (2, "timeout"), (2, "failing_group")])
+async def test_an_older_history_keeps_its_behaviour(local, monkeypatch, version, styles):
+    monkeypatch.setattr("graft.engine.calls.HISTORY_VERSION", version)
     await interrupt(local, styles)
     assert probe.calls == INTERRUPTED
 
 
-async def test_an_older_history_keeps_its_behaviour(local, monkeypatch):
-    monkeypatch.setattr("graft.engine.calls.HISTORY_VERSION", 1)
-    await interrupt(local, "group")
-    assert probe.calls == INTERRUPTED
+@flow
+async def sets_deadline():
+    with graft.CancelScope() as scope:
+        scope.deadline = 5
+    return scope.deadline
+
+
+async def test_a_scope_refuses_the_deadline_attribute_of_trio(local):
+    assert "scope.reschedule(" in (await local.fail(sets_deadline)).title
+
+
+async def test_an_older_history_may_set_a_deadline_attribute(local, monkeypatch):
+    monkeypatch.setattr("graft.engine.calls.HISTORY_VERSION", 2)
+    await local.start(sets_deadline)
+    assert await local.result() == 5
 
 
 @flow

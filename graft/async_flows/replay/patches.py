@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from graft.plan.calls import LAST_POSITION, MAX_PATCHES, JournalPage, Patch
+from graft.plan.calls import LAST_POSITION, MAX_PATCHES, VERSION_3_PATCH, JournalPage, Patch
 
 SHIELDS: Final = "graft:shields"
 
@@ -57,6 +57,10 @@ class Patches:
         is_patched = self._recorded.get(SHIELDS, position > self._acted_at)
         return self._given.setdefault(SHIELDS, Patch(SHIELDS, is_patched, position)).is_patched
 
+    def follows_version_3(self, position: int) -> bool:
+        """Return False if an older worker has already run this history where version 3 differs."""
+        return self.count_with(VERSION_3_PATCH) <= MAX_PATCHES and self.answer(VERSION_3_PATCH, position)
+
     def agree_with(self, page: JournalPage) -> bool:
         """Return False if another execution has recorded something that contradicts an answer of this one."""
         for patch in self._given.values():
@@ -73,4 +77,5 @@ class Patches:
 
     def unpatched(self) -> tuple[str, ...]:
         """Return the names for which the function has received False."""
-        return tuple(patch.name for patch in self._given.values() if not patch.is_patched and patch.name != SHIELDS)
+        names = (patch.name for patch in self._given.values() if not patch.is_patched)
+        return tuple(name for name in names if name not in (SHIELDS, VERSION_3_PATCH))

@@ -20,7 +20,7 @@ from itertools import chain, islice
 from types import FunctionType, MemberDescriptorType, MethodType, SimpleNamespace
 from typing import Any, Final
 
-from graft.async_flows.inline_steps import assigned_variables
+from graft.async_flows.captures import assigned_variables
 from graft.usercode.source_tracking import is_project_code
 from graft.worker.attempt import RunningAttempt
 from graft.worker.python.current_step import running_step

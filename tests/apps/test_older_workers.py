@@ -1,0 +1,66 @@
+"""A worker that runs a history of version 3 like one of version 2, beside workers that do not."""
+
+from contextlib import contextmanager
+from dataclasses import dataclass
+
+import graft
+from graft.async_flows.step_loop import StepLoop
+from tests.apps.attached import result_of
+from tests.apps.test_mixed_releases import open_shop, shop, start_of
+from tests.support.waiting import never, until
+
+waiting = []
+
+
+@dataclass(frozen=True)
+class Order:
+    id: int
+
+
+async def label() -> int:
+    order = Order(7)
+    number = await graft.step("label", lambda: order.id)
+    waiting.append(number)
+    await graft.signal("go")
+    return number
+
+
+@contextmanager
+def older_graft(monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr("graft.apps.attachment.HISTORY_VERSION", 0)
+        patch.setattr(StepLoop, "follows_version_3", lambda loop: False)
+        yield
+
+
+async def start_and_leave(client, work, app):
+    waiting.clear()
+    worker = await work(app)
+    run = await client.start_run(start_of(app))
+    await until(lambda: waiting)
+    await worker.leave(60)
+    return run
+
+
+async def test_a_history_that_an_older_worker_began_keeps_the_older_rules(tmp_path, monkeypatch):
+    app = shop("v1", label)
+    async with open_shop(tmp_path) as (client, _, work):
+        with older_graft(monkeypatch):
+            run = await start_and_leave(client, work, app)
+        await work(app)
+        await client.signal(run, "go")
+        assert await result_of(client, run) == 7
+
+
+async def test_a_history_that_follows_the_new_rules_waits_for_a_new_worker(tmp_path, monkeypatch, caplog):
+    app = shop("v1", label)
+    async with open_shop(tmp_path) as (client, _, work):
+        run = await start_and_leave(client, work, app)
+        waiting.clear()
+        with older_graft(monkeypatch):
+            await work(app)
+            await client.signal(run, "go")
+            await until(lambda: "too old to replay" in caplog.text)
+            await never(lambda: waiting, 0.3)
+        await work(app)
+        assert await result_of(client, run) == 7
