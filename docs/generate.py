@@ -34,14 +34,14 @@ from graft.api import exit_codes as exits
 from graft.apps import lifecycle as attempt_lifecycle
 from graft.cli import app, overview
 from graft.cli.options.help_sections import LOCATION_FLAGS
-from graft.config import LEAVES
 from graft.config.aliases import ALIASES
 from graft.config.conversion import iter_settings, type_name
 from graft.config.executors import ExecutorSettings
+from graft.config.loader import LEAVES
 from graft.config.rendering import format_value
 from graft.config.units import format_size
 from graft.engine import lifecycle, replay_rules
-from graft.engine.commands import CLUSTER_VERSION, COMMANDS, rules_for
+from graft.engine.commands import COMMANDS
 from graft.engine.driver.host import MAX_WAITING_BYTES
 from graft.engine.scopes import FINALLY_MS
 from graft.expressions.budget import DEFAULT_BUDGET, MAX_VALUE_DEPTH
@@ -149,9 +149,8 @@ def replay_rule_table() -> str:
         match pair:
             case ast.AnnAssign(target=ast.Name(id=name)), ast.Expr(value=ast.Constant(value=str(sentence))):
                 version = getattr(replay_rules, name)
-                since = min(number for number in range(1, CLUSTER_VERSION + 1) if rules_for(number) >= version)
-                rows.append((code(name), str(version), str(since), " ".join(sentence.split())))
-    return table(("rule", "version", "cluster version", "change"), rows)
+                rows.append((code(name), str(version), " ".join(sentence.split())))
+    return table(("rule", "version", "change"), rows)
 
 
 def join_rules() -> str:

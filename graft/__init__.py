@@ -34,7 +34,7 @@ from __future__ import annotations
 import sys
 from importlib import import_module
 
-from graft.import_aliases import AliasImporter
+from graft.stored_names import AliasImporter
 from graft.version import __version__ as __version__
 
 TYPE_CHECKING = False  # importing `typing` would delay the Ctrl-C handler

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Any, Final
 
 from graft.api.run_query import RunQuery, comparison
-from graft.errors import UsageError
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader
@@ -23,24 +22,16 @@ async def find_live(reader: RunReader, where: Any = None, limit: int | None = No
         return [run async for run in runs]
 
 
-async def live_including(reader: RunReader, where: Any) -> Sequence[RunSummary]:
-    """Return unfinished runs, newest first, that include all those that match. The caller has to filter them."""
-    try:
-        return await find_live(reader, where)
-    except UsageError:  # An older member rejects the expression.
-        return await reader.live()
-
-
 async def live_among(reader: RunReader, run_ids: Collection[str]) -> list[RunSummary]:
     """Return the unfinished runs that have these ids."""
-    # An older member reads all unfinished runs for each query, so one list is better unless most of it is unwanted.
+    # One list is cheaper than several queries, unless most of it is unwanted.
     limit = FEW_RUNS + 2 * len(run_ids)
     runs = await find_live(reader, limit=limit)
     if len(runs) == limit:
         runs = []
         ids = list(run_ids)
         for start in range(0, len(ids), IDS_PER_QUERY):
-            runs += await live_including(reader, has_id(ids[start : start + IDS_PER_QUERY]))
+            runs += await find_live(reader, has_id(ids[start : start + IDS_PER_QUERY]))
     return [run for run in runs if run.run_id in run_ids]
 
 

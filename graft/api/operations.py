@@ -21,7 +21,6 @@ if TYPE_CHECKING:
 DRY_RUN: Final = "dry-run"
 """The `data` of an upgrade that is only checked. It is always rejected, so that no layer takes it for a change."""
 
-# Clients of earlier releases recognize these errors by their text instead of their `ErrorCode`, so it must not change.
 DRY_RUN_PASSED: Final = "this was a dry run: the upgrade passed its checks"  # the message of that `RunConflict`
 SAME_PLAN: Final = "already uses this plan"  # ends the message for an upgrade that would change nothing
 INVALID_UPGRADE_DATA: Final = "the data of an upgrade must be a list of node paths"

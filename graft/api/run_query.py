@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 FAILING: Final = ("var", "failing")
-"""The expression that selects the failed runs that still need attention. Older members reject it."""
+"""The expression that selects the failed runs that still need attention."""
 
 
 def comparison(name: str, operator: str, value: str | list[str]) -> Any:
@@ -59,7 +59,7 @@ class RunQuery:
 
     @property
     def is_search(self) -> bool:
-        """True if the query uses `where` or `search`, which older members do not support."""
+        """True if the query uses `where` or `search`."""
         return self.where is not None or bool(self.search)
 
 
@@ -69,7 +69,7 @@ class RunPage:
 
     Attributes:
         below: The cursor of the next page, or None at the end.
-        params: By run id, the params that are not secret, as abbreviated text. Older members omit them.
+        params: By run id, the params that are not secret, as abbreviated text.
     """
 
     runs: list[RunSummary]

@@ -29,6 +29,9 @@ WIDE_MAP: Final = 100
 BLOCKING_KINDS: Final = ("doubt", "parked", "exception")
 """The kinds of inbox items that are failures, and not part of the flow."""
 
+UPGRADE_KIND: Final = "upgrade"
+"""The kind of the inbox item that asks for `graft member finalize-upgrade`."""
+
 APP_KINDS: Final = ("no_worker", "unreplayable")
 """The kinds of inbox items that end by themselves when a suitable worker of their app connects."""
 
@@ -208,13 +211,13 @@ class RunSummary:
         awaited_run: If it has nothing to do but wait, and waits for other runs, the id of the first of those. Unlike
             `waiting`, this does not mean that it needs a user.
         is_parked: True if its code cannot replay or continue it. A step that is only out of retries does not park its
-            run. Members before cluster version 13 do not report this.
+            run.
         dismissed: If its failure was dismissed, the user and their note, as `by NAME: NOTE`.
         has_notices: True if the inbox lists notices about it, which keep it from being pruned.
         is_queued: True if it has no running step, and lacks a slot, a pool, a concurrency key or a worker. This needs
             cluster version 14.
         start_nonce: The `Start.nonce` of the start that created it, or 0.
-        error_type: The type of its error, which filters compare as `error.type`. Older members do not report it.
+        error_type: The type of its error, which filters compare as `error.type`.
     """
 
     run_id: str
@@ -440,10 +443,10 @@ class ArtifactView:
 
 @frozen
 class InboxItem:
-    """A step, run, schedule, trigger or app that is waiting for a user.
+    """A step, run, schedule, trigger, app or cluster that is waiting for a user.
 
     Attributes:
-        run_id: The id of the run, or "" for a schedule, a trigger or an app.
+        run_id: The id of the run, or "" for a schedule, a trigger, an app or the cluster.
         name: The name of the flow or the app.
         path: The path of the step, the name of the schedule, trigger or app, or "" for a whole run.
         kind: For a step, `approval`, `doubt` (uncertain), `parked` (out of retries), `unplaceable` (no member can run
@@ -452,6 +455,7 @@ class InboxItem:
             or a forced failover. In the run of an app, a step may also have `no_worker`, or be `unreplayable` by its
             release. Both continue by themselves when a suitable worker connects.
             An app has `blocked_slots` if its tasks all wait for other runs, and `refused_rows` in its outbox.
+            The cluster has an `upgrade` until `graft member finalize-upgrade`, once all its members are upgraded.
             `reassigned_key` is a notice that a map ran again with other items under the same idempotency keys.
             An `exception` has parked a flow with `on_error="park"`.
             A `failed_alias` is a failed run that blocks its alias, and `unread` lists messages that no run has read.

@@ -5,8 +5,7 @@ caller and a worker may each import a different one. So a start records the modu
 task from another module, it imports the recorded one to see whether that still declares its own. A stub does
 not count: a caller may declare only the signature, to avoid the imports of the implementation.
 
-An async flow is found and checked in the same way. Its namesake only gets a warning, because released programs may rely
-on running it. A `def` flow needs no check, since its run has the caller's plan.
+An async flow is found and checked in the same way. A `def` flow needs no check, since its run has the caller's plan.
 """
 
 from __future__ import annotations
@@ -40,17 +39,13 @@ UNKNOWN: Final = (
     "The %s `%s` was enqueued from `%s`, but this worker has it from `%s`. It is assumed to have moved, because the "
     "former cannot be imported: %s: %s"
 )
-OTHER_FLOW: Final = (
-    "The flow `%s` was enqueued from `%s`, but this worker runs another one from `%s` instead. Give them different "
-    "names, and let the worker import both modules. If the former only declares the signature, make its body `...`"
-)
 
 is_inspecting: ContextVar[bool] = ContextVar("graft_is_inspecting", default=False)
 """True during that import. An entered app then ignores declarations instead of refusing them."""
 
 
 async def check_origin(assignment: Assignment, flow: FlowFunction | None) -> None:
-    """Warn if `flow`, the worker's own, is a namesake of the run's. For a task, raise a StepFailure that parks it."""
+    """Raise a StepFailure that parks the run if `flow`, the worker's own, is a namesake of the run's."""
     if flow is None:
         return
     module, _, name = dict(assignment.start_context).get(TASK_ORIGIN, "").partition(":")
@@ -62,20 +57,14 @@ async def check_origin(assignment: Assignment, flow: FlowFunction | None) -> Non
         return
     if not await trio.to_thread.run_sync(_has_namesake, module, name, flow, abandon_on_cancel=True):
         return
-    if isinstance(flow, TaskFlow):
-        raise StepFailure(
-            REPLAY,
-            f"the task `{name}` was enqueued from `{module}`, but the worker has another one from `{own_module}`",
-            f"when the one in `{own_module}` has no unfinished runs, rename it, and let the worker import both "
-            f"modules; if you rename the one in `{module}` instead, cancel its runs first, or they count as moved; "
-            f"if that one only declares the signature, make its body `...`",
-        )
-    _warn_once(name, module, own_module)
-
-
-@cache
-def _warn_once(name: str, module: str, own_module: str) -> None:
-    logger.warning(OTHER_FLOW, name, module, own_module)
+    kind = "task" if isinstance(flow, TaskFlow) else "flow"
+    raise StepFailure(
+        REPLAY,
+        f"the {kind} `{name}` was enqueued from `{module}`, but the worker has another one from `{own_module}`",
+        f"when the one in `{own_module}` has no unfinished runs, rename it, and let the worker import both "
+        f"modules; if you rename the one in `{module}` instead, cancel its runs first, or they count as moved; "
+        f"if that one only declares the signature, make its body `...`",
+    )
 
 
 @cache

@@ -11,7 +11,7 @@ from graft.async_flows.calls import create_step, refuse_options
 from graft.async_flows.captures import captured_values
 from graft.async_flows.specs import Closure, StepSpec
 from graft.errors import UsageError
-from graft.import_aliases import keep_released_names
+from graft.stored_names import keep_released_names
 from graft_dsl.python.recording import in_async_flow
 from graft_dsl.python.steps import task
 

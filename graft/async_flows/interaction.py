@@ -13,9 +13,9 @@ from graft.async_flows.current import running_loop
 from graft.async_flows.step_loop import StepLoop
 from graft.async_flows.steps import check_awaited
 from graft.errors import UsageError
-from graft.import_aliases import keep_released_names
 from graft.plan.calls import REQUEST_NAME, Reply, invalid_request_name
 from graft.statuses import REQUEST_PREFIX
+from graft.stored_names import keep_released_names
 from graft.values.json_data import encode_json
 from graft_dsl.python.recording import in_async_flow
 from graft_dsl.python.steps import Planned

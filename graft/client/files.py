@@ -33,7 +33,7 @@ async def back_up(calls: ClientCalls, file: BinaryIO, *, with_files: bool) -> in
     """Write a backup, and return its size. There is no failover, because `file` may not be seekable."""
     checksum, size = new_sha256(), 0
     last: Any = None
-    channel = await calls.link.retry(_connect)
+    channel = await calls.link.retry(_connect, any_version=True)
     async with channel.stream("Cluster", "Backup", pb.BackupRequest(without_files=not with_files)) as chunks:
         async for chunk in chunks:
             last = chunk

@@ -20,7 +20,7 @@ from graft.api.logs import LogLine
 from graft.api.protocol import OnMemberLost
 from graft.api.wire import pack, unpack
 from graft.client.failover import is_transient
-from graft.client.link import MemberLink
+from graft.client.link import Link
 from graft.client.streams import Pump, background_stream, poll_while_crowded, resumable_stream
 from graft.errors import GraftError, NoQuorum
 from graft.transport.channel import Channel
@@ -33,10 +33,10 @@ MIN_FILES: Final = 4  # that a query may read on each member
 
 @define(eq=False)
 class MemberLogs:
-    """The log stream of one member. `address` is None while the member is down."""
+    """The log stream of one member."""
 
     name: str
-    address: str | None
+    is_live: bool
     pump: Pump[LogLine]
     is_lost: bool = False
 
@@ -44,11 +44,11 @@ class MemberLogs:
 Delivered = dict[tuple[str, str], int]
 """The number of lines delivered so far, by member and step."""
 
-Members = Callable[[], Awaitable[Mapping[str, str | None]]]
-"""A function that returns each member's address by name, or None for a member that is down."""
+Members = Callable[[], Awaitable[Mapping[str, bool]]]
+"""A function that returns whether each member is up."""
 
-LinkTo = Callable[[str, str], MemberLink]
-"""A function that returns the link to a member, given its name and its address."""
+LinkTo = Callable[[str], Link]
+"""A function that returns the link to a member, given its name."""
 
 
 class LogMerger:
@@ -70,12 +70,11 @@ class LogMerger:
 
     async def _refresh(self) -> None:
         """Refresh the list of members."""
-        addresses = await self._list_members()
-        for name, address in addresses.items():
+        for name, is_live in (await self._list_members()).items():
             pump = log_pump(self._request, name, self._delivered)
-            member = self._members.setdefault(name, MemberLogs(name, address, pump))
-            member.address = address
-            if address is None:
+            member = self._members.setdefault(name, MemberLogs(name, is_live, pump))
+            member.is_live = is_live
+            if not is_live:
                 self._mark_lost(member, "it is down")
 
     def _mark_lost(self, member: MemberLogs, reason: str) -> None:
@@ -86,7 +85,7 @@ class LogMerger:
     async def read(self) -> AsyncGenerator[LogLine, None]:
         """Yield the existing lines in time order. Raises the last error if no member responds."""
         await self._refresh()
-        up = [member for member in self._members.values() if member.address is not None]
+        up = [member for member in self._members.values() if member.is_live]
         async with AsyncExitStack() as stack:
             streams = [await stack.enter_async_context(aclosing(self._lines(member))) for member in up]
             streams.append(await stack.enter_async_context(aclosing(self._archived())))  # starts after the others
@@ -98,8 +97,7 @@ class LogMerger:
 
     async def _lines(self, member: MemberLogs, *, is_archive: bool = False) -> AsyncGenerator[LogLine, None]:
         """Yield one member's lines until they end or the member becomes unreachable."""
-        assert member.address is not None
-        link = self._link_to(member.name, member.address)
+        link = self._link_to(member.name)
         try:
             async with aclosing(resumable_stream(link, self._nursery, member.pump, lambda: 0)) as lines:
                 async for line in lines:
@@ -117,12 +115,12 @@ class LogMerger:
 
     async def _archived(self) -> AsyncGenerator[LogLine, None]:
         """Yield the undelivered archived lines of all members except those that are responding."""
-        up = [member for member in self._members.values() if member.address is not None and not member.is_lost]
+        up = [member for member in self._members.values() if member.is_live and not member.is_lost]
         request = pb.LogsRequest(archived_except=[member.name for member in up])
         request.MergeFrom(self._request)
         request.follow = False
         for member in up:
-            source = MemberLogs(member.name, member.address, log_pump(request, member.name, self._delivered))
+            source = MemberLogs(member.name, member.is_live, log_pump(request, member.name, self._delivered))
             async with aclosing(self._lines(source, is_archive=True)) as lines:
                 async for line in lines:
                     yield line  # noqa: ASYNC119 - closed by its caller
@@ -159,7 +157,7 @@ class LogMerger:
             while True:
                 is_finished = bool(done)
                 for member in self._members.values():
-                    if member.address is not None and member.name not in running | done:
+                    if member.is_live and member.name not in running | done:
                         running.add(member.name)
                         nursery.start_soon(forward, member)
                 if is_finished:
@@ -213,8 +211,6 @@ def log_pump(request: pb.LogsRequest, member: str = "", delivered: Delivered | N
         async with channel.stream("Workflows", "Logs", request) as lines:
             async for line in lines:
                 key = line.member or member, line.path
-                if key[0] in request.archived_except:
-                    return  # an older release, which has no archive and sends its own lines
                 number = seen[key] = seen.get(key, 0) + 1
                 if number > delivered.get(key, 0):
                     await put(send, unpack(LogLine, line))
@@ -225,19 +221,19 @@ def log_pump(request: pb.LogsRequest, member: str = "", delivered: Delivered | N
 
 async def gather_log_slices(
     query: LogQuery,
-    addresses: Mapping[str, str | None],
+    members: Mapping[str, bool],
     link_to: LinkTo,
     read: pb.Read,
 ) -> list[LogSlice]:
     """Query every member, and the archive for those that do not respond. Raises an error if none does."""
-    query = evolve(query, max_files=max(MIN_FILES, query.max_files // len(addresses)))
-    live = {member: address for member, address in addresses.items() if address}
+    query = evolve(query, max_files=max(MIN_FILES, query.max_files // len(members)))
+    live = [member for member, is_live in members.items() if is_live]
     slices: dict[str, LogSlice] = {}
     errors: dict[str, GraftError] = {}
 
     async def fetch(member: str, query: LogQuery) -> LogSlice:
         request = pb.LogSliceRequest(query=pack(query), read=read)
-        link = link_to(member, live[member])
+        link = link_to(member)
         return unpack(LogSlice, await link.retry(lambda channel, _: channel.call("Workflows", "SliceLogs", request)))
 
     async def collect(member: str) -> None:
@@ -254,6 +250,6 @@ async def gather_log_slices(
     archived = await fetch(next(iter(slices)), evolve(query, archived_except=tuple(slices)))
     warnings = [
         f"the latest lines of {member} may be missing: {errors[member].message if member in errors else 'it is down'}"
-        for member in sorted(addresses.keys() - slices.keys())
+        for member in sorted(members.keys() - slices.keys())
     ]
     return [*(slices[member] for member in sorted(slices)), archived, LogSlice(warnings=tuple(warnings))]

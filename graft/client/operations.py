@@ -14,7 +14,6 @@ import msgspec
 
 from graft.api.operations import Cancel, Operation, Pause, Resume, Retry, Unpause, Upgrade, operation_name
 from graft.api.runs import RunSummary
-from graft.api.validation import check_generation
 from graft.api.wire import unpack
 from graft.client.calls import ClientCalls
 from graft.errors import Rejected, RunConflict, UnknownRun, Unreachable, UsageError
@@ -32,7 +31,7 @@ def _encode(operation: Operation) -> pb.ActRequest:
         )
     values = attrs.asdict(operation, recurse=False)
     if isinstance(operation, Upgrade):
-        values |= {"plan": encode(operation.plan), "data": operation.data or None}  # older members reject `data`
+        values |= {"plan": encode(operation.plan), "data": operation.data or None}
     if values.get("data") is not None:
         values["data"] = msgspec.json.encode(values["data"])
     if "id" in values:
@@ -59,9 +58,8 @@ async def submit(calls: ClientCalls, operation: Operation, environment: bytes | 
     request, run_request = _encode(operation), pb.GetRequest(run_id=operation.run_id)
     request.environment = calls.environment if environment is None else environment
     generation, was_sent = 0, False
-    if isinstance(operation, Retry | Upgrade) or request.generation:
+    if isinstance(operation, Retry | Upgrade):
         generation = (await calls("Workflows", "Summary", run_request)).generation
-        check_generation(operation.run_id, generation, request.generation)  # An older member does not check it.
 
     async def is_done(channel: Channel) -> bool:
         summary = await channel.call("Workflows", "Summary", run_request, timeout=calls.seconds)
@@ -108,4 +106,4 @@ async def remove_member(calls: ClientCalls, member: str, seconds: float) -> Any:
             raise rejection
         return pb.ChangeResult()
 
-    return await calls.link.retry(attempt)
+    return await calls.link.retry(attempt, any_version=True)

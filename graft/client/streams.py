@@ -18,7 +18,7 @@ from graft.api.run_query import FIELDS, RunPage, RunQuery
 from graft.api.runs import EventView, RunSummary
 from graft.api.wire import decode_value, unpack
 from graft.client.failover import is_transient
-from graft.client.link import Link, MemberLink
+from graft.client.link import Link
 from graft.errors import ExpressionError, GraftError, Rejected, UsageError
 from graft.statuses import FINAL
 from graft.transport.channel import Channel
@@ -39,7 +39,7 @@ END: Final = 1  # the cursor after the last page, since runs are numbered from 1
 
 
 def resumable_stream(
-    link: Link | MemberLink, nursery: trio.Nursery, pump: Pump[T], progress: Callable[[], int]
+    link: Link, nursery: trio.Nursery, pump: Pump[T], progress: Callable[[], int]
 ) -> AsyncGenerator[T, None]:
     """Yield the items that `pump(channel, send)` sends, calling it again on a new channel after a transient error.
 
@@ -78,7 +78,7 @@ async def background_stream(
 
 
 async def _retry_while_progressing(
-    link: Link | MemberLink, attempt: Callable[[Channel, int], Awaitable[None]], progress: Callable[[], int]
+    link: Link, attempt: Callable[[Channel, int], Awaitable[None]], progress: Callable[[], int]
 ) -> None:
     while True:
         before = progress()
@@ -222,8 +222,6 @@ async def find_page(
     request = _list_request(query, read)
     request.limit, request.below = limit, below or 0
     reply = await _fetch_runs(fetch, request)
-    if not reply.below:
-        raise UsageError("the connected member does not support cursors", hint="it runs an older version of Graft")
     runs, params = [unpack(RunSummary, run) for run in reply.runs], decode_value(reply.params) or {}
     return RunPage(runs, None if reply.below == END else reply.below, params)
 
@@ -231,31 +229,26 @@ async def find_page(
 async def find_runs(
     fetch: Callable[[pb.ListRequest], Awaitable[pb.ListReply]], query: RunQuery, limit: int | None, read: pb.Read
 ) -> AsyncGenerator[RunSummary, None]:
-    """Yield matching runs, newest first. Older members return no cursor, so the last run's id is sent too."""
+    """Yield matching runs, newest first."""
     request = _list_request(query, read)
     remaining = NO_LIMIT if limit is None else limit
     while remaining > 0 and request.below != END:
         request.limit = min(PAGE, remaining)
         reply = await _fetch_runs(fetch, request)
-        if query.is_search and not reply.below:
-            raise UsageError(
-                "the connected member does not support searching", hint="it runs an older version of Graft"
-            )
         for run in reply.runs:
             yield unpack(RunSummary, run)  # noqa: ASYNC119 - closed by its caller
         remaining -= len(reply.runs)
-        request.below = reply.below or (END if len(reply.runs) < request.limit else 0)
-        request.before = reply.runs[-1].run_id if reply.runs else ""
+        request.below = reply.below
 
 
 async def read_events(
     fetch: Callable[[pb.EventsRequest], Awaitable[pb.EventsReply]], request: pb.EventsRequest
 ) -> AsyncGenerator[list[EventView], None]:
-    """Yield pages of events, oldest first. Older members ignore `path`, so it is also applied here."""
+    """Yield pages of events, oldest first."""
     request.limit = FIRST_PAGE
     while True:
         page = (await fetch(request)).events
-        events = [unpack(EventView, event) for event in page if request.path in ("", event.path)]
+        events = [unpack(EventView, event) for event in page]
         yield events  # noqa: ASYNC119 - closed by its caller
         if len(page) < request.limit:
             return

@@ -26,7 +26,6 @@ class Action:
     """
 
     kind: ClassVar[str]  # the flow file key that selects it
-    since: ClassVar[int] = 1  # the cluster version that introduced it
     is_task: ClassVar[bool] = False
     has_executor: ClassVar[bool] = False  # can run as a job on an external executor
     is_scope: ClassVar[bool] = False
@@ -192,7 +191,6 @@ class NotifyAction(Action):
     """A notification to the services that `url` names, in Apprise's notation."""
 
     kind = "notify"
-    since = 11
     is_task = True
     shown = (("level", "level"),)
     secrets = ("url",)
@@ -241,7 +239,6 @@ class UntilAction(Action):
     """A durable timer that follows the system clock. `moment` evaluates to an ISO 8601 timestamp."""
 
     kind = "until"
-    since = 3
     is_timer = True
     outline = "pill"
     color = "#94a3b8"
@@ -261,7 +258,6 @@ class WaitAction(Action):
     """
 
     kind = "wait"
-    since = 3
     shown = (("wait", "what"),)
     allows_null = ("ask",)
     outline = "pill"
@@ -325,7 +321,6 @@ class PeerAction(Action):
     """
 
     kind = "peer"
-    since = 13
     shown = (("operation", "operation"),)
     outline = "pill"
     color = "#7c5cc4"

@@ -48,5 +48,5 @@ def check_timeout(timeout: Duration | None) -> float | None:
 
 
 def _is_number(value: object) -> TypeGuard[float]:
-    """Return whether a value is a real number of any class, such as one of NumPy's. Released programs pass bools."""
-    return isinstance(value, Real)
+    """Return whether a value is a real number of any class, such as one of NumPy's, but not a bool."""
+    return isinstance(value, Real) and not isinstance(value, bool)

@@ -57,12 +57,11 @@ def any_failed(needs: int, ok: int, bad: int, skipped: int) -> str | None:
 
 
 class Rule(msgspec.Struct, frozen=True):
-    """A join rule. A race cancels its unfinished dependencies. `since` is the cluster version that introduced it."""
+    """A join rule. A race cancels its unfinished dependencies."""
 
     decide: Decide
     doc: str
     is_race: bool = False
-    since: int = 1
 
 
 RULES: Final[dict[Join, Rule]] = {

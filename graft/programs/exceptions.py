@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from graft.errors import GraftError
-from graft.import_aliases import keep_released_names
 from graft.statuses import CLEANUP_SKIPPED
+from graft.stored_names import keep_released_names
 
 if TYPE_CHECKING:
     from graft.api.runs import InboxItem, RunView

@@ -12,7 +12,7 @@ from typing import Final, NoReturn
 
 import trio
 
-from graft.api.live_runs import live_including
+from graft.api.live_runs import find_live
 from graft.api.protocol import Service
 from graft.api.run_query import IS_PAUSED
 from graft.errors import Rejected, StorageError, UsageError
@@ -48,7 +48,7 @@ async def adopt_runs(
 async def _find_interrupted(service: Service, flows: Collection[str]) -> list[str]:
     """Return the ids of the interrupted runs, oldest first."""
     try:
-        paused = await live_including(service, IS_PAUSED) if flows else ()
+        paused = await find_live(service, IS_PAUSED) if flows else ()
     except Rejected:  # a server that is starting or has no quorum
         return []
     return [run.run_id for run in reversed(paused) if run.name in flows and run.is_interrupted]

@@ -3,8 +3,8 @@
 A call cannot be extended once it is sent. So new waits get a call together, and the waits that a call leaves unanswered
 join the next one. Calls time out at common instants, which merges the waits for slow runs.
 
-This only spares short runs their requests. A wait ends without an outcome if its run takes long, or if a call fails, as
-it does on a member of an earlier release. The caller then uses the methods for single runs, which report any error.
+This only spares short runs their requests. A wait ends without an outcome if its run takes long, or if a call fails.
+The caller then uses the methods for single runs, which report any error.
 """
 
 from __future__ import annotations

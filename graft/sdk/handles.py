@@ -21,7 +21,6 @@ from graft.api.interaction import PublishedState, ReplyView, StreamItem, StreamP
 from graft.api.starts import nonce_of
 from graft.errors import UnknownRun, UsageError
 from graft.expressions.dataflow import uses_pickle
-from graft.import_aliases import keep_released_names
 from graft.plan.durations import Duration, check_timeout
 from graft.plan.tags import escape, has_tags
 from graft.programs.results import ResultType
@@ -34,6 +33,7 @@ from graft.sdk.results import import_result_module, restore_exception
 from graft.sdk.starting import send_start
 from graft.sdk.transfers import transfer_space
 from graft.sdk.waiters import BLOCKING, Waiter, complete, is_small_json
+from graft.stored_names import keep_released_names
 from graft.use_cases.flows.values import payload_store
 from graft.usercode.replies import convert_reply, convert_state
 from graft.utilities.safe_text import plain_text

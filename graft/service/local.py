@@ -208,7 +208,10 @@ class LocalService(StateReader):
         await self.read_barrier(lease=False)
 
     async def inbox(self, run_id: str = "") -> Sequence[InboxItem]:
-        return visible_inbox(await super().inbox(run_id), self._roles)
+        items = visible_inbox(await super().inbox(run_id), self._roles)
+        if run_id or self.namespace != DEFAULT_NAMESPACE:
+            return items
+        return [*self._runs.cluster_inbox(), *items]
 
     def watch(self, run_id: str, after: int = 0, *, brief: bool = False) -> AsyncGenerator[EventView, None]:
         events = self._runs.watch(

@@ -10,7 +10,7 @@ from graft.utilities.lazy_imports import lazy_exports
 if TYPE_CHECKING:
     from graft.storage.check import WalkReport, verify
     from graft.storage.compaction import Compacted, compact
-    from graft.storage.lock import LOCK, Holder, held_by, keep_alive, last_alive, read_holder, read_lock_owner
+    from graft.storage.lock import LOCK, held_by, keep_alive, last_alive, read_lock_owner
     from graft.storage.memory import MemoryStore
     from graft.storage.memory_snapshots import MemorySnapshots
     from graft.storage.reader import DiskReader, open_reader
@@ -22,7 +22,6 @@ __all__ = [
     "Compacted",
     "DiskReader",
     "DiskStore",
-    "Holder",
     "MemorySnapshots",
     "MemoryStore",
     "SnapshotDirectory",
@@ -33,14 +32,13 @@ __all__ = [
     "last_alive",
     "open_reader",
     "open_store",
-    "read_holder",
     "read_lock_owner",
     "verify",
 ]
 __getattr__ = lazy_exports(
     __name__,
     {
-        "lock": ["LOCK", "Holder", "held_by", "keep_alive", "last_alive", "read_holder", "read_lock_owner"],
+        "lock": ["LOCK", "held_by", "keep_alive", "last_alive", "read_lock_owner"],
         "compaction": ["Compacted", "compact"],
         "reader": ["DiskReader", "open_reader"],
         "store": ["DiskStore", "open_store"],

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 import msgspec
 
 from graft import errors
-from graft.errors import ErrorCode, GraftError
+from graft.errors import GraftError
 
 TRAILER = "graft-error-bin"
 # grpcio starts to reject metadata at 8 KiB, and base64 adds a third to the trailer.
@@ -46,7 +46,7 @@ def encode_error(error: GraftError) -> bytes:
 
 
 def _encode_field_errors(problems: Mapping[str, str], max_bytes: int) -> str:
-    """Encode as many as fit, as a JSON string, because older clients reject a trailer with a nested map."""
+    """Encode as many as fit, as a JSON string, because the values of a trailer are scalars."""
     included: dict[str, str] = {}
     for name, problem in problems.items():
         extended = included | {truncate(name, MAX_FIELD_BYTES): truncate(problem, MAX_FIELD_BYTES)}
@@ -63,7 +63,7 @@ def decode_error(data: bytes) -> GraftError:
     except ValueError as error:
         raise ValueError(f"not an encoded error: {error}") from None
     kind = _CLASSES.get(str(row.get("type")), GraftError)
-    # Bypass the constructor: signatures vary, and an older server may omit fields.
+    # Bypass the constructor, since signatures vary.
     decoded = kind.__new__(kind, str(row.get("message", "")))
     hint = row.get("hint")
     GraftError.__init__(decoded, str(row.get("message", "")), hint=None if hint is None else str(hint))
@@ -72,31 +72,7 @@ def decode_error(data: bytes) -> GraftError:
     decoded.reason = str(row.get("reason") or "")  # type: ignore[attr-defined]
     if isinstance(decoded, errors.UsageError):
         decoded.fields = msgspec.json.decode(str(row.get("fields") or "{}"), type=dict[str, str])
-        if "code" in row:
-            decoded.code = str(row["code"] or "")
-        else:
-            decoded.code = _infer_code(decoded)
+        decoded.code = str(row.get("code") or "")
     if isinstance(decoded, errors.InvalidFlow):
         decoded.diagnostics = ()
     return decoded
-
-
-def _infer_code(error: errors.UsageError) -> str:
-    """Return the code of an error from a server of a release that sends none.
-
-    Such a server identifies these errors only by their text, so this is the one place where a client matches it. The
-    strings are copies of what those releases send, and must not follow changes to today's messages.
-    """
-    if isinstance(error, errors.UnknownRun) and "path" in error.fields:
-        return ErrorCode.UNKNOWN_STEP
-    if error.message.startswith("this member cannot do"):
-        return ErrorCode.UNSUPPORTED_OPERATION
-    if not isinstance(error, errors.RunConflict):
-        return ""
-    if error.message == "this was a dry run: the upgrade passed its checks":
-        return ErrorCode.DRY_RUN_PASSED
-    if error.message.endswith("already uses this plan"):
-        return ErrorCode.SAME_PLAN
-    if error.message.endswith("try again when that has ended"):
-        return ErrorCode.KEY_HELD
-    return ""

@@ -12,7 +12,7 @@ from typing import Any, TypedDict
 
 from attrs import Factory, field, frozen
 
-from graft.import_aliases import keep_released_names
+from graft.stored_names import keep_released_names
 from graft.usercode.function_calls import FunctionCall
 
 

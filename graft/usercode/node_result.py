@@ -8,7 +8,7 @@ from typing import Any, Generic, TypeVar
 
 from attrs import field, frozen
 
-from graft.import_aliases import keep_released_names
+from graft.stored_names import keep_released_names
 
 T = TypeVar("T")
 

@@ -16,11 +16,11 @@ import attrs
 import msgspec
 
 from graft.errors import GraftError
-from graft.import_aliases import keep_released_names
 from graft.plan.defaults import CHANGED
 from graft.plan.python_types import class_kind, field_annotations, field_values, is_model, unwrap_annotation
 from graft.plan.tags import escape_input, exported, has_tags, plain, tag_body
 from graft.plan.types import Type
+from graft.stored_names import keep_released_names
 from graft.usercode.annotations import class_fields, type_tree
 from graft.usercode.skip import Skip
 from graft.usercode.structuring import UNIONS, IsInstance, at_location, has_hooks, is_pydantic_type, validate_pydantic

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final, NoReturn
 
-from graft.import_aliases import keep_released_names
+from graft.stored_names import keep_released_names
 
 MASK: Final = "***"
 

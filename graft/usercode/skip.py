@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from graft.import_aliases import keep_released_names
+from graft.stored_names import keep_released_names
 
 
 class Skip(Exception):

@@ -4,7 +4,6 @@ import secrets
 import pytest
 
 import graft
-from graft.engine.commands import CLUSTER_VERSION, ReclaimAttempt
 from tests.apps.harness import Project, release_directory
 
 
@@ -36,9 +35,9 @@ def project(tmp_path):
 
 
 @pytest.fixture
-def older_cluster(monkeypatch):
-    """Make the cluster's version too low for reclaims, so that an attempt ends with its stream."""
-    monkeypatch.setattr(ReclaimAttempt, "since_version", CLUSTER_VERSION + 1)
+def without_reclaims(monkeypatch):
+    """Make every attempt end with its stream, as that of a flow's function does."""
+    monkeypatch.setattr("graft.engine.steps._custody", lambda *_: None)
 
 
 @pytest.fixture(params=["app.task", "django_tasks", "django.tasks"])

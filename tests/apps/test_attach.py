@@ -12,11 +12,10 @@ from msgspec.structs import replace
 
 from graft.api.deployments import Deploy
 from graft.apps import attachment, files
-from graft.client import Client
 from graft.dispatch.apps.workers import AppWorkers
 from graft.engine.commands import CLUSTER_VERSION, AttemptSettled, RegisterMember, UpgradeRun
 from graft.engine.driver.trials import find_conflict
-from graft.errors import Denied, Rejected, UsageError
+from graft.errors import Denied, UsageError
 from graft.plan import Node
 from graft.plan.apps import NO_WORKER
 from graft.plan.codec import ADDED_FIELDS
@@ -36,7 +35,7 @@ from tests.apps.depot import app, fresh_world, named, world  # noqa: F401
 from tests.member.server.harness import lazy_hosts, steady_members  # noqa: F401
 from tests.support.matrices import release_except
 from tests.support.network import open_proxy
-from tests.support.servers import open_engine, open_services, plan_of
+from tests.support.servers import plan_of
 from tests.support.steady_clock import steady_clock  # noqa: F401
 from tests.support.teams import open_teams
 from tests.support.waiting import never, until
@@ -165,18 +164,6 @@ async def test_a_flow_that_is_deployed_otherwise_is_refused(tmp_path):
         assert not member.engine.host.attached_workers()
 
 
-async def test_an_old_cluster_or_server_says_what_to_do(tmp_path, monkeypatch):
-    async with open_site(tmp_path) as (member, _, workers):
-        with monkeypatch.context() as patch:
-            patch.setattr(type(member.engine.host.driver), "version", 12)
-            with pytest.raises(Rejected, match="requires cluster version 13") as refusal:
-                await workers.start(member.connect())
-        assert "finalize-upgrade" in refusal.value.hint
-        async with open_engine(tmp_path / "old") as engine, open_services(engine) as address:  # it has no `Attach`
-            with pytest.raises(UsageError, match="older Graft release"):
-                await workers.start(partial(Client, address))
-
-
 @pytest.mark.parametrize(
     "message",
     [
@@ -224,36 +211,6 @@ def start_older(monkeypatch):
             await workers.start(member.connect(), around_step=named("older"))
 
     return start
-
-
-async def test_a_step_with_a_newer_option_avoids_older_workers(start_older, tmp_path):
-    world.may_return.set()
-    async with open_site(tmp_path) as (member, client, workers):
-        await start_older(workers, member)
-        await workers.start(member.connect(), around_step=named("newer"), max_steps=1)
-        for run_id in [await client.start_flow("payment") for _ in range(4)]:
-            await result_of(client, run_id)
-    assert world.steps == [("newer", "pay")] * 4
-
-
-async def test_a_step_with_a_newer_option_is_parked_until_a_newer_release_connects(start_older, tmp_path):
-    world.may_return.set()
-    async with open_site(tmp_path) as (member, client, workers):
-        await start_older(workers, member)
-        run_id = await client.start_flow("payment")
-        await until(client.inbox)
-        assert "upgrade Graft" in (await step_of(client, run_id, "pay")).reason
-        await workers.start(member.connect(), release="r2", around_step=named("newer"))
-        await result_of(client, run_id)
-    assert world.steps == [("newer", "pay")]
-
-
-async def test_the_steps_of_an_older_worker_have_no_grace_period(start_older, tmp_path):
-    async with open_site(tmp_path) as (member, client, workers):
-        await start_older(workers, member)
-        await client.start_flow("held")
-        await until(lambda: world.events)
-        assert [step.custody for step in member.engine.host.engine.state.steps.values() if step.member] == [None]
 
 
 # Leaving
@@ -351,7 +308,7 @@ async def test_a_once_function_that_outlasts_its_worker_is_not_reported_as_ended
 
 
 @pytest.mark.parametrize("failure", ["cut", "frozen"])
-@pytest.mark.usefixtures("older_cluster")
+@pytest.mark.usefixtures("without_reclaims")
 async def test_a_worker_that_is_cut_off_cancels_its_steps_and_reconnects(tmp_path, failure):
     async with (
         open_standalone(tmp_path) as member,
@@ -373,7 +330,7 @@ async def test_a_worker_that_is_cut_off_cancels_its_steps_and_reconnects(tmp_pat
         assert world.steps == [("first", "hold"), ("second", "hold")]
 
 
-@pytest.mark.usefixtures("older_cluster")
+@pytest.mark.usefixtures("without_reclaims")
 async def test_a_negative_check_waits_until_the_worker_confirms_that_the_function_has_ended(tmp_path):
     async with (
         open_standalone(tmp_path) as member,

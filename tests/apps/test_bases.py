@@ -1,13 +1,11 @@
 """The base of an app passes through the client and the service, and is never taken for a path."""
 
-from contextlib import aclosing
-
 import pytest
 
 from graft.api.deployments import Deploy
 from graft.api.starts import Start
 from graft.client import Client
-from graft.errors import Rejected, RunConflict, UsageError
+from graft.errors import RunConflict, UsageError
 from graft.plan.deployment import DeclaredSchedule
 from graft.service.local import LocalService
 from graft_dsl import compile_text
@@ -45,28 +43,6 @@ async def test_invalid_starts_are_refused(tmp_path):
         with pytest.raises(UsageError, match="cannot use the executor `slurm`"):
             await service.start_run(Start(plan_of("[nodes.b]\nrun = 'true'\nexecutor = 'slurm'"), base=BASE))
         assert not engine.run_ids()
-
-
-async def test_an_older_cluster_never_receives_the_start(tmp_path, monkeypatch):
-    """A member of that release would run it in a directory named after the base."""
-
-    async def fail(*_):
-        raise AssertionError("the client has sent the start")
-
-    def wrap(name, handler):
-        return fail if name.startswith("Start") else handler
-
-    monkeypatch.setattr("graft.member.embedded.engine.CLUSTER_VERSION", 12)
-    start = Start(plan_of(), base=BASE)
-    too_old = "requires cluster version 13, but the cluster is at version 12"
-    async with open_engine(tmp_path) as engine, open_services(engine, wrap=wrap) as address, Client(address) as client:
-        with pytest.raises(Rejected, match=too_old):
-            await client.start_run(start)
-        with pytest.raises(Rejected, match=too_old):
-            async with aclosing(client.start_many([start])) as results:
-                await anext(results)
-        with pytest.raises(Rejected, match=too_old):
-            await LocalService(engine).start_run(start)
 
 
 async def test_a_repeated_start_compares_only_the_flow_and_the_given_params(tmp_path):

@@ -14,12 +14,7 @@ from graft.api.deployed_flows import deployed_start
 from graft.api.run_query import RunQuery, comparison
 from graft.apps.replay_check import check_app_runs
 from graft.client import Client
-from graft.engine.commands import CallPeer, PeerQueueing
-from graft.errors import Rejected, UsageError
-from graft.plan import Block, Node, Plan, codec
-from graft.plan.actions import PeerAction
-from graft.sdk.outbox.payloads import Payload, encode_payload
-from graft.service import starts as service_starts
+from graft.errors import UsageError
 from graft.storage.owner_socket import short_path
 from graft.testing import play
 from tests.apps.attached import finished, open_standalone, open_workers, result_of, step_of
@@ -162,25 +157,6 @@ async def test_a_check_follows_its_task_unless_it_has_another_queue(tmp_path, ta
             await serve(queue)
         assert await result_of(client, await enqueue(client, task, queue="slow")) == "receipt"
         assert [queue for _, queue in ran] == ["slow", queue_of_check]
-
-
-async def test_a_start_is_refused_where_its_queue_would_be_ignored(tmp_path, monkeypatch):
-    async with open_site(tmp_path) as (client, serve, _):
-        await serve("default")
-        with pytest.raises(UsageError, match="nightly is not a task of an app"):
-            await enqueue(client, "nightly", queue="slow")
-        monkeypatch.setattr(service_starts, "CHOSEN_QUEUE_SINCE", 99)
-        with pytest.raises(Rejected, match="version"):
-            await enqueue(client, "export", queue="slow")
-
-
-def test_earlier_releases_refuse_a_row_and_a_call_with_a_queue_and_read_the_others():
-    assert "queue" not in encode_payload(Payload(priority=1))
-    assert "queue" in encode_payload(Payload(queue="slow"))
-    plan = Plan("call", (Block("flow", "call", (Node("start", PeerAction("start", has_queue=True)),)),))
-    assert codec.needed_version(plan) == 15
-    assert len(PeerQueueing()) == 4
-    assert CallPeer.field_versions["queue"] == 15
 
 
 @pytest.mark.parametrize("queue", ["", "a b", 7, ["slow"]])

@@ -46,12 +46,6 @@ def test_a_subclass_can_have_its_own_metaclass():
     assert ProjectApp("shop").name == "shop"
 
 
-def test_released_names_reach_the_members_of_the_apps_own_class(app_class):
-    app = app_class("shop")
-    for released, current in app_class._former_names.items():
-        assert getattr(app, released) == getattr(app, current)
-
-
 def test_released_members_can_be_called_and_assigned():
     app = graft.App("shop", release="r1")
     app.task(double)

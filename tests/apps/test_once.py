@@ -172,7 +172,7 @@ async def test_a_failing_map_records_the_results_of_its_running_items(tmp_path):
 @pytest.mark.parametrize("cause", ["cancellation", "connection"])
 async def test_a_function_that_outlasts_its_attempt_is_uncertain_until_it_returns(tmp_path, caplog, request, cause):
     if cause == "connection":
-        request.getfixturevalue("older_cluster")
+        request.getfixturevalue("without_reclaims")
     async with open_bank(tmp_path) as client:
         run_id = await client.start_flow("waiting")
         await until(lambda: world.paid)

@@ -8,7 +8,7 @@ import trio
 
 import graft
 from graft.engine.commands import ShelveRuns
-from graft.errors import Denied, Rejected, UsageError
+from graft.errors import Denied, UsageError
 from graft.member.server.monitoring import flow_metrics as metrics
 from tests.apps.attached import open_standalone, open_workers, result_of, step_of
 from tests.apps.fake_workers import MAX_STEPS, order_plan
@@ -131,13 +131,6 @@ async def test_a_pause_over_http_needs_an_author_and_stays_in_its_namespace(shop
             assert (await post(headers=as_user("bob", role))).status_code == 403
         assert (await post(headers=as_user("bob", "author@team"))).status_code == 204
         assert (await notes("team"), await notes("default")) == (["", expected], ["", ""])
-
-
-async def test_a_pause_is_refused_until_the_cluster_is_upgraded(shop, monkeypatch):  # noqa: F811
-    await shop.workers.connect("A", MAIL)
-    monkeypatch.setattr(type(shop.engine.host.driver), "version", 14)
-    with pytest.raises(Rejected, match="requires cluster version 15"):
-        await shop.client.pause_queue("mail")
 
 
 async def test_a_pause_is_audited(tmp_path):

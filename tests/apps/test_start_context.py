@@ -13,7 +13,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 
 import graft
 from graft.client import Start
-from graft.errors import Rejected, UsageError
+from graft.errors import UsageError
 from graft.sdk.start_context import capture_context
 from tests.apps.attached import open_standalone, open_workers, result_of
 from tests.apps.harness import Project
@@ -98,17 +98,6 @@ async def test_a_run_keeps_its_context_on_disk_and_through_a_restart(tmp_path):
     async with open_standalone(tmp_path) as member, open_workers(app, tmp_path) as workers:
         await workers.start(member.connect())
         assert await result_of(member.client, f"r{shelved[0]}") == {"n": str(shelved[0])}
-
-
-async def test_an_older_cluster_drops_traces_and_refuses_other_keys(tmp_path, monkeypatch):
-    monkeypatch.setattr("graft.service.starts.CONTEXT_SINCE", 1000)
-    async with open_standalone(tmp_path) as member, open_workers(app, tmp_path) as workers:
-        await workers.start(member.connect())
-        flow = (await member.client.deployment("child")).content
-        run_id = await member.client.start_run(Start(flow.plan, {}, flow.base, context={"tracestate": "a=b"}))
-        assert await result_of(member.client, run_id) == {}
-        with pytest.raises(Rejected, match="version"):
-            await member.client.start_run(Start(flow.plan, {}, flow.base, context={"user": "ada"}))
 
 
 @pytest.mark.parametrize(

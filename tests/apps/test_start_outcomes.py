@@ -11,10 +11,9 @@ from attrs import evolve
 
 import graft
 from graft.api.starts import Start
-from graft.errors import Rejected, RunConflict, UsageError
+from graft.errors import RunConflict, UsageError
 from graft.sdk.calls import _SessionProxy
 from graft.sdk.outbox.payloads import Payload, encode_payload
-from graft.service import starts as service_starts
 from graft.statuses import HOLDS_END
 from graft.usercode import start_warnings
 from tests.apps.attached import open_standalone
@@ -276,11 +275,3 @@ async def test_a_client_learns_the_outcome_in_calls_and_streams(tmp_path):
         await member.client.cancel("r")
         await member.client.remove(["r"])
         assert (await submit(evolve(start, run_id="r", nonce=2))).created, "an id ends with its run"
-
-
-async def test_a_member_refuses_coalesce_until_the_cluster_version_supports_it(tmp_path, monkeypatch):
-    start = Start(flow(task("work")), base=tmp_path, coalesce="k")
-    async with open_standalone(tmp_path) as member:
-        monkeypatch.setattr(service_starts, "COALESCE_SINCE", member.engine.host.driver.version + 1)
-        with pytest.raises(Rejected, match="version"):
-            await member.client.submit_start(start)

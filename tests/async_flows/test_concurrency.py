@@ -12,7 +12,6 @@ import pytest
 
 import graft
 from graft import expression, flow, signal
-from graft.engine.driver.state.values import Values
 from graft.errors import RunConflict
 from graft.security.encryption import SecretCipher
 from graft.worker.python.flow_coroutine import FlowCoroutine
@@ -344,14 +343,6 @@ def warnings(monkeypatch):
     written = []
     monkeypatch.setattr(FlowCoroutine, "warn", lambda _, text: written.append(text))
     return written
-
-
-async def test_a_cluster_before_version_13_warns(local, monkeypatch, warnings):
-    monkeypatch.setattr(Values, "rules", 9)
-    await enter(local, "call", deposit, "old")
-    await until(lambda: probe.calls)
-    assert keys(local) == []
-    assert "`deposit` applies to calls only from cluster version 13 on" in warnings[0]
 
 
 @flow

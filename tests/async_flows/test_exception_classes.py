@@ -83,12 +83,6 @@ def test_a_retry_matches_subclasses_in_an_app():
     assert attempts() == ATTEMPTS
 
 
-async def test_an_older_cluster_records_no_classes(local, monkeypatch):
-    monkeypatch.setattr("graft.engine.driver.attempts.CLASSES_SINCE", 1000)
-    assert b'"classes"' not in msgspec.json.encode(await local.fail(sends))
-    assert probe.calls == ["on"]
-
-
 @flow
 async def sends():
     await call("on")

@@ -12,7 +12,6 @@ from graft.async_flows import api, reports
 from graft.async_flows.execution import Execution
 from graft.async_flows.replay.divergence import Diverged
 from graft.engine.driver import activations
-from graft.engine.driver.state.values import Values
 from graft.errors import UsageError
 from graft.testing import play
 from graft.worker.kinds import async_flows
@@ -199,13 +198,6 @@ async def test_the_number_of_names_is_limited(local):
     names = [f"change-{number}" for number in range(api.MAX_PATCHES + 1)]
     assert all(await local.run(asking, "within", names=names[:-1] * 2))
     assert "more than 200 names" in (await local.fail(asking, names=names)).title
-
-
-async def test_it_needs_cluster_version_13(local, monkeypatch):
-    monkeypatch.setattr(Values, "rules", 9)
-    error = await local.fail(asking, names=["change"])
-    assert "needs cluster version 13" in error.title
-    assert "finalize-upgrade" in error.detail
 
 
 @pytest.mark.parametrize("call", [graft.info, lambda: graft.patched("change")])

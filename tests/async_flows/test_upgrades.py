@@ -9,14 +9,13 @@ from attrs import evolve
 from graft.api.operations import DRY_RUN, DRY_RUN_PASSED
 from graft.api.starts import Start
 from graft.engine.driver import activations, trials
-from graft.errors import Denied, Rejected, RunConflict
+from graft.errors import Denied, RunConflict
 from graft.plan.calls import decode_activation
 from graft.use_cases.flows.loading import compile_flow
 from graft.use_cases.flows.pinning import pin_next_to_flow
 from graft.usercode.loaded_modules import unload_directory
 from graft.usercode.pinned_code import use_code
 from tests.async_flows.sites import local, site, steady_clock  # noqa: F401
-from tests.member.cluster.members import led_by_c
 
 # ruff: noqa: F811
 
@@ -339,16 +338,6 @@ async def test_only_an_operator_who_may_approve_can_upgrade(local, project):
         await project.upgrade(local, 'await signal("go")', by="bob", roles=operator)
     await project.upgrade(local, 'await signal("go"); return 2', by="ann", roles=operator)
     assert await local.result() == 2
-
-
-async def test_an_older_cluster_refuses_an_async_flow(project, tmp_path, steady_clock):
-    steady_clock.skips_idle_time = True
-    plan, _ = project.compile("return 1")
-    async with led_by_c(tmp_path, 11) as cluster:
-        for member in "ac":
-            runs = cluster[member].member.runs
-            with pytest.raises(Rejected, match="requires cluster version 12, but the cluster is at version 11"):
-                await runs.start_run(Start(runs.confine(plan, plan.namespace), {}, base=project.directory))
 
 
 KEYED = """

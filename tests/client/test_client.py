@@ -281,17 +281,14 @@ async def test_runs_are_paginated_newest_first(client: Client, monkeypatch: pyte
     assert len(history) == 3
 
 
-@pytest.mark.parametrize("is_old", [False, True])
 async def test_a_long_history_is_fetched_on_demand(
-    client: Client, engine: Embedded, monkeypatch: pytest.MonkeyPatch, is_old: bool
+    client: Client, engine: Embedded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     run_id = await client.start(plan_of("graft = 1\nname = 'f'\n[nodes.a]\nfor_each = '${ range(300) }'\nvalue = 1\n"))
     await client.wait(run_id)
     history, fetched = list(engine.events(run_id)), list[int]()
 
     async def request_events(request: pb.EventsRequest) -> pb.EventsReply:
-        request = pb.EventsRequest.FromString(request.SerializeToString())
-        request.path = "" if is_old else request.path
         reply: pb.EventsReply = await client._call("Workflows", "Events", request)
         fetched.append(len(reply.events))
         return reply
@@ -299,7 +296,7 @@ async def test_a_long_history_is_fetched_on_demand(
     monkeypatch.setattr("graft.client.client.read_events", lambda _, request: read_events(request_events, request))
     own = [event for event in history if event.path == "a[257]"]
     assert list(await client.events(run_id, step="a[257]")) == own != []
-    assert sum(fetched) == len(history if is_old else own)
+    assert sum(fetched) == len(own)
     assert list(await client.events(run_id, own[0].seq, step="a[257]")) == own[1:]
     fetched.clear()
     async with aclosing(client.event_pages(run_id)) as pages:
@@ -447,11 +444,11 @@ async def test_the_socket_counts_each_start_of_a_stream(
     async with open_socket(engine, data) as driver, Client(f"unix:{data}/socket", patience_seconds=0) as client:
         for _ in range(2):  # the first has to register its plan
             assert [started.error async for started in client.start_many([Start(TINY)])] == [None]
-        assert (driver.total, driver.active) == (2, 0)
+        assert (driver.total, driver.active) == (3, 0)  # including the check of the version
         monkeypatch.setattr(Runs, "submit_start", None)
         with pytest.raises(GraftError):
             await anext(client.start_many([Start(TINY)]))
-        assert (driver.total, driver.active) == (3, 0)
+        assert (driver.total, driver.active) == (4, 0)
 
 
 async def test_a_path_that_is_too_long_for_a_socket(tmp_path: Path) -> None:

@@ -14,6 +14,7 @@ from graft.api.membership import ClusterStatus, MemberView
 from graft.api.starts import Start
 from graft.client import Client
 from graft.client import logs as logs_module
+from graft.engine.commands import CLUSTER_VERSION
 from graft.errors import NoQuorum, UnknownRun, Unreachable
 from graft.member.embedded.engine import Embedded
 from graft.member.server.relay import ReadRelay
@@ -80,7 +81,7 @@ class _Seen:
         self._members, self._name = members, name
 
     async def status(self) -> ClusterStatus:
-        return ClusterStatus("c", self._name, "leader", "n1", 1, 1, 1, 1, 1, 1, 1, 1, 1, True, "0", 1)
+        return ClusterStatus("c", self._name, "leader", "n1", 1, 1, 1, 1, 1, 1, CLUSTER_VERSION, 1, 1, True, "0", 1)
 
     async def members(self, *, stale: bool = False) -> tuple[MemberView, ...]:
         known = self._members

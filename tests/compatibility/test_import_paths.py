@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 import graft
-from graft.import_aliases import MOVED
+from graft.stored_names import MOVED
 from graft.values.classes import class_reference, find_class
 from tests.compatibility.releases import V0_4_0, releases_since
 from tests.support.matrices import release_except

@@ -5,9 +5,10 @@ from pathlib import Path
 import pytest
 import yaml
 
-from graft.config import LEAVES, load, unfit_for_serving, value_of
+from graft.config import load
 from graft.config.aliases import ALIASES
-from graft.config.consistency import is_single_node
+from graft.config.consistency import is_single_node, unfit_for_serving
+from graft.config.loader import LEAVES, value_of
 from graft.errors import InvalidConfig
 
 EXAMPLES = Path(__file__).parent / "examples"

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from graft.config import LEAVES
 from graft.config.binding import UNIT, strip_unit
+from graft.config.loader import LEAVES
 
 ROOT = Path(__file__).parents[2]
 OTHERS = ("graft/config/", "graft/sim/", "graft/transport/proto/")  # the simulator sets its own timings

@@ -15,8 +15,10 @@ import tomli
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from graft.config import LEAVES, ConfigProblem, Loaded, SecretText, Settings, load, reload, unfit_for_serving, value_of
+from graft.config import ConfigProblem, Loaded, SecretText, Settings, load, reload
+from graft.config.consistency import unfit_for_serving
 from graft.config.conversion import convert
+from graft.config.loader import LEAVES, value_of
 from graft.config.namespaces import namespace_settings
 from graft.config.rendering import as_json, render
 from graft.config.units import format_duration, format_size

@@ -9,7 +9,6 @@ import pytest
 from graft.errors import InvalidFlow, PlanError
 from graft.plan import decode, encode
 from graft.plan.added_nodes import InvalidAddition, NextNode, plan_of_next
-from graft.plan.codec import needed_version
 from graft.plan.placement import with_executor
 from graft.plan.records import AffinityRule
 from graft_dsl import compile_text
@@ -22,11 +21,10 @@ def compiled(keys="affinity = 'build'", build=RUN):
     return compile_text(f"[nodes.build]\n{build}\n[nodes.test]\n{RUN}{keys}\n[nodes.other]\n{RUN}", base=Path()).plan
 
 
-def test_rule_from_a_template_orders_the_node_and_needs_the_cluster_version():
+def test_rule_from_a_template_orders_the_node():
     plan = compiled("use = 'near'\n[templates.near]\naffinity = 'build'")
     node = decode(encode(plan)).root.nodes[1]
     assert (node.needs, node.after, node.affinity) == ((), ("build",), (AffinityRule("same_as", "build"),))
-    assert needed_version(plan) == 11
     assert b"affinity" not in encode(compiled(""))
 
 

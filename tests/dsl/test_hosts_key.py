@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-import json
-
 import pytest
 
 from graft.errors import InvalidFlow
-from graft.plan import decode, encode
-from graft.plan.codec import encode_for_client
 from graft.plan.hooks import hook_plan
 from graft.plan.migration import align_plan, compare_plans
 from graft.use_cases.analysis.plan_diff import diff_plans
@@ -91,9 +87,3 @@ def test_diff_shows_a_change_of_hosts():
 def test_upgrade_takes_the_new_hosts_and_changes_no_step(old, new):
     assert align_plan(old, new) == new
     assert compare_plans(old, new, (), ()) == compare_plans(old, old, (), ())
-
-
-def test_older_clients_read_a_shared_plan_as_a_private_one():
-    response = encode_for_client(SHARED)
-    assert json.loads(response)["plan"] == json.loads(encode(PRIVATE))["plan"]
-    assert decode(response) == SHARED

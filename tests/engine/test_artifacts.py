@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from graft.engine.commands import AttemptSettled, RegisterPlan, needed_version
-from graft.engine.records import ARTIFACTS, digest, value_key
-from graft.plan import Node, Plan, Retry, encode
+from graft.engine.records import ARTIFACTS, value_key
+from graft.plan import Node, Plan, Retry
 from graft.plan.actions import RunAction
 from graft.plan.records import Block
 from tests.simulators.engine.harness import EngineHarness
@@ -29,19 +28,3 @@ def test_only_artifacts_of_last_attempt_are_stored() -> None:
     engine.drain()
     assert engine.stored[row] == b"[3]"
     engine.reload()
-
-
-def test_artifacts_require_version_4() -> None:
-    settled = AttemptSettled(1, 0, 0, 1, "succeeded")
-    assert needed_version(settled) == 1
-    assert needed_version(AttemptSettled(1, 0, 0, 1, "succeeded", artifacts=b"[1]")) == 4
-    assert needed_version(RegisterPlan(encode(plan()))) == 4
-    assert digest(b"[1]") != digest(b"[2]")
-
-
-def test_files_output_requires_version_5() -> None:
-    def version(action: RunAction) -> int:
-        return needed_version(RegisterPlan(encode(Plan("p", (Block("flow", "p", (Node("a", action),)),)))))
-
-    assert version(RunAction("x", output="file", output_path="x")) == 1
-    assert version(RunAction("x", output="files", output_path="x*")) == 5

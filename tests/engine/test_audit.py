@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from graft.engine.commands import AppendAudit, SetQuota, StartRun, decode_command, encode_command, needed_version
+from graft.engine.commands import AppendAudit, SetQuota, StartRun, decode_command, encode_command
 from graft.engine.records import CHANGES, DENIALS, TRAFFIC, canonical_json, entry_hash
 from graft.use_cases.analysis.audit import Head, Verifier, parse_checkpoint
 from graft_dsl import compile_text
@@ -32,10 +32,10 @@ def problems(lines, earlier=None):
     return verifier.finish()
 
 
-def test_the_commands_round_trip_and_wait_for_every_member_to_support_them():
+def test_the_commands_round_trip():
     starts = StartRun("r", "", b"", started_by="ann"), StartRun("r", "", b"", audit=(b"{}", 1))
     for command in (batch("a"), SetQuota("team", 1), *starts):
-        assert (decode_command(encode_command(command)), needed_version(command)) == (command, 11)
+        assert decode_command(encode_command(command)) == command
 
 
 def test_a_batch_that_is_delivered_again_is_ignored():
@@ -62,8 +62,8 @@ def test_every_edit_deletion_and_swap_is_detected(capacity):
     assert problems([lines[1], lines[0], *lines[2:]])
 
 
-@pytest.mark.parametrize(("is_traffic", "chain", "version"), [(False, CHANGES, 11), (True, TRAFFIC, 15)])
-def test_a_start_leaves_the_chain_of_changes_only_if_every_member_supports_that(is_traffic, chain, version):
+@pytest.mark.parametrize(("is_traffic", "chain"), [(False, CHANGES), (True, TRAFFIC)])
+def test_a_start_names_its_chain(is_traffic, chain):
     harness = EngineHarness()
     harness.start(compile_text("graft = 1\nname = 'f'\nnodes.go.wait = 'signal'").plan)
     record = b'{"text":"Start"}'
@@ -75,7 +75,6 @@ def test_a_start_leaves_the_chain_of_changes_only_if_every_member_supports_that(
     entries = [json.loads(row) for (table, _), row in harness.stored.items() if table == "keys" and b'"chain"' in row]
     assert [entry["chain"] for entry in entries if entry["text"] == "Start"] == [chain]
     assert len(entries) == (2 if is_traffic else 1)
-    assert needed_version(start) == version
 
 
 def test_a_checkpoint_from_before_a_chain_existed_still_verifies():

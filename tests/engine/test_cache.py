@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from graft.engine.commands import AttemptSettled, RegisterPlan, RemoveRuns, SweepRun, needed_version
-from graft.engine.records import Run, decode_record
+from graft.engine.commands import AttemptSettled, RemoveRuns, SweepRun
 from graft.engine.registries.cache import decode_result, is_result, result_key, value_key_of
 from graft.ids import KeyParts
-from graft.plan import Cache, encode
+from graft.plan import Cache
 from graft.plan.records import part_problem
 from tests.support.engines import EngineHarness, flow, task
 
@@ -96,13 +95,6 @@ def test_cache_hit_reports_its_source() -> None:
     run: int = driven.start(CACHED).result
     driven.settle((run, 0, 0), reason="taken from r0/a, 3h old")
     assert driven.last_events[run, 0, 0][:2] == ("succeeded", "taken from r0/a, 3h old")
-
-
-def test_only_caching_plans_and_results_require_version_4() -> None:
-    assert needed_version(RegisterPlan(encode(flow(task("a"))))) == 1
-    assert needed_version(RegisterPlan(encode(CACHED))) == 4
-    assert needed_version(AttemptSettled(1, 0, 0, 1, "succeeded", cache_key=KEY)) == 4
-    assert not getattr(decode_record("runs", b"\x91\x01"), "no_cache", Run().no_cache)
 
 
 def test_cache_key_parts_are_validated() -> None:

@@ -5,16 +5,10 @@ from attrs import evolve
 from graft.engine.effects import Decide
 from graft.engine.limits import step_timeout
 from graft.plan import ForEach, Repeat
-from graft.plan.codec import needed_version
 from tests.support.engines import EngineHarness, flow, task
 
 PARAM = ("attr", ("var", "params"), "n")
 FIRST = Decide((1, 0, 0), 1)
-
-
-def test_templates_need_cluster_version_14() -> None:
-    assert needed_version(flow(task("a", computed_limits=(("timeout", PARAM),)))) == 14
-    assert needed_version(flow(task("a", artifacts=(PARAM,)))) == 14
 
 
 def test_an_undo_gets_the_timeout_that_its_step_recorded(driven: EngineHarness) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from graft.engine.commands import OUTCOMES_SINCE
 from graft.plan import ErrorRecord, Retry
 from tests.support.engines import EngineHarness, flow, task
 
@@ -49,7 +48,3 @@ def test_deferred_step_can_be_cancelled() -> None:
     driven.settle(KEY, "deferred", NO)
     driven.cancel()
     assert driven.ended == {"r": "cancelled"}
-
-
-def test_deferral_requires_version_4() -> None:
-    assert OUTCOMES_SINCE["deferred"] == 4

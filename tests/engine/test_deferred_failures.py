@@ -7,7 +7,6 @@ import pytest
 from graft.engine.scopes import MAX_ERRORS
 from graft.plan import Block, Catch, ForEach, Node
 from graft.plan.actions import FlowAction, GroupAction, PythonAction
-from graft.plan.codec import needed_version
 from graft.plan.joins import JOINS
 from tests.simulators.engine.harness import load
 from tests.support.engines import EngineHarness, flow, group, task
@@ -33,10 +32,6 @@ def error_types(driven: EngineHarness) -> list[str]:
     run = load(driven.stored, len(driven.log), final=True).state.runs[1]
     assert run.tolerated == 0
     return sorted(error.type for error in run.error.leaves())
-
-
-def test_the_setting_needs_cluster_version_14() -> None:
-    assert needed_version(flow(task("a"), fail_fast=False)) == needed_version(flow(task("a", fail_fast=False))) == 14
 
 
 @pytest.mark.parametrize("join", JOINS)

@@ -16,7 +16,6 @@ from graft.engine.commands import (
     ResumeFirings,
     decode_command,
     encode_command,
-    needed_version,
 )
 from graft.engine.registries.deployments import MAX_VERSIONS, OWNS_SCHEDULES, STALE, UNKNOWN_VERSION
 from graft.engine.registries.schedules import BY_FILE
@@ -60,9 +59,8 @@ def test_commands_have_unique_tags():
     "command",
     [DeployFlow("ab", 1, "/", "", (DAILY,), (b"{}",), (1, 2)), ActivateVersion("f", 1, 2), RemoveDeployment("f", 1)],
 )
-def test_commands_round_trip_and_need_a_new_cluster(command):
+def test_commands_round_trip(command):
     assert decode_command(encode_command(command)) == command
-    assert needed_version(command) == 11
 
 
 def test_only_changed_content_adds_a_version(harness):

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import pytest
-from msgspec.structs import replace
 
 from graft.engine import additions
-from graft.engine.commands import RULES, AttemptSettled, needed_version
-from graft.engine.records import NONE
+from graft.engine.commands import RULES
 from graft.plan import Block, Concurrency, Node, Plan, Retry, StateField, encode
 from graft.plan.actions import PythonAction
 from graft.plan.added_nodes import MAX_LEVELS, MAX_NODES, NextNode, plan_of_next
@@ -166,12 +164,6 @@ def test_too_many_levels_are_rejected() -> None:
     (error,) = driven.engine.state.scopes[1, 0].errors
     assert error.title == "steps that were added can add others on 100 levels, and this is the last one"
     assert driven.ended == {"r": "failed"}
-
-
-def test_expansion_requires_version_4() -> None:
-    settled = AttemptSettled(*AGENT, token=1, status="succeeded", value=b"1")
-    assert (needed_version(settled), needed_version(replace(settled, adds=added(task("x"))))) == (1, 4)
-    assert NONE not in AGENT
 
 
 def visits(*keys: str, delay_ms: int = 0) -> bytes:

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from graft.engine.commands import RegisterPlan, RemoveRuns, StartRun, needed_version
+from graft.engine.commands import RemoveRuns
 from graft.engine.records import Run
-from graft.plan import Block, Node, Plan, Retry, decode, encode
+from graft.plan import Block, Node, Plan, Retry
 from graft.plan.actions import PythonAction, WaitAction
 from graft.plan.hooks import EVENTS
 from graft.statuses import FINAL
@@ -183,16 +183,6 @@ def test_hook_start_failure_does_not_roll_back_run(driven: EngineHarness, monkey
     assert driven.ended == {"r": "succeeded"}
     assert hooks(driven) == {}
     assert driven.engine.state.runs[1].hooks == 0
-
-
-def test_hooks_require_version_4() -> None:
-    plan = with_hooks(task("a"))
-    assert decode(encode(plan)) == plan
-    assert needed_version(RegisterPlan(encode(plan))) == 4
-    assert needed_version(RegisterPlan(encode(with_hooks(task("a"), events=("anomaly",))))) == 11
-    assert needed_version(RegisterPlan(encode(flow(task("a"))))) == 1
-    assert b"hooks" not in encode(flow(task("a")))
-    assert needed_version(StartRun("r", "ab", b"{}")) == 1
 
 
 def test_hook_inherits_flow_name_and_path(driven: EngineHarness) -> None:

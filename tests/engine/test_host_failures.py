@@ -2,15 +2,9 @@
 
 import pytest
 
-from graft.engine.commands import RULES, RegisterMember, needed_version
-from graft.engine.driver.environment import Capacity, MemberEnvironment
-from graft.engine.driver.orchestrator import Orchestrator
+from graft.engine.commands import RULES, RegisterMember
 from graft.engine.invariants import check
 from graft.plan import Retry
-from graft.platform.system import SystemClock, SystemEntropy
-from graft.raft.driver import Founding
-from graft.raft.driver.overlay import Overlay
-from graft.storage import MemoryStore
 from tests.support.engines import EngineHarness, flow, task
 
 KEY = (1, 0, 0)
@@ -22,14 +16,13 @@ def report(harness, member, failure):
     )
     harness.apply(command)
     check(harness.engine.state)
-    return needed_version(command)
 
 
 @pytest.fixture
 def harness():
     harness = EngineHarness()
     harness.register("a")
-    assert report(harness, "a", "no Python") == 12
+    report(harness, "a", "no Python")
     return harness
 
 
@@ -59,21 +52,3 @@ def test_after_recovery_timeout_does_not_bound_the_wait_for_a_slot(harness):
     report(harness, "a", "")
     harness.timers(10_000)
     assert [step.status for step in harness.engine.state.steps_of_run(1)] == ["running", "queued"]
-
-
-def test_before_the_upgrade_is_finalized_the_member_offers_no_slots():
-    environment = MemberEnvironment(Founding("a"), MemoryStore(), SystemClock(), SystemEntropy())
-    orchestrator, harness = Orchestrator(environment, Capacity((("*", 4),)), Overlay()), EngineHarness()
-    harness.incarnations["a"] = orchestrator.attempts.incarnation
-
-    def register(failure):
-        orchestrator.host_failure = failure
-        command = orchestrator.registration(11)
-        assert needed_version(command) <= 11
-        harness.apply(command)
-
-    register("no Python")
-    harness.start(flow(task("x")))
-    assert not harness.attempts
-    register("")
-    assert [attempt.member for attempt in harness.attempts.values()] == ["a"]

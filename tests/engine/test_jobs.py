@@ -6,7 +6,6 @@ import pytest
 
 from graft.engine import StartAttempt, invariants
 from graft.engine.commands import (
-    CLUSTER_VERSION,
     AttemptSettled,
     CancelRun,
     ForgetJobs,
@@ -268,11 +267,11 @@ def test_expired_lease_detaches_a_job_and_renewal_reattaches_it():
     first = orchestrator.dispatch([applied])[0].assignment
     assert (attempts.running, attempts.jobs[KEY].may_run) == (0, False)
     assert [type(order) for order in attempts.lose()] == [DetachJob]
-    attempts.settled(first, Outcome("cancelled"), CLUSTER_VERSION)
+    attempts.settled(first, Outcome("cancelled"))
     assert not attempts.submit()
     (again,) = attempts.start_held()
     assert again.assignment.job == first.job
-    attempts.settled(first, Outcome("failed"), CLUSTER_VERSION)  # before the executor was consulted
+    attempts.settled(first, Outcome("failed"))  # before the executor was consulted
     assert [order.command.status for order in attempts.submit()] == [DETACHED]
 
 

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from graft.engine.commands import PauseRun, RegisterMember, UnpauseRun, needed_version
+from graft.engine.commands import PauseRun, RegisterMember, UnpauseRun
 from graft.engine.invariants import check
 from graft.engine.scheduler import machines
 from graft.engine.scheduler.fair_queue import STARVATION_THRESHOLD
@@ -107,11 +107,6 @@ def test_lowered_capacity_only_blocks_new_attempts() -> None:
     assert len(driven.attempts) == 1
     driven.settle(min(driven.attempts))
     assert len(driven.attempts) == 1
-
-
-def test_resources_require_version_5() -> None:
-    assert needed_version(RegisterMember("a", 1, ())) == 1
-    assert needed_version(RegisterMember("a", 1, (), resources=ONE)) == 5
 
 
 # Large steps among small ones

@@ -6,7 +6,7 @@ from attrs import evolve
 from graft.engine import invariants, steps
 from graft.engine.backlog import moves
 from graft.engine.backlog.policy import STALL_MS
-from graft.engine.commands import PauseQueue, PauseRun, UnpauseRun, needed_version
+from graft.engine.commands import PauseQueue, PauseRun, UnpauseRun
 from graft.engine.driver.state.view import StateView
 from graft.plan import Retry
 from graft.service.queries.apps import app_views
@@ -202,7 +202,3 @@ def test_reading_the_figures_costs_no_more_with_more_runs(window):
         return counts
 
     assert_bounded(cost(30), cost(130), added_runs=100)
-
-
-def test_a_pause_needs_the_cluster_version_15():
-    assert needed_version(PauseQueue("shop", "mail", paused=True)) == 15

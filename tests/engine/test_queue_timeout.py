@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from graft.engine.commands import PauseRun, RegisterPlan, needed_version
-from graft.plan import Catch, Concurrency, DeclaredPool, Retry, decode, encode
+from graft.plan import Catch, Concurrency, DeclaredPool, Retry
 from tests.support.engines import EngineHarness, ForEach, flow, task
 
 NEVER = "b never began: no member could take it within 5s"
@@ -153,17 +152,3 @@ def test_map_items_time_out_independently() -> None:
     assert driven.statuses(scope=1) == {"0": "succeeded", "1": "running", "2": "timed_out"}
     driven.settle((1, 1, 1))
     assert driven.ended == {"r": "succeeded"}
-
-
-@pytest.mark.parametrize("options", [{"queue_timeout_ms": 5}, {"heartbeat_ms": 5}])
-def test_queue_timeout_and_heartbeat_require_version_3(options: dict[str, int]) -> None:
-    plain, limited = flow(task("a")), flow(task("a", **options))
-    assert needed_version(RegisterPlan(encode(plain))) == 1
-    assert needed_version(RegisterPlan(encode(limited))) == 3
-    assert b"heartbeat" not in encode(plain)
-    assert decode(encode(limited)) == limited
-
-
-def test_pause_note_requires_version_3() -> None:
-    assert needed_version(PauseRun(1, "store_full")) == 1
-    assert needed_version(PauseRun(1, "person", 0, "by ann")) == 3

@@ -2,7 +2,7 @@
 
 from collections import Counter
 
-from graft.engine.commands import StartRun, needed_version
+from graft.engine.commands import StartRun
 from graft.plan import Node, plan_hash
 from graft.plan.actions import RunAction
 from tests.support.engines import EngineHarness
@@ -28,8 +28,3 @@ def test_each_run_has_its_own_limit_even_after_a_reload():
         harness.settle(min(harness.attempts))
         assert running(harness) <= limits
     assert not harness.attempts
-
-
-def test_an_older_member_never_gets_the_settings_of_a_run():
-    assert needed_version(StartRun("r", "ab", b"{}", max_parallel=1)) == 15
-    assert needed_version(StartRun("r", "ab", b"{}", keep_going=True)) == 15

@@ -15,7 +15,6 @@ from graft.engine.commands import (
     RemoveSchedules,
     SetClockOffset,
     SetSchedules,
-    needed_version,
 )
 from graft.engine.records import NONE, ScheduleFiring
 from graft.engine.registries.schedules import (
@@ -251,7 +250,3 @@ def test_cancelling_queued_run_admits_next(driven: EngineHarness) -> None:
     driven.cancel(1, NONE)
     driven.settle(next(iter(driven.attempts)), "cancelled")
     assert [(run.no, run.status) for run in driven.engine.state.live_runs()] == [(3, "running")]
-
-
-def test_pausing_schedule_requires_version_4() -> None:
-    assert needed_version(PauseSchedule("flow", True, "by ann")) == 4

@@ -1,14 +1,11 @@
 """Pools that the flows of a namespace share."""
 
-import json
-
 import pytest
 from attrs import evolve
 
 from graft.engine.commands import DropPlans
 from graft.errors import InvalidFlow
-from graft.plan import DeclaredPool, ErrorRecord, decode, encode, needed_version
-from graft.plan.codec import SHARED_POOLS_MARKER
+from graft.plan import DeclaredPool, ErrorRecord
 from graft_dsl import compile_text
 from tests.support.engines import EngineHarness
 
@@ -97,14 +94,6 @@ def test_a_hook_obeys_the_limit_of_its_flow(engine):
     engine.settle(min(engine.attempts))
     assert engine.ended == {"a": "succeeded"}
     assert limits(engine) == {"shared.api": (1, 0, 0)}
-
-
-def test_older_releases_refuse_a_plan_with_a_shared_pool():
-    plan = plan_of("a")
-    assert needed_version(plan) == 13
-    assert SHARED_POOLS_MARKER in json.loads(encode(plan))["plan"]
-    assert decode(encode(plan)) == plan
-    assert encode(plan_of("a", "limit = 1, shared = false")) == encode(plan_of("a", "limit = 1"))
 
 
 @pytest.mark.parametrize(

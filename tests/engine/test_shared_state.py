@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from graft.engine.commands import AttemptSettled, RegisterPlan, needed_version
-from graft.plan import Block, Node, Plan, Retry, StateField, decode, encode
+from graft.engine.commands import AttemptSettled
+from graft.plan import Block, Node, Plan, Retry, StateField
 from graft.plan.actions import FlowAction
 from graft.plan.state import MAX_STATE_BYTES, REDUCERS, StateFull, apply_reducers, validate_update
 from tests.support.engines import EngineHarness, flow, load, task
@@ -154,12 +154,3 @@ def test_updates_are_validated() -> None:
     assert validate_update(FIELDS, {"seen": ["a"]}) == ["`state.seen`: expected string, got list"]
     assert validate_update(FIELDS, {"sen": "a"}) == ["the flow declares no `sen` in [state]"]
     assert validate_update(FIELDS, [1]) == ["state update: expected a table, got list"]
-
-
-def test_state_requires_version_4() -> None:
-    plan = sharing(task("a"))
-    assert decode(encode(plan)) == plan
-    assert needed_version(RegisterPlan(encode(plan))) == 4
-    settled = AttemptSettled(1, 0, 0, 1, "succeeded", value=b"1")
-    assert needed_version(settled) == 1
-    assert needed_version(AttemptSettled(1, 0, 0, 1, "succeeded", value=b"1", state=b"{}")) == 4

@@ -1,6 +1,6 @@
 """The replicated API tokens and browser sessions."""
 
-from graft.engine.commands import AddToken, RevokeTokens, decode_command, encode_command, needed_version
+from graft.engine.commands import AddToken, RevokeTokens, decode_command, encode_command
 from graft.engine.registries import tokens
 
 
@@ -13,10 +13,9 @@ def stored(driven):
     return "".join(sorted(driven.engine.state.tokens))
 
 
-def test_the_commands_round_trip_and_wait_for_every_member_to_support_them():
+def test_the_commands_round_trip():
     for command in (AddToken("a", "ann", ("viewer",), 1, 2), RevokeTokens(("a",))):
         assert decode_command(encode_command(command)) == command
-        assert needed_version(command) == 11
 
 
 def test_a_repeated_command_changes_nothing(driven):

@@ -4,8 +4,8 @@ from collections import Counter
 
 import pytest
 
-from graft.engine.scheduler.type_limits import SINCE, supported_pools, type_pools
-from graft.plan import DeclaredPool, Node
+from graft.engine.scheduler.type_limits import type_pools
+from graft.plan import Node
 from graft.plan.actions import PythonAction, RunAction
 from tests.simulators.engine.injectors import INJECTORS
 from tests.simulators.engine.runner import check_replay, run_world
@@ -59,12 +59,6 @@ def test_changed_limits_count_running_steps_and_release_queued_ones():
     assert set(running(harness).values()) == {5}
     harness.configure()
     assert set(running(harness).values()) == {8}
-
-
-def test_mixed_cluster_gets_only_ordinary_pools():
-    pools = (DeclaredPool("gpu", 1), *type_pools({"heavy": 1}, 2))
-    assert supported_pools(pools, SINCE - 1) == pools[:1]
-    assert supported_pools(pools, SINCE) == pools
 
 
 @pytest.mark.parametrize("seed", range(20))

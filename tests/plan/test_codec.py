@@ -13,7 +13,7 @@ from attrs import evolve
 from hypothesis import strategies as st
 
 from graft.errors import PlanError, PlanFormatUnknown
-from graft.plan import FORMAT, Block, Node, Plan, decode, encode, needed_version, plan_hash
+from graft.plan import FORMAT, Block, Node, Plan, decode, encode, plan_hash
 from graft.plan.actions import ValueAction
 from tests.support.matrices import sampled
 from tests.support.plan_strategies import plans
@@ -166,10 +166,9 @@ def test_wrongly_typed_value_is_rejected(place: tuple[Any, ...], value: Any, mes
         decode(json.dumps(document).encode())
 
 
-def test_only_shared_hosts_are_encoded_and_need_a_newer_cluster():
+def test_only_shared_hosts_are_encoded():
     shared = evolve(PLAN, hosts="shared")
     assert b"hosts" not in encode(PLAN)
     assert decode(encode(shared)) == shared
-    assert (needed_version(PLAN), needed_version(shared)) == (1, 12)
     with pytest.raises(PlanError, match=r"'pooled' - at `Plan\.hosts`"):
         decode(encode(shared).replace(b"shared", b"pooled"))

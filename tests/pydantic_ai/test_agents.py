@@ -20,7 +20,6 @@ from pydantic_ai.models.test import TestModel
 
 import graft
 from graft import Retry, approval, flow, signal, task
-from graft.engine.commands import CLUSTER_VERSION, AttemptSettled
 from graft.errors import UsageError
 from graft.pydantic_ai import _LIVE_EVENTS, GraftDurability, step_context
 from graft.testing import Approval, play
@@ -313,13 +312,6 @@ async def test_a_permanent_error_is_not_retried(local, outcome, on, attempts, er
     await local.fail(ask)
     assert probe.calls.count("mail") == attempts
     assert error_type in (None, local.steps()["mail"].error.type)
-
-
-async def test_an_older_cluster_retries_a_permanent_error(local, monkeypatch):
-    monkeypatch.setitem(AttemptSettled.field_versions, "is_permanent", CLUSTER_VERSION + 1)
-    scripted(("mail", {}), tool_options={"retry": Retry(2, initial="1ms")}).tool_plain(name="mail")(lambda: object())
-    await local.fail(ask)
-    assert local.steps()["mail"].attempt == 2
 
 
 def asking_for_approval(**options):

@@ -45,8 +45,16 @@ STAGES = [
     Stage("field", f"{PYTHON} -m tests.field --jobs 2", (*PRODUCT, "tests/field")),
     Stage("field-cluster", f"{PYTHON} -m tests.field.cluster", (*PRODUCT, "tests/field")),
     Stage("field-busy", f"{PYTHON} -m tests.field.cluster --at-once", (*PRODUCT, "tests/field")),
-    Stage("sim-raft", f"{PYTHON} -m graft.sim --seeds 0:300 --quiet --budget 60 {SWEEP}", PRODUCT),
-    Stage("sim-engine", f"{PYTHON} -m graft.sim --engine --seeds 0:500 --quiet --budget 60 {SWEEP}", PRODUCT),
+    Stage(
+        "sim-raft",
+        f"{PYTHON} -m tests.simulators --seeds 0:300 --quiet --budget 60 {SWEEP}",
+        (*PRODUCT, "tests/simulators"),
+    ),
+    Stage(
+        "sim-engine",
+        f"{PYTHON} -m tests.simulators --engine --seeds 0:500 --quiet --budget 60 {SWEEP}",
+        (*PRODUCT, "tests/simulators"),
+    ),
     Stage(
         "sim-flows",
         f"{PYTHON} -m tests.sim.sweep --core 100 --full 5 --budget 4 {SWEEP}",

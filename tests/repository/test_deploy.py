@@ -12,7 +12,8 @@ from typing import Any
 
 import pytest
 
-from graft.config import Settings, load, unfit_for_serving
+from graft.config import Settings, load
+from graft.config.consistency import unfit_for_serving
 from graft.member.server.lifecycle import ARCHIVE_SECONDS, DEREGISTER_SECONDS, HAND_OVER_SECONDS, RELEASE_SECONDS
 from graft.platform.privileges import CAPABILITIES
 from tests.support.programs import find_program

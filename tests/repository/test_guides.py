@@ -66,14 +66,12 @@ def test_version_history_is_found(text: str) -> None:
 
 
 def read_releases() -> dict[str, str]:
-    """Return the text under each release's heading, in the changelog and in the reference."""
-    _, earlier = (ROOT / "docs/reference/upgrades.md").read_text().split("\n## Releases before 0.4.0\n")
-    earlier = earlier.replace("\n##", "\n#")  # Its headings are one level deeper than the changelog's.
-    changelog = (ROOT / "CHANGELOG.md").read_text()
+    """Return the text under each release's heading."""
+    changelog, earlier = (ROOT / "CHANGELOG.md").read_text().split("\n## Earlier releases\n")
+    earlier = earlier.replace("\n##", "\n#")  # Its headings are one level deeper.
     changelog = changelog.replace("\n## Unreleased\n\n## ", "\n## ")  # The section is empty just after a release.
     sections = [section for text in (changelog, earlier) for section in text.split("\n## ")[1:]]
     releases = dict(section.split("\n\n", 1) for section in sections)
-    releases.pop("Earlier releases", None)
     return releases
 
 

@@ -79,7 +79,7 @@ def test_pytest_plugin_has_minimal_imports() -> None:
     code = f"import sys, {plugin}; print(*sorted(name for name in sys.modules if name.startswith('graft')))"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     testing = ["graft.testing", "graft.testing.inherited", "graft.testing.notices"]
-    expected = ["graft", "graft.import_aliases", *testing, plugin, "graft.version"]
+    expected = ["graft", "graft.stored_names", *testing, plugin, "graft.version"]
     assert done.stdout.split() == expected
 
 

@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from graft.config import Settings, load, unfit_for_serving
+from graft.config import Settings, load
+from graft.config.consistency import unfit_for_serving
 from graft.member.server.identity import DirectoryIdentity
 from graft.member.server.prober import FoundCluster, PeerState, Wait, decide
 from graft.platform.privileges import CAPABILITIES

@@ -307,15 +307,15 @@ def test_a_member_that_has_forgotten_the_plan_gets_it_again(member, no_session):
     assert [bool(request.plan) for request in member.requests] == [True, False, True]
 
 
-def test_an_option_that_the_cluster_would_ignore_is_refused(member, no_session, monkeypatch):
+def test_a_server_below_the_floor_gets_no_start(member, no_session, monkeypatch):
     status = SingleMember.status
 
     async def older_status(self):
-        return evolve(await status(self), cluster_version=13)
+        return evolve(await status(self), cluster_version=17, graft_version="0.8.0")
 
     monkeypatch.setattr(SingleMember, "status", older_status)
-    with pytest.raises(Rejected, match="14"):
-        graft.start(member.flow(), priority=1)
+    with pytest.raises(Rejected, match=r"runs Graft 0\.8\.0, but this client needs"):
+        graft.start(member.flow())
     assert not member.requests
 
 

@@ -63,7 +63,7 @@ def test_the_docstring_mentions_only_existing_names():
 def test_listing_the_names_imports_none_of_them():
     script = "import graft, sys; dir(graft); print(*(name for name in sys.modules if name.startswith('graft')))"
     modules = subprocess.check_output([sys.executable, "-c", script], text=True).split()
-    assert set(modules) == {"graft", "graft.import_aliases", "graft.version"}
+    assert set(modules) == {"graft", "graft.stored_names", "graft.version"}
 
 
 @pytest.mark.slow

@@ -7,14 +7,14 @@ import pytest
 import trio
 from attrs import evolve
 
-from graft.errors import NoQuorum, Rejected, UsageError
+from graft.errors import NoQuorum, Rejected
 from graft.member.embedded.engine import open_embedded
 from graft.observability.audit import CALLED, SIGNED_IN, AuditRecord, file_audit_sink, log_audit_record
 from graft.service.audit import trail as trail_module
 from graft.service.audit.requests import AuditedRequest
 from graft.service.audit.trail import AuditTrail
 from graft.service.local import LocalService
-from graft.use_cases.analysis.audit import export_lines, latest_entries
+from graft.use_cases.analysis.audit import latest_entries
 from tests.support.waiting import until
 
 REMOVE = AuditRecord(CALLED, "Remove", identity="ann", method="Workflows/Remove")
@@ -133,24 +133,6 @@ async def test_a_request_is_rejected_unless_its_record_is_replicated(tmp_path, m
         await trail.flush()
         assert carried_out == ["Cluster/Join"]
         assert [entry["outcome"] for entry in stored(engine)[:4]] == ["requested", "failed", "requested", "succeeded"]
-
-
-async def test_a_cluster_with_older_members_uses_only_their_chains(tmp_path, monkeypatch):
-    monkeypatch.setattr(trail_module, "CHAINS_SINCE", 1000)
-    async with open_trail(tmp_path) as (trail, engine):
-        await trail.commit([REMOVE])
-        await trail.commit([evolve(REMOVE, method="Workflows/Act")], "signal")
-        assert [entry["method"] for entry in stored(engine)] == ["Workflows/Remove", "Workflows/Act"]
-
-        class OlderMember:
-            async def audit_page(self, chain, start=0):
-                if chain not in ("changes", "denials"):
-                    raise UsageError(f"there is no audit chain {chain!r}")
-                return engine.audit_page(chain, start)
-
-        *entries, checkpoint = [json.loads(line) async for line in export_lines(OlderMember())]
-        assert entries == stored(engine) == await latest_entries(OlderMember(), bool, 9)
-        assert checkpoint["checkpoint"].keys() == {"changes", "denials"}
 
 
 def test_the_file_is_rotated(tmp_path):

@@ -19,7 +19,7 @@ from graft.api.bundles import BundledFile, bundle_base, encode_manifest
 from graft.client import Client
 from graft.client import bundles as sending
 from graft.dispatch.workspaces import unpack
-from graft.errors import GraftError, StorageError, StoreCorrupt, UsageError
+from graft.errors import StorageError, StoreCorrupt, UsageError
 from graft.interfaces import Blob
 from graft.member.embedded.engine import Embedded
 from graft.plan import Plan
@@ -274,14 +274,3 @@ async def test_a_step_cancelled_during_unpacking_never_starts(
         may_go_on.set()
         assert (await client.wait(run_id)).status == "cancelled"
     assert not (tmp_path / "made").exists()
-
-
-async def test_an_old_cluster_rejects_bundles(tmp_path: Path, flow: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def unknown(*_: object) -> None:
-        raise GraftError("unimplemented")
-
-    async with opened(tmp_path) as (_, client):
-        monkeypatch.setattr("graft.client.bundles.send", unknown)
-        monkeypatch.setattr("graft.client.bundles.MIN_CLUSTER_VERSION", 99)
-        with pytest.raises(GraftError, match=r"requires cluster version 99, but the cluster is at version \d+"):
-            await client.send_bundle(plan_in(flow), flow)

@@ -7,13 +7,12 @@ from pathlib import Path
 
 import pytest
 import trio
-from attrs import evolve
 
 from graft.api.starts import Start
 from graft.engine.commands import CLUSTER_VERSION
 from graft.engine.driver.state.view import RunHead, StateView
 from graft.engine.records import RUN_TABLES, run_key
-from graft.errors import Rejected, RunConflict, UnknownRun
+from graft.errors import RunConflict, UnknownRun
 from graft.interfaces import Store
 from graft.member.embedded.engine import Embedded, open_embedded
 from graft.plan import Plan, plan_hash
@@ -21,7 +20,7 @@ from graft.service.maintenance.sweeper import Sweeper
 from graft.service.queries.history import open_history
 from graft.worker.logs.store import LogStore
 from graft_dsl import compile_text
-from tests.member.cluster.members import CONFIG, open_cluster
+from tests.member.cluster.members import open_cluster
 from tests.support.steady_clock import steady_clock  # noqa: F401
 from tests.support.waiting import until
 
@@ -74,20 +73,6 @@ async def test_every_member_removes_the_run(base: Path) -> None:
         await cluster.end(other, live)
         assert await leader.member.runs.remove([live, again]) == [live, again]
         await until(lambda: all(not node.store.scan("live") for node in cluster.running))
-
-
-async def test_a_cluster_of_an_older_version_removes_nothing(base: Path) -> None:
-    async with open_cluster(base, "abc", config=evolve(CONFIG, max_version=1)) as cluster:
-        leader = await cluster.leader()
-        other = next(node for node in cluster.running if node is not leader)
-        run_id = await cluster.start(SHORT, leader)
-        await cluster.end(other, run_id)
-        for node in (leader, other):
-            with pytest.raises(Rejected, match="requires cluster version 2, but the cluster is at version 1") as caught:
-                await node.member.runs.remove([run_id])
-            assert caught.value.hint is not None
-            assert "finalize-upgrade" in caught.value.hint
-        assert leader.member.runs.status(run_id) == "succeeded"
 
 
 async def finish_run(engine: Embedded, base: Path, run_id: str) -> str:

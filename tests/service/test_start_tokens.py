@@ -7,8 +7,7 @@ from attrs import evolve
 
 from graft.api.starts import Message, Start
 from graft.client import Client
-from graft.errors import Rejected, UnknownRun, UsageError
-from graft.service import starts
+from graft.errors import UnknownRun, UsageError
 from graft.service.local import LocalService
 from tests.apps.attached import open_standalone
 from tests.support.servers import open_engine, plan_of
@@ -42,12 +41,9 @@ async def test_each_namespace_has_its_own_tokens(tmp_path):
         assert (await other.summary("@@t1")).run_id == "second"
 
 
-async def test_a_token_that_cannot_be_honoured_is_refused(tmp_path, monkeypatch):
+async def test_a_token_that_cannot_be_honoured_is_refused(tmp_path):
     async with open_engine(tmp_path) as engine:
         service = LocalService(engine)
         for start in (evolve(START, token="eu/t1"), evolve(START, message=Message("wake"))):
             with pytest.raises(UsageError, match="the `token` of a start"):
                 await service.start_run(start)
-        monkeypatch.setattr(starts, "TOKENS_SINCE", 1000)
-        with pytest.raises(Rejected, match="requires cluster version"):
-            await service.start_run(START)

@@ -16,7 +16,8 @@ from attrs import evolve
 
 from graft.config import Settings, load
 from graft.errors import DiscoveryError
-from graft.member.discovery import DiscoveryContext, Peer, ReportPeers, RunningDiscovery, open_discovery
+from graft.member.discovery import DiscoveryContext, Peer, ReportPeers
+from graft.member.discovery.discovery import RunningDiscovery, open_discovery
 from graft.member.discovery.dns import Dns
 from graft.member.discovery.kubernetes import Kubernetes, make
 from graft.member.discovery.static import Static

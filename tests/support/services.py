@@ -7,6 +7,7 @@ from typing import Any
 
 import trio
 
+from graft.engine.commands import CLUSTER_VERSION
 from graft.errors import Rejected, UnknownRun
 from graft.transport.methods import METHODS, Method
 from graft.transport.proto import graft_pb2
@@ -17,6 +18,7 @@ def make_services() -> Services:
     methods: dict[str, dict[str, Any]] = {}
     for service in ("Cluster", "Workflows"):
         methods[service] = {method.name: _stub(method) for method in METHODS.values() if method.service == service}
+    methods["Cluster"]["Status"] = status
     methods["Workflows"]["Get"] = get
     methods["Workflows"]["Watch"] = watch
     methods["Workflows"]["StartMany"] = start_many
@@ -34,6 +36,10 @@ def _stub(about: Method) -> Any:
             yield about.reply()
 
     return stream if about.server_streaming else unary
+
+
+async def status(request: Any, caller: Caller) -> Any:
+    return METHODS["Cluster/Status"].reply(cluster_version=CLUSTER_VERSION)
 
 
 async def get(request: Any, caller: Caller) -> Any:

@@ -1,11 +1,9 @@
 """The rule for failing runs, their dismissal, and the other problems that the overview lists."""
 
-from unittest.mock import patch
-
 import pytest
 
 import graft
-from graft.api.run_query import FAILING, FIELDS, RunQuery
+from graft.api.run_query import FAILING, RunQuery
 from graft.api.starts import Start
 from graft.ids import hook_id
 from graft.service.local import LocalService
@@ -105,15 +103,6 @@ async def test_a_dismissal_is_durable_and_ends_with_a_retry(tmp_path):
         assert (await api.read("/runs/r1"))["dismissed"] == ""
 
 
-async def test_an_older_cluster_refuses_a_dismissal(tmp_path, monkeypatch):
-    monkeypatch.setattr("graft.member.embedded.engine.CLUSTER_VERSION", 12)
-    async with open_api(tmp_path) as api:
-        await bill(api, 1, "r", fails=True)
-        refused = await api.post("/runs/r/dismiss", json={})
-        assert (refused.status_code, "requires cluster version 13" in refused.text) == (409, True)
-        assert await failing(api) == ["r"]
-
-
 async def test_a_cancelled_run_is_not_failing(api):
     await api.run("nodes.a.wait = 'approval'")
     assert not (await api.read("/overview"))["is_clear"]
@@ -151,11 +140,3 @@ async def test_a_failure_that_its_starter_handled_is_not_failing(local, is_caugh
     await local.start(billing, is_caught=is_caught)
     await until(lambda: not local.runs.live_runs())
     assert [run.run_id async for run in LocalService(local.runs).find(RunQuery(where=FAILING))] == expected
-
-
-async def test_a_member_without_the_field_gives_an_estimate(api):
-    await bill(api, 1, "r", fails=True)
-    with patch.dict(FIELDS):  # Unlike `monkeypatch`, this restores the order of the fields.
-        del FIELDS["failing"]
-        overview = await api.read("/overview")
-    assert (overview["failing"][0]["run"]["run_id"], overview["is_failing_estimated"]) == ("r", True)

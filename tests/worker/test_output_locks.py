@@ -5,7 +5,6 @@ from msgspec.structs import replace
 
 from graft.plan.actions import PythonAction, RunAction
 from graft.worker.files.output_paths import OutputPath, can_overlap
-from graft.worker.workspace import Workspace
 from tests.support.attempts import const, everywhere_in_ci, value
 from tests.support.waiting import never, until
 from tests.worker.limits import HOUR_MS, HOUR_SECONDS, advance
@@ -89,9 +88,3 @@ async def test_function_with_an_unpredictable_path_is_serialized_across_runs(ben
     action = PythonAction("opaque:make", const({}))
     attempts = [bench.start(replace(bench.assign(action), run_id="r" * size)) for size in (1, 2, 3)]
     assert [value(await attempt.wait())["size"] for attempt in attempts] == [1, 2, 3]
-
-
-async def test_modes_are_not_recorded_while_an_older_member_may_read_the_result(bench):
-    assignment = bench.assign(RunAction("touch x; chmod +x x", output="file", output_path="x"))
-    outcome = await bench.start(replace(assignment, workspace=Workspace(records_modes=False))).wait()
-    assert list(value(outcome)) == ["path", "size", "sha256", "kept"]

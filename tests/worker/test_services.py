@@ -11,7 +11,7 @@ from attrs import evolve
 
 from graft.plan import DeclaredSecret, Node
 from graft.plan.actions import RunAction, StepService
-from graft.plan.codec import decode_node, encode_action, encode_node, node_version
+from graft.plan.codec import decode_node, encode_action, encode_node
 from graft.plan.error_types import is_definite
 from graft.platform import LINUX
 from graft.platform.processes import parent_of, start_time
@@ -40,7 +40,6 @@ def is_gone(bench, name="db"):
 def test_only_steps_with_services_change_their_encoding():
     node = Node("a", RunAction("true", services=(service(),)))
     assert decode_node(encode_node(node)) == node
-    assert node_version(node) == 14
     assert b"services" not in encode_action(RunAction("true"))
 
 
@@ -54,7 +53,6 @@ def test_only_services_without_overlap_change_their_encoding():
     assert compile_node(", ready_overlap = true") == compile_node("")
     node = compile_node(", ready_overlap = false")
     assert not decode_node(encode_node(node)).action.services[0].ready_overlap
-    assert node_version(node) == 16
 
 
 @everywhere

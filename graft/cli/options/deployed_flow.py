@@ -17,7 +17,7 @@ from graft.api.deployed_flows import deployed_start
 from graft.cli.options.location import NAMES, parse_location
 from graft.cli.read_session import read
 from graft.cli.render.terminal import warn
-from graft.errors import TOO_OLD, Denied, Rejected, RunConflict, UnknownFlow, UnknownRun, UsageError
+from graft.errors import Denied, RunConflict, UnknownFlow, UnknownRun, UsageError
 from graft.namespaces import validate_namespace
 from graft.plan.apps import split_app_base
 from graft.programs.flow_files import find_flow
@@ -74,10 +74,6 @@ def read_deployed(location: Location, name: str, body: Callable[[RunReader], Cor
             return await body(reader)
         except UnknownFlow as error:
             hint = error.hint
-        except Rejected as error:
-            if error.reason == TOO_OLD:
-                find_flow(name)
-            raise
         if not await reader.deployments():
             find_flow(name)
         raise UnknownFlow(f"there is no file or deployed flow {name}", hint=hint)

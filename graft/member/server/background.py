@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterator, Mapping
-from logging import INFO
+from logging import INFO, WARNING
 from typing import Final
 
 import trio
 from attrs import Factory, evolve, field, frozen, mutable
 
+from graft.engine.commands import FLOOR_VERSION
 from graft.errors import UsageError
 from graft.member.cluster.member import ClusterMember
+from graft.member.server import configuration
 from graft.member.server.identity import check_not_fenced
 from graft.member.server.prober import EMPTY_HINT, Peers, Prober
+from graft.service.finalization import UNFINALIZED, awaits_finalization
 from graft.transport.peers import PeerHub
 
 BACKOFF_RESET_SECONDS: Final = 60.0  # the backoff resets after this long with a stable leader
@@ -21,6 +24,7 @@ INITIAL_BACKOFF: Final = 1.0  # seconds between leader messages; doubles each ti
 MAX_BACKOFF: Final = 32.0
 
 POLL_SECONDS: Final = 0.5
+REMINDER_SECONDS: Final = 86_400.0
 WAIT_SECONDS: Final = 10.0  # between log messages while waiting to join
 ANNOUNCE_SECONDS: Final = 2.0
 REMOVAL_GRACE_SECONDS: Final = 1.0  # lets a removed member respond to the request that removed it
@@ -240,6 +244,15 @@ async def log_changes(member: ClusterMember, log: LogSink) -> None:
         await trio.sleep(POLL_SECONDS)
 
 
+async def ask_to_finalize(member: ClusterMember, log: LogSink) -> None:
+    """Ask for `finalize-upgrade` once every member has been upgraded, and again each day."""
+    while member.host.driver.version < configuration.VERSION:
+        if awaits_finalization(member.host):
+            log(WARNING, f"{UNFINALIZED}: take a backup, and run `graft member finalize-upgrade`")
+            await trio.sleep(REMINDER_SECONDS)
+        await trio.sleep(POLL_SECONDS)
+
+
 async def log_waiting(member: ClusterMember, foreign_members: Mapping[str, str], log: LogSink) -> None:
     """Periodically log why the member has not joined yet."""
     while True:
@@ -258,6 +271,13 @@ def describe_wait(member: ClusterMember) -> str:
     members = [peer.id for peer in member.configuration.members]
     others = ", ".join(peer for peer in members if peer != member.id)
     leader = member.host.driver.leader
+    record = member.host.engine.state.members.get(leader or "")
+    if member.host.driver.version < FLOOR_VERSION and record is not None and record.version == FLOOR_VERSION:
+        # A leader of this release would have raised the version itself.
+        return (
+            f"waiting for cluster version {FLOOR_VERSION}, since an earlier upgrade was never finalized: take a "
+            f"backup, and run `graft member finalize-upgrade --server {record.address}` with this release"
+        )
     if leader is not None:
         return f"waiting for the leader, {leader}"
     if not members:

@@ -21,11 +21,9 @@ import trio
 
 from graft.config import Settings
 from graft.config.consistency import is_single_node
-from graft.import_aliases import keep_released_names
 from graft.member.cluster.member import ClusterRuns
 from graft.member.cluster.operators import ClusterOperators
-from graft.member.discovery import open_discovery
-from graft.member.discovery.discovery import RunningDiscovery
+from graft.member.discovery.discovery import RunningDiscovery, open_discovery
 from graft.member.discovery.kinds import is_configured, make_source
 from graft.member.discovery.records import DiscoveryContext
 from graft.member.server.background import LogSink
@@ -35,6 +33,7 @@ from graft.member.server.process import open_member_process
 from graft.member.server.transports import OpenTransport, open_relay
 from graft.member.server.web import OpenWeb
 from graft.observability.audit import Audit, log_audit_record
+from graft.stored_names import keep_released_names
 
 log = logging.getLogger("graft.cluster")
 

@@ -2,7 +2,7 @@
 
 sending     one call: the version check, its starts, their retries and its timeouts
 selection   the choice of the nearest member
-routes      the addresses, cluster version and idle connections of each location
+routes      the addresses and idle connections of each location
 streams     a connection that concurrent callers share, one of whom reads for all
 drivers     the ways to wait: blocking, asyncio and Trio
 

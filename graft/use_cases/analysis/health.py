@@ -17,9 +17,8 @@ from graft.api.resources import QueueView
 from graft.api.run_query import FAILING, RunQuery
 from graft.api.runs import RunSummary
 from graft.engine.driver.state.reason_formatting import plain_reason
-from graft.errors import TOO_OLD, Rejected, UnknownFlow, UsageError
+from graft.errors import UnknownFlow
 from graft.formatting import counted, duration
-from graft.statuses import BAD
 
 GRACE_MS: Final = 60_000  # a shorter delay is never late
 SLOW_FACTOR: Final = 2
@@ -61,46 +60,17 @@ def _by_flow(runs: Iterable[RunSummary]) -> dict[str, list[RunSummary]]:
     return flows
 
 
-def open_failures(runs: Iterable[RunSummary]) -> list[RunSummary]:
-    """Estimate the failing runs of a flow, latest first, for a member that does not have the field `failing`.
-
-    A success clears the failures that precede it both in start time and in nominal time. Only a scheduled run clears
-    the failure of another.
-    """
-    failures, cleared_until, scheduled_until = [], 0, 0
-    for run in sorted(runs, key=attrgetter("started_at"), reverse=True):
-        if run.status == "succeeded":
-            cleared_until = max(cleared_until, run.nominal_time)
-            scheduled_until = max(scheduled_until, run.scheduled_for or 0)
-        elif run.status in BAD and run.nominal_time > (cleared_until if run.scheduled_for is None else scheduled_until):
-            failures.append(run)
-    return _latest_first(failures)
-
-
 async def flow_failures(reader: RunReader, name: str) -> list[RunSummary]:
     """Return up to `SCANNED_RUNS` failing runs of a flow (`graft.service.queries.failures`), latest first."""
-    try:
-        async with aclosing(reader.find(RunQuery(name=name, where=FAILING), SCANNED_RUNS)) as runs:
-            return _latest_first([run async for run in runs])
-    except UsageError:  # An older member rejects the field.
-        return open_failures(await _newest_runs(reader, name, RECENT_RUNS + MAX_BACKFILL_BATCH))
+    async with aclosing(reader.find(RunQuery(name=name, where=FAILING), SCANNED_RUNS)) as runs:
+        return _latest_first([run async for run in runs])
 
 
-@frozen
-class Failures:
-    """The failing runs of each flow, latest first.
+async def failing_flows(reader: RunReader) -> list[list[RunSummary]]:
+    """Return the failing runs or hooks of each flow that has any, latest first.
 
-    Attributes:
-        flows: A flow with more than `MAX_COUNTED_FAILURES` lists only some of them, but more than that number.
-        is_estimate: True if the member is too old to find them, so that they are `open_failures` among recent runs.
+    A flow with more than `MAX_COUNTED_FAILURES` lists only some of them, but more than that number.
     """
-
-    flows: list[list[RunSummary]]
-    is_estimate: bool = False
-
-
-async def failing_flows(reader: RunReader, recent: Sequence[RunSummary]) -> Failures:
-    """Find every flow that has a failing run or hook, given the `SCANNED_RUNS` newest runs."""
     flows = defaultdict[str, list[RunSummary]](list)
     below = None
     while True:
@@ -108,16 +78,12 @@ async def failing_flows(reader: RunReader, recent: Sequence[RunSummary]) -> Fail
         full = [name for name, runs in flows.items() if len(runs) > MAX_COUNTED_FAILURES][:MAX_SKIPPED_FLOWS]
         others = [("compare", ("var", "name"), (("!=", ("const", name)),)) for name in full]
         query = RunQuery(hooks=True, where=("and", FAILING, *others) if others else FAILING)
-        try:
-            page = await reader.find_page(query, FAILURE_PAGE_SIZE, below)
-        except UsageError:  # An older member rejects the field.
-            estimates = map(open_failures, _by_flow(recent).values())
-            return Failures([runs for runs in estimates if runs], is_estimate=True)
+        page = await reader.find_page(query, FAILURE_PAGE_SIZE, below)
         for run in page.runs:
             flows[run.name].append(run)
         below = page.below
         if below is None:
-            return Failures([_latest_first(runs) for runs in flows.values()])
+            return [_latest_first(runs) for runs in flows.values()]
 
 
 @frozen
@@ -140,7 +106,7 @@ class BrokenTrigger:
 async def broken_triggers(reader: RunReader) -> list[BrokenTrigger]:
     """List the broken triggers of all deployed flows. Only the member that rejected a delivery knows about it."""
     broken = []
-    for flow in await _deployments(reader):
+    for flow in await reader.deployments():
         if not flow.trigger_count:
             continue
         try:
@@ -228,29 +194,10 @@ async def known_flow(reader: RunReader, name: str) -> KnownFlow:
 
 
 async def _registered_flows(reader: RunReader) -> dict[str, KnownFlow]:
-    flows = {deployment.name: KnownFlow(deployment.name, deployment) for deployment in await _deployments(reader)}
+    flows = {deployment.name: KnownFlow(deployment.name, deployment) for deployment in await reader.deployments()}
     for schedule in await reader.schedules():
         flows.setdefault(schedule.flow, KnownFlow(schedule.flow)).schedules.append(schedule)
     return flows
-
-
-async def _deployments(reader: RunReader) -> Sequence[DeploymentSummary]:
-    try:
-        return await reader.deployments()
-    except Rejected as error:
-        if error.reason != TOO_OLD:
-            raise
-        return ()
-
-
-async def flow_queues(reader: RunReader) -> Sequence[QueueView] | None:
-    """List the queues of the flows, or return None if the member is too old to count runs."""
-    try:
-        return await reader.queues()
-    except Rejected as error:
-        if error.reason != TOO_OLD:
-            raise
-        return None
 
 
 async def latest_runs(reader: RunReader, name: str, limit: int) -> list[RunSummary]:

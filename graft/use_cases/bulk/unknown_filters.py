@@ -38,8 +38,7 @@ async def describe_unknown_filters(
                 messages.append(_suggest(f"no app has the queue `{queue}`", closest(queue, listed)))
     if error_types:
         seen = sorted({run.error_type for run in await _recent_failures(reader)})
-        # An older member reports its failures without their types.
-        for error_type in error_types if seen != [""] else ():
+        for error_type in error_types:
             if error_type not in seen:
                 problem = f"no recent failure has the error type `{error_type}`"
                 messages.append(_suggest(problem, _closest_error_types(error_type, seen)))

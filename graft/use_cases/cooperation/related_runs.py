@@ -11,7 +11,7 @@ from contextlib import aclosing
 from operator import attrgetter
 
 from graft.api.json_records import walk_steps
-from graft.api.live_runs import live_among, live_including, live_since
+from graft.api.live_runs import find_live, live_among, live_since
 from graft.api.operations import Resume
 from graft.api.protocol import RunReader, Service
 from graft.api.run_query import IS_PAUSED, OUTSIDE_APPS
@@ -76,7 +76,7 @@ class RelatedRuns:
 
     async def descendants_outside_apps(self, run_ids: Collection[str]) -> list[RunSummary]:
         """Like `descendants`, without the runs of apps, which depend on no process of the caller."""
-        live = [run for run in await live_including(self._reader, OUTSIDE_APPS) if not run.app]
+        live = [run for run in await find_live(self._reader, OUTSIDE_APPS) if not run.app]
         return await self._descendants_among(live, run_ids, 0)
 
     async def _descendants_among(
@@ -188,7 +188,7 @@ async def resume_all(service: Service, runs: Iterable[RunSummary], notify: Calla
 
 async def resume_related(service: Service, run_id: str, notify: Callable[[str], None]) -> list[str]:
     """Resume the interrupted runs that a run has started or waits for, transitively. Return their ids."""
-    live = await live_including(service, IS_PAUSED)
+    live = await find_live(service, IS_PAUSED)
     if not any(run.is_interrupted and run.run_id != run_id for run in live):
         return []
 

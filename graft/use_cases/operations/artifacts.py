@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from graft.api.protocol import RunReader
 from graft.api.runs import is_in_step
-from graft.errors import TOO_OLD, Denied, Rejected, StoreCorrupt, UsageError
+from graft.errors import Denied, StoreCorrupt, UsageError
 from graft.plan.artifacts import PERMISSIONS, below_scratch
 from graft.platform.files import temporary_sibling
 
@@ -26,10 +26,6 @@ async def list_final_files(source: RunReader, run_id: str, artifacts: Sequence[A
     try:
         files = await source.final_files(run_id)
     except Denied:
-        return []
-    except Rejected as error:
-        if error.reason != TOO_OLD:
-            raise
         return []
     listed = {(PurePosixPath(artifact.name).name, artifact.sha256) for artifact in artifacts}
     return [file for file in files if (PurePosixPath(file.name).name, file.sha256) not in listed]

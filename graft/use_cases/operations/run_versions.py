@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-from graft.errors import TOO_OLD, PlanError, Rejected, UnknownFlow, UsageError
+from graft.errors import PlanError, UnknownFlow, UsageError
 from graft.ids import HOOK_MARK
 from graft.plan.apps import split_app_base
 from graft.plan.migration import align_plan
@@ -61,10 +61,6 @@ async def read_versions(reader: RunReader, run: RunView) -> RunVersions:
     try:
         current = await reader.deployment(run.name)
     except UnknownFlow:
-        return RunVersions()
-    except Rejected as error:
-        if error.reason != TOO_OLD:
-            raise
         return RunVersions()
     own_release = split_app_base(run.flow_base)
     release = split_app_base(current.content.base)

@@ -16,7 +16,7 @@ import trio
 from graft.api.bundles import is_directory_base, reads_files
 from graft.api.file_identities import FileIdentity, identify_files
 from graft.client.calls import ClientCalls
-from graft.errors import Denied, GraftError, UsageError
+from graft.errors import Denied, UsageError
 from graft.plan import Plan
 from graft.storage import LOCK, read_lock_owner
 from graft.transport.proto import graft_pb2 as pb
@@ -81,8 +81,6 @@ async def _request(calls: ClientCalls, request: pb.IdentifyFilesRequest) -> pb.I
     """Return the owner's reply, which is empty if it would not take this process's environment."""
     try:
         reply: pb.IdentifyFilesReply = await calls("Workflows", "IdentifyFiles", request, HASH_SECONDS)
-    except GraftError as error:
-        if type(error) not in (GraftError, Denied, UsageError):  # how older releases report an unknown method
-            raise
+    except Denied:
         return pb.IdentifyFilesReply()
     return reply

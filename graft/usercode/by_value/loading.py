@@ -14,7 +14,7 @@ from types import CodeType
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
-from graft.import_aliases import keep_released_names
+from graft.stored_names import keep_released_names
 from graft.usercode.by_value.files import read_pickle, task_file
 from graft.values.classes import sent_with
 from graft.values.registry import registered

@@ -79,7 +79,7 @@ class ConnectedBackend:
 
     async def regions(self) -> RegionReport:
         if self.cluster is None or not any(member.region for member in await self.cluster.members(stale=True)):
-            return RegionReport()  # older releases lack the method
+            return RegionReport()
         return await self.cluster.regions()
 
     async def members(self) -> Sequence[MemberView]:

@@ -12,7 +12,6 @@ from graft.api.live_runs import find_live, live_among
 from graft.api.protocol import RunReader
 from graft.api.run_query import comparison
 from graft.api.runs import AWAITS_WORKER
-from graft.use_cases.analysis.health import flow_queues
 from graft.web.records import Cursor, Limit, paginate
 from graft.web.routing import Route
 
@@ -95,8 +94,8 @@ async def list_stranded_work(reader: RunReader, name: str) -> StrandedWorkList:
             waits[run.name, "", run.release].append((max(run.started_at, app.vacant_since or 0), run.run_id))
 
     is_complete = sum(release.live_runs for release in app.releases) <= MAX_SAMPLED_RUNS
-    queues = None if is_complete else await flow_queues(reader)
-    unsampled = Counter({queue.flow: queue.unserved for queue in queues or ()})
+    queues = () if is_complete else await reader.queues()
+    unsampled = Counter({queue.flow: queue.unserved for queue in queues})
     for (flow, _, _), runs in waits.items():
         unsampled[flow] -= len(runs)
     work = []

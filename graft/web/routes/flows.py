@@ -17,7 +17,7 @@ from graft.errors import UnknownFlow
 from graft.plan.start_context import TRACEPARENT, TRACESTATE
 from graft.use_cases.analysis.deployment_changes import FlowSource, VersionChange, read_source, version_changes
 from graft.use_cases.analysis.file_diffs import FileDiff, diff_file
-from graft.use_cases.analysis.health import KnownFlow, flow_queues, known_flow, known_flows
+from graft.use_cases.analysis.health import KnownFlow, known_flow, known_flows
 from graft.web.records import Cursor, Limit, RunRow, StartedRun, paginate, run_row
 from graft.web.routing import Call, Route
 
@@ -51,11 +51,10 @@ class FlowPage:
 
 @frozen
 class QueueList:
-    """A page of queues, sorted by flow. `is_counted` is false if the member is too old to report any."""
+    """A page of queues, sorted by flow."""
 
     items: list[QueueView]
     next_cursor: str | None
-    is_counted: bool
 
 
 @frozen
@@ -115,9 +114,9 @@ async def list_flows(reader: RunReader, limit: Limit = 200, cursor: Cursor = "")
 
 async def list_queues(reader: RunReader, limit: Limit = 200, cursor: Cursor = "") -> QueueList:
     """List the flows that have unfinished or recent runs, with the length, age and throughput of their queues."""
-    queues = await flow_queues(reader)
-    items, next_cursor = paginate(queues or (), lambda queue: (queue.flow,), limit, cursor)
-    return QueueList(items, next_cursor, is_counted=queues is not None)
+    queues = await reader.queues()
+    items, next_cursor = paginate(queues, lambda queue: (queue.flow,), limit, cursor)
+    return QueueList(items, next_cursor)
 
 
 async def get_flow(reader: RunReader, name: str) -> FlowDetail:

@@ -25,7 +25,6 @@ from graft.use_cases.analysis.health import (
     LateItem,
     broken_triggers,
     failing_flows,
-    flow_queues,
     late_schedules,
     old_backlogs,
     slow_runs,
@@ -72,8 +71,6 @@ class Overview:
 
     Attributes:
         failing: The flows and hooks with failing runs, however old. `GET /runs?where=failing&hooks=true` lists those.
-        is_failing_estimated: True if the member is too old for that. `failing` then covers the latest 1000 runs, and
-            any later success clears a failure.
         waiting: The items of the inbox, which has at most 1000.
         parked: The runs that their code cannot continue.
         needs_input: The part of `waiting` that is not in `parked`, `no_worker` or `broken_triggers`.
@@ -94,7 +91,6 @@ class Overview:
     upcoming: list[ScheduleView]
     recent: list[RunRow]
     statuses: dict[str, int]
-    is_failing_estimated: bool
     parked: list[RunRow]
     parked_count: int
     broken_triggers: list[BrokenTrigger]
@@ -135,9 +131,9 @@ def _unserved_apps(
     return apps
 
 
-async def _live_runs(reader: RunReader, queues: Sequence[QueueView] | None) -> list[RunSummary]:
+async def _live_runs(reader: RunReader, queues: Sequence[QueueView]) -> list[RunSummary]:
     """Return the unfinished runs or, of a backlog, the newest ones and those that it must not hide."""
-    if queues is None or sum(queue.unfinished for queue in queues) <= MAX_LIVE_RUNS:
+    if sum(queue.unfinished for queue in queues) <= MAX_LIVE_RUNS:
         return [run async for run in reader.find(RunQuery(live=True))]
     runs: dict[str, RunSummary] = {}
     selections = (
@@ -156,16 +152,16 @@ async def get_overview(
     statuses: Annotated[bool, Meta(description="Count the latest runs by status, which is slower.")] = True,
 ) -> Overview:
     """Summarize what is failing, parked, broken, running, late or waiting for a user."""
-    all_queues = await flow_queues(reader)
+    all_queues = await reader.queues()
     live = await _live_runs(reader, all_queues)
-    queues = [queue for queue in all_queues or () if flow_of(queue.flow) == queue.flow]  # Hooks are not listed.
+    queues = [queue for queue in all_queues if flow_of(queue.flow) == queue.flow]  # Hooks are not listed.
     waiting = [item for item in await reader.inbox() if item.kind != "signal" or item.lost_signal]
     schedules, now = await reader.schedules(), now_ms()
-    # The latest runs also provide the usual durations, and the failures of an older member.
+    # The latest runs also provide the usual durations.
     may_be_slow = any(run.label == "running" and run.took_ms(now) > GRACE_MS for run in live)
-    needs_scan = statuses or may_be_slow or all_queues is None
+    needs_scan = statuses or may_be_slow
     recent = (await reader.find_page(RunQuery(), SCANNED_RUNS if needs_scan else MAX_ROWS)).runs
-    failures = await failing_flows(reader, recent)
+    failures = await failing_flows(reader)
     broken = await broken_triggers(reader)
     unserved = _unserved_apps(waiting, live, queues)
     parked = [run for run in live if run.is_parked]
@@ -178,8 +174,8 @@ async def get_overview(
     upcoming = sorted((view for view in schedules if view.next_at), key=lambda view: view.next_at or 0)
     is_interrupted = any(run.is_interrupted for run in live)
     return Overview(
-        failing=[_failing_flow(runs) for runs in failures.flows[:MAX_ROWS]],
-        failing_count=len(failures.flows),
+        failing=[_failing_flow(runs) for runs in failures[:MAX_ROWS]],
+        failing_count=len(failures),
         running=[run_row(run) for run in running[:MAX_ROWS]],
         running_count=max(len(running), sum(queue.running for queue in queues)),
         late=late[:MAX_ROWS],
@@ -189,7 +185,6 @@ async def get_overview(
         upcoming=upcoming[:MAX_ROWS],
         recent=[run_row(run) for run in recent[:MAX_ROWS]],
         statuses=dict(Counter(run.condition for run in recent)) if statuses else {},
-        is_failing_estimated=failures.is_estimate,
         parked=[run_row(run) for run in parked[:MAX_ROWS]],
         parked_count=max(len(parked), sum(queue.parked for queue in queues)),
         broken_triggers=broken[:MAX_ROWS],
@@ -198,7 +193,7 @@ async def get_overview(
         no_worker_count=len(unserved),
         needs_input=needs_input[:MAX_ROWS],
         needs_input_count=len(needs_input),
-        is_clear=not any((failures.flows, failures.is_estimate, parked, broken, waiting, is_interrupted, late)),
+        is_clear=not any((failures, parked, broken, waiting, is_interrupted, late)),
     )
 
 

@@ -143,26 +143,17 @@ async def list_runs(
         queue=queue,
         error_type=error_type,
     )
-    try:
-        with naming_parameters():
-            query = filters.query()
-            query = evolve(query, live=query.live or live, with_params=True)
-            if parked:
-                query = evolve(query, where=combine_filters(IS_PARKED, query.where), live=True)
-            if sort != "newest":
-                runs = await _sorted_page(reader, query, sort, limit, cursor)
-            else:
-                page = await reader.find_page(query, limit, decode_cursor(cursor, RunNumber))
-                runs = RunList(_rows(page), encode_cursor(page.below))
-    except UsageError as error:
-        if parked and "unknown name `parked`" in error.message:
-            raise UsageError(
-                "the member is too old to find parked runs", hint="they are among the waiting ones"
-            ) from None
-        raise
-    if parked is False:  # This is not part of the query, which older members would reject.
-        return evolve(runs, items=[run for run in runs.items if not run.is_parked])
-    return runs
+    with naming_parameters():
+        query = filters.query()
+        query = evolve(query, live=query.live or live, with_params=True)
+        if parked:
+            query = evolve(query, where=combine_filters(IS_PARKED, query.where), live=True)
+        elif parked is False:
+            query = evolve(query, where=combine_filters(("unary", "not", IS_PARKED), query.where))
+        if sort != "newest":
+            return await _sorted_page(reader, query, sort, limit, cursor)
+        page = await reader.find_page(query, limit, decode_cursor(cursor, RunNumber))
+        return RunList(_rows(page), encode_cursor(page.below))
 
 
 async def _sorted_page(reader: RunReader, query: RunQuery, order: RunOrder, limit: int, cursor: str) -> RunList:

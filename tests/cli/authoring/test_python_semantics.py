@@ -7,7 +7,7 @@ from textwrap import dedent, indent
 import pytest
 
 from graft.errors import InvalidFlow
-from graft.plan.codec import needed_version, plan_hash
+from graft.plan.codec import plan_hash
 from graft_dsl import to_toml
 from tests.support.matrices import release_except
 from tests.support.python_flows import compile_python
@@ -195,10 +195,6 @@ def test_a_decimal_for_an_unannotated_parameter_is_reported(flow_of):
     assert "receives a Decimal as a string" in warning.message
 
 
-def test_python_operations_need_an_upgraded_cluster(flow_of):
-    assert needed_version(compile_python(flow_of('return price("1") * 2')).plan) == 11
-
-
 def test_a_flow_without_such_operations_keeps_its_released_plan(flow_of):
     body = """
         o = order()
@@ -207,7 +203,7 @@ def test_a_flow_without_such_operations_keeps_its_released_plan(flow_of):
         return [same(price("1")), o.count + 1, go | ~go]
     """
     plan = compile_python(flow_of(body, "go: bool, day: date, home: Path, wait: timedelta")).plan
-    assert (plan_hash(plan)[:16], needed_version(plan)) == ("f00eb797f6abcbce", 1)
+    assert plan_hash(plan)[:16] == "f00eb797f6abcbce"
 
 
 CLASSES = """

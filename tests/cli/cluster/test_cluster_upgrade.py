@@ -97,16 +97,3 @@ def test_standalone_server_has_nothing_to_finalize(graft: Graft, tmp_path: Path)
         assert (result.code, result.err) == (
             0, f"the cluster version is {CLUSTER_VERSION}, the newest that its members support: nothing to do\n"
         )  # fmt: skip
-
-
-@pytest.mark.parametrize(("version", "is_named"), [(14, True), (15, False)])
-@pytest.mark.parametrize("options", [("--plan",), ("--json",)])
-def test_an_upgrade_that_moves_the_starts_to_another_audit_chain_names_the_setting(
-    graft, tmp_path, version, is_named, options
-):
-    cluster = Upgraded(CLUSTER_VERSION)
-    cluster.version = version
-    with background_server(tmp_path / "server", membership=cluster) as address:
-        result = graft("member", "finalize-upgrade", *options, "--server", address)
-    assert result.code == 0
-    assert ('`observability.audit_traffic_chain = "changes"`' in result.err) == is_named

@@ -16,6 +16,7 @@ from attrs import evolve
 from graft.api.membership import ChangeResult, ClusterStatus, MemberView
 from graft.cli.render.activity import format_free_resources
 from graft.client import Client
+from graft.engine.commands import CLUSTER_VERSION
 from graft.errors import GraftError, RunConflict
 from graft.member.server.identity import DirectoryIdentity, save_identity
 from graft.member.server.recovery import RecoveryPreview
@@ -35,7 +36,22 @@ class Cluster:
 
     async def status(self) -> ClusterStatus:
         return ClusterStatus(
-            "dev-1", "n1", "leader", "n1", 3, 10, 20, 19, 18, 255, 1, 2048, 1 << 34, self.has_quorum, "0.1", 4
+            "dev-1",
+            "n1",
+            "leader",
+            "n1",
+            3,
+            10,
+            20,
+            19,
+            18,
+            255,
+            CLUSTER_VERSION,
+            2048,
+            1 << 34,
+            self.has_quorum,
+            "0.1",
+            4,
         )
 
     async def members(self, *, stale: bool = False) -> tuple[MemberView, ...]:

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from graft.engine.commands import ForceFailover
+from graft.engine.commands import FLOOR_VERSION
 from graft.engine.driver.state.view import StateView
 from graft.member.embedded.engine import open_embedded
 from graft.member.embedded.socket import open_socket
@@ -146,7 +146,7 @@ def test_a_backup_of_an_earlier_release_is_protected_at_a_version_that_supports_
     with closing(open_reader(tmp_path / "new")) as store:
         assert (StateView(store).meta().failovers, version_at(store, store.applied())) == (
             1,
-            ForceFailover.since_version,
+            FLOOR_VERSION,
         )
 
 

@@ -6,9 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from graft.service.bundles import Bundles
-from tests.support.background import background_server
-
 COMMAND = "name = 'etl'\noutputs.out = '${ a.out }'\n[nodes.a]\nrun = '%s'\n"
 RATES = """
 name = "etl"
@@ -45,19 +42,6 @@ def test_empty_directories_and_links_are_deployed(graft, write):
     os.remove("src/current")
     os.symlink("v1", "src/current")
     assert "~ file current" in graft("deploy", "src").out
-
-
-def test_an_older_cluster_gets_only_files(graft, write, tmp_path, monkeypatch):
-    write("src/flow.toml", COMMAND % "mkdir -p out && ls -F")
-    os.mkdir("src/out")
-    os.symlink("out", "src/latest")
-    for module in ("graft.api.bundle_contents", Bundles.__module__):
-        monkeypatch.setattr(f"{module}.DIRECTORIES_SINCE", 1000)
-    with background_server(tmp_path) as address:
-        monkeypatch.setenv("GRAFT_SERVER", address)
-        assert "latest, out" in graft("deploy", "src").err
-        assert run(graft).split() == ["flow.toml", "out/"]
-        assert graft("deploy", "src", "--dry-run").out == "etl is unchanged at version 1\n"
 
 
 @pytest.mark.slow

@@ -6,7 +6,6 @@ import pytest
 
 from graft.errors import InvalidFlow
 from graft.plan import decode, encode
-from graft.plan.codec import needed_version
 from graft.use_cases.flows.loading import short_secret_warnings
 from graft_dsl import compile_text
 
@@ -125,7 +124,6 @@ def test_calls_with_the_same_secret_share_a_block(write, tmp_path, monkeypatch):
     plan = compile_text(f"{CALL}{WITH}[nodes.again]\nflow = 'deploy.toml'\n{WITH}", base=tmp_path).plan
     assert len(plan.blocks) == 2
     assert decode(encode(plan)) == plan
-    assert needed_version(plan) == 15
     monkeypatch.setenv("STAGING_KEY", "ab")
     assert len(short_secret_warnings(plan, tmp_path)) == 1
 

@@ -8,9 +8,6 @@ import pytest
 from graft import run
 from graft.api.bundle_contents import flow_roots
 from graft.api.bundles import reads_files
-from graft.plan import decode, encode, plan_hash
-from graft.plan.codec import encode_for_client, needed_version
-from graft.plan.targets import with_targets
 from graft_dsl import compile_text
 
 NODES = """
@@ -215,15 +212,6 @@ def test_invalid_targets_are_explained(graft, write, old, new, message):
     result = graft("check", "flow.toml")
     assert result.code == 2
     assert message in result.out + result.err
-
-
-def test_a_plan_needs_a_new_cluster_only_if_its_targets_leave_something_out():
-    everything = compile_text(FLOW.replace('["test"]', '["release", "clean"]', 1)).plan
-    assert plan_hash(everything) == plan_hash(compile_text(NODES).plan)
-    plan = compile_text(FLOW).plan
-    assert needed_version(plan) == 15
-    assert decode(encode(plan)) == decode(encode_for_client(plan)) == plan
-    assert with_targets(plan, ["clean"]) == with_targets(everything, ["clean"])
 
 
 def test_up_to_requires_only_the_params_that_its_nodes_read(graft, write):

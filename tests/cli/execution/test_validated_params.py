@@ -7,11 +7,10 @@ from uuid import UUID
 
 import pytest
 
-from graft.plan.codec import decode, encode, encode_for_client, needed_version
+from graft.plan.codec import decode, encode
 from graft.plan.flow_paths import without_flow_paths
 from graft.plan.validators import without_validators
 from graft.use_cases.flows.loading import compile_flow
-from tests.support.background import background_server
 
 HEADER = """
 from dataclasses import dataclass, field
@@ -321,33 +320,11 @@ def test_only_flows_that_need_a_validator_get_one(graft, define):
         + "@dataclass\nclass Claim:\n    amount: Decimal\n@flow\ndef plain(claim: Claim, n: int = 1):\n    value(n)"
     )
     plan, plain = (compile_flow(f"batches.py:{name}").plan for name in ("load", "plain"))
-    assert (needed_version(without_flow_paths(plan)), decode(encode(plan))) == (12, plan)
+    assert decode(encode(plan)) == plan
     assert without_validators(plain) == plain
     assert b"params@" not in encode(without_validators(plan))
     assert graft("export", "batches.py:load", "--output", "load.toml").code == 0
     assert compile_flow("load.toml").plan == without_flow_paths(plan)  # An export has a `name`.
-
-
-@pytest.mark.release
-def test_an_older_cluster_gets_the_plan_without_validators_and_a_warning(graft, define, monkeypatch, tmp_path_factory):
-    define(LOAD)
-    monkeypatch.setattr("graft.use_cases.flows.validated_params.VALIDATORS_SINCE", 1000)
-    with background_server(tmp_path_factory.mktemp("server")) as address:
-        result = graft("run", "batches.py", *EU, "--server", address, "--no-tls", "--no-bundle")
-        partial = graft("run", "batches.py", *EU, "--server", address, "--no-tls", "--no-bundle", "--only", "write")
-    assert (partial.code, "params@" in partial.err) == (0, False)
-    assert (outputs(result)["flow"], "upgrade the cluster" in result.err) == ("EU", True)
-
-
-@pytest.mark.release
-def test_a_dry_run_previews_the_plan_that_an_older_cluster_gets(graft, define, monkeypatch, tmp_path_factory):
-    define(LOAD)
-    monkeypatch.setattr("graft.use_cases.flows.validated_params.VALIDATORS_SINCE", 1000)
-    with background_server(tmp_path_factory.mktemp("server")) as address:
-        command = "deploy", "batches.py", "--server", address, "--no-tls"
-        assert graft(*command).code == 0
-        preview = graft(*command, "--dry-run")
-    assert (preview.out, "upgrade the cluster" in preview.err) == ("load is unchanged at version 1\n", True)
 
 
 @pytest.mark.release
@@ -363,14 +340,3 @@ def test_a_mocked_run_sees_the_validated_param_and_only_the_declared_steps(graft
     outputs(graft("run", "batches.py", *EU, "--id", "a"))
     assert graft("sim", "batches.py", "--from", "a", "--seeds", "1", "--tier", "core").code == 0
     assert "params@" not in plan_text("batches.py") + graft("graph", "batches.py").out
-
-
-def test_older_clients_can_read_a_plan_with_validators_but_older_servers_reject_it(define):
-    define(LOAD)
-    plan = compile_flow("batches.py").plan
-    plain, sent, returned = (
-        json.loads(data)["plan"] for data in (encode(without_validators(plan)), encode(plan), encode_for_client(plan))
-    )
-    assert returned.keys() == plain.keys() < sent.keys()
-    assert returned["blocks"][0].keys() == plain["blocks"][0].keys()
-    assert decode(encode_for_client(plan)) == plan

@@ -7,7 +7,6 @@ from collections import Counter
 from pathlib import Path
 
 import pytest
-from attrs import evolve
 
 from graft.api.starts import Start
 from graft.engine import Applied
@@ -21,7 +20,6 @@ from graft.sim.flow.world import FlowWorld
 from graft.sim.tiers import CORE, FULL, make_tier
 from graft_dsl import compile_text
 from tests.engine.recording import recorded
-from tests.member.cluster.members import CONFIG, open_cluster
 from tests.support.steady_clock import steady_clock  # noqa: F401
 
 COUNT = 300
@@ -104,20 +102,6 @@ async def test_batching_does_not_wait_for_slower_step(tmp_path: Path) -> None:
     async with open_embedded(tmp_path / ".graft") as engine:
         run_id = await engine.start_run(Start(plan, {}, base=tmp_path))
         assert (await engine.wait(run_id)).status == "succeeded"
-
-
-@pytest.mark.parametrize("older", [0, 1])
-async def test_batching_requires_support_from_all_members(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, older: int
-) -> None:
-    monkeypatch.setattr(attempts, "MAX_UNBATCHED", 1)
-    flow = f'[nodes.each]\nfor_each = "${{ range({COUNT}) }}"\npython = "trio.lowlevel:checkpoint"\n'
-    config = evolve(CONFIG, max_version=SucceedAttempts.since_version - older)
-    with recorded() as log:
-        async with open_cluster(tmp_path, "abc", config=config) as cluster:
-            leader = await cluster.leader()
-            assert (await cluster.end(leader, await cluster.start(flow, leader))).status == "succeeded"
-    assert bool(shared(log)) != bool(older)
 
 
 WIDE = """

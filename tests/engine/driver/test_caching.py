@@ -5,10 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 
 import trio
-from msgspec.structs import replace
 
 from graft.api.starts import Start
-from graft.engine.commands import CLUSTER_VERSION, AttemptSettled, RegisterPlan, RemoveRuns, StartRun
+from graft.engine.commands import RegisterPlan, RemoveRuns, StartRun
 from graft.engine.driver.state.cache_misses import explain_cache_miss
 from graft.engine.driver.state.cached_results import cached_views, results_to_compare
 from graft.engine.registries.cache import node_prefix
@@ -120,14 +119,3 @@ async def test_expired_results_are_deleted(tmp_path: Path) -> None:
             await graft._sweeper.expire_results()
             assert "r2" not in [cached.run_id for cached in graft.cached()]
             assert not [key for key, _ in graft.host.view.cached_results(node_prefix("other/fetch"))]
-
-
-def test_an_older_cluster_caches_only_results_without_dependencies(monkeypatch) -> None:
-    def with_dependencies(assignment: Assignment) -> tuple[float, Outcome]:
-        seconds, outcome = perform(assignment)
-        return seconds, replace(outcome, dependencies=(("file:a", b"1"),) * (assignment.lookup("params")["day"] == 2))
-
-    monkeypatch.setitem(AttemptSettled.field_versions, "dependencies", CLUSTER_VERSION + 1)
-    prices = Prices(worker=with_dependencies)
-    results = [prices.run(f"r{number}", day)[0] for number, day in enumerate([1, 1, 2, 2])]
-    assert results == [b'"r0"', b'"r0"', b'"r2"', b'"r3"']

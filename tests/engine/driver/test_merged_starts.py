@@ -17,11 +17,10 @@ from graft.plan import Concurrency
 from graft.raft.driver.proposals import Proposal
 from graft.statuses import INTERNAL
 from tests.engine.test_backlog import BASE, JOB, KEYED, POOL, POOLED, Shop
-from tests.member.cluster.members import CONFIG, open_cluster
+from tests.member.cluster.members import open_cluster
 from tests.support.engines import flow, task
 from tests.support.operation_counts import count_operations
 from tests.support.steady_clock import steady_clock  # noqa: F401
-from tests.support.waiting import until
 
 PLANS = (
     JOB,
@@ -144,14 +143,11 @@ def test_each_proposer_gets_its_own_outcome_or_the_rejection():
 
 
 @pytest.mark.usefixtures("steady_clock")
-@pytest.mark.parametrize("older", [0, 1])
-async def test_a_burst_through_a_follower_is_merged_once_all_members_support_it(tmp_path, older):
-    config = evolve(CONFIG, max_version=StartRuns.since_version - older)
-    async with open_cluster(tmp_path, "abc", config=config) as cluster:
+async def test_a_burst_through_a_follower_is_merged(tmp_path):
+    async with open_cluster(tmp_path, "abc") as cluster:
         leader = await cluster.leader()
         follower = next(node for node in cluster.nodes.values() if node is not leader)
         host = follower.member.host
-        await until(lambda: host.driver.version == config.max_version)
         first = await cluster.start('[nodes.nap]\nsleep = "1h"\n', follower)
         plan = host.view.run_by_id(first).plan
         commands = [StartRun(f"r{number % 30}", plan, b"{}") for number in range(40)]
@@ -171,4 +167,4 @@ async def test_a_burst_through_a_follower_is_merged_once_all_members_support_it(
     assert [outcomes[number].refused for number in range(40)] == [None] * 30 + [admission.EXISTS] * 10
     entry_count = len({applied.index for applied in outcomes.values()})
     # The follower forwards the first start at once, and its timer may fire in the middle of the burst.
-    assert entry_count in ([40] if older else range(1, 5))
+    assert entry_count in range(1, 5)

@@ -15,7 +15,8 @@ import trio
 import yaml
 
 from graft.client import Client
-from graft.config import load, unfit_for_serving
+from graft.config import load
+from graft.config.consistency import unfit_for_serving
 from graft.security.certs import generate_dev_certificates
 from graft.security.tls import ClientSecurity
 from tests.chaos.fleet import free_port

@@ -26,7 +26,6 @@ from graft.member.cluster.member import ClusterMember
 from graft.member.cluster.shared_files import SharedFiles
 from graft.member.cluster.standby import Standbys
 from graft.plan import DeclaredPool
-from graft.plan.codec import needed_version
 from graft.raft.driver import Founding
 from graft.service.maintenance.blob_collector import FileCollector
 from graft.statuses import FINAL
@@ -203,9 +202,8 @@ class Cluster:
 
     async def start(self, flow: str, node: Node, run_id: str | None = None, **params: Any) -> str:
         compiled = compile_text("graft = 1\nname = 'f'\n" + flow, filename="flow.toml", base=self.base)
-        if node.member.host.driver.version < needed_version(compiled.plan):
-            # A new cluster has a leader before it has raised its version. A real server waits for that too.
-            await node.member.wait_bootstrapped()
+        # A new cluster has a leader before it has raised its version. A real server waits for that too.
+        await node.member.wait_bootstrapped()
         return await node.member.runs.start_run(Start(compiled.plan, params, base=self.base, run_id=run_id))
 
     async def end(self, node: Node, run_id: str, seconds: float = DEFAULT_TIMEOUT_SECONDS) -> RunView:

@@ -9,7 +9,6 @@ import pytest
 import trio
 
 from graft.api.runs import END_CURSOR
-from graft.engine.commands import StartRun
 from graft.engine.driver.host import Watchers
 from graft.raft.driver import driver
 from graft.raft.messages import Heartbeat
@@ -37,14 +36,11 @@ def bare_news(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return sent
 
 
-@pytest.mark.parametrize(
-    ("version", "member"), [(StartRun.field_versions["leader"] - 1, "a"), (StartRun.field_versions["leader"], "c")]
-)
-async def test_a_chain_runs_on_the_leader(tmp_path: Path, version: int, member: str) -> None:
-    async with led_by_c(tmp_path, version) as cluster:
+async def test_a_chain_runs_on_the_leader(tmp_path: Path) -> None:
+    async with led_by_c(tmp_path) as cluster:
         view = await cluster.end(cluster["c"], await cluster.start(CHAIN, cluster["c"]))
         await cluster.settled()
-    assert {step.member for step in view.steps} == {member}
+    assert {step.member for step in view.steps} == {"c"}
 
 
 async def test_chain_on_the_leader_sends_few_standalone_commit_notices(tmp_path: Path, bare_news: list[str]) -> None:

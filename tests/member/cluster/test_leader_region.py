@@ -10,7 +10,7 @@ from graft.engine.records import Member
 from graft.member.cluster.leader_region import BACKOFF_RESET, LeaderPreference, preferred_region
 from graft.member.cluster.region_survey import region_warnings
 from graft.raft.records import Configuration, RaftMember
-from tests.member.cluster.members import CONFIG, open_cluster
+from tests.member.cluster.members import open_cluster
 from tests.support.waiting import until
 
 VOTERS = tuple(RaftMember(id, 1, "voter") for id in "abc")
@@ -130,12 +130,3 @@ async def test_misspelled_region_is_reported(tmp_path):
         await start_preferring(cluster, "eats")
         expected = ["`engine.leader_region` is eats, but no voter has that `resources.region`"]
         await until(lambda: list(region_warnings(cluster["a"].member.host)) == expected)
-
-
-async def test_regions_wait_for_the_cluster_version(tmp_path):
-    async with open_cluster(tmp_path, "a", start=False, config=evolve(CONFIG, max_version=10)) as cluster:
-        await start_preferring(cluster, "east")
-        host = cluster["a"].member.host
-        record = await until(lambda: host.engine.state.members.get("a"))
-        assert (record.region, record.hourly_cost, record.leader_region) == ("", 0, "")
-        assert "finalize-upgrade" in next(region_warnings(host))

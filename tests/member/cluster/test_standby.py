@@ -9,7 +9,7 @@ import trio
 from attrs import evolve
 
 from graft.engine.commands import CLUSTER_VERSION
-from graft.errors import Rejected, UsageError
+from graft.errors import UsageError
 from graft.member.cluster import mirror, standby
 from graft.member.cluster.failover import Done, Participant, Wait, next_action, summarize
 from graft.member.cluster.lease_times import LeaseTimes
@@ -248,12 +248,6 @@ async def test_standby_that_lost_its_disk_does_not_return_as_a_voter(tmp_path):
         assert a.member.host.engine.state.members["b"].standby
         await a.member.changes.remove("b")
         await until(lambda: "b" not in a.member.host.engine.state.members)
-
-
-async def test_standby_requires_the_cluster_version(tmp_path):
-    async with open_cluster(tmp_path, "a", config=evolve(CONFIG, max_version=10)) as cluster:
-        with pytest.raises(Rejected, match="requires cluster version 11"):
-            await (await cluster.leader()).member.changes.join("b", 1, "standby", "b:1")
 
 
 MEMBERS = [Participant("a", "voter", "east"), Participant("b", "voter", "north"), Participant("c", "standby", "west")]

@@ -336,10 +336,12 @@ async def test_stale_resume_does_not_undo_a_later_pause(tmp_path: Path) -> None:
         assert engine.summary(run_id).paused == ""
 
 
-@pytest.mark.parametrize(("current", "error"), [(10, "requires cluster version 11"), (11, "did not respond")])
-async def test_follower_forwards_only_what_the_current_version_allows(current, error, autojump_clock):
+@pytest.mark.parametrize(("current", "error"), [(18, "requires cluster version 19"), (19, "did not respond")])
+async def test_follower_forwards_only_what_the_current_version_allows(current, error, autojump_clock, monkeypatch):
+    monkeypatch.setattr(RevokeTokens, "since_version", 19)
+
     class Lagging(Driver):
-        version = 10
+        version = 18
 
         async def read_index(self, patient):
             self.version = current

@@ -12,7 +12,8 @@ import trio
 
 from graft import interfaces
 from graft.errors import DiscoveryError
-from graft.member.discovery import GROUP, Peer, PeerChange, RunningDiscovery, open_discovery
+from graft.member.discovery import GROUP, Peer, PeerChange
+from graft.member.discovery.discovery import RunningDiscovery, open_discovery
 from graft.member.discovery.kinds import KINDS
 from tests.support.discovery import WORLDS, MdnsWorld, PluginWorld, World, has_multicast, settings
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS

@@ -11,7 +11,8 @@ import trio
 from trio.testing import MockClock
 
 from graft.errors import DiscoveryError
-from graft.member.discovery import DiscoveryContext, Peer, open_discovery
+from graft.member.discovery import DiscoveryContext, Peer
+from graft.member.discovery.discovery import open_discovery
 from graft.member.discovery.dns import LOOKUP_TIMEOUT_SECONDS, Dns, SystemResolver, make
 from tests.support.discovery import FakeResolver, settings
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS

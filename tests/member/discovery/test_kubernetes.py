@@ -17,7 +17,8 @@ from trio.testing import MockClock
 
 from graft.config import load
 from graft.errors import DiscoveryError
-from graft.member.discovery import DiscoveryContext, Peer, RunningDiscovery, kubernetes
+from graft.member.discovery import DiscoveryContext, Peer, kubernetes
+from graft.member.discovery.discovery import RunningDiscovery
 from graft.member.discovery.kubernetes import REWATCH_DELAY_SECONDS, make
 from graft.security.certs import generate_dev_certificates
 from tests.support.discovery import KubernetesWorld, endpoint_slice, settings

@@ -9,8 +9,6 @@ import pytest
 
 from graft.engine.commands import CLUSTER_VERSION
 from graft.errors import UnknownRun
-from graft.member.cluster.member import ClusterMember
-from graft.member.server import process
 from graft.member.server.process import open_member_process
 from graft.observability.audit import CALLED, AuditRecord
 from graft.service.audit.chains import chain_of
@@ -107,29 +105,6 @@ async def test_a_reader_of_changes_alone_learns_where_the_starts_are(tmp_path):
 
 async def methods_in(client, chain):
     return [json.loads(line)["method"] for line in (await client.audit_page(chain)).entries]
-
-
-async def test_a_setting_keeps_the_traffic_in_changes(tmp_path):
-    async with open_member(tmp_path, **{"observability.audit_traffic_chain": "changes"}) as (serving, client, _):
-        for _ in range(3):
-            await client.signal(await client.start_flow("f"), "go")
-        await serving.audit.flush()
-        methods = await methods_in(client, "changes")
-        assert sum("Start" in method for method in methods) == 3
-        assert methods.count("Workflows/Act") == 6
-        assert await methods_in(client, "traffic") == []
-
-
-@pytest.mark.parametrize(("own", "leaders"), [("traffic", "changes"), ("changes", "traffic")])
-async def test_the_leaders_choice_of_the_chain_overrides_a_members_own(tmp_path, monkeypatch, own, leaders):
-    monkeypatch.setattr(process, "ClusterMember", lambda *args, **kwargs: ClusterMember(*args, **kwargs | declared))
-    declared = {"traffic_chain": leaders}
-    async with open_member(tmp_path, **{"observability.audit_traffic_chain": own}) as (serving, client, _):
-        await until(lambda: serving.member.host.view.meta().traffic_chain)
-        await client.signal(await client.start_flow("f"), "go")
-        await serving.audit.flush()
-        for chain, expected in ((own, 0), (leaders, 3)):
-            assert sum("Start" in method or "Act" in method for method in await methods_in(client, chain)) == expected
 
 
 @pytest.mark.parametrize("method", ["Act", "Cancel", "Retry", "Resume", "Remove", "Attach"])

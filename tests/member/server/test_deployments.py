@@ -8,8 +8,6 @@ import trio
 from attrs import evolve
 
 from graft.api.deployed_flows import deployed_start, package_flow
-from graft.client import Client
-from graft.engine.commands import DeployFlow
 from graft.errors import Rejected, UsageError
 from graft.member.server.restore import restore
 from graft.plan.deployment import DeclaredSchedule
@@ -17,13 +15,11 @@ from graft.raft.driver.driver import RaftDriver
 from graft.service.local import LocalService
 from graft.service.maintenance.blob_collector import filter_referenced
 from graft.service.queries.history import open_history
-from graft.transport.compatibility import missing_method
 from graft.use_cases.analysis.deployment_changes import read_source
-from graft.use_cases.analysis.health import known_flows
 from graft.use_cases.connections.stored_runs import StoredRuns
 from graft_dsl import compile_file
 from tests.member.server.harness import Field
-from tests.support.servers import open_engine, open_services
+from tests.support.servers import open_engine
 from tests.support.waiting import until
 
 
@@ -72,20 +68,6 @@ async def test_rejected_deploys_store_nothing(tmp_path, monkeypatch):
             with pytest.raises(Rejected, match="requires cluster version 11"):
                 await service.deploy(request)
         assert not engine.host.view.scan("plans")
-
-
-async def test_an_older_server_has_no_deployed_flows(tmp_path, monkeypatch):
-    async def unknown(*_):
-        raise missing_method("old")
-
-    def wrap(name, handler):
-        return unknown if name.startswith("Deploy") else handler
-
-    monkeypatch.setattr("graft.member.embedded.engine.CLUSTER_VERSION", DeployFlow.since_version - 1)
-    async with open_engine(tmp_path) as engine, open_services(engine, wrap=wrap) as address, Client(address) as client:
-        assert await known_flows(client, "", 10) == []
-        with pytest.raises(Rejected, match=f"requires cluster version {DeployFlow.since_version}"):
-            await client.start_flow("f")
 
 
 @pytest.mark.slow

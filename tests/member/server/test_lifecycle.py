@@ -18,9 +18,10 @@ from attrs import evolve
 
 from graft.api.json_records import member_record
 from graft.api.starts import Start
+from graft.cli.commands.inspection import inbox
 from graft.client import Client
 from graft.config import Settings
-from graft.engine.commands import CLUSTER_VERSION
+from graft.engine.commands import CLUSTER_VERSION, FLOOR_VERSION
 from graft.engine.driver.host import MAX_WAITING_BYTES
 from graft.errors import GraftError, NotReady, Rejected, StorageError, Unreachable, UsageError
 from graft.member.embedded.engine import open_embedded
@@ -33,6 +34,7 @@ from graft.storage import open_store
 from graft.use_cases.cluster.members import member_health, wait_until_ready
 from graft.use_cases.cluster.server_process import root_cause
 from graft.use_cases.connections.data_directory import has_owner
+from graft.use_cases.connections.location import Location
 from graft.worker import open_hosted_worker
 from graft_dsl import compile_text
 from tests.member.server.harness import FLOW, Field
@@ -550,6 +552,7 @@ async def test_finalizing_an_upgrade_requires_support_from_all_members(
             async with field.open("b", **to_a):
                 await until(lambda: any("b joined the cluster" in line for line in field.lines))
                 await all_up(client, 2)
+                assert not await client.inbox()
                 code, output = await finalize(field, "a")
                 assert code == 2
                 assert f"cannot raise the cluster version from {old} to {new}: b supports only version {old}" in output
@@ -558,6 +561,7 @@ async def test_finalizing_an_upgrade_requires_support_from_all_members(
             monkeypatch.setattr(configuration, "VERSION", new)
             async with field.open("b", **to_a):
                 await all_up(client, 2, version=new)
+                assert [item.kind for item in await client.inbox()] == ["upgrade"]
                 code, output = await finalize(field, "b", "--plan")
                 assert (code, (await client.status()).cluster_version) == (0, old)
                 assert f"version from {old} to {new}, which all members support (a, b)" in output
@@ -589,3 +593,16 @@ async def all_up(client: Client, count: int, *, version: int = 0) -> None:
         return len(members) == count and all(member.live and member.version >= version for member in members)
 
     await until(up)
+
+
+async def test_the_log_and_the_inbox_of_a_single_member_ask_to_finalize(field, monkeypatch):
+    monkeypatch.setattr(configuration, "VERSION", FLOOR_VERSION)
+    async with field.open("a", "a"), field.client("a") as client:
+        assert not await client.inbox()
+    monkeypatch.setattr(configuration, "VERSION", CLUSTER_VERSION)
+    async with field.open("a"), field.client("a") as client:
+        await until(lambda: any("run `graft member finalize-upgrade`" in line for line in field.lines))
+        (item,) = await until(client.inbox)
+        assert "graft member finalize-upgrade" in str(list(inbox.lines(item, 0, Location())))
+        assert (await finalize(field, "a"))[0] == 0
+        assert not await client.inbox()

@@ -15,7 +15,7 @@ import graft
 from graft.api.deployed_flows import deployed_start
 from graft.client.start_requests import generate_run_id
 from graft.client.starts import StartRequests
-from graft.engine.commands import CLUSTER_VERSION, RemoveRuns
+from graft.engine.commands import RemoveRuns
 from graft.errors import NoRoom, UnknownRun, UsageError
 from graft.plan.deployment import RunRetention
 from graft.service.maintenance import early_removal, retention
@@ -175,9 +175,6 @@ async def test_only_successful_tasks_with_a_generated_id_and_no_policy_go(tmp_pa
         await store.client.start_flow("send", delay="30d")
         with monkeypatch.context() as patch:
             patch.setattr(StartRequests, "request", old_request)
-            await store.run()
-        with monkeypatch.context() as patch:
-            patch.setattr("graft.service.starts.GENERATED_IDS_SINCE", CLUSTER_VERSION + 1)
             await store.run()
         expected = {await store.run(), await store.run(alias="latest")}
 

@@ -8,8 +8,6 @@ import pytest
 from standardwebhooks import Webhook
 
 from graft.engine.registries.triggers import MAX_PAST
-from graft.errors import Rejected
-from graft.raft.driver import RaftDriver
 from tests.support.triggers import ECHO, ONE_AT_A_TIME
 from tests.support.web_api import as_user
 from tests.support.webhook_senders import OTHER_SECRET, SCHEMES, SECRET, sign
@@ -208,11 +206,3 @@ async def test_deliveries_stay_in_their_namespace(triggers):
     status = await triggers.status()
     assert [entry.run_id for entry in status.deliveries] == ["", *await triggers.run_ids()]
     assert (status.rejected, (await default.deployment("f")).triggers[0].rejected) == (1, 0)
-
-
-async def test_new_schemes_need_cluster_version_12(triggers, monkeypatch):
-    monkeypatch.setattr(RaftDriver, "version", 11, raising=False)
-    with pytest.raises(Rejected, match="requires cluster version 12"):
-        await deploy(triggers, "slack")
-    await deploy(triggers, "hmac")
-    assert (await triggers.status()).description == "webhook (hmac)"

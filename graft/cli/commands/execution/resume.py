@@ -390,13 +390,9 @@ def resolve(
     """
     if not answers:
         raise UsageError("specify whether the step took effect", hint="--did or --did-not")
-    did = answers[-1]
     if len(set(answers)) > 1:
-        problem = "--did and --did-not are mutually exclusive"
-        if run is None:
-            raise UsageError(problem, hint="--did skips the step; --did-not runs it")
-        # Released scripts may rely on the last one winning.
-        warn(f"{problem}; using the last, {'--did' if did else '--did-not'}")
+        raise UsageError("--did and --did-not are mutually exclusive", hint="--did skips the step; --did-not runs it")
+    did = answers[0]
     if remaining and (did or result or step_name):
         raise UsageError("--remaining requires --did-not, and takes no STEP or --result")
     if selector.is_bulk(has_runs=run is not None):

@@ -10,7 +10,7 @@ import click
 
 from graft import formatting
 from graft.api.json_records import inbox_record
-from graft.api.runs import APP_KINDS
+from graft.api.runs import APP_KINDS, UPGRADE_KIND
 from graft.cli.options.location import location_options
 from graft.cli.options.params import metavar
 from graft.cli.options.stale import stale_option
@@ -118,6 +118,8 @@ def _remedy_lines(item: InboxItem, location: Location) -> Iterator[list[Span]]:
             yield [(f"  curl -d '{{}}' {item.address}", "")]
     elif item.kind == "unplaceable":
         yield [(f"  graft cancel {quote(item.run_id)}{flags}", ""), ("    if no suitable member will join", "dim")]
+    elif item.kind == UPGRADE_KIND:
+        yield [(f"  graft member finalize-upgrade{flags}", ""), ("    after a backup; it cannot be undone", "dim")]
     elif item.kind == REFUSED_ROWS:
         pass  # The remedy is in the app's database.
     elif item.kind in (*APP_KINDS, BLOCKED_SLOTS):

@@ -69,7 +69,8 @@ def check(files: tuple[str, ...], no_certs: bool) -> None:
     Exits with 0 if the files are valid, and 2 otherwise. Missing settings that `graft serve` requires are reported but
     are not errors, since flags or the environment may supply them.
     """
-    from graft.config import load, unfit_for_serving
+    from graft.config import load
+    from graft.config.consistency import unfit_for_serving
     from graft.config.loader import TOP_LEVEL_KEYS
     from graft.config.sources import without_settings
 
@@ -94,7 +95,8 @@ def check(files: tuple[str, ...], no_certs: bool) -> None:
 
 
 def _load(files: tuple[str, ...]) -> Loaded:
-    from graft.config import CONFIG, load
+    from graft.config import load
+    from graft.config.sources import CONFIG
 
     named = os.environ.get(CONFIG)
     return load(files or ((named,) if named else ()), environ=os.environ)

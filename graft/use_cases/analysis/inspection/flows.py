@@ -14,7 +14,7 @@ from graft.errors import UnknownRun
 from graft.plan.undo_blocks import undone_path
 from graft.plan.validators import is_validator
 from graft.statuses import BAD, FINAL
-from graft.use_cases.analysis.health import flow_queues, latest_runs
+from graft.use_cases.analysis.health import latest_runs
 from graft.use_cases.analysis.inspection.records import FlowGrid, FlowTrends, GridCell, GridRow, RunDuration
 from graft.use_cases.analysis.inspection.tree import OutlineTree
 
@@ -47,7 +47,7 @@ async def read_trends(reader: RunReader, name: str, limit: int, now: int) -> Flo
     rate = sum(outcomes) / len(outcomes) if outcomes else None
     period_ms = 0
     if any(run.status not in FINAL for run in runs):
-        queue = next((queue for queue in await flow_queues(reader) or () if queue.flow == name), None)
+        queue = next((queue for queue in await reader.queues() if queue.flow == name), None)
         if queue is not None and queue.succeeded + queue.failed > len(outcomes):
             rate = queue.succeeded / (queue.succeeded + queue.failed)
             period_ms = queue.period_ms

@@ -18,7 +18,7 @@ export const total = (queues: Queue[], count: (queue: Queue) => number) =>
 export function QueueStats({ queues }: { queues: Queue[] }) {
   if (!queues[0]) return null;
   const period = queues[0].period_ms;
-  const note = period ? describePeriod(period) : "needs cluster version 14";
+  const note = period ? describePeriod(period) : "not counted yet";
   const recent = (count: (queue: Queue) => number) => (period ? total(queues, count) : null);
   const times = queues.flatMap((queue) => queue.oldest_queued_at ?? []);
   const waiting = total(queues, (queue) => queue.waiting);

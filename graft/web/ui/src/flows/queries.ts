@@ -22,13 +22,12 @@ export function useFlow(name: string) {
   });
 }
 
-async function fetchQueues(cursor?: string): Promise<Queue[] | null> {
+async function fetchQueues(cursor?: string): Promise<Queue[]> {
   const page = await unwrap(api.GET("/api/v1/queues", { params: { query: { cursor } } }));
-  if (!page.is_counted) return null;
-  return page.next_cursor ? [...page.items, ...((await fetchQueues(page.next_cursor)) ?? [])] : page.items;
+  return page.next_cursor ? [...page.items, ...(await fetchQueues(page.next_cursor))] : page.items;
 }
 
-/** Return the queues of the flows with unfinished or recent runs, once they have loaded. An old member has none. */
+/** Return the queues of the flows with unfinished or recent runs, once they have loaded. */
 export function useQueues({ enabled = true } = {}) {
   return useQuery({ ...LIVE, enabled, queryKey: ["queues"], queryFn: () => fetchQueues() }).data;
 }

@@ -26,6 +26,7 @@ const KINDS: Record<string, [string, Tone, LucideIcon]> = {
   unreplayable: ["Parked by its release", "danger", OctagonAlert],
   blocked_slots: ["All slots blocked", "danger", OctagonAlert],
   refused_rows: ["Refused outbox rows", "danger", OctagonAlert],
+  upgrade: ["Run graft member finalize-upgrade", "warning", CircleHelp],
   store_full: ["Store full", "danger", OctagonAlert],
   reassigned_key: ["Map items changed", "warning", CircleHelp],
   possible_effect: ["May have taken effect", "warning", CircleHelp],

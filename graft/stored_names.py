@@ -1,12 +1,12 @@
-"""The released import paths of modules that have moved.
+"""The module names that stored plans, values and pickles contain, although their modules have moved.
 
-Programs, plug-ins and stored pickles refer to these paths, so they stay importable.
+They stay importable so that stored data opens. They are no aliases for programs: add an entry only for stored data.
 
 An old module is the same object as its successor. An old package is an empty package that forwards attributes instead,
 because with its successor's `__path__`, Python would load a second copy of each submodule.
 
-Names also travel the other way: a member or a job that runs the previous release loads the pickles that this one
-writes, and their digests are part of plan hashes and cache keys. So a module whose objects get stored calls
+New pickles use the same names, because their digests are part of plan hashes and cache keys, and because the previous
+release loads them. So a module whose objects get stored calls
 `keep_released_names`.
 """
 
