@@ -70,6 +70,7 @@ def _test(workspace: Workspace, graft: Path, tally: Tally) -> bool:
         errors.append("\n    | ".join([str(error), *log.read_text().splitlines()[-LOG_TAIL_LINES:]]))
     findings = {
         "WRONG RESULT": tally.wrong_results,
+        "LASTING MISS": tally.lasting_misses,
         "needless miss": tally.needless_misses,
         "needless warning": tally.needless_warnings,
         "useful warning": tally.useful_warnings,
@@ -78,7 +79,7 @@ def _test(workspace: Workspace, graft: Path, tally: Tally) -> bool:
     heading = f"{workspace.project.name}: {tally.runs} runs in {time.monotonic() - started:.0f} s\n"
     lines = [f"  {label}: {text}\n" for label, texts in findings.items() for text in texts]
     print(heading + "".join(lines), flush=True)
-    return not errors and not tally.wrong_results
+    return not (errors or tally.wrong_results or tally.lasting_misses)
 
 
 def _format_row(name: str, tallies: list[Tally]) -> str:

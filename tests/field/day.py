@@ -18,6 +18,12 @@ from tests.field.workspace import Result, ScenarioError, Workspace
 ACTIONS = ("edit-data", "edit-code", "revert", "switch-branch", "change-variable", "upgrade-package", "fail", "retry")
 RERUN_AFTER = ("switch-branch", "upgrade-package", "retry")
 UNCHANGED = Action(affects=[])
+SURROUNDINGS = {
+    "third-run": {},
+    "new-terminal": {"TERM_SESSION_ID": "2", "SSH_AUTH_SOCK": "/run/2", "ATUIN_SESSION": "2", "SHLVL": "7"},
+    "next-job": {"GITHUB_RUN_ID": "2", "RUNNER_NAME": "2", "BUILD_NUMBER": "2", "HOSTNAME": "2", "API_TOKEN": "2"},
+}
+"""The variables of the last runs of a day, in which every step must hit."""
 STEP_END = re.compile(r"^ *[\d.]+s  (\w+) +(succeeded|failed)\b(.*)", re.MULTILINE)
 WARNING = re.compile(r"^ *(?:[\d.]+s  .*?)?\b(?:warning|hint|note): (.*)", re.MULTILINE)
 
@@ -30,6 +36,7 @@ class Tally:
     noisy_runs: int = 0
     expected_hits: int = 0
     wrong_results: list[str] = field(default_factory=list)
+    lasting_misses: list[str] = field(default_factory=list)
     needless_misses: list[str] = field(default_factory=list)
     needless_warnings: list[str] = field(default_factory=list)
     useful_warnings: list[str] = field(default_factory=list)
@@ -96,6 +103,19 @@ def run_day(workspace: Workspace, graft: Path, tally: Tally) -> None:
         tally.compare(run, actual, expected)
         tally.count_misses(run, action, process.stderr)
         tally.count_warnings(run, action, process.stderr)
+    _check_hits(workspace, graft, tally)
+
+
+def _check_hits(workspace: Workspace, graft: Path, tally: Tally) -> None:
+    """Check that the project, which is now unchanged, hits by its third run."""
+    command = f"{shlex.quote(str(graft))} run flow.toml"
+    for _ in range(1 + workspace.project.is_slow):  # The retry was no whole run.
+        workspace.shell(command, workspace.directory, check=True)
+    for run, variables in SURROUNDINGS.items():
+        workspace.env |= variables
+        stderr = workspace.shell(f"{command} --id {run}", workspace.directory, check=True).stderr
+        misses = (step for step, _, detail in STEP_END.findall(stderr) if "taken from" not in detail)
+        tally.lasting_misses += (f"{run}: {step}: {_find_reason(step, stderr)}" for step in misses)
 
 
 def _run_twin(workspace: Workspace, run: str, previous: Result | None) -> Result:

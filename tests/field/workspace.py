@@ -51,6 +51,7 @@ class Workspace:
         self.twin = root / "twin" / "project"
         self.env = {name: value for name, value in os.environ.items() if not name.startswith(RUNNER_PREFIXES)}
         self.env |= ENVIRONMENT | {"PATH": search_path(project), "PACKAGES": str(root / "packages")}
+        self.env["GRAFT_OBSERVE"] = os.environ.get("GRAFT_OBSERVE", "")
         # pytest scans and prunes the temporary directories of its earlier runs, including those of unrelated suites.
         self.env["TMPDIR"] = str(root / "tmp")
 

@@ -5,6 +5,7 @@ A flow has few features, because one fault hides others: a warning about an upst
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from itertools import pairwise
@@ -123,12 +124,9 @@ class Step:
 
     @property
     def has_gap(self) -> bool:
-        """Whether the cache cannot see all that it does. Every function starts a program, the probe."""
-        return self.effect == "cached" and (self.blinds_tracer or self.language == "python")
-
-    @property
-    def rewrites_input_in_python(self) -> bool:
-        return self.language == "python" and bool(self.sharing and self.sharing.reads and self.sharing.write)
+        """Whether the cache cannot see all that it does."""
+        is_untraced = os.environ.get("GRAFT_OBSERVE") == "off" and self.language != "python"
+        return self.effect == "cached" and (self.blinds_tracer or is_untraced)
 
     @property
     def code_file(self) -> str:
@@ -317,7 +315,7 @@ def _choose_files(rng: Random, steps: list[Step], theme: str) -> None:
         for step in steps:
             if step.effect == "cached":
                 step.opener = rng.choice(OPENERS)
-                step.blinds_tracer = theme == "gap" and step.language != "python"
+                step.blinds_tracer = theme == "gap"
     elif theme == "variable":
         first.effect = "cached"
         reader = rng.choice([step for step in steps if step.effect == "cached"])

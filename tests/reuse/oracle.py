@@ -1,6 +1,6 @@
 """The judgement of each command: the promise must hold, and nothing may rerun, be refused or be warned of needlessly.
 
-A warning excuses only the step that it names, and the results that were computed from that step's result.
+No warning excuses a wrong cache hit. One about a kept step excuses only that step, and the results computed from it.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from graft.engine.possible_effects import NOT_UNDONE, UNRESOLVED
 from graft.statuses import NOT_SELECTED
 from tests.reuse import model
-from tests.reuse.caveats import Caveats, is_caveat
 from tests.reuse.clean_runs import (
     Files,
     Result,
@@ -24,13 +23,14 @@ from tests.reuse.clean_runs import (
     read_plan,
     state_notes,
 )
-from tests.reuse.flows import BY_PRODUCTS, ITEMS, Flow, Task
+from tests.reuse.flows import BY_PRODUCTS, ITEMS, VARIABLE, Flow, Task
 from tests.reuse.harness import UNCERTAIN, WAITING, Observation
 from tests.reuse.histories import Command
 from tests.reuse.model import Run
 from tests.reuse.staleness import Staleness
 
 REFUSED = 2
+OVERWRITTEN_EDIT = re.compile(r": (.*) had been edited, and (?:was|were) overwritten")
 FILE_NAME = re.compile(r"\b(?:in|out|code)\d[ab]?\.(?:src|txt|sh|py|d)\b")
 STEP_PATH = re.compile(r"\b(?:(?:group|subflow)\d(?:/step\d)?|step\d(?:\[[ab]\])?)(?![\w.]\w)")
 
@@ -86,7 +86,8 @@ class Oracle:
         self._runs: dict[str, Run] = {}
         self._cache = {task: set() for task in flow.tasks}  # the lineages of the results that the cache must have
         self._writes: list[tuple[str, str, str | None]] = []  # the run, the file and its content, in order
-        self._caveats = Caveats(flow)
+        self._edited: set[str] = set()  # the outputs that the history has overwritten
+        self._setting: str | None = None  # of the inherited variable in the previous command
         self._last_run: tuple[str, Files] | None = None  # the param and the files after a whole, successful run
         self._equal_runs = 0  # how many such runs directly precede the current one, without a change since
 
@@ -120,22 +121,21 @@ class Oracle:
         # The notice about a step that may have taken effect says nothing about stale results.
         lines = [line for line in lines if UNRESOLVED not in line and NOT_UNDONE not in line]
         lines = [line for line in lines if line.lstrip().startswith("warning:")]
-        warnings = [Message.parse(line) for line in lines if not is_caveat(line)]
+        warnings = [Message.parse(line) for line in lines if not OVERWRITTEN_EDIT.search(line)]
 
         _check_exit_code(flow, command, observation, staleness, finished)
         self._check_reruns(command, observation, run, staleness, finished)
         if flow.theme in BY_PRODUCTS:
-            self._check_by_product(command, observation, run)
+            self._check_by_product(observation, run)
+        self._check_third_run(command, observation, run)
         for warning in warnings:
             _check_warning(warning, staleness, finished)
-        self._caveats.note_command(observation)
-        for line in filter(is_caveat, lines):
-            if not self._caveats.is_justified(line, Message.parse(line).paths):
-                raise Violation("needless warning", line)
+        self._edited |= {file for file, text in observation.files_before.items() if "junk" in text}
+        for match in filter(None, map(OVERWRITTEN_EDIT.search, lines)):
+            if not any(file in match[1] for file in self._edited):
+                raise Violation("needless warning", match.string)
         if observation.exit_code == 0:
             _check_outputs(flow, command, observation, run)
-            if self._caveats.lacks_gap_warning(observation, finished & run.results.keys(), run):
-                raise Violation("silent gap", "a cached step was observed only in part")
             for task, files in _find_culprits(flow, command, run, observation):
                 self._check_culprit(command, staleness, warnings, task, files)
                 if command.stale == "fail" and self._is_overwritten(command, observation, files):
@@ -176,6 +176,11 @@ class Oracle:
         self, command: Command, observation: Observation, run: Run, staleness: Staleness, finished: set[Task]
     ) -> None:
         uses_cache = command.verb == "run" and command.option in ("", "--up-to")
+        if (setting := observation.files_before.get(VARIABLE)) != self._setting:  # It counts for every step.
+            self._setting = setting
+            self._cache = {task: set() for task in self._flow.tasks}
+        # These depend on the whole project. They only have to hit in the third equal run.
+        imprecise = self._flow.with_dependents([task for task in self._flow.tasks if task.step.has_gap])
         for task in self._flow.tasks:
             count = observation.labels("run").count(task.label)
             if count > (task in staleness.may_run):
@@ -185,7 +190,7 @@ class Oracle:
                 continue
             if result.is_cache_hit and task.step.effect != "cached":
                 raise Violation("wrong result", f"{task.path} succeeded without running")
-            if count and task.step.effect == "cached" and not task.step.sharing:
+            if count and task.step.effect == "cached" and not task.step.sharing and task not in imprecise:
                 is_intact = all(observation.files_before.get(file) == text for file, text in result.left.items())
                 if uses_cache and is_intact and result.lineage in self._cache[task]:
                     raise Violation("needless rerun", f"{task.path} missed the cache")
@@ -198,8 +203,8 @@ class Oracle:
                 else:
                     self._cache[task].add(result.lineage)
 
-    def _check_by_product(self, command: Command, observation: Observation, run: Run) -> None:
-        """Check that hits leave the shared file as the steps would, and that it costs only one further miss."""
+    def _check_by_product(self, observation: Observation, run: Run) -> None:
+        """Check that hits leave the shared file as the steps would."""
         file = BY_PRODUCTS[self._flow.theme]
         expected = observation.files_before.get(file)
         for task in filter(run.results.__contains__, self._flow.tasks):
@@ -209,13 +214,22 @@ class Oracle:
                 "wrong result", f"expected {file} to be {expected}, got {observation.files_after.get(file)}"
             )
 
+    def _check_third_run(self, command: Command, observation: Observation, run: Run) -> None:
+        """Check that a by-product or a gap costs only one further miss."""
         is_repeated = self._last_run == (command.mode, observation.files_before)
         self._equal_runs = self._equal_runs + 1 if is_repeated else 0
-        is_whole = observation.exit_code == 0 and not command.option and not command.fault
+        is_new = command.verb == "run" and not command.option
+        is_whole = is_new and observation.exit_code == 0 and not command.fault
         self._last_run = (command.mode, observation.files_after) if is_whole else None
         # In a run that leaves out the step that has changed the file, it is a product, which must be rebuilt.
-        is_settled = self._equal_runs >= 2 and not command.option
-        if not is_settled or not all(step.sharing.is_restorable for step in self._flow.steps[:-1]):
+        if self._equal_runs < 2 or not is_new:
+            return
+        has_gap = any(step.has_gap for step in self._flow.steps)
+        if self._flow.theme in BY_PRODUCTS:
+            # Only a trace can tell which of the files are the step's to restore.
+            if has_gap or not all(step.sharing.is_restorable for step in self._flow.steps[:-1]):
+                return
+        elif not has_gap or self._flow.cleanup or any(step.cleanup for step in self._flow.steps):
             return
         for task, result in run.results.items():
             if task.step.effect == "cached" and not result.is_cache_hit:
@@ -227,6 +241,9 @@ class Oracle:
         """Check that Graft dealt with a task that made a successful run differ from a clean one, because of `files`."""
         cause = f"{task.path} is stale because of {', '.join(sorted(files)) or 'its definition'}"
         changed = staleness.changed_files(task)
+        run = self._runs[command.run_id]
+        if command.verb == "run" and not command.fault and task not in run.reused and run.results[task].is_cache_hit:
+            raise Violation("wrong result", f"the hit of {cause}")
 
         def excuses(warning: Message) -> bool:
             # A warning may name only one of several changed files. For a whole map, that may be another item's.

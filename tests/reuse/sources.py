@@ -317,7 +317,10 @@ def _render_module(step: Step) -> str:
         "        paths = sorted(paths[0].iterdir())",
         "    return '+'.join(path.read_text().strip() for path in paths)",
         f"def compute({', '.join(_arguments(step, ''))}):",
-        f"    subprocess.run(['probe', 'run', '{step.name}' + part], check=True)",
+        # Graft does not notice a program that native code starts, so that function has no gap.
+        f"    subprocess.run(['probe', 'run', '{step.name}' + part], check=True)"
+        if step.blinds_tracer
+        else f"    assert not __import__('ctypes').CDLL(None).system(b'probe run {step.name}' + part.encode())",
     ]
     if step.sharing:
         lines.append("    shared = Path(read(['shared.name']))")

@@ -21,7 +21,7 @@ from graft.storage.blobs import BlobDirectory
 from graft.worker import Outcome
 from graft.worker.assignment import CacheHit
 from graft.worker.cache.digests import FileDigests
-from graft.worker.cache.keys import key_of
+from graft.worker.cache.keys import CacheKey
 from graft.worker.files.access import AbandonFlag
 from tests.support.attempts import Bench, const, everywhere, everywhere_in_ci
 
@@ -164,7 +164,9 @@ async def key(bench: Bench, action: Any, parts: tuple[Any, ...], **node: Any) ->
         def evaluate(self, tree: Any) -> Any:
             return bench.programs[tree](bench.values.__getitem__)
 
-    return await key_of(Attempt())  # type: ignore[arg-type]
+    key = CacheKey(Attempt())  # type: ignore[arg-type]
+    await key.read()
+    return key.parts
 
 
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
@@ -177,7 +179,7 @@ def test_keys_are_equal_exactly_when_inputs_are(one: Any, other: Any) -> None:
     for value in (one, other):
         bench.values["x.out"] = value
         cache_keys = [trio.run(key, bench, ExecAction(("list", X)), (part,)) for part in ("inputs", X)]
-        assert [name for ((name, _),) in cache_keys] == ["inputs", "${ x.out }"]
+        assert [name for (name, _), _rules in cache_keys] == ["inputs", "${ x.out }"]
         keys.append(cache_keys)
     same = msgspec.json.encode(one) == msgspec.json.encode(other)
     assert (keys[0] == keys[1]) == same

@@ -334,7 +334,7 @@ class ExternalRunner:
     async def _run(self, task: _Task, local: Callable[[Assignment, Settle], None]) -> None:
         with task.scope:
             try:
-                outcome = await self._cached_outcome(task, local) or await self._job_outcome(task)
+                outcome = await self._outcome(task, local)
             except Exception as error:  # if the job may run, this only detaches the attempt
                 outcome = _rejection(task, unwrap_group(error))
         if task.scope.cancel_called:
@@ -349,13 +349,20 @@ class ExternalRunner:
                 self._reaper.unstarted.add(task.handle.key)
         task.settle(task.assignment, outcome)
 
-    async def _cached_outcome(self, task: _Task, local: Callable[[Assignment, Settle], None]) -> Outcome | None:
+    async def _outcome(self, task: _Task, local: Callable[[Assignment, Settle], None]) -> Outcome:
+        """Return the step's cached result, or else that of its job."""
         if task.assignment.recall is None or task.attempt.may_run or task.is_cancelled:
-            return None
+            return await self._job_outcome(task)
         send, receive = trio.open_memory_channel[Outcome](1)
         local(replace(task.assignment, cache_only=True), lambda _, outcome: send.send_nowait(outcome))
-        outcome = await receive.receive()
-        return outcome if outcome.status == "succeeded" or outcome.lacks else None
+        lookup = await receive.receive()
+        if lookup.status == "succeeded" or lookup.lacks:
+            return lookup
+        # Later lookups happen here too, so the result depends on this member's variables and files.
+        outcome = await self._job_outcome(task)
+        return (
+            replace(outcome, dependencies=outcome.dependencies + lookup.dependencies) if outcome.cache_key else outcome
+        )
 
     async def _job_outcome(self, task: _Task) -> Outcome:
         """Wait until the end of the job is confirmed, however long the step is uncertain."""

@@ -18,6 +18,7 @@ from graft.service.queries import run_index
 from graft.storage.blobs import BlobDirectory
 from graft.storage.directory import FILES, LOGS
 from graft.storage.failures import translate
+from graft.worker.cache.local_store import remove_copies
 from graft.worker.logs.store import LogStore, open_regular
 
 COMPLETION_MARKER: Final = "encrypted-files"
@@ -26,9 +27,12 @@ COMPLETION_MARKER: Final = "encrypted-files"
 def encrypt_files(data: Path) -> None:
     """Encrypt existing files if `data` has a keyring. Call this before any step runs. Raises StorageError."""
     key = file_key(data / FILES)
-    if not key or (data / COMPLETION_MARKER).exists():
+    if not key:
         return
     try:
+        remove_copies(data, includes_edits=True)
+        if (data / COMPLETION_MARKER).exists():
+            return
         BlobDirectory(data / FILES).encrypt_existing()
         LogStore(data / LOGS).clear_aside()
         for directory in (data / LOGS).glob("*"):

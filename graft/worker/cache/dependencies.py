@@ -16,12 +16,12 @@ kind         the result is valid while
 `cwd`        the working directory is the same, so relative names lead to these files
 `output`     the file that the step wrote is intact, if anyone may rely on it
 `appended`   no step has replaced or removed this file, to which the step has appended
-`updated`    likewise for a file that a command has updated in place. Any other change only causes a warning
+`updated`    likewise for a file that a command has updated in place. Only a later cached step may change it
 `directory`  always: a hit creates this directory if it is missing
 `own`        always: it only marks one of the step's own files
 ===========  ==========================================================================================
 
-The modules `inherited_variables`, `installed` and `folding` add further kinds. A release ignores unknown ones.
+The modules `observation`, `installed` and `folding` add further kinds.
 
 A command's entries for the run's scratch directory have the prefix `scratch-`, and paths relative to that.
 
@@ -48,11 +48,6 @@ from graft.worker.cache.footprints import FileUse, Footprint, content_digest
 from graft.worker.cache.rules import State
 from graft.worker.cache.values import digest_of
 from graft.worker.files.access import AbandonFlag
-
-# Markers, which describe the record as a whole.
-SEEN: Final = ("seen:", b"")  # The step was observed.
-GAP: Final = ("gap:", b"")  # It may have used files that were not seen.
-NATIVE_UNSEEN: Final = ("native:unseen", b"")  # Likewise, through a library that opens them natively.
 
 SCRATCH_PREFIX: Final = "scratch-"
 NAME_BYTES: Final = 6  # of the digest of each name in a listing
@@ -168,7 +163,7 @@ def digest_state(kind: str, path: str, state: State, own: Set[str], abandoned: A
         return digest_of(sorted(ascii(name) for name in state if os.path.join(path, name) not in own))
     if kind == "link":
         return digest_of(ascii(state))
-    if kind == "updated":  # Hashing a database would cost too much for a warning.
+    if kind == "updated":  # Hashing a database would cost too much.
         return digest_of(state_of("database", path))
     if kind == "tree":
         files = FileReference(Path(path), "input").files()

@@ -105,6 +105,14 @@ class Software:
             entries += (f"{_PACKAGE}{location}:{_quote(name)}" for name in names.difference(OWN_NAMES))
         return {entry: self._digest(entry) for entry in entries}
 
+    def of_unseen(self, programs: Iterable[str]) -> dict[str, bytes]:
+        """Return the entries of a step with a gap, which may have used any package of the environments in its reach."""
+        names = [name for name in sorted({"python", "python3", *map(os.path.basename, programs)}) if self._which(name)]
+        prefixes = {*map(self._prefix, names), *(str(file.parent) for file in Path(self._base).glob("*/pyvenv.cfg"))}
+        sites = (site for prefix in prefixes for site in Path(prefix).glob("lib/python*/site-packages"))
+        entries = (f"{_PACKAGE}{_quote(self._portable_name(str(site), names))}:{_quote(_ALL)}" for site in sites)
+        return {entry: self._digest(entry) for entry in entries}
+
     def of_function(self, modules: Set[str]) -> dict[str, bytes]:
         """Return the entries of a function that imports some top-level `modules`.
 

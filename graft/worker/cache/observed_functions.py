@@ -9,11 +9,10 @@ from typing import TYPE_CHECKING, Final
 from graft.ids import KeyParts
 from graft.worker.assignment import CacheHit
 from graft.worker.cache.accesses import running, state_of
-from graft.worker.cache.dependencies import NATIVE_UNSEEN, SEEN
 from graft.worker.cache.file_references import FileReference, is_data_directory
 from graft.worker.cache.imported_modules import imported_libraries
 from graft.worker.cache.keys import CacheKey, Uncacheable
-from graft.worker.cache.observation import AccessesByPath, Observation
+from graft.worker.cache.observation import AccessesByPath, Observation, extent_of
 from graft.worker.cache.retained_reads import inherited_accesses, may_open_natively
 from graft.worker.cache.rules import State, is_newer
 from graft.worker.cache.values import digest_of
@@ -25,7 +24,6 @@ if TYPE_CHECKING:
     from graft.worker.python.current_step import PythonStep
 
 _CWD: Final = "cwd:"
-_NATIVE: Final = ("native:", b"")
 
 
 class FunctionObservation(Observation):
@@ -45,20 +43,13 @@ class FunctionObservation(Observation):
     def roots(self) -> tuple[str, ...]:
         return self._observer.roots
 
-    @property
-    def native_problem(self) -> str:
-        """The reason why some native opens may not have been seen, or ""."""
-        return self._observer.native_problem
-
     def are_inputs_current(self, cached: CacheHit) -> bool:
-        if SEEN not in cached.dependencies:
-            return False
-        if _NATIVE not in cached.dependencies and may_open_natively(self._step, self._function):
+        if may_open_natively(self._step, self._function) and not extent_of(cached).is_native:
             return False
         if dict(cached.dependencies).get(_CWD) not in (None, b"", self._directory):
             self._changed = _CWD
             return False
-        return self._compare(cached)
+        return super().are_inputs_current(cached)
 
     def finish(self, result: bytes) -> KeyParts:
         self._observer.stop_recording()  # before Graft opens the files itself
@@ -67,7 +58,7 @@ class FunctionObservation(Observation):
         accesses = self._collect_accesses()
         if self._observer.is_outdated:
             raise Uncacheable("its modules were reloaded while the step ran")
-        self._derive(accesses, result, is_traced=False)
+        self._derive(accesses, result, self._observer.native_problem, is_traced=False)
 
         in_key = self._key.files | set(map(os.path.realpath, self._attempt.files.staged))  # the latter by their hashes
         covered = {path for path in accesses if os.path.realpath(path) in in_key}
@@ -77,24 +68,20 @@ class FunctionObservation(Observation):
         parts = self._encode(covered, covered)
         if any(digest and not name.endswith(".py") for name, digest in parts.items()):
             parts[_CWD] = self._directory
-        # A job's result is looked up on a member, which has other variables and packages.
+        # A job's result is looked up on a member, which has other packages.
         if not self._attempt.resources.settings.is_job:
-            parts |= self._environment_entries()
-
-        markers = [SEEN]
-        if self._observer.is_native:
-            markers.append(_NATIVE)
-        if self.native_problem:
-            markers.append(NATIVE_UNSEEN)
-        return self._with_markers(parts, *markers)
-
-    def _environment_entries(self) -> dict[str, bytes]:
+            parts |= self._software_entries()
         files = {entry.path for entry in self.record.entries if entry.kind == "file" and entry.state}
-        variables, _ = self._search_sources(files.union(map(str, self._key.modules)))
+        names, _ = self._search_sources(files.union(map(str, self._key.modules)))
+        is_connected = any("connect" in kinds for kinds in accesses.values())
+        return self._complete(parts, names, is_connected=is_connected, is_native=self._observer.is_native)
+
+    def _software_entries(self) -> dict[str, bytes]:
         libraries = imported_libraries(self._function.target, self._attempt.assignment.base, self._key.modules)
         software = self._software()
         programs = software.of_command(self._observer.programs, {}, set())
-        return variables | programs | software.of_function(libraries | self._observer.libraries)
+        unseen = software.of_unseen(self._observer.programs) if self.record.gaps else {}
+        return programs | unseen | software.of_function(libraries | self._observer.libraries)
 
     def _collect_accesses(self) -> AccessesByPath:
         """Merge the step's own accesses, those that its modules retain, and its arguments' files, in that order."""

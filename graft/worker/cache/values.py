@@ -20,6 +20,14 @@ from graft.worker.failures import StepFailure
 DIGEST_BYTES: Final = 16
 MAX_NAME: Final = 200  # characters of an expression
 
+# The names of a record's entries that are no files (see `graft.worker.cache.observation`).
+EXTENT: Final = "extent:observation"
+VARIABLES: Final = "variables:environment"
+PROJECT: Final = "project:."
+
+IGNORE_VARIABLE: Final = "GRAFT_CACHE_IGNORE"
+IGNORE_HINT: Final = f"if that does not affect the result, list it in {IGNORE_VARIABLE}"
+
 
 def input_values(node: Node, evaluate: Callable[[Tree], Any], lookup: Callable[[str], Any]) -> dict[str, Any]:
     """Return the action's evaluated inputs, plus a function's map item and a loop's index."""

@@ -14,9 +14,6 @@ from graft.worker.cache.file_references import FileReference
 from graft.worker.files.access import AbandonFlag
 
 MAX_SOURCE_BYTES: Final = 1024 * 1024
-MACHINE_VARIABLES: Final = re.compile(r"GRAFT_.*|PATH|HOME|USER|HOSTNAME|TMPDIR|(?:OLD)?PWD")
-CREDENTIAL_VARIABLES: Final = re.compile(r".*(?:TOKEN|SECRET|PASSW|CREDENTIAL).*|.*(?:KEY|PASS)")
-"""Inherited variables that stay out of keys, because tokens rotate. That is a guess, so a hit names them."""
 LITERAL_READ: Final = re.compile(
     r"""(?:environ|getenv|\benv|\bENV)(?:\.get|\.fetch)?[\[({.]\s*\\?["']?([A-Za-z_]\w*)"""
 )

@@ -9,7 +9,7 @@ Everything here blocks.
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -34,14 +34,19 @@ def is_recording_periods(assignment: Assignment) -> bool:
     return assignment.workspace.is_shared and os.access(assignment.workspace.ledger + _MARKER, os.F_OK)
 
 
+def run_digest(assignment: Assignment) -> str:
+    """Return a name for the attempt's run, which changes when that is retried or resumed."""
+    workspace = assignment.workspace
+    return short_digest(f"{workspace.scratch!r} {workspace.since_ns} {assignment.token >> 32}")
+
+
 def record_period(assignment: Assignment, locks: OutputLocks, since_ns: int) -> None:
     """Record that a step has run until now, if its run has had a cached step."""
-    workspace = assignment.workspace
     if not is_recording_periods(assignment):
         return
     node = assignment.root_node
     kind = _CACHED if assignment.node.cache else ""
-    run = short_digest(f"{workspace.scratch!r} {workspace.since_ns} {assignment.token >> 32}")
+    run = run_digest(assignment)
     with suppress(OSError):
         directory = locks.directory().with_name(PERIODS_DIRECTORY)
         link = directory / f"{_prefix(assignment)}{short_digest(node)}-{run}{kind}"
@@ -56,6 +61,21 @@ def periods_of(
     assignment: Assignment, locks: OutputLocks, nodes: Collection[str] | None, *, only_cached: bool = False
 ) -> Iterator[range]:
     """Yield the periods, in nanoseconds, of some root nodes or of all, in the runs of the attempt's data directory."""
+    return (period for _, period in _read_periods(assignment, locks, nodes, only_cached))
+
+
+def periods_since(
+    assignment: Assignment, locks: OutputLocks, times: Mapping[str, int], *, only_cached: bool = False
+) -> Iterator[range]:
+    """Yield the periods of some runs, each from the time that `times` has for its `run_digest`."""
+    for run, period in _read_periods(assignment, locks, None, only_cached):
+        if run in times:
+            yield range(max(period.start, times[run]), period.stop)
+
+
+def _read_periods(
+    assignment: Assignment, locks: OutputLocks, nodes: Collection[str] | None, only_cached: bool
+) -> Iterator[tuple[str, range]]:
     names = [""] if nodes is None else map(short_digest, nodes)
     prefixes = tuple(_prefix(assignment) + name for name in names)
     with suppress(OSError):
@@ -63,7 +83,7 @@ def periods_of(
         for name in os.listdir(directory):
             is_selected = name.startswith(prefixes) and (name.endswith(_CACHED) or not only_cached)
             if is_selected and (entry := read_entry(directory / name)):
-                yield range(entry.ctime_ns, os.lstat(directory / name).st_mtime_ns + 1)
+                yield entry.run, range(entry.ctime_ns, os.lstat(directory / name).st_mtime_ns + 1)
 
 
 def _prefix(assignment: Assignment) -> str:

@@ -18,6 +18,7 @@ from attrs import frozen
 from graft import version
 from graft.errors import UsageError
 from graft.platform.privileges import command_as, missing_capabilities
+from graft.worker.cache.values import IGNORE_VARIABLE
 from graft.worker.failures import YIELD_VARIABLE
 
 ALLOWED = (
@@ -118,8 +119,8 @@ def host_environment(
     """Build a host's environment from the allowlist, the `passed` patterns and the `configured` variables."""
     inherited = {name: value for name, value in parent.items() if _matches(name, ALLOWED) or _matches(name, passed)}
     inherited = {name: value for name, value in inherited.items() if not _matches(name, DENIED)}
-    if YIELD_VARIABLE in parent:  # the one setting of the member that hosts apply
-        inherited[YIELD_VARIABLE] = parent[YIELD_VARIABLE]
+    # These are the settings of the member that hosts apply.
+    inherited |= {name: parent[name] for name in (YIELD_VARIABLE, IGNORE_VARIABLE) if name in parent}
     if identity is not None:
         inherited |= identity.variables
     return with_graft_on_path({**inherited, **configured})

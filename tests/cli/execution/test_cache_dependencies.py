@@ -92,7 +92,7 @@ def test_each_task_depends_on_the_files_that_it_used(graft, write):
     assert run(graft, "flow.toml") == (dict.fromkeys(names, "1"), set())
     write("unrelated", "")
     edits.pop("plain")("2")
-    assert run(graft, "flow.toml") == (dict.fromkeys(names, "1") | {"plain": "2"}, names - {"plain"})
+    assert run(graft, "flow.toml") == (dict.fromkeys(names, "1") | {"plain": "2"}, names - {"plain", "command"})
     assert "it ran because `plain` changed since" in graft("explain", "last", "plain").out
     for edit in (edits | created).values():
         edit("2")

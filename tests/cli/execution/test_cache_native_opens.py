@@ -188,17 +188,14 @@ def exhaust_watches(self, path, mask):
     ],
     ids=["macOS", "watches", "directories"],
 )
-def test_each_run_warns_if_opens_cannot_be_seen(graft, project, monkeypatch, target, name, value, reason):
+def test_unseen_opens_are_a_gap(graft, project, write, monkeypatch, target, name, value, reason):
     monkeypatch.setattr(target, name, value)
     write_flow("natives", ["plain"])
-    first, second = (graft("run", "flow.toml", "-q").err for _ in range(2))
-    assert "warning: plain: the cache may miss changes" in first
-    assert reason in first
-    assert "warning: plain: the cache may miss changes" in second
-    flow = Path("flow.toml")
-    flow.write_text(flow.read_text().replace("'1d'", "{ key = ['inputs', 'code', 'file:data'], ttl = '1d' }"))
-    for _ in range(2):
-        assert "warning" not in graft("run", "flow.toml", "-q").err
+    graft("run", "flow.toml")
+    assert reason in graft("logs", "last").out
+    assert "taken from" in graft("run", "flow.toml").err
+    write("unrelated", "")
+    assert "unrelated had changed" in graft("run", "flow.toml").err
 
 
 def test_an_overflow_of_the_queue_is_reported(tmp_path):

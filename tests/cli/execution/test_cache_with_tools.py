@@ -15,6 +15,7 @@ import pytest
 from graft.platform import file_tracing
 from graft.platform.mounts import tracks_mapped_writes
 from graft.worker.cache.accesses import is_outside_data
+from graft.worker.cache.project import Project
 
 pytestmark = pytest.mark.skipif(bool(file_tracing.find_obstacle()), reason=file_tracing.find_obstacle())
 
@@ -51,30 +52,15 @@ def chain(graft, write):
 # Gaps
 
 
-def test_an_incomplete_trace_counts_and_its_hits_warn_in_one_line(chain, write):
-    script = f"{PYTHON} -c 'import ctypes; ctypes.CDLL(None).syscall(425, 0, 0)'; cat data"
-    run = chain(a=script, b=script)
-    write("data", "old")
+def test_an_incomplete_trace_depends_on_the_whole_project(chain, write):
+    run = chain(a=f"{PYTHON} -c 'import ctypes; ctypes.CDLL(None).syscall(425, 0, 0)'; mkdir -p out; date +%N > out/x")
     run()
-    assert run() == {"a", "b"}
-    (warning,) = run.warnings
-    assert "has not seen all the files" in warning
-    write("data", "new")
-    run()
-    assert run.outputs == {"a": "new", "b": "new"}
+    assert (run(), run.warnings) == ({"a"}, [])
+    write("unrelated", "")
+    assert [run(), run()] == [set(), {"a"}]
 
 
-@pytest.mark.parametrize(
-    ("remedy", "warnings"), [("", 1), (", observe = false", 0), (", key = ['code', 'file:a.txt']", 0)]
-)
-def test_the_hit_of_an_untraced_command_warns_until_that_is_dealt_with(chain, remedy, warnings):
-    run = chain(a="true || gdb", named="a", options=f"cache = {{ ttl = '1d'{remedy} }}")
-    run()
-    assert run() == {"a"}
-    assert len(run.warnings) == warnings
-
-
-def test_what_a_command_read_before_its_restart_keeps_counting(chain, write):
+def test_the_inputs_of_a_command_that_was_started_again_count(chain, write):
     run = chain(a=f"cat data; {PYTHON} -c 'import ctypes; ctypes.CDLL(None).ptrace(0, 0, 0, 0)'")
     for text in "123":
         write("data", text)
@@ -83,7 +69,7 @@ def test_what_a_command_read_before_its_restart_keeps_counting(chain, write):
 
 
 @pytest.mark.parametrize("experiment", ["true", "false"])
-def test_a_hit_warns_if_a_server_has_since_seen_another_version(chain, experiment):
+def test_a_step_runs_again_if_a_server_has_since_seen_another_version(chain, experiment):
     connect = f"""{PYTHON} -c 'import socket; socket.socket(socket.AF_UNIX).connect("db")'"""
     with socket.socket(socket.AF_UNIX) as server:
         server.bind("db")
@@ -91,13 +77,92 @@ def test_a_hit_warns_if_a_server_has_since_seen_another_version(chain, experimen
         run = chain(load=connect)
         run()
         assert run() == {"load"}
-        [gap] = run.warnings  # The server is a process of the same user, and so may read the project's files.
-        assert "has not seen all the files" in gap
         chain(load=f"{connect}; {experiment}")(code=int(experiment == "false"))
-        assert chain(load=connect)() == {"load"}
-        assert "--from load" in run.messages
-        run("--from", "load")
-        assert (run(), run.warnings) == ({"load"}, [gap])
+        assert chain(load=connect)() == set()
+        assert run() == {"load"}
+
+
+@pytest.fixture
+def untraced(monkeypatch):
+    monkeypatch.setenv("GRAFT_OBSERVE", "off")
+
+
+def test_a_file_that_only_later_steps_write_costs_no_hit_but_its_edit_does(chain, write, untraced):
+    run = chain(build="echo 1 > app", report="date +%N > report; touch report-$RANDOM$RANDOM.csv", uncached=["report"])
+    assert [run(), run(), run(), run()] == [set(), set(), {"build"}, {"build"}]
+    write("report", "by hand")
+    assert run() == set()
+
+
+@pytest.mark.parametrize("editor", ["build", "slow"])
+@pytest.mark.parametrize("file", ["data.csv", "main.c"])
+def test_an_edit_in_the_middle_of_a_run_is_not_taken_for_the_flows_work(chain, write, untraced, editor, file):
+    write(file, "")
+    scripts = {"build": f"wc -l < {file}", "slow": "true"}
+    scripts[editor] += f"; echo >> {file}"  # as if the user had saved it meanwhile
+    run = chain(**scripts, uncached=["slow"])
+    for count in range(5 if file == "main.c" else 3):
+        assert (run(), run.outputs["build"]) == (set(), str(count))
+
+
+def test_an_untraced_step_runs_again_if_a_later_one_changes_its_output(chain, untraced):
+    run = chain(head="echo head > table", rows="echo row >> table", uncached=["rows"])
+    for _ in range(5):
+        run()
+        assert Path("table").read_text() == "head\nrow\n"
+
+
+def test_untraced_steps_that_share_a_log_hit_by_their_third_run(chain, untraced):
+    run = chain(seed="date +%N >> log", models="date +%N >> log")
+    assert [run(), run(), run(), run()][2:] == [{"seed", "models"}] * 2
+
+
+def test_an_untraced_step_depends_on_the_repository_and_on_installed_packages(chain, untraced):
+    os.system("git init -q")
+    install(Path(".venv"), "solver", 1)
+    run = chain(a="true")
+    commit = "git -c user.name=a -c user.email=a@example.com commit -qm first"
+    run()
+    for change in ("git add a.txt", commit, "git tag v1", "cd .venv/lib/*/site-packages; mkdir new-1.dist-info"):
+        assert run() == {"a"}
+        subprocess.run(change, shell=True, check=True)
+        assert run() == set(), change
+
+
+def test_the_items_of_an_untraced_map_share_their_searches_of_the_project(graft, write, untraced, monkeypatch):
+    searches = []
+    scan = Project._scan
+    monkeypatch.setattr(Project, "_scan", lambda self: searches.append(1) or scan(self))
+    write("work", "echo $1 > out-$1")
+    write("flow.toml", "nodes.a = { for_each = '${ range(8) }', exec = ['sh', 'work', '${ item }'], cache = '1d' }")
+    for _ in range(3):
+        searches.clear()
+        result = graft("run", "flow.toml")
+    assert (graft("events", "last").out.count("taken from"), len(searches)) == (8, 1), result.err
+    os.unlink("out-3")
+    graft("run", "flow.toml")
+    assert Path("out-3").exists()
+
+
+def test_an_untraced_step_in_a_huge_project_is_cached_only_if_it_lists_its_inputs(chain, untraced, monkeypatch):
+    monkeypatch.setattr("graft.worker.cache.project.MAX_PROJECT_FILES", 1)
+    run = chain(a="true")
+    assert [run(), run()] == [set(), set()]
+    assert "list its inputs in its key" in run.messages
+    chain(a="true", options="cache = { ttl = '1d', key = ['code', 'file:a.txt'] }")()
+    assert run() == {"a"}
+
+
+# Databases
+
+
+def test_a_database_that_the_step_itself_has_since_changed_is_a_miss(chain, write):
+    write("db", "0")
+    run = chain(load="cat version 1<> db", report="cat db; printf %s $(cat db) 1<> db", named=["load"])
+    for version in "1121":
+        write("version", version)
+        run()
+        assert Path("db").read_text() == version
 
 
 # Software
@@ -267,6 +332,20 @@ def test_a_step_that_runs_finds_the_files_of_an_earlier_hit(chain, write):
     assert (run(), run.warnings) == ({"extract", "report"}, [])
     shutil.rmtree(".graft/cache/by-products")
     assert "extract" not in run()
+
+
+@pytest.mark.parametrize("is_encrypted", [False, True])
+def test_no_copy_outlives_the_cache_or_escapes_encryption(graft, chain, write, monkeypatch, is_encrypted):
+    if is_encrypted:
+        write("master.key", os.urandom(32).hex())
+        os.chmod("master.key", 0o600)
+        monkeypatch.setenv("GRAFT_ENCRYPTION__KEY_FILE", os.path.abspath("master.key"))
+    run = chain(decrypt="echo secret > clear", use="rm clear", uncached=["use"])
+    run()
+    run()
+    assert len(list(Path().glob(".graft/cache/by-products/*"))) == (not is_encrypted)
+    assert graft("cache", "rm", "flow/decrypt").code == 0
+    assert not list(Path().glob(".graft/cache/by-products/*"))
 
 
 def test_restored_by_products_have_their_times_and_modes(chain):

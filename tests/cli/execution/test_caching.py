@@ -95,7 +95,7 @@ def test_list_and_clear_cached_results(prices: Prices) -> None:
     assert (first["node"], first["run"], list(first["parts"])) == (
         "prices/fetch",
         "r1",
-        ["inputs", "code", "file:data/*.csv"],
+        ["inputs", "code", "file:data/*.csv", "cache rules"],
     )
     assert prices.graft("cache", "ls", "price").err == "no results are cached\n"
     assert prices.graft("cache", "rm").code == 2

@@ -15,8 +15,7 @@ from graft.platform import file_tracing
 pytestmark = pytest.mark.skipif(bool(file_tracing.find_obstacle()), reason=file_tracing.find_obstacle())
 
 HIDDEN = 'eval "$(cat hidden)"'  # No parser can tell what this command does.
-UNOBSERVED = "the command was not observed, because"
-PARTLY_OBSERVED = "the command was observed only in part, because"
+GAP = "the cached result depends on the whole project, because"
 
 
 @pytest.fixture
@@ -38,6 +37,7 @@ def step(graft, write):
         result = graft("run", "flow.toml", *options)
         assert result.code == 0, result.err
         run.messages = " ".join(result.err.split())
+        run.log = lambda: graft("logs", "last").out
         return json.loads(result.out)["a"], "taken from" in result.err
 
     return define
@@ -194,7 +194,7 @@ def test_a_file_that_another_process_changes_meanwhile_prevents_caching(graft, w
     assert "not cached: data changed while the step ran" in graft("run", "flow.toml").err
 
 
-def test_a_command_that_updates_a_database_stays_cached(step, write):
+def test_a_command_that_updates_a_database_hits_until_that_changes(step, write):
     insert = (
         "with sqlite3.connect('db') as db, open('row') as row: db.execute('INSERT INTO t VALUES (?)', [row.read()])"
     )
@@ -203,12 +203,10 @@ def test_a_command_that_updates_a_database_stays_cached(step, write):
     with closing(sqlite3.connect("db", isolation_level=None)) as db:
         db.execute("CREATE TABLE t (x)")
         run()
-        assert "the command updates db in place" in run.messages
+        assert run() == ("", True)
         db.execute("INSERT INTO t VALUES ('of another step')")
-    assert run() == ("", True)
-    assert "db has changed, but the cache ignores that" in run.messages
-    write("row", "2")
     assert run() == ("", False)
+    assert "db was missing or had changed" in run.messages
 
 
 def test_a_retry_reruns_a_command_whose_unnamed_input_has_changed(graft, write):
@@ -252,11 +250,10 @@ def test_observation_can_be_turned_off(step, write, monkeypatch, switch):
         monkeypatch.setenv("GRAFT_OBSERVE", "off")
     write("data", "old")
     assert run() == ("TracerPid:\t0\nold", False)
-    assert "warning" not in run.messages
-    write("data", "new")
     assert run() == ("TracerPid:\t0\nold", True)
-    monkeypatch.delenv("GRAFT_OBSERVE", raising=False)
-    assert step(hidden=command)()[0].endswith("new")
+    write("data", "new")
+    assert run() == ("TracerPid:\t0\nnew", False)
+    assert "data had changed, and Graft cannot see whether the step reads it" in run.messages
 
 
 def test_only_a_command_has_the_key_observe(graft, write):
@@ -264,56 +261,55 @@ def test_only_a_command_has_the_key_observe(graft, write):
     assert "`observe` applies only to commands" in graft("check", "flow.toml").err
 
 
-def test_a_map_says_once_that_it_falls_back(graft, write, monkeypatch):
-    monkeypatch.setattr(file_tracing, "find_obstacle", lambda: "this is a Mac")
-    write("flow.toml", "nodes.a = { for_each = [1, 2, 3], exec = ['echo', '${ item }'], cache = '1d' }")
-    assert graft("run", "flow.toml", "--id", "r").code == 0
-    assert graft("logs", "r").out.count(f"{UNOBSERVED} this is a Mac") == 1
-
-
 def test_io_uring_is_a_gap(step):
     run = step(python="import ctypes\nctypes.CDLL(None).syscall(425, 0, 0)")
     run()
-    assert f"{PARTLY_OBSERVED} it uses io_uring" in run.messages
+    assert f"{GAP} it uses io_uring" in run.log()
 
 
-def test_a_command_that_traces_starts_again_unobserved_only_once(step, write):
-    source = """
-        import ctypes
-        with open("starts", "a") as starts: print("start", file=starts)
-        print(ctypes.CDLL(None).ptrace(0, 0, 0, 0))
-    """
-    run = step(python=source)
+TRACE = f"{sys.executable} -S -c 'import ctypes; print(ctypes.CDLL(None).ptrace(0, 0, 0, 0))'"
+
+
+def test_a_command_that_has_only_overwritten_files_starts_again_unobserved_once(step):
+    run = step(hidden=f"echo 1 > made; echo 2 >> made; cp made temporary; mv temporary moved; {TRACE}")
     assert run() == ("0", False)
-    assert "started again unobserved, because it traces a process itself" in run.messages
-    assert run() == ("0", True)
+    assert "started again unobserved, because it traces a process itself" in run.log()
     assert run("--no-cache") == ("0", False)
-    assert Path("starts").read_text().count("start") == 3
+    assert "started again" not in run.log()
+
+
+@pytest.mark.parametrize("effect", ["echo row >> ledger", "sed -i s/^/row/ ledger"])
+def test_a_command_that_has_done_more_fails_instead(graft, step, write, effect):
+    write("ledger", "\n")
+    step(hidden=f"{effect}; {TRACE}")
+    result = graft("run", "flow.toml")
+    assert result.code == 1
+    assert "would repeat its change to ledger; turn observation off with `observe = false`" in result.err
+    assert Path("ledger").read_text().count("row") == 1
 
 
 def test_a_command_that_names_a_debugger_is_not_observed(step):
     run = step("grep TracerPid /proc/self/status; true || gdb")
     assert run() == ("TracerPid:\t0", False)
-    assert f"{UNOBSERVED} it runs gdb" in run.messages
+    assert f"{GAP} it runs gdb" in run.log()
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a program away")
-@pytest.mark.parametrize(("command", "starts"), [("eval $(echo ./id) -u", 2), ("./id -u", 1)])
-def test_a_setuid_program_gets_its_user(step, command, starts):
+@pytest.mark.parametrize("command", ["eval $(echo ./id) -u", "echo start >> starts; ./id -u"])
+def test_a_setuid_program_gets_its_user(step, command):
     if os.statvfs(".").f_flag & os.ST_NOSUID:
         pytest.skip("the file system ignores setuid")
     os.chown(shutil.copy(shutil.which("id"), "id"), 12345, -1)
     os.chmod("id", 0o4755)
-    assert step(f"echo start >> starts; {command}")() == ("12345", False)
-    assert Path("starts").read_text().count("start") == starts
+    assert step(command)() == ("12345", False)
 
 
 @pytest.mark.slow
-def test_a_nested_graft_is_a_gap(step, write):
+def test_a_nested_graft_is_a_gap(graft, step, write):
     write("inner.toml", "nodes.a = { run = 'echo inner', cache = '1d' }")
     run = step(hidden=f"echo start >> starts; {sys.executable} -m graft run inner.toml -q")
-    run()
-    assert f"{PARTLY_OBSERVED} it runs Graft" in run.messages
+    run("--id", "outer")
+    assert f"{GAP} it runs Graft" in graft("logs", "outer").out
     assert Path("starts").read_text() == "start\n"
 
 
@@ -363,13 +359,9 @@ def test_a_program_that_cannot_start_fails_as_it_does_unobserved(graft, write):
 # Variables
 
 
-def test_a_hit_names_a_variable_that_only_resembles_a_credential(step, monkeypatch):
-    monkeypatch.setenv("MAX_TOKENS", "10000000")
-    run = step("echo ${MAX_TOKENS:0:1}; true $MAX_TOKENS")
-    run()
-    monkeypatch.setenv("MAX_TOKENS", "20000000")
-    assert run() == ("1", True)
-    assert "the cache key leaves out $MAX_TOKENS" in run.messages
-    step("echo ${MAX_TOKENS:0:1}; true $MAX_TOKENS", extra="secrets.token = { env = 'MAX_TOKENS' }")
-    assert run() == ("1", True)
-    assert "warning" not in run.messages
+@pytest.mark.parametrize("name", ["MAX_TOKENS", "USER", "TZ"])
+def test_a_variable_that_the_command_expands_counts(step, monkeypatch, name):
+    run = step(f"echo ${name}")
+    for value in ("UTC", "CET"):
+        monkeypatch.setenv(name, value)
+        assert run() == (value, False)

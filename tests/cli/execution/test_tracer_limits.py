@@ -15,4 +15,4 @@ def test_a_command_cleans_up_before_it_starts_again(graft, write):
     write("flow.toml", f'nodes.a = {{ run = "{command}", cache = "1d" }}')
     result = graft("run", "flow.toml")
     assert result.code == 0, result.err
-    assert "started again unobserved" in " ".join(result.err.split())
+    assert "started again unobserved" in graft("logs", "last").out

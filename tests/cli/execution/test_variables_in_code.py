@@ -25,8 +25,9 @@ def test_a_result_of_another_environment_is_not_reused(graft, write, monkeypatch
     write("flow.toml", f'{HEAD}nodes.a = {{ {action}, cache = "1h" }}')
     for number, stage in enumerate(("staging", "prod", "staging")):
         monkeypatch.setenv("STAGE", stage)
-        monkeypatch.setenv("UNRELATED", str(number))
-        assert stage in graft("run", "flow.toml").out
+        result = graft("run", "flow.toml")
+        assert stage in result.out
+        assert ("`$STAGE` changed" in result.err) == (number == 1)
     assert "taken from" in graft("show", "last").out
 
 

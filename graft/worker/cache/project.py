@@ -1,0 +1,409 @@
+"""The dependency of a step with a gap on its whole project. Everything here blocks.
+
+What Graft cannot see, the step may have read. So its entry has the digest of the project before it ran, and the files
+that it has *left*: those that changed while it ran. Without a tracer, only the change time tells who wrote a file, and
+the user may save one in the middle of a run. A change is therefore taken for the flow's own work only if
+
+* it was made in a run that has used the entry, after the step had started;
+* the flow was seen to write that file before (see `_Writes`); and
+* the file is no source code.
+
+Anything else is a miss, after which the entry has the new state. Only the digest is replicated. The listing behind it
+and the evidence are local notes, without which any difference is a miss.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Iterable, Set
+from contextlib import suppress
+from functools import cached_property, lru_cache
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
+from attrs import Factory, define
+
+from graft.plan.artifacts import SCRATCH_VARIABLE
+from graft.worker.cache.digests import DIGESTS
+from graft.worker.cache.file_references import DATA_MARKERS, TOOL_DIRECTORIES
+from graft.worker.cache.inherited_variables import is_source_code
+from graft.worker.cache.keys import LIST_INPUTS, Uncacheable
+from graft.worker.cache.local_store import LocalStore
+from graft.worker.cache.values import digest_of
+from graft.worker.files.access import AbandonFlag
+from graft.worker.files.file_clock import file_clock_ns
+from graft.worker.files.step_periods import periods_since, run_digest
+from graft.worker.files.write_ledger import writer_of
+
+if TYPE_CHECKING:
+    from graft.worker.attempt import RunningAttempt
+
+MAX_PROJECT_FILES: Final = 50_000
+MAX_HASHED_BYTES: Final = 256 << 20  # A larger file counts by its size and its change time.
+MAX_INLINE_FILES: Final = 200  # that an entry lists itself
+MAX_USES: Final = 100  # that are remembered for an entry
+TRUSTED: Final = 2  # see `_Writes.evidence`
+_SCRATCH: Final = os.fsencode(f"${SCRATCH_VARIABLE}/")
+
+Listing = dict[bytes, bytes]
+"""Digests by relative path. That of a directory ends in "/". An empty digest marks a file that was removed."""
+
+Left = Listing | bytes
+"""The files that a step has left, or the id of the note that has them."""
+
+
+class FileState(NamedTuple):
+    digest: bytes
+    ctime_ns: int
+
+
+class Snapshot:
+    """The files in some `roots` and in a scratch directory, relative to the first root. Raises Uncacheable."""
+
+    def __init__(self, roots: tuple[str, ...], scratch: bytes, abandoned: AbandonFlag) -> None:
+        self.taken_ns = time.time_ns()
+        self.files: dict[bytes, FileState] = {}
+        self._abandoned = abandoned
+        self._visited: set[tuple[int, int]] = set()
+        for root in roots:
+            prefix = os.fsencode(f"{os.path.relpath(root, roots[0])}/").removeprefix(b"./")
+            self._add_directory(root, prefix)
+            if os.path.exists(os.path.join(root, ".git")):
+                self.files[prefix + b".git"] = FileState(_digest_repository(root), 0)
+        self._add_directory(os.fsdecode(scratch), _SCRATCH)
+        self.files.pop(_SCRATCH, None)  # It is created only when the first command starts.
+
+    @cached_property
+    def listing(self) -> Listing:
+        return {name: file.digest for name, file in self.files.items()}
+
+    def has_changed_during(self, name: bytes, periods: Iterable[range]) -> bool:
+        while name not in self.files and name != b"./":  # A removal changes the directory.
+            name = (os.path.dirname(name.rstrip(b"/")) or b".") + b"/"
+        return name in self.files and any(self.files[name].ctime_ns in period for period in periods)
+
+    def _add_directory(self, path: str, prefix: bytes, depth: int = 256) -> None:
+        try:
+            status = os.stat(path)
+            with os.scandir(path) as listing:
+                entries = {entry.name: entry for entry in listing}
+        except OSError:
+            return
+        is_top = not self._visited
+        if (status.st_dev, status.st_ino) in self._visited or (not is_top and _is_tool_state(path, entries.keys())):
+            return
+        self._visited.add((status.st_dev, status.st_ino))
+        self.files[prefix or b"./"] = FileState(b"/", status.st_ctime_ns)
+        if len(self.files) + len(entries) > MAX_PROJECT_FILES:
+            reason = f"Graft cannot see what it reads, and the project has more than {MAX_PROJECT_FILES:,} files"
+            raise Uncacheable(f"{reason}; {LIST_INPUTS}")
+        if "CACHEDIR.TAG" in entries and not is_top:  # Products such as Cargo's `target/release/app` are near the top.
+            depth = min(depth, 1)
+        for name, entry in sorted(entries.items()):
+            with suppress(OSError):  # It has just been removed, or is a broken link.
+                relative = prefix + os.fsencode(name)
+                if entry.is_file():
+                    self.files[relative] = self._state_of(entry)
+                elif name == "node_modules":  # Its package manager lists the installed versions at the top.
+                    self._add_directory(entry.path, relative + b"/", depth=0)
+                elif depth and name not in TOOL_DIRECTORIES:
+                    self._add_directory(entry.path, relative + b"/", depth - 1)
+
+    def _state_of(self, entry: os.DirEntry[str]) -> FileState:
+        status = entry.stat()
+        content: object = (status.st_size, status.st_ctime_ns)
+        if status.st_size <= MAX_HASHED_BYTES:
+            with suppress(PermissionError):
+                content = DIGESTS.digest(entry.path, self._abandoned)
+        return FileState(digest_of(content), status.st_ctime_ns)
+
+
+def _is_tool_state(directory: str, names: Set[str]) -> bool:
+    """Return whether a directory is Graft's, a cache, or a virtual environment, which counts by its packages."""
+    return names >= DATA_MARKERS or "pyvenv.cfg" in names or ("CACHEDIR.TAG" in names and directory.endswith("cache"))
+
+
+def _digest_repository(root: str) -> bytes:
+    """Return the digest of Git's references and staged files. The files in `.git` differ between equal checkouts."""
+    outputs = []
+    for query in ("rev-parse --all HEAD --symbolic-full-name --all HEAD", "ls-files --stage"):
+        with suppress(OSError):  # Without Git, the step cannot use them either.
+            command = ["git", "-c", "core.fsmonitor=false", *query.split()]
+            outputs.append(subprocess.run(command, cwd=root, capture_output=True, check=False).stdout)
+    return digest_of(outputs)
+
+
+class _Writes(msgspec.Struct, array_like=True):
+    """What the executions of a node before `run` have shown about the files that its flow writes."""
+
+    run: str = ""
+    # By name or by `_pattern_of` it. Creating a file, or rewriting it with the same content, makes it `TRUSTED` at
+    # once. An edit could be the user's, so it takes two.
+    evidence: dict[bytes, int] = {}
+    contested: set[bytes] = set()  # The step writes them, and so does something after it.
+    volatile: set[bytes] = set()  # The step leaves another version each time, as of a log or a database.
+    left: Listing = {}  # by the previous execution, if the one in `run` has had the same inputs
+
+    def volatile_among(self, left: Listing) -> set[bytes]:
+        return {name for name in left if name in self.volatile or self.left.get(name, left[name]) != left[name]}
+
+
+class _Execution(msgspec.Struct, array_like=True):
+    """The last execution of a step."""
+
+    started_ns: int = 0
+    inputs: bytes = b""  # the digest of its values and variables
+    project: bytes = b""
+    left: Left = b""
+    uses: dict[str, int] = {}  # by `run_digest`: when it started, or when its entry was found valid
+
+
+@define(eq=False)
+class _Shared:
+    """The state that the items of a map share, so that each of them does not search the project."""
+
+    id: bytes = Factory(lambda: os.urandom(8))
+    lock: threading.RLock = Factory(threading.RLock)
+    before: Snapshot | None = None
+    is_too_large: Uncacheable | None = None
+    has_learned: bool = False
+    running: set[RunningAttempt] = Factory(set)
+    digests: dict[int, bytes] = Factory(dict)  # by the time from which `before` is unreliable
+    changes: dict[object, list[bytes]] = Factory(dict)  # by the arguments of the comparison
+
+
+@lru_cache(maxsize=16)
+def _shared_by(run: str, scope: int) -> _Shared:
+    return _Shared()
+
+
+class Project:
+    """The project of one attempt, whose values and variables `inputs` hashes. The methods raise Uncacheable."""
+
+    def __init__(
+        self, attempt: RunningAttempt, roots: tuple[str, ...], inputs: Callable[[], bytes], abandoned: AbandonFlag
+    ) -> None:
+        assignment = self._assignment = attempt.assignment
+        self._attempt = attempt
+        self._roots = roots
+        self._inputs = inputs
+        self._left: Left = {}
+        self._abandoned = abandoned
+        self._store = LocalStore(assignment.workspace)
+        self._run = run_digest(assignment)
+        self._node = ("" if assignment.workspace.bundle else roots[0], writer_of(assignment))
+        settings = attempt.resources.settings
+        is_item = assignment.node.for_each is not None and assignment.node.repeat is None
+        self._is_shared = is_item and not (settings.is_job or settings.is_isolated)
+        self._shared = _shared_by(self._run + assignment.run_id, assignment.key[1]) if self._is_shared else _Shared()
+
+    @property
+    def had_gap(self) -> bool:
+        """True if the node has depended on its project before."""
+        return self._shared.before is not None or self._read_writes() is not None
+
+    def snapshot(self) -> Snapshot:
+        """Return the project as it was when this was first called for the step, or for its map."""
+        shared = self._shared
+        with shared.lock:
+            if shared.is_too_large is not None:
+                raise shared.is_too_large
+            if shared.before is None:
+                try:
+                    snapshot = self._scan()
+                except Uncacheable as error:
+                    shared.is_too_large = error
+                    raise
+                if self._abandoned.is_set:  # Its digests are meaningless.
+                    return snapshot
+                shared.before = snapshot
+            return shared.before
+
+    def _scan(self) -> Snapshot:
+        return Snapshot(self._roots, self._assignment.workspace.scratch, self._abandoned)
+
+    def _names(self, paths: Iterable[str]) -> set[bytes]:
+        """Return the names of some files, and of their directories."""
+        names = set()
+        for path in paths:
+            name = self._assignment.workspace.portable_name(path, Path(self._roots[0]))
+            name = os.path.relpath(name, self._roots[0]) if os.path.isabs(name) else name
+            names.add(os.fsencode(name))
+            names.update(os.fsencode(f"{directory}/") for directory in (name, *Path(name).parents))
+        return names
+
+    # Recording
+
+    def start(self) -> None:
+        """Take the snapshot of a step that is about to run."""
+        self.snapshot()
+        with self._shared.lock:
+            self._shared.running.add(self._attempt)
+            if not self._shared.has_learned:
+                self._shared.has_learned = True
+                self._learn()
+
+    def _learn(self) -> None:
+        """Note which files the flow has written since the step last started."""
+        writes = self._read_writes() or _Writes()
+        last = self._read_execution()
+        before = self._store.read(("project", last.project), Listing)
+        if before is None or writes.run == self._run:
+            return
+        now = self.snapshot()
+        left = self._load(last.left) or {}
+        changed = {name for name, _ in before.items() ^ now.listing.items()}
+        lost = {name for name in left if now.listing.get(name, b"") != left[name]}
+        periods = self._periods(last)
+        touched = {name for name in now.files.keys() | changed if now.has_changed_during(name, periods)} | left.keys()
+        this_run = [range(self._assignment.run_started_ms * 1_000_000, now.taken_ns)]
+        evidence = {}
+        for name in touched:
+            pattern = name if name in before and name in now.files else _pattern_of(name)
+            edits = writes.evidence.get(name, 0) + 1 + now.has_changed_during(name, this_run)
+            evidence[name] = evidence[pattern] = edits if name in changed and pattern == name else TRUSTED
+        contested = (writes.contested | lost) & now.files.keys()
+        is_repetition = last.inputs == self._inputs() and changed <= touched
+        learned = _Writes(self._run, evidence, contested, writes.volatile_among(left), left if is_repetition else {})
+        self._store.write(("writes", *self._node), learned)
+
+    def record(self, started_ns: int, covered: Iterable[str]) -> bytes:
+        """Return the digest of the project when the step started. Other entries cover the `covered` files."""
+        before = self.snapshot()
+        listing = before.listing
+        is_late = before.taken_ns > started_ns
+        if is_late:  # The gap has only shown while the step ran, so the earlier state of some files is unknown.
+            directories = {name for name in self._names(covered) if name.endswith(b"/")}
+            unknown = {name for name, file in before.files.items() if file.ctime_ns >= started_ns} - directories
+            listing = {name: digest for name, digest in listing.items() if name not in unknown}
+        digest = self._shared.digests.get(started_ns * is_late)
+        if digest is None:
+            digest = self._shared.digests[started_ns * is_late] = digest_of(sorted(listing.items()))
+            self._store.write(("project", digest), listing)
+            if self._read_writes() is None:
+                self._store.write(("writes", *self._node), _Writes())
+        since_ns = file_clock_ns(min(started_ns, before.taken_ns))
+        self._write_execution(_Execution(since_ns, self._inputs(), digest, self._left, {self._run: since_ns}))
+        return digest
+
+    def find_left(self, started_ns: int, covered: Iterable[str]) -> Left:
+        """Return the files that have changed while the step ran, or while its map did. Call it before `record`."""
+        self._left = self._find_left(started_ns, covered)
+        return self._left
+
+    def _find_left(self, started_ns: int, covered: Iterable[str]) -> Left:
+        shared = self._shared
+        with shared.lock:
+            before = self.snapshot()
+            shared.running.discard(self._attempt)
+            if not shared.running.isdisjoint(self._attempt.resources.attempts.copy()):
+                self._store.delete(("left", shared.id))  # The last item writes it.
+                return shared.id
+            after = before if before.taken_ns > started_ns and not self._is_shared else self._scan()
+            left = dict.fromkeys(before.files.keys() - after.files.keys(), b"")
+            for name, file in after.files.items():
+                if file != before.files.get(name) or file.ctime_ns >= started_ns:
+                    left[name] = file.digest
+            if not self._is_shared:
+                left = {name: left[name] for name in sorted(left.keys() - self._names(covered))}
+                if len(left) <= MAX_INLINE_FILES:
+                    return left
+            self._store.write(("left", shared.id), left)
+            return shared.id
+
+    # Lookup
+
+    def find_change(
+        self,
+        digest: bytes,
+        left: Left,
+        created_ms: int,
+        covered: Iterable[str],
+        *,
+        has_dependents: bool,
+        is_written: Callable[[str], bool],
+    ) -> str:
+        """Return the name of a change that invalidates an entry, or "". `is_written` knows the declared writes."""
+        last = self._read_execution()
+        if last.started_ns // 1_000_000 > created_ms:  # It has made another entry.
+            last = _Execution()
+        arguments = (digest, left if isinstance(left, bytes) else id(left), tuple(last.uses.items()))
+        with self._shared.lock:
+            if arguments not in self._shared.changes:
+                self._shared.changes[arguments] = self._compare(digest, left, last, has_dependents, is_written)
+            changes = self._shared.changes[arguments]
+        names = self._names(covered) if changes else set()
+        if change := next((name for name in changes if name not in names), b""):
+            return os.fsdecode(change)
+        if last.uses and not self._assignment.is_preview:
+            last.uses.setdefault(self._run, file_clock_ns(self.snapshot().taken_ns))
+            last.uses = dict(list(last.uses.items())[-MAX_USES:])
+            self._write_execution(last)
+        return ""
+
+    def _compare(
+        self, digest: bytes, stored: Left, last: _Execution, has_dependents: bool, is_written: Callable[[str], bool]
+    ) -> list[bytes]:
+        """Return the changes that are not the flow's own work."""
+        now = self.snapshot()
+        before = self._store.read(("project", digest), Listing)
+        if before is None and digest == digest_of(sorted(now.listing.items())):
+            before = now.listing
+        left = self._load(stored)
+        is_fresh = bool(self._assignment.workspace.bundle)
+        if before is None or (left is None and (has_dependents or not is_fresh)):
+            return [b"the project"]
+        # A run's own directories never have the outputs, so there they count only if a step needs them.
+        left = left or {}
+        left = {name: left[name] for name in left if has_dependents or not (is_fresh or name.startswith(_SCRATCH))}
+        lost = {name for name in left if now.listing.get(name, b"") != left[name]}
+        changed = {name for name, _ in before.items() ^ now.listing.items()} | lost
+
+        writes = self._read_writes() or _Writes()
+        volatile = writes.volatile_among(left)
+        periods = self._periods(last)
+        cached_periods = self._periods(last, only_cached=True)
+
+        def is_own_work(name: bytes) -> bool:
+            if name in lost:  # Cached steps may take turns with it.
+                return name in volatile and name in now.files and now.has_changed_during(name, cached_periods)
+            pattern = name if name in before and name in now.files else _pattern_of(name)
+            is_trusted = max(writes.evidence.get(name, 0), writes.evidence.get(pattern, 0)) >= TRUSTED
+            is_trusted &= not is_source_code(os.fsdecode(name))
+            if name in left:
+                return is_trusted or is_written(os.path.join(self._roots[0], os.fsdecode(name)))
+            return is_trusted and name not in writes.contested and now.has_changed_during(name, periods)
+
+        changes = (name for name in changed if is_fresh or not is_own_work(name))
+        return sorted(changes, key=lambda name: (name.endswith(b"/"), name))
+
+    # Notes
+
+    def _periods(self, last: _Execution, *, only_cached: bool = False) -> list[range]:
+        """Return when steps ran after this one, in the earlier runs that have used its entry."""
+        times = {run: time_ns for run, time_ns in last.uses.items() if run != self._run}
+        return list(
+            periods_since(self._assignment, self._attempt.resources.output_locks, times, only_cached=only_cached)
+        )
+
+    def _load(self, left: Left) -> Listing | None:
+        return self._store.read(("left", left), Listing) if isinstance(left, bytes) else left
+
+    def _read_writes(self) -> _Writes | None:
+        return self._store.read(("writes", *self._node), _Writes)
+
+    def _read_execution(self) -> _Execution:
+        return self._store.read(("execution", *self._node, self._assignment.path), _Execution) or _Execution()
+
+    def _write_execution(self, execution: _Execution) -> None:
+        self._store.write(("execution", *self._node, self._assignment.path), execution)
+
+
+def _pattern_of(name: bytes) -> bytes:
+    """Return what the files that come and go have in common, such as reports with a date in their names."""
+    top, separator, _ = name.partition(b"/")
+    return (top + separator if separator else b"") + b"*" + os.path.splitext(name)[1]
