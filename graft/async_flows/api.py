@@ -68,9 +68,6 @@ def patched(name: str) -> bool:
     if not isinstance(name, str) or not PATCH_NAME.fullmatch(name):
         hint = "use a letter or a digit, followed by up to 63 letters, digits, `_`, `.`, `:`, `/` or `-`"
         loop.refuse(f"{name!r:.80} is not a valid name for `graft.patched`", hint)
-    if not loop.patches.is_supported:
-        hint = "upgrade every member, run `graft member finalize-upgrade`, and then retry the run"
-        loop.refuse("`graft.patched` needs cluster version 13", hint)
     if loop.patches.count_with(name) > MAX_PATCHES:
         hint = "give each change to the code one fixed name, and call `graft.restart()` now and then"
         loop.refuse(f"`graft.patched` was asked about more than {MAX_PATCHES} names", hint)

@@ -429,7 +429,7 @@ def _start_call(s: State, scope: Scope, new: NewCall, removed: _RemovedCalls) ->
     journal = s.journal_of(scope)
     call = new.call
     if s.meta.rules < CALL_DETAIL_RULES:
-        # An older member drops these fields, and all members must retry alike.
+        # Stored logs of these rules were applied without these fields.
         call = replace(call, unwinds=None, python=0, drew_at=0, names=())
 
     name = call.name

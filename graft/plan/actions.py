@@ -333,7 +333,7 @@ class PeerAction(Action):
     retention: tuple[int, int] | None = None
     signal: str = ""  # the signal of its own run that it closes
     cancel_with_parent: bool | None = None  # see `graft.arun`
-    has_queueing: bool = False  # its arguments include fields of `Queueing`, which an older leader would ignore
+    has_queueing: bool = False  # its arguments include fields of `Queueing`
     has_coalesce: bool = False  # the same for the argument `coalesce`
     has_queue: bool = False  # the same for the argument `queue`
 

@@ -1,4 +1,4 @@
-"""The label that tells a check's worker whose result it returns. The workers of earlier releases ignore it.
+"""The label that tells a check's worker whose result it returns.
 
 It is added to each assignment and is not stored, so it also reaches the checks of calls that were recorded earlier.
 """

@@ -84,7 +84,7 @@ async def _has_run(waiter: Waiter, location: Location, run: StepRun) -> bool:
     except Denied:
         # The step has been given credentials for another namespace, so someone has chosen this cluster for it.
         return True
-    # Another store may have a run with the same id. A job of an earlier release does not know the time.
+    # Another store may have a run with the same id.
     return run.started_ms in (0, summary.started_at)
 
 

@@ -156,7 +156,7 @@ def _decode_named_tuple(cls: Any, body: Body, decoder: Decoder) -> Any:
 
 
 def _storable(attributes: dict[str, Any], encoder: Encoder) -> dict[str, Any]:
-    """Return the stored forms of the attributes that have one. Released programs may return others."""
+    """Return the stored forms of the attributes that have one."""
     stored = {}
     for name, part in attributes.items():
         try:

@@ -47,7 +47,7 @@ class CacheHit(msgspec.Struct, frozen=True):
     dependencies: KeyParts = ()  # see `graft.worker.cache.dependencies`
     has_dependents: bool = False  # a later step may rely on the files that this one writes
     key_digest: int = 0  # to report in the outcome
-    is_final: bool = False  # No step follows this one. Only the workers of release 0.5 read this.
+    is_final: bool = False  # No step follows this one. Unused, but part of the layout of the protocol.
     later_nodes: tuple[str, ...] | None = None  # the root nodes that may change its outputs, if they are known
     is_superseded: bool = False  # It is `CONNECTED`, and the step has since stored another result for the same inputs.
 
@@ -109,8 +109,8 @@ class Assignment(msgspec.Struct, frozen=True, eq=False):
     cache_only: bool = False  # on a cache miss, settle as deferred instead of running the step
     undoes_replaced: bool = False  # it undoes a replaced map item, and further attempts undo the rest
     may_spill: bool = False  # its values may be in the blob store
-    may_tag: bool = True  # every member can read typed values
-    may_hint: bool = True  # every member can read type hints
+    may_tag: bool = True  # Only workers and job runners of the previous release read this and the next.
+    may_hint: bool = True
     rules: int | None = None  # the version of the engine's rules; set only on the member
     limits_payloads: bool = False  # codec payloads count toward `max_result_bytes`
     job: JobHandle | None = None  # set if it runs on an external executor

@@ -61,7 +61,7 @@ if TYPE_CHECKING:
 EMPTY_TABLE: Tree = ("dict",)
 NO_LOG = StepLog(None, 0)
 MAX_WARNING_CHARS = 600
-NO_STREAM = "`ctx.emit` has no effect on an external executor, or before cluster version 12"
+NO_STREAM = "`ctx.emit` has no effect on an external executor"
 NESTED_STORE_HINT = (
     "a step cannot keep runs in its flow's directory: await the other flow in the function of an async flow, "
     "or start it there with `await graft.astart(…)`"

@@ -162,7 +162,7 @@ def test_a_task_of_another_module_runs_only_if_it_has_moved(shared_data, tmp_pat
 
 
 @pytest.mark.parametrize("fate", ["stays", "is a stub", "imports the flow"])
-def test_a_flow_that_runs_instead_of_its_namesake_warns(shared_data, tmp_path, monkeypatch, caplog, fate):
+def test_a_flow_of_another_module_runs_only_if_it_has_moved(shared_data, tmp_path, monkeypatch, fate):
     suffix = secrets.token_hex(4)
     jobs, old, new = (name + suffix for name in ("jobs", "reports", "invoices"))
     monkeypatch.syspath_prepend(tmp_path)
@@ -179,9 +179,13 @@ def test_a_flow_that_runs_instead_of_its_namesake_warns(shared_data, tmp_path, m
     if fate == "imports the flow":
         (tmp_path / f"{old}.py").write_text(f"from {new} import cleanup")
     with __import__(new).app:
-        assert [run.result() for run in runs] == [new, new]
-    warning = f"The flow `cleanup` was enqueued from `{old}`, but this worker runs another one from `{new}`"
-    assert caplog.text.count(warning) == (fate == "stays")
+        if fate != "stays":
+            assert [run.result() for run in runs] == [new, new]
+            return
+        item, *_ = until_sync(lambda: inbox(shared_data, "unreplayable"))
+        assert f"the flow `cleanup` was enqueued from `{old}`" in item.ask
+        for run in runs:
+            run.cancel()
 
 
 @pytest.mark.parametrize(

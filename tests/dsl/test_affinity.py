@@ -64,15 +64,25 @@ def test_required_rule_is_not_dropped_by_an_executor_or_a_copy():
     assert with_executor(compiled("affinity.prefer = 'build'"), "dask").root.nodes[1].executor == "dask"
 
 
-def test_function_with_kwargs_keeps_its_argument(tmp_path, monkeypatch):
+def test_a_declared_parameter_keeps_its_argument(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     forget("clustering")
     Path("clustering.py").write_text(
-        "from graft import flow, task\n@task\ndef fit(**options): ...\n"
+        "from graft import flow, task\n@task\ndef fit(affinity=None, **options): ...\n"
         "@flow\ndef main():\n    fit(affinity_=fit(affinity='cosine'))\n"
     )
     first, second = compile_python("clustering.py").plan.root.nodes
     assert "cosine" in str(first.action)
+    assert second.affinity == (AffinityRule("same_as", first.name),)
+
+
+def test_an_option_never_disappears_into_kwargs(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    forget("fitting")
+    Path("fitting.py").write_text(
+        "from graft import flow, task\n@task\ndef fit(**options): ...\n@flow\ndef main():\n    fit(affinity=fit())\n"
+    )
+    first, second = compile_python("fitting.py").plan.root.nodes
     assert second.affinity == (AffinityRule("same_as", first.name),)
 
 

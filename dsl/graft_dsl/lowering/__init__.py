@@ -10,5 +10,5 @@ Values of unknown type are checked at run time instead (`graft.expressions.dataf
     inference    one expression
     rules        one operation
 
-Rejected: type tags in stored results, which would change what every client, log and older member reads.
+Rejected: type tags in stored results, which would change what every client and log reads.
 """

@@ -9,7 +9,7 @@ steps, manual retries and shelved runs. A run does not end while it has an aband
 
 The engine cannot compare params, which may be encrypted. It names the run that a start would join, and the proposer
 compares them. A successor may have other params. It is created only when the start comes back with its predecessor as
-`StartRun.follows`, which stored logs and the members of earlier releases rely on.
+`StartRun.follows`, which stored logs rely on.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Relaying of the reads that a client directs at another member (`graft.transport.relaying`).
 
 The transport has authorized the caller for the method and the namespace, and the relayed call keeps both. It names no
-member, so it is never relayed again, and a member of an older release can serve it.
+member, so it is never relayed again.
 """
 
 from __future__ import annotations

@@ -58,9 +58,6 @@ async def encode_typed(
     if not (pickle or needs_tags(value)):
         form = msgspec.json.decode(encode_result(value, None, sys.maxsize))
         return StoredValue(_with_hints(attempt, form, value, subject, losses))
-    if not assignment.may_tag:
-        hint = "upgrade every member, so that the cluster supports typed values"
-        raise UnstorableResult("output_schema", f"{subject} is not JSON serializable", hint)
     mapped = assignment.dataflow.mapped
     encoder = make_encoder(attempt, pickle=pickle)
     try:
@@ -83,8 +80,6 @@ def _with_hints(
     attempt: RunningAttempt, form: Any, value: Any, subject: str, losses: Iterable[tuple[str, Loss]]
 ) -> Any:
     """Add type hints to the JSON form of `value`, and report what a receiver loses all the same."""
-    if not attempt.assignment.may_hint:
-        return form
     losses = list(losses)
     hinter = Hinter({type(loss.value) for _, loss in losses if not (loss.is_untyped or is_lossy(loss.value))})
     stored = hinter.add(form, value)

@@ -84,7 +84,7 @@ def test_the_count_after_an_interruption_is_a_minimum(graft, write, monkeypatch)
         ("resolve --all --did --result 1", "--result applies to a single run"),
         ("resolve --all", "whether the step took effect"),
         ("resolve --all --did --did-not", "mutually exclusive"),
-        ("resolve r a --did-not --did", "using the last, --did\n"),
+        ("resolve r a --did-not --did", "mutually exclusive"),
         ("queue unpause mail", "did you mean `graft queue resume`?"),
         ("pause r --json", "--json applies only"),
     ],

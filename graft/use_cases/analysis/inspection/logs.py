@@ -22,7 +22,7 @@ from graft.api.inspection import (
     LogSlice,
     take_page,
 )
-from graft.api.logs import ReplayFilter, has_level
+from graft.api.logs import ReplayFilter
 from graft.api.protocol import RunReader
 from graft.errors import UsageError
 from graft.use_cases.analysis.inspection.records import LogMatch, LogMatches, LogPage
@@ -108,11 +108,6 @@ async def search_logs(
     resume = LogPosition(*_decode(cursor, tuple[str, str, _Offset])) if cursor else None
     query = LogQuery(run_id, path, search=text, resume=resume, limit=limit, nested=nested, level=level)
     slices = await reader.log_slices(query)
-    if not all(has_level(located.line.text, level) for part in slices for located in part.lines) or any(
-        part.sizes
-        for part in slices  # it returned a page instead of matches
-    ):
-        raise UsageError("a member cannot filter logs by level", hint="it runs an older version of Graft")
     lines, has_more = take_page(heapq.merge(*(part.lines for part in slices), key=_end_position), limit)
     has_more, replays = has_more or any(part.has_more for part in slices), ReplayFilter()
     matches = (LogMatch(located.line, _match_cursor(located)) for located in lines if replays.is_new(located.line))
