@@ -81,6 +81,8 @@ def inspection(base: Path | None = None) -> Inspection:
     from graft.usercode.losses import literal_loss
     from graft.usercode.param_validators import has_rules
     from graft.usercode.signatures import signature_of
+    from graft.usercode.structuring import construct_literal
+    from graft.values.hints import is_json
     from graft_dsl.python.documents import Inspection
 
     @functools.cache  # a task may be called thousands of times
@@ -96,6 +98,10 @@ def inspection(base: Path | None = None) -> Inspection:
         param = inspected(function).params.get(name)
         return literal_loss(name, value, param.annotation, is_whole=is_whole) if param else ""
 
+    def construct(function: Callable[..., Any], name: str, value: Any) -> Any:
+        param = inspected(function).params.get(name) if type(value) in (dict, list) and is_json(value) else None
+        return value if param is None else construct_literal(param.annotation, value)
+
     validation = functools.partial(_validate_key, base)
     return Inspection(
         lambda annotation: type_tree(annotation, argument=True),
@@ -103,6 +109,7 @@ def inspection(base: Path | None = None) -> Inspection:
         validation_of=validation,
         has_rules=has_rules,
         loss_of=loss,
+        construct=construct,
     )
 
 

@@ -333,6 +333,18 @@ def _restore(cls: Any, fields: dict[str, Any], *, is_literal: bool) -> Any:
     )
 
 
+def construct_literal(annotation: Any, value: Any) -> Any:
+    """Return a JSON literal of a flow with instances for its dicts, if `_restore` would skip their hooks."""
+    restore = restorer(annotation)
+    if restore is None:
+        return value
+    with suppress(Exception):  # The step reports an invalid argument.
+        constructed = restore(value, lambda cls: False)
+        if restore(value, lambda cls: None) != constructed:
+            return constructed
+    return value
+
+
 def is_changed_by_hook(instance: Any) -> bool:
     """Return whether an instance would change or be rejected if it were constructed from its fields, like a dict."""
     fields = field_values(instance)

@@ -60,16 +60,21 @@ def constructed_arguments(function: PythonFunction, dataflow: StepDataflow, reso
     """Return the arguments that come from Python code: results of functions, and literals of a Python flow."""
     literals = dataflow.literal_arguments if function.is_task else ()
     producers = dict.fromkeys(literals, ()) | dataflow.returned_arguments
-    return {name: partial(_is_instance, targets, name in literals, resolve) for name, targets in producers.items()}
+    # Older releases have stored undeclared instances without a hint.
+    is_old_run = dataflow.strictness == "lenient"
+    return {
+        name: partial(_is_instance, targets, is_old_run or name in literals, resolve)
+        for name, targets in producers.items()
+    }
 
 
-def _is_instance(targets: tuple[str, ...], has_literal: bool, resolve: Resolver, cls: type) -> bool | None:
+def _is_instance(targets: tuple[str, ...], is_ambiguous: bool, resolve: Resolver, cls: type) -> bool | None:
     """Return whether one of the functions declares `cls` in its result. An undeclared instance has a hint instead."""
     for target in targets:
         with suppress(Exception):  # its module may be importable only where that step ran
             if cls.__qualname__ in class_names(result_type(resolve(target))):
                 return True
-    return None if has_literal else False
+    return None if is_ambiguous else False
 
 
 def class_names(type_: PythonType) -> set[str]:

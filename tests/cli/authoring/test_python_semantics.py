@@ -278,6 +278,11 @@ def test_the_hook_runs_for_a_returned_dict_and_not_again_for_an_instance(graft, 
     assert result_of(result) == "[Price(cents=100), Price(cents=200)]"
 
 
+def test_the_hook_runs_once_for_a_literal(graft, flow_of):
+    target = flow_of("return [see({'cents': 1}), see(Price(2))]", head=CLASSES % (0, "Price"))
+    assert result_of(graft("run", target, "-q")) == ["Price(cents=100)", "Price(cents=200)"]
+
+
 def test_outside_input_is_still_constructed(graft, flow_of):
     target = flow_of("return see(x)", "x: Price", CLASSES % (0, "Price"))
     assert result_of(graft("run", target, "-q", "--x", '{"cents": 1}')) == "Price(cents=100)"
