@@ -205,7 +205,8 @@ class OutputClaim:
         """Return whether this attempt appended to the file as an earlier attempt at the same step left it."""
         # After `graft.restart`, a new step has the path of an old one.
         is_repeat = self._assignment.attempt > 1 or self._assignment.is_restart
-        if not is_repeat or (entry := self._extended_entry(file)) is None:
+        is_strict = self._assignment.dataflow.strictness != "lenient"
+        if not (is_repeat and is_strict) or (entry := self._extended_entry(file)) is None:
             return False
         return entry == self._ledger.entry(entry.ctime_ns, self._signature) and self._appends_to(file)
 
