@@ -484,7 +484,7 @@ def test_params_become_flags(graft: Graft, write: Any) -> None:
     assert outputs(graft, "--order-id", "ord_1") == base
     assert outputs(
         graft,
-        *("--order_id=ord_1", "--count", "7", "--regions", "lon,par", "--regions", "nyc"),
+        *("--order_id=ord_1", "--count", "7", "--regions", "lon,par,nyc"),
         *("--force", "--size", "large", "--wait", "1h 30m", "--extra", '{"a": [1]}'),
     ) == base | {
         "count": 7,
