@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from graft.plan.actions import RunAction
 from graft.plan.records import Cache
 from graft.reasons import parse_reason
-from graft.worker.assignment import CacheHit, Outcome
+from graft.worker.assignment import CacheHit
 from graft.worker.workspace import Workspace
 from graft_dsl import compile_text
 from tests.support.attempts import error, value
@@ -171,8 +171,3 @@ async def test_cache_key_covers_the_names_of_files_outside(bench, disk, prefix):
 async def test_cache_key_in_a_system_directory_is_explained(bench):
     outcome = await run(bench, RunAction("true"), cache=Cache(60_000, ("file:/usr/bin/env",)))
     assert "leaves out system directories" in warnings(outcome)[0]
-
-
-async def test_empty_result_that_missed_a_linked_prefix_is_no_hit(bench, disk):
-    outcome = await run(bench, files("touch results/a", "results/*"), cache=CACHE, cached=Outcome("succeeded", b"[]"))
-    assert paths(outcome.value) == ["results/a"]

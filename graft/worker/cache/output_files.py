@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from graft.worker.cache.earlier_outputs import EarlierOutputs
     from graft.worker.cache.keys import CacheKey
 
-MAX_OTHER_FILES: Final = 2000  # With more, as for a result of an earlier release, timestamps tell which are new.
+MAX_OTHER_FILES: Final = 2000  # With more, timestamps tell which are new.
 _PRESENT: Final = "present:"  # Followed by the digest of a name. By itself, it marks a complete list.
 
 _Records = dict[str, dict[str, Any]]

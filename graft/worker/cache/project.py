@@ -23,6 +23,7 @@ from contextlib import suppress
 from functools import cached_property, lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
+from weakref import WeakSet
 
 import msgspec
 from attrs import Factory, define
@@ -171,7 +172,7 @@ class _Shared:
     before: Snapshot | None = None
     is_too_large: Uncacheable | None = None
     has_learned: bool = False
-    running: set[RunningAttempt] = Factory(set)
+    running: WeakSet[RunningAttempt] = Factory(WeakSet)
     digests: dict[int, bytes] = Factory(dict)  # by the time from which `before` is unreliable
     changes: dict[object, list[bytes]] = Factory(dict)  # by the arguments of the comparison
 
@@ -331,7 +332,7 @@ class Project:
         last = self._read_execution()
         if last.started_ns // 1_000_000 > created_ms:  # It has made another entry.
             last = _Execution()
-        arguments = (digest, left if isinstance(left, bytes) else id(left), tuple(last.uses.items()))
+        arguments = (digest, left if isinstance(left, bytes) else tuple(left.items()), tuple(last.uses.items()))
         with self._shared.lock:
             if arguments not in self._shared.changes:
                 self._shared.changes[arguments] = self._compare(digest, left, last, has_dependents, is_written)
@@ -374,8 +375,8 @@ class Project:
             pattern = name if name in before and name in now.files else _pattern_of(name)
             is_trusted = max(writes.evidence.get(name, 0), writes.evidence.get(pattern, 0)) >= TRUSTED
             is_trusted &= not is_source_code(os.fsdecode(name))
-            if name in left:
-                return is_trusted or is_written(os.path.join(self._roots[0], os.fsdecode(name)))
+            if name in left:  # If the step has consumed it, it does something else the next time.
+                return name in now.files and (is_trusted or is_written(os.path.join(self._roots[0], os.fsdecode(name))))
             return is_trusted and name not in writes.contested and now.has_changed_during(name, periods)
 
         changes = (name for name in changed if is_fresh or not is_own_work(name))

@@ -117,6 +117,21 @@ def test_untraced_steps_that_share_a_log_hit_by_their_third_run(chain, untraced)
     assert [run(), run(), run(), run()][2:] == [{"seed", "models"}] * 2
 
 
+def test_untraced_steps_that_name_their_build_directory_hit_by_their_third_run(chain, untraced):
+    steps = {"configure": "mkdir -p build; ls -d build; echo 1 > build/rules", "test": "sh test.txt build"}
+    run = chain(**steps, named=list(steps))
+    Path("test.txt").write_text('date +%N > "$1/log"')
+    assert [run(), run(), run()][-1] == {"configure", "test"}
+
+
+def test_an_untraced_step_that_has_emptied_a_directory_runs_again(chain, write, untraced):
+    run = chain(a="find inbox -type f -print -delete", named="a")
+    for _ in range(3):
+        write("inbox/mail", "")
+        run()
+        assert (run(), run.outputs) == (set(), {"a": ""})
+
+
 def test_an_untraced_step_depends_on_the_repository_and_on_installed_packages(chain, untraced):
     os.system("git init -q")
     install(Path(".venv"), "solver", 1)
