@@ -7,7 +7,7 @@ import sqlite3
 import subprocess
 import sys
 import time
-from contextlib import closing
+from contextlib import closing, nullcontext
 from importlib.util import spec_from_file_location
 from pathlib import Path
 
@@ -413,6 +413,24 @@ def test_files_count_in_other_processes_and_directories(graft, write, tmp_path_f
         assert run(graft, "flow.toml", *options) == (dict.fromkeys(names, "2") | {"constant": "1"}, {"constant"})
         write("constant", "2")
         assert run(graft, "flow.toml", *options) == (dict.fromkeys(names, "2"), set())
+
+
+@pytest.mark.parametrize("where", ["process", "bundle"])
+def test_a_function_that_starts_a_program_depends_on_its_project(graft, write, tmp_path_factory, where):
+    write("starters.py", "import os\ndef total(): return os.popen('cat $(echo tnuoma | rev)').read()")
+    write_flow("starters", ["total"], "executor = 'process'" * (where == "process"))
+    with background_server(tmp_path_factory.mktemp("server")) if where == "bundle" else nullcontext() as address:
+        options = ("--server", address) * (where == "bundle")
+        for amount, hits in [("1", set()), ("1", {"total"}), ("2", set())]:
+            write("amount", amount)
+            assert run(graft, "flow.toml", *options) == ({"total": amount}, hits)
+
+
+def test_an_entry_of_other_rules_is_a_miss(graft, write, monkeypatch):
+    write("flow.toml", "nodes.a = { run = 'true', cache = { key = ['inputs'], ttl = '1d' } }")
+    graft("run", "flow.toml")
+    monkeypatch.setattr("graft.worker.cache.keys.RULES", ("cache rules", b"next"))
+    assert "ran because `cache rules` changed" in graft("run", "flow.toml").err
 
 
 CONVERT = "run = 'cat a.in > a.out'\ncache = '1d'"

@@ -35,3 +35,10 @@ def test_a_change_outside_the_project_causes_a_miss(graft, write, tmp_path_facto
     (data / "corrections").touch()
     assert run(graft, "flow.toml") == (dict.fromkeys(names, 2) | {"unaffected": 1}, {"unaffected"})
     assert str(data / "sales") in graft("explain", "last", "read").out
+
+
+def test_an_untraced_command_that_names_a_huge_directory_is_not_cached(graft, write, tmp_path_factory, monkeypatch):
+    monkeypatch.setattr("graft.worker.cache.file_references.MAX_HASHED_FILES", 0)
+    data = tmp_path_factory.mktemp("data")
+    write("flow.toml", f"nodes.a = {{ run = 'ls {data}', cache = {{ ttl = '1d', observe = false }} }}")
+    assert f"not cached: {data} is too large" in graft("run", "flow.toml").err

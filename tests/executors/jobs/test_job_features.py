@@ -98,6 +98,17 @@ class TestInCopies(WithProject):
                 assert json.loads(project.graft("run", "flow.toml")) == OUTPUTS
             assert (project.calls(), open_store(url).names("")) == (["cached"], [])
 
+    @pytest.mark.release
+    def test_a_cached_command_depends_on_the_project_and_the_variables_of_its_caller(self, project):
+        step = """run = 'cat "$(echo tnuoma | rev)"; date +%N', executor = "remote", cache = "1d" """
+        (project.directory / "flow.toml").write_text(f"nodes.a = {{ {step} }}\noutputs.a = '${{ a.out }}'")
+        results = []
+        for amount, mode in ("1a", "1a", "2a", "2b"):
+            (project.directory / "amount").write_text(amount)
+            project.variables["MODE"] = mode
+            results.append(json.loads(project.graft("run", "flow.toml"))["a"])
+        assert [results.index(result) for result in results] == [0, 0, 2, 3]
+
     async def test_a_bundled_run_on_a_member(self, project, tmp_path, monkeypatch):
         for path in project.variables["PYTHONPATH"].split(":"):
             monkeypatch.syspath_prepend(path)
