@@ -27,6 +27,11 @@ MAX_SHOWN = 100  # diagnostics shown per file
 MAX_STORED = 10 * MAX_SHOWN  # diagnostics stored per file
 MAX_SUGGESTIONS = 2 * MAX_SHOWN  # stop computing suggestions after this many errors
 OVERFLOW_CODE = "GR008"
+STRICT_CODES = frozenset({"GR126", "GR218", "GR226", "GR227", "GR228", "GR229", "GR310"})
+"""The errors about a flow that could run, but not as it says.
+
+They are warnings in what a run that is not strict (`Meta.is_strict`) compiles, since that run has to finish.
+"""
 WINDOW = 110  # maximum width of a source excerpt
 
 
@@ -99,7 +104,8 @@ class DiagnosticReport:
 
     source: SourceText
     pending: list[_Pending] = field(factory=list)
-    errors: int = 0
+    errors: int = 0  # without those of `STRICT_CODES`, after which the analysis goes on as usual
+    has_strict_error: bool = False
     uncounted: int = 0  # diagnostics beyond MAX_STORED
 
     @property
@@ -122,7 +128,10 @@ class DiagnosticReport:
         severity: Severity = "error",
         label: str | None = None,
     ) -> None:
-        self.errors += severity == "error"
+        if code in STRICT_CODES:
+            self.has_strict_error = True
+        elif severity == "error":
+            self.errors += 1
         if self.full:
             self.uncounted += 1
             return
@@ -137,9 +146,9 @@ class DiagnosticReport:
     def warning(self, code: str, message: str, at: At, **more: Any) -> None:
         self.error(code, message, at, severity="warning", **more)
 
-    def diagnostics(self) -> list[Diagnostic]:
+    def diagnostics(self, *, is_strict: bool = True) -> list[Diagnostic]:
         """Return the first MAX_SHOWN distinct diagnostics in source order, followed by a count of the rest."""
-        unique = {self._diagnostic(pending): None for pending in self.pending}
+        unique = {self._diagnostic(pending, is_strict=is_strict): None for pending in self.pending}
         name = self.source.name
         ordered = sorted(
             unique,
@@ -155,7 +164,7 @@ class DiagnosticReport:
         hidden = len(ordered) - MAX_SHOWN + self.uncounted
         if hidden <= 0:
             return ordered
-        severity: Severity = "error" if self.errors else "warning"
+        severity: Severity = "error" if self.errors or (is_strict and self.has_strict_error) else "warning"
         first_hidden = ordered[min(MAX_SHOWN, len(ordered) - 1)]
         extra = evolve(
             first_hidden,
@@ -170,7 +179,10 @@ class DiagnosticReport:
         )
         return [*ordered[:MAX_SHOWN], extra]
 
-    def _diagnostic(self, pending: _Pending) -> Diagnostic:
+    def _diagnostic(self, pending: _Pending, *, is_strict: bool) -> Diagnostic:
+        severity = pending.severity
+        if pending.code in STRICT_CODES:
+            severity = "error" if is_strict else "warning"
         location = self.source.locate(pending.at, pending.part, pending.span)
         notes = tuple(
             Note(note)
@@ -190,7 +202,7 @@ class DiagnosticReport:
             got=pending.got,
             suggestion=pending.suggestion,
             notes=notes,
-            severity=pending.severity,
+            severity=severity,
             label=pending.label,
         )
 

@@ -23,13 +23,15 @@ def compile_nodes(
     secrets: Mapping[str, Mapping[str, str]],
     base: Path,
     python: SignatureResolver | None = None,
+    is_strict: bool = True,
 ) -> Plan:
     """Compile `nodes` to a plan, or raise InvalidFlow. `name` is the file name shown in diagnostics.
 
     Sub-flows may be outside the project, since the calling step can already read any file.
     """
     document = {"graft": 1, "name": "added", "secrets": dict(secrets), "nodes": _to_toml_value(nodes)}
-    return compile_text(to_toml(document), filename=name, base=base, python=python, allow_outside=True).plan
+    text = to_toml(document)
+    return compile_text(text, filename=name, base=base, python=python, allow_outside=True, is_strict=is_strict).plan
 
 
 def _to_toml_value(value: Any) -> Any:

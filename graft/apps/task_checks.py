@@ -18,15 +18,18 @@ from attrs import evolve
 
 from graft.apps.refusals import check_plan
 from graft.async_flows.calls import option_refusals
-from graft.async_flows.templates import OPTION_ERRORS, compile_call
+from graft.async_flows.templates import compile_call
 from graft.errors import InvalidFlow, UsageError
 from graft_dsl.diagnostics import Diagnostic
-from graft_dsl.python.attached_options import NOT_INHERITED, find_uninherited_options
+from graft_dsl.python.attached_options import DROPPED_PROTECTION, NOT_INHERITED, find_uninherited_options
 from graft_dsl.python.locations import Positions
 from graft_dsl.python.references import Misuse
 from graft_dsl.python.steps import FlowFunction, Task
 
 _UNSUPPORTED: Final = "GR604"
+
+_OPTION_ERRORS: Final = frozenset(f"GR{number:03}" for number in (10, 12, 13, 14, 15, 17, 19, 20, 22, 27, 28, 30, 33))
+"""The compiler's errors about the name or the value of an option, which is then invalid in every flow and call."""
 
 _FLOW_ERRORS: Final = frozenset({"GR217", "GR504", "GR505", "GR508", _UNSUPPORTED})
 """The errors that depend on the calling flow: on its kind, its app, its templates or its pools."""
@@ -39,13 +42,13 @@ def check_imported_tasks(base: Path, module: str) -> list[Diagnostic]:
     """Return the errors and warnings about the tasks that this process has imported for a flow's module."""
     declared = list(dict.fromkeys(_declarations(base.absolute(), module.partition(".")[0])))
     flows = [flow for flow in declared if isinstance(flow, FlowFunction)]
-    diagnostics = [warning for flow in flows if flow.is_async for warning in _warnings_in(flow)]
+    diagnostics = [problem for flow in flows if flow.is_async for problem in _attachment_problems(flow)]
     for task in declared:
         if not isinstance(task, Task) or not task.options():
             continue
         is_beside_flow = any(flow.function.__module__ == task.function.__module__ for flow in flows)
         for problem in _problems_in_all(flows, task, base):
-            is_certain = problem.code in OPTION_ERRORS or (problem.code in _FLOW_ERRORS and is_beside_flow)
+            is_certain = problem.code in _OPTION_ERRORS or (problem.code in _FLOW_ERRORS and is_beside_flow)
             diagnostics.append(problem if is_certain else evolve(problem, severity="warning"))
     return diagnostics
 
@@ -79,7 +82,7 @@ def _problems_in(flow: FlowFunction, task: Task[..., Any], base: Path) -> list[D
         compiled = compile_call(flow, task, base)
     except InvalidFlow as error:
         # The other errors concern the arguments and the neighbours of a call, which are unknown.
-        codes = OPTION_ERRORS | _FLOW_ERRORS | _CALL_ERRORS
+        codes = _OPTION_ERRORS | _FLOW_ERRORS | _CALL_ERRORS | {DROPPED_PROTECTION}
         diagnostics = [item for item in error.diagnostics if isinstance(item, Diagnostic)]
         return [item for item in diagnostics if item.severity == "error" and item.code in codes]
     except UsageError:
@@ -95,11 +98,12 @@ def _problems_in(flow: FlowFunction, task: Task[..., Any], base: Path) -> list[D
     return [warning for warning in compiled.warnings if warning.code == NOT_INHERITED]
 
 
-def _warnings_in(flow: FlowFunction) -> Iterator[Diagnostic]:
-    """Yield the warnings about the undos and checks in the source of an async flow."""
+def _attachment_problems(flow: FlowFunction) -> Iterator[Diagnostic]:
+    """Yield the problems of the undos and checks in the source of an async flow."""
     file = flow.function.__code__.co_filename
     for misuse, (line, _, column, _) in find_uninherited_options(flow):
-        yield evolve(_diagnostic(misuse.code, str(misuse), misuse.suggestion, file, line, column), severity="warning")
+        diagnostic = _diagnostic(misuse.code, str(misuse), misuse.suggestion, file, line, column)
+        yield diagnostic if misuse.code == DROPPED_PROTECTION else evolve(diagnostic, severity="warning")
 
 
 def _unsupported(task: Task[..., Any], problem: str, hint: str | None) -> Diagnostic:

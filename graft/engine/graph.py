@@ -12,6 +12,7 @@ from graft.namespaces import namespace_of, qualify
 from graft.plan import Block, Concurrency, Node, Plan, Tree, decode, plan_hash
 from graft.plan.actions import ValueAction, evaluated_fields
 from graft.plan.apps import APP_SLOT
+from graft.plan.blocking import read_waits
 from graft.plan.calls import is_async
 from graft.plan.computed_limits import limits_at
 from graft.plan.hooks import hook_plan
@@ -132,6 +133,7 @@ class BlockGraph:
     raced: Set[int]
     sources: tuple[int, ...]
     final_sources: tuple[int, ...]
+    read_waits: Mapping[int, tuple[int, ...]] = field(factory=dict, hash=False)  # see `read_waits`
     role: Role = "body"
     undo: int | None = None  # the block that undoes this one
     undoable: Set[int] = frozenset()  # the nodes that have something to undo
@@ -181,6 +183,9 @@ def plan_graph(plan: Plan, hash: str) -> PlanGraph:
 def _plan_graph(plan: Plan, hash: str) -> PlanGraph:
     paths = _paths(plan)
     blocks = [_block_graph(*pair) for pair in zip(plan.blocks, paths, strict=True)]
+    for number, graph in enumerate(blocks):
+        if reads := read_waits(plan, graph.block, graph.ordinals):
+            blocks[number] = evolve(graph, read_waits=reads)
     for number, nodes in enumerate(undoable(plan.blocks)):
         if nodes:
             undo, body = undo_block(plan.blocks[number], nodes), blocks[number].body

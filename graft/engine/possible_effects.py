@@ -1,9 +1,9 @@
 """Steps that have finished without a result, although they may have had an effect that matters.
 
 An `uncertain` step waits for its verdict (`graft.engine.uncertainty`). These do not: their run was cancelled or timed
-out, or their flow has received the exception of a lost response. Each leaves a notice instead, until it succeeds in a
-retry, is undone or is found to have had no effect. Confirming the effect is not enough, because a retry may replay the
-exception that the flow has caught.
+out, or, under older rules, their flow has received the exception of a lost response. Each leaves a notice instead,
+until it succeeds in a retry, is undone or is found to have had no effect. Confirming the effect is not enough, because
+a retry may replay the exception that the flow has caught.
 
 A lost response alone (`Step.is_in_doubt`) does not cause an undo. The request may still be in progress, so a refund
 could overtake the payment, and a retry would then take the step for undone and pay again.

@@ -67,6 +67,7 @@ from graft.engine import (
     errors,
     expansion,
     items,
+    joins,
     loops,
     notices,
     shared_state,
@@ -458,27 +459,19 @@ def notify(s: State, scope: Scope, step: Step, caught: int | None = None) -> Non
     until all its edges have ended, or a late predecessor would create it a second time.
     """
     assert step.status in FINAL, f"{step} has not ended"
-    for ordinal, kind in s.graph_of(scope).successors[step.ordinal]:
+    graph = s.graph_of(scope)
+    is_strict = s.meta.is_strict(scope.run)
+    # A retry notifies again without `caught`, since it keeps the handler too.
+    handler = handler_of(s, scope, step) if step.contained else None
+    for ordinal, kind in graph.successors[step.ordinal]:
         target = s.step_in(scope, ordinal) or steps.create(s, scope, ordinal)
         s.edit(target)
-        _count(target, step, kind)
-        if target.status == "pending":
-            _evaluate(s, scope, target, is_caught=caught == ordinal and kind == CATCH)
-
-
-def _count(target: Step, ended: Step, kind: int) -> None:
-    if kind == AFTER:
-        target.afters += 1
-    elif kind == CATCH:
-        target.catches += 1
-    elif ended.status == "succeeded":
-        if ended.output_bytes or target.input_bytes:  # a retry or an upgrade counts the edges again from zero
-            target.input_bytes = ranking.combine(target.input_bytes if target.ok else None, ended.output_bytes)
-        target.ok += 1
-    elif ended.status == "skipped" or ended.neutral:
-        target.skipped += 1
-    else:
-        target.bad += 1
+        joins.count_edge(target, step, kind)
+        if target.status != "pending":
+            continue
+        if is_strict and kind != AFTER:
+            joins.pass_blockers(graph, target, step, handler)
+        _evaluate(s, scope, target, is_caught=caught == ordinal and kind == CATCH)
 
 
 def _evaluate(s: State, scope: Scope, target: Step, *, is_caught: bool) -> None:
@@ -495,17 +488,18 @@ def _evaluate(s: State, scope: Scope, target: Step, *, is_caught: bool) -> None:
             target.reason = CAUGHT
         if target.reason == CAUGHT:
             if target.afters == graph.afters[i] or s.meta.rules < HANDLER_ORDER_RULES:
+                if s.meta.is_strict(scope.run):
+                    joins.start_handler(graph, target)
                 steps.become_ready(s, target)
         elif target.catches == graph.catches[i]:
             steps.finish(s, target, "skipped", NOTHING_CAUGHT)
         return
     if target.afters < graph.afters[i]:
         return
-    rule = RULES[graph.nodes[i].join]
-    verdict = rule.decide(graph.needs[i], target.ok, target.bad, target.skipped)
+    verdict = joins.decide(graph, target, is_strict=s.meta.is_strict(scope.run))
     if verdict == READY:
         steps.become_ready(s, target)
-        if rule.is_race:
+        if RULES[graph.nodes[i].join].is_race:
             _cancel_losers(s, scope, target)
     elif verdict is not None:
         steps.finish(s, target, "skipped", verdict)

@@ -3,6 +3,8 @@
 The engine applies a rule as dependencies finish, and the compiler uses it to find results that may be absent. A node
 without dependencies always runs. To add a rule, extend `Join` and `RULES`.
 
+Under the default rule, a skip that a failure has caused counts as that failure: see `graft.plan.blocking`.
+
 Skip reasons are stored in replicated state, so their wording must not change.
 """
 
@@ -12,6 +14,8 @@ from collections.abc import Callable
 from typing import Final, Literal, get_args
 
 import msgspec
+
+from graft.statuses import NEED_FAILED
 
 READY: Final = "ready"
 
@@ -28,7 +32,7 @@ A cancelled dependency counts as failed, or as skipped if it lost a race.
 
 def none_failed(needs: int, ok: int, bad: int, skipped: int) -> str | None:
     if bad:
-        return "a need failed"
+        return NEED_FAILED
     if ok + skipped < needs:
         return None
     return READY if ok or not needs else "all needs were skipped"

@@ -49,6 +49,7 @@ def compile_task(
     splice: SimOverride | None = None,
     *,
     is_simulated: bool = False,
+    is_strict: bool = True,
 ) -> Compiled:
     """Compile a task, given the function that names its check and its undo. Raises InvalidFlow or UsageError.
 
@@ -71,7 +72,13 @@ def compile_task(
     # In an empty context no async flow is running, so the task declares a node.
     documents = Context().run(lambda: write_documents(_record(flow, params), hooks, base))
     compiled = compile_documents(
-        documents, base, python=lambda *_: _ANY_ARGUMENTS, splice=splice, allow_outside=True, pauses_gc=False
+        documents,
+        base,
+        python=lambda *_: _ANY_ARGUMENTS,
+        splice=splice,
+        allow_outside=True,
+        pauses_gc=False,
+        is_strict=is_strict,
     )
 
     (node,) = compiled.plan.root.nodes

@@ -36,15 +36,18 @@ from graft.engine.driver.state.values import Values
 from graft.engine.graph import BlockGraph, plan_graph
 from graft.engine.operations.upgrade import check_upgrade
 from graft.engine.records import Run, Scope
+from graft.engine.retries import find_catch
 from graft.errors import Denied, ErrorCode, InvalidParams, RunConflict, UnknownRun, UsageError
 from graft.expressions.trees import free_vars
 from graft.plan import Block, Node, Plan, Tree, plan_hash
 from graft.plan.actions import FlowAction, WaitAction
 from graft.plan.added_nodes import GROUP
+from graft.plan.blocking import NO_BLOCKERS, UNHANDLED, Blockers, may_expire, of_expired_wait, read_waits
 from graft.plan.computed_limits import REPEAT_EVERY, REPEAT_MAX, TIMEOUT, expression_of
 from graft.plan.joins import DEFAULT_JOIN, READY, RULES
 from graft.plan.migration import align_plan, compare_plans, definition, nodes_of, nodes_to_rerun, short_hash
 from graft.plan.partial_runs import isolate_like
+from graft.plan.records import ErrorRecord
 from graft.plan.spilled import is_spilled, with_json_forms
 from graft.plan.targets import with_same_targets
 from graft.service.queries.history import RunReader
@@ -201,11 +204,17 @@ async def check_replay(host: Host, run: Run, plan: Plan, command: UpgradeRun) ->
     )
 
 
+_FAILURES: Final = ("rejected", "timeout", "cancelled")
+"""The ways in which an approval fails. Each of the first two may have its own `catch` target."""
+
+
 class _Bypass(Exception):
     """A change that weakens a gate. The message completes "may not …"."""
 
 
-def check_approvals(view: RunView, new: Plan, caller: str, roles: frozenset[str] | None) -> None:
+def check_approvals(
+    view: RunView, new: Plan, caller: str, roles: frozenset[str] | None, *, is_strict: bool = True
+) -> None:
     """Raise Denied if `new` weakens an approval of the run that `caller` may not answer."""
     old = view.plan
     new = with_same_targets(old, new)
@@ -217,7 +226,7 @@ def check_approvals(view: RunView, new: Plan, caller: str, roles: frozenset[str]
         if may_answer(wait, caller, roles):
             continue
         try:
-            _check_gate(_Graph(old, 0), _Graph(new, 0), path)
+            _check_gate(_Graph(old, 0, is_strict=is_strict), _Graph(new, 0, is_strict=is_strict), path)
         except _Bypass as bypass:
             raise Denied(
                 f"{caller or 'the caller'} may not answer {'/'.join(path)}, and so may not {bypass}",
@@ -237,7 +246,8 @@ def _restricted(plan: Plan, block: Block, prefix: tuple[str, ...]) -> Iterator[t
 class _Graph:
     """The nodes of one block by name, with their dependencies."""
 
-    def __init__(self, plan: Plan, number: int) -> None:
+    def __init__(self, plan: Plan, number: int, *, is_strict: bool) -> None:
+        self.is_strict = is_strict
         self.plan, self.block = plan, plan.blocks[number]
         self.nodes = {node.name: node for node in nodes_of(self.block)}
         self._sources = {name: {*node.needs, *node.after} & self.nodes.keys() for name, node in self.nodes.items()}
@@ -248,6 +258,8 @@ class _Graph:
                 self._sources[catch.to].add(node.name)
                 self.handlers.add(catch.to)
         self._order = list(TopologicalSorter(self._sources).static_order())
+        self._numbers = {name: number for number, name in enumerate(self._order)}
+        self._read_waits = read_waits(plan, self.block, self._numbers)
 
     def definition(self, name: str) -> object:
         return definition(self.plan, self.nodes[name]) if name in self.nodes else None
@@ -271,10 +283,18 @@ class _Graph:
         return causes and causes | {(node.name, node.needs) for node in nodes}
 
     def held_back(self, gate: str, status: str) -> set[str]:
-        """Return the nodes that cannot run when `gate` is `waiting`, `failed` (or cancelled) or `skipped`."""
-        held = {gate: status}
+        """Return the nodes that cannot run when `gate` is `waiting`, `skipped`, `expired` or one of `_FAILURES`."""
+        held = {gate: "failed" if status in _FAILURES else "skipped" if status == "expired" else status}
+        passed: dict[str, Blockers] = {}
         for name in self._order:
             node = self.nodes[name]
+            blockers = NO_BLOCKERS
+            for need in node.needs if self.is_strict else ():
+                edge = self._gate_blockers(gate, status, name) if need == gate else passed.get(need, NO_BLOCKERS)
+                blockers = blockers.merged(edge)
+            waits = self._read_waits.get(self._numbers[name], ())
+            is_blocked = node.join == DEFAULT_JOIN and blockers.active(waits)
+            passed[name] = blockers.after_start(waits, self._numbers[name] if name in self.handlers else None)
             if name == gate or self._sources[name].isdisjoint(held):
                 continue
             needs = [held.get(need) for need in node.needs]
@@ -282,9 +302,21 @@ class _Graph:
             verdicts = {RULES[node.join].decide(len(needs), ok, failed + free - ok, skipped) for ok in (0, free)}
             if status == "waiting" and (READY not in verdicts or not held.keys().isdisjoint(node.after)):
                 held[name] = "waiting"
-            elif READY not in verdicts:
+            elif READY not in verdicts or is_blocked:
                 held[name] = "skipped"
+                passed[name] = blockers.after_start() if node.join == "any_failed" else blockers.after_skip()
         return held.keys() - {gate}
+
+    def _gate_blockers(self, gate: str, status: str, dependent: str) -> Blockers:
+        """Return what a gate passes to a node that needs it."""
+        number = self._numbers[gate]
+        if status == "expired" and may_expire(self.nodes[gate]):
+            is_read = number in self._read_waits.get(self._numbers[dependent], ())
+            return of_expired_wait(number, is_read=is_read, is_approval=True)
+        if status not in _FAILURES:
+            return NO_BLOCKERS
+        catch = None if status == "cancelled" else find_catch(self.nodes[gate].catch, ErrorRecord(status, ""))
+        return Blockers(direct=(UNHANDLED if catch is None else self._numbers[catch.to],))
 
 
 def _check_gate(old: _Graph, new: _Graph, path: tuple[str, ...]) -> set[str]:
@@ -343,7 +375,10 @@ def _check_inside(old: _Graph, new: _Graph, path: tuple[str, ...]) -> set[str]:
         if old.definition(path[0]) != new.definition(path[0]):
             raise _Bypass(f"change {path[0]}, which added the approval")
         return set()
-    old, new = _Graph(old.plan, old_block), _Graph(new.plan, new_block)
+    old, new = (
+        _Graph(old.plan, old_block, is_strict=old.is_strict),
+        _Graph(new.plan, new_block, is_strict=new.is_strict),
+    )
     reads = _check_gate(old, new, path[1:])
     if not (isinstance(before, FlowAction) and isinstance(after, FlowAction)):
         return reads
@@ -356,7 +391,8 @@ def _check_inside(old: _Graph, new: _Graph, path: tuple[str, ...]) -> set[str]:
 
 def _check_dependents(old: _Graph, new: _Graph, gate: str) -> None:
     causes, dependents = new.skip_causes(gate), old.held_back(gate, "waiting")
-    for status in ("waiting", "failed", *(["skipped"] if causes else [])):
+    expiries = ["expired"] if may_expire(new.nodes[gate]) else []
+    for status in ("waiting", *_FAILURES, *expiries, *(["skipped"] if causes else [])):
         held, free = old.held_back(gate, status), new.nodes.keys() - new.held_back(gate, status) - {gate}
         if escaped := held & free:
             raise _Bypass(f"let {min(escaped)} run without it")

@@ -6,8 +6,8 @@ from __future__ import annotations
 class OutcomeUnknown(Exception):
     """An exception that says that a `once` task may have taken effect.
 
-    Graft treats it like a lost response: the step's `check` decides, and without one, the step is not repeated until it
-    is resolved. Raise it for failures that Graft cannot recognize, such as a status 500 from a payment provider.
+    Graft treats it like a lost response: the step is uncertain until its `check` or an operator decides. Raise it for
+    failures that Graft cannot recognize, such as a status 500 from a payment provider.
     """
 
 

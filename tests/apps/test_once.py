@@ -137,8 +137,11 @@ async def test_a_check_decides_whether_the_flow_gets_the_exception(tmp_path, ans
 async def test_a_lost_response_stays_in_the_inbox_until_it_is_resolved(tmp_path, caplog):
     async with open_bank(tmp_path) as client:
         run_id = await client.start_flow("unchecked")
+        await until(lambda: step_of(client, run_id, "charge"))
+        await until(lambda: is_uncertain(client, run_id, "charge"))
+        await client.cancel(run_id)
         run = await until(lambda: finished(client, run_id))
-        assert run.notices == ("charge: it may have taken effect, but has no result (TimeoutError: no response)",)
+        assert run.notices == ("charge: it may have taken effect, but has no result (cancelled by a person)",)
         assert f"charge of run {run_id} may have taken effect" in caplog.text
 
         pruner = Pruner(world.member.engine.host)

@@ -110,7 +110,8 @@ def declared():
     charge.using(retry=graft.Retry(3, on=[Exception]))("a")
 
 
-@pytest.mark.parametrize(("error", "attempts"), [(TimeoutError, 1), (graft.OutcomeUnknown, 1), (graft.NoEffect, 2)])
-def test_injected_errors_are_classified_like_real_ones(error, attempts):
+@pytest.mark.parametrize("error", [TimeoutError, graft.OutcomeUnknown, graft.NoEffect])
+def test_injected_errors_are_classified_like_real_ones(error):
     for target in (awaited, declared):
-        assert play(target, mock={charge: {"errors": [error]}}).attempts(charge) == attempts
+        trace = "\n".join(play(target, mock={charge: {"errors": [error]}}).story)
+        assert ("an operator resolves" in trace) == (error is not graft.NoEffect), trace

@@ -350,13 +350,9 @@ def dag_caller(gate: str):
     return deposit(gate)
 
 
-async def test_an_awaited_dag_warns_about_its_sub_flows(local, warnings):
-    probe.open("old")
+async def test_an_awaited_dag_must_not_drop_the_key_of_its_sub_flow(local):
     await enter(local, "call", dag_caller, "old")
-    await local.result("old")
-    assert warnings == [
-        "the `concurrency` of `deposit` has no effect in the DAG `dag_caller`: call it from an async flow"
-    ]
+    assert "`deposit` has no effect in a sub-flow of a DAG" in (await local.end("old")).error.title
 
 
 # Deadlocks

@@ -261,10 +261,8 @@ async def charges():
     return await charge()
 
 
-async def test_a_retry_does_not_repeat_a_once_step_that_is_in_doubt(local):
+async def test_a_once_step_that_is_in_doubt_waits_for_a_verdict_instead_of_parking_the_run(local):
     await local.start(charges)
-    await parked(local)
-    await local.runs.retry("r")
     await local.reach("charge", "uncertain")
     await local.runs.resolve("r", "charge", "did", "7")
     assert await local.result() == 7

@@ -112,12 +112,6 @@ def test_failure_condition_is_ineffective_if_the_failure_skips_the_node(keys: st
     assert warning_messages(f"{head}[finally.b]\nvalue = 1\nwhen = \"a.status == 'failed'\"") == []
 
 
-def test_concurrency_of_a_sub_flow_is_ineffective_in_a_dag(tmp_path: Path) -> None:
-    (tmp_path / "inner.toml").write_text("name = 'inner'\nconcurrency.limit = 1\n[nodes.a]\nvalue = 1\n")
-    (warning,) = compile_text("[nodes.call]\nflow = 'inner.toml'\n", base=tmp_path).warnings
-    assert warning.message == "the `[concurrency]` of `inner` has no effect in a sub-flow of a DAG"
-
-
 REPORT = "[nodes.report]\nneeds = ['test']\njoin = 'all_done'\nrun = 'true'\n"
 
 

@@ -34,7 +34,7 @@ TABLE = {
     "catch": ("+++xx+x+x+ xxx", 'catch=[{"on": ["*"], "to": "other"}]'),
     "check": ("++++++++w+ +xx", "check=other", 'effect="once"'),
     "check_delay": ("++++++++w+ +xx", 'check_delay="1s"', 'effect="once", check=other'),
-    "concurrency": ("++++++w+w+ xxx", 'concurrency={"limit": 2}'),
+    "concurrency": ("+++++xx+w+ xxx", 'concurrency={"limit": 2}'),
     "doc": ("++++++w+w+ +++", 'doc="text"'),
     "each_key": ("x+xxx+x+x+ xxx", 'each_key=expression("item")'),
     "effect": ("++++++++w+ +xx", 'effect="once"'),

@@ -10,7 +10,7 @@ from tests.support.flow_bodies import diagnostics_of, simulate_without_warnings,
 
 PARAMS = "n: int = 2, ns: list[int] = [1, 2], maybe: list[int] | None = None, text: str | None = None"
 HEAD = """
-import dataclasses, inspect
+import dataclasses, decimal, inspect
 @task
 def parse(text: str) -> dict: return json.loads(text)
 @task
@@ -50,6 +50,15 @@ class Steps:
             value("pairs", [self.row, expression("item")], for_each=[3])
         return rows.column("pairs")
 
+@task
+def price() -> decimal.Decimal: return decimal.Decimal(1)
+
+@task
+def unannotated(amount) -> None: ...
+
+@task
+def annotated(amount: decimal.Decimal) -> None: ...
+
 def ran(step): return status_of(step) == "succeeded"
 """
 
@@ -67,7 +76,6 @@ WITH_START = "return ran(value(1«→, join='none_failed'»).after(gate«→, va
 MOVED = "done = value(ran(value(1«→, join='all_succeeded'»).after(gate)))\nreturn done"
 VALIDATED = "checked = value('checked', 1 / (n - %d)).on_failure('continue')\n"
 BACKUP = "gate = value('gate', 1).when(n > 5).after(%s)\n"
-WITH_CHECKED = "return ran(value(1«→, join='none_failed'»).after(gate«→, checked»))"
 EITHER = "return ran(value(1«→, join='none_failed'»).after(value(1).when(n == 1), value(2).when(n == 2)))"
 UNORDERED = "\nreturn ran(parse('1')«→.after(gate)»)"
 RACE = """
@@ -83,9 +91,9 @@ s.repeat(until=index == 2, max=3)
 return «k→s.k»
 """
 CAUGHT = """
-with scope('pay') as pay: fail('no', when=n > 1)
-pay.catch(to=value('declined', 0))
-return ran(value(value(1)).after(value('pack', 1).after(pay)«→, pay»))
+with scope('pay') as pay: fail('no', when=n > 5)
+pay.catch(to=(declined := value('declined', 0)))
+return ran(value(value(1)«→, join='%s'»).after(declined))
 """
 TWO_STEPS = "with scope('s'%s) as s:\n    a = value('a', 1); b = value('b', %s)\nreturn %s"
 
@@ -100,9 +108,9 @@ HINTS = [  # the code, a part of its hint, the flow, and its result
     ("GR222", '`join="none_failed"`', REFUSED % 0 + WITH_INPUT % "none_failed", False),
     ("GR222", "a step that always runs", REFUSED % 5 + WITH_START, True),
     ("GR222", "a step that always runs", REFUSED % 0 + WITH_START, False),
-    ("GR222", "also depend on `checked`", VALIDATED % 0 + BACKUP % "checked" + WITH_CHECKED, True),
-    ("GR222", "also depend on `checked`", VALIDATED % 2 + BACKUP % "checked" + WITH_CHECKED, False),
-    ("GR222", "also depend on `checked`", VALIDATED % 2 + BACKUP % "value(value(checked))" + WITH_CHECKED, False),
+    ("GR222", "a step that always runs", VALIDATED % 0 + BACKUP % "checked" + WITH_START, True),
+    ("GR222", "a step that always runs", VALIDATED % 2 + BACKUP % "checked" + WITH_START, False),
+    ("GR222", "a step that always runs", VALIDATED % 2 + BACKUP % "value(value(checked))" + WITH_START, False),
     ("GR222", 'at least one dependency succeeds, set `join="none_failed"`', EITHER, True),
     ("GR222", "pass the scope", f"with scope('s') as s: {SKIPPED}return ran(value(1).after(«gate→s»))", True),
     ("GR222", "move it into that scope", f"with scope('s'):\n    {SKIPPED}«→    »{MOVED}", False),
@@ -111,13 +119,16 @@ HINTS = [  # the code, a part of its hint, the flow, and its result
     ("GR204", '`join="all_done"`', GUARD + ALONE % "all_done", True),
     ("GR204", '`join="any_failed"`', "gate = fail('no').on_failure()\n" + ALONE % "any_failed", True),
     ("GR223", '`join="all_done"`', GUARD + "return ran(parse('1'«→, join='all_done').after(gate»))", True),
-    ("GR223", "`.after()`", "gate = approval('Go?')" + UNORDERED, True),
+    ("GR226", "`.after()`", "gate = approval('Go?')" + UNORDERED, True),
     ("GR223", "`.after()`", "gate = sleep('5s')" + UNORDERED, True),
     ("GR223", "`.after()`", "with scope('s') as gate: signal('go')" + UNORDERED, True),
     ("GR223", "declare it last", "«sleep('5s'); →»parse('1')«→; sleep('5s')»\nreturn 1", 1),
     ("GR224", "only in `first`", RACE % ("«0→ran(slow)»", "«ran(slow)→first»", ""), [False, "cancelled"]),
     ("GR224", "explicit dependency", RACE % ("0", "ran(slow)", "«→.after(slow)»"), [True, "succeeded"]),
-    ("GR218", "with the failing step", CAUGHT, False),
+    ("GR218", '`join="all_succeeded"`', CAUGHT % "all_succeeded", False),
+    ("GR218", '`join="none_failed"`', CAUGHT % "none_failed", True),
+    ("GR126", "fn.default(", "return ran(value(template('a{}', «text→fn.default(text, 'b')»)))", True),
+    ("GR310", "annotate", "return ran(«unannotated→annotated»(price()))", True),
     ("GR018", "rename", "value('a', 1)\nreturn value(«'a'→'b'», 2)", 2),
     ("GR019", "call a task", "with scope('s'): «pass→parse('1')»\nreturn 1", 1),
     ("GR010", ".after(step)", "return value(2«, after=→).after(»value(1))", 2),

@@ -5,13 +5,14 @@ import pytest
 from graft.engine.commands import DismissRun, RecordLateResult, ResolveStep
 from graft.engine.notices import MAX_NOTICES
 from graft.engine.records import NOTICED, OUT, decode_record, run_key, value_key
+from graft.engine.replay_rules import STRICT_RULES
 from graft.engine.retries import CHECK_DELAY_MS
 from graft.engine.steps import FINISHING_MS
-from graft.plan import ErrorRecord, ForEach, Retry
+from graft.plan import Catch, ErrorRecord, ForEach, Retry
 from tests.engine.test_releases import lose_worker, paying
 from tests.engine.test_uncertainty import CHECK, once, resolve, status
 from tests.engine.test_undo import back, finish, names, out
-from tests.support.engines import flow, task
+from tests.support.engines import EngineHarness, flow, task
 
 READ_TIMEOUT = ErrorRecord("python.ReadTimeout", "timed out")
 RETRY = Retry(attempts=2, on=("python",))
@@ -92,7 +93,26 @@ def test_a_retry_does_not_shorten_the_delay(driven):
     assert (names(driven), notices(driven)) == ([], [])
 
 
-def test_without_a_check_nothing_repeats_or_undoes_the_step(driven):
+@pytest.fixture
+def older():
+    """An engine with the rules under which a lost response fails a step that has no check."""
+    made = EngineHarness()
+    made.register(rules=STRICT_RULES - 1)
+    return made
+
+
+@pytest.mark.parametrize(("had_effect", "following"), [(True, "ship"), (False, "pay")])
+def test_without_a_check_a_lost_response_starts_no_fallback(driven, had_effect, following):
+    pay = once("pay", catch=(Catch(("*",), "fallback"),))
+    driven.start(flow(pay, once("fallback"), task("ship", needs=("pay",))))
+    lose_response(driven)
+    assert (status(driven, "pay"), names(driven)) == ("uncertain", [])
+    resolve(driven, "pay", had_effect)
+    assert names(driven) == [following]
+
+
+def test_nothing_repeats_or_undoes_a_step_that_has_failed_in_doubt(older):
+    driven = older
     driven.start(flow(once("pay", retry=RETRY, undo=back())))
     lose_response(driven)
     assert (driven.ended, notices(driven)) == ({"r": "failed"}, ["possible_effect"])
@@ -111,7 +131,8 @@ def test_a_policy_that_would_park_the_step_makes_it_uncertain(driven):
 
 
 @pytest.mark.parametrize("had_effect", [True, False])
-def test_a_retry_follows_the_resolution_of_a_finished_step(driven, had_effect):
+def test_a_retry_follows_the_resolution_of_a_finished_step(older, had_effect):
+    driven = older
     driven.start(flow(once("pay"), task("ship", needs=("pay",))))
     lose_response(driven)
     driven.restart()
@@ -125,7 +146,8 @@ def test_a_retry_follows_the_resolution_of_a_finished_step(driven, had_effect):
     assert not had_effect or result(driven) == b"7"
 
 
-def test_a_dismissal_spares_newer_notices_and_permits_no_repeat(driven):
+def test_a_dismissal_spares_newer_notices_and_permits_no_repeat(older):
+    driven = older
     driven.start(flow(once("pay")))
     lose_response(driven)
     index = stored_run(driven).notices[0].log_index
@@ -157,7 +179,8 @@ def start_map(driven, count, **options):
     driven.decide(driven.decides[0], "items", number=count, data=b"[%s]" % b",".join([b"0"] * count))
 
 
-def test_the_notices_of_a_run_are_bounded(driven):
+def test_the_notices_of_a_run_are_bounded(older):
+    driven = older
     start_map(driven, MAX_NOTICES + 3, tolerate=1000, max_parallel=1)
     while driven.attempts:
         driven.settle(min(driven.attempts), "failed", READ_TIMEOUT, is_in_doubt=True)

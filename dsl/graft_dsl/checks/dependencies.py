@@ -201,6 +201,7 @@ def _catch_edges(links: Links, block: BlockDecl, node: NodeDecl) -> None:
             )
         elif node not in target.caught:
             target.caught.append(node)
+            node.handlers.append(target)
             links.edges(target)[node.name] = Dependency("catch", at)
 
 
@@ -234,6 +235,8 @@ def _reference_edges(links: Links, block: BlockDecl, node: NodeDecl, leaf: Expr,
             )
         elif source.final == waiting.final:
             _join_edge(links.edges(waiting), name, "need" if attribute == "out" else "after", leaf.at)
+            if attribute in ("out", "status"):
+                waiting.reads.add(source)
 
 
 def _join_edge(edges: dict[str, Dependency], name: str, kind: EdgeKind, at: At) -> None:

@@ -37,6 +37,7 @@ from graft_dsl.checks.dependencies import (
     resolve_node,
 )
 from graft_dsl.checks.effects import is_undone_after_timeout
+from graft_dsl.checks.null_strings import allows_null, is_in_finally
 from graft_dsl.checks.reachability import PresenceAnalysis
 from graft_dsl.checks.secrets import NO_SECRETS, PASSING_HINT, is_passed_secret, may_be_secret
 from graft_dsl.declarations import BlockDecl, Expr, FlowDecl, NodeDecl
@@ -252,6 +253,8 @@ class ExpressionTyper:
         checked = check(parsed, scope, expected)
         for problem in checked.problems:
             self.report_problem(block, node, expr, problem, subject)
+        if checked.null_strings and not allows_null(block, node, expr.key):
+            self.flow.null_strings += ((expr.at, problem) for problem in checked.null_strings)
         if block is not None and node is not None and not checked.problems:
             if "default" in parsed.text and not parsed.refs <= absent:
                 self.warn_unused_defaults(block, node, expr, {name: types[name] for name in types.keys() - absent})
@@ -436,7 +439,7 @@ class ExpressionTyper:
             outputs = (("outputs", self.flow.result),) if node.name == "success" else ()
             return ("record", (*RUN[1], ("status", RUN_STATUS), *RUN_IN_HOOK[node.name], *outputs))
         is_undo = node.of is not None and (node.name == "undo" or node.of is not node.step)
-        return RUN_IN_FINALLY if is_undo or _in_finally(block, node) else RUN
+        return RUN_IN_FINALLY if is_undo or is_in_finally(block, node) else RUN
 
     def bind_previous_iteration(
         self, block: BlockDecl, node: NodeDecl, expr: Expr, name: str, types: dict[str, Any], absent: set[str]
@@ -573,16 +576,6 @@ def _constant_tree(value: Any) -> tuple[Any, ...]:
     if isinstance(value, dict):
         return ("dict", *((("const", key), _constant_tree(item)) for key, item in value.items()))
     return ("const", value)
-
-
-def _in_finally(block: BlockDecl | None, node: NodeDecl) -> bool:
-    if node.final:
-        return True
-    while block is not None and block.owner is not None:
-        if block.owner.final:
-            return True
-        block = block.parent
-    return False
 
 
 def _noun(actual: Any) -> str:

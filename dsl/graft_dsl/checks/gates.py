@@ -1,7 +1,8 @@
-"""Warnings about steps that look as if they control others, but do not.
+"""Diagnostics about steps that look as if they control others, but do not.
 
 * GR222: whether `.after()` on a skipped step blocks depends on the other dependencies, unless `join` is stated.
-* GR223: an approval, timer or guard reads like a statement that blocks the next ones, but nothing waits for it.
+* GR223: a signal, timer or guard reads like a statement that blocks the next ones, but nothing waits for it. For an
+  approval, which has no other use, that is the error GR226.
 * GR224: reading a step that is in a race waits for it, so it is not cancelled when it loses.
 
 The first two concern only Python flows, whose statements suggest an order that a flow file does not.
@@ -24,7 +25,7 @@ _MAX_DEPTH: Final = 2  # shared sub-flows would make a full search exponential
 
 
 def report_gates(flow: FlowDecl, block: BlockDecl) -> None:
-    """Report the warnings of one block, which must be sorted and marked."""
+    """Report the problems of one block, which must be sorted and marked."""
     _report_awaited_losers(flow, block)
     if not isinstance(flow.source, TomlSource):
         _report_unstated_joins(flow, block)
@@ -35,7 +36,7 @@ def _report_unstated_joins(flow: FlowDecl, block: BlockDecl) -> None:
     conditional = set[str]()
     for node in block.order:
         inherited = [need for need in node.needed if need.name in conditional]
-        if _is_conditional(node) or (inherited and node.skippable):
+        if _is_conditional(node) or (inherited and node.skips_plainly):
             conditional.add(node.name)
         ambiguous = None if "join" in node.keys else next((n for n in inherited if _is_ambiguous(node, n)), None)
         if ambiguous is None:
@@ -57,7 +58,7 @@ def _report_unstated_joins(flow: FlowDecl, block: BlockDecl) -> None:
 
 
 def _is_conditional(node: NodeDecl) -> bool:
-    return "when" in node.written or (node.skips_itself and not node.is_mapped)
+    return "when" in node.written or ("skip_on" in node.keys and not node.is_mapped)
 
 
 def _condition(node: NodeDecl) -> tuple[Tree | None, bool]:
@@ -101,12 +102,14 @@ def _report_idle_gates(flow: FlowDecl, block: BlockDecl) -> None:
             follower = follower if node.kind in ("value", "fail") else node
         elif follower is not None and node.name not in awaited:
             join = f", and {join_ignoring_skips([*follower.needed, node])}" if _is_conditional(node) else ""
-            flow.report.warning(
-                "GR223",
+            is_error = _has_approval(node)
+            flow.report.error(
+                "GR226" if is_error else "GR223",
                 f"no step waits for {quoted(node.name)}, so {quoted(follower.name)} runs regardless of it",
                 node.at,
                 part="key",
                 suggestion=f"pass it to `.after()` of each step that must wait{join}; if none must, declare it last",
+                severity="error" if is_error else "warning",
             )
 
 
@@ -117,6 +120,11 @@ def _is_gate(node: NodeDecl, depth: int = 0) -> bool:
         return node.kind in _WAITING_KINDS or (node.never_succeeds and "when" in node.written)
     steps = [child for child in inner.nodes.values() if child.kind != "value"]
     return bool(steps) and depth < _MAX_DEPTH and all(_is_gate(step, depth + 1) for step in steps)
+
+
+def _has_approval(gate: NodeDecl) -> bool:
+    inner = gate.block if gate.flow is None else gate.flow.root
+    return gate.keys.get("wait") == "approval" if inner is None else any(map(_has_approval, inner.nodes.values()))
 
 
 def _report_awaited_losers(flow: FlowDecl, block: BlockDecl) -> None:

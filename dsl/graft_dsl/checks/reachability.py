@@ -1,7 +1,8 @@
 """Reachability analysis: which nodes may be skipped, which results may be absent, and which nodes never start.
 
 With the default join, a node with a single dependency starts only if that succeeded. A chain after a conditional node
-therefore needs no `default()`, but a node that joins it with another branch does.
+therefore needs no `default()`, but a node that joins it with another branch does. A failure and a missing answer
+block such a node instead (`graft.plan.blocking`).
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from functools import cache
 
 from attrs import define, field
 
+from graft.plan.blocking import NO_BLOCKERS, UNHANDLED, Blockers, of_expired_wait
 from graft.plan.joins import DEFAULT_JOIN, Join
 from graft_dsl.checks.joins import Outcome, Outcomes, may_not_start, may_start, waits_for_all
 from graft_dsl.declarations import BlockDecl, FlowDecl, NodeDecl
@@ -25,12 +27,50 @@ RUN_AFTER_FAILURE_HINT = (
 _ANY_OUTCOME: Outcomes = frozenset({"ok", "bad", "skipped", "open"})
 
 
-def mark_skippable(block: BlockDecl) -> None:
-    """Set `contained`, `skippable` and `fate` on the nodes of a sorted block."""
+def mark_skippable(block: BlockDecl, *, is_strict: bool) -> None:
+    """Set `contained`, `skippable`, `skips_plainly`, `blockers` and `fate` on the nodes of a sorted block."""
     for node in block.order:
         node.contained = node.keys.get("on_failure") == "continue" or bool(node.keys.get("catch"))
-        node.skippable = has_own_skip(node) or _may_not_join(node)
+        incoming = _incoming_blockers(node) if is_strict else NO_BLOCKERS
+        may_not_join = _may_not_join(node) or bool(_active_blockers(node, incoming))
+        node.skippable = has_own_skip(node) or may_not_join
+        node.skips_plainly = _skips_plainly(node) if is_strict else node.skippable
+        if may_not_join and _join_of(node) != "any_failed":
+            node.blockers = incoming.after_skip()
+        elif is_strict:
+            node.blockers = incoming.after_start(_read_waits(node), node.index if node.caught else None)
         node.fate = _fate(node)
+
+
+def _incoming_blockers(node: NodeDecl) -> Blockers:
+    """Return all the blockers that may reach a node."""
+    incoming = NO_BLOCKERS
+    for catcher in node.caught:
+        incoming = incoming.merged(catcher.blockers.after_start())
+    for need in node.needed:
+        incoming = incoming.merged(need.blockers)
+        if need.contained:
+            handlers = [other.index for other in need.handlers]
+            unhandled = [UNHANDLED] if need.keys.get("on_failure") == "continue" else []
+            incoming = incoming.merged(Blockers(direct=tuple(sorted(unhandled + handlers))))
+        if need.may_expire and not need.is_mapped:
+            is_approval = need.keys.get("wait") == "approval"
+            incoming = incoming.merged(of_expired_wait(need.index, is_read=need in node.reads, is_approval=is_approval))
+    return incoming
+
+
+def _read_waits(node: NodeDecl) -> list[int]:
+    return [source.index for source in node.reads if source.may_expire]
+
+
+def _active_blockers(node: NodeDecl, incoming: Blockers) -> set[int]:
+    """Return the blockers that would get a node skipped although another dependency has succeeded."""
+    return incoming.active(_read_waits(node)) if _join_of(node) == DEFAULT_JOIN else set()
+
+
+def _skips_plainly(node: NodeDecl) -> bool:
+    outcomes = [_outcome_set(True, False, need.skips_plainly, False) for need in node.needed]
+    return has_own_skip(node) or may_not_start(_join_of(node), outcomes)
 
 
 def has_own_skip(node: NodeDecl) -> bool:
@@ -112,7 +152,13 @@ def _implied(node: NodeDecl, implies: dict[NodeDecl, bool]) -> bool:
     """Return whether `node` requires the success of a dependency marked in `implies`."""
     if not any(map(implies.get, node.needed)):
         return False
-    outcomes = [_outcomes(need, ok=False if implies[need] else None, is_open=True) for need in node.needed]
+    active = _active_blockers(node, _incoming_blockers(node)._replace(direct=()))
+    outcomes = []
+    for need in node.needed:
+        possible = _outcomes(need, ok=False if implies[need] else None, is_open=True)
+        if need.blockers.inherited and not need.skips_plainly and active.issuperset(need.blockers.inherited):
+            possible = possible - {"skipped"} | {"bad"}  # Each cause of its skip blocks this node too.
+        outcomes.append(possible)
     return not may_start(_join_of(node), outcomes)
 
 
@@ -155,18 +201,10 @@ def report_unreachable(flow: FlowDecl, block: BlockDecl) -> None:
 
 def join_ignoring_skips(needs: list[NodeDecl]) -> str:
     """Return how to make a node run after skipped dependencies, but not after failed ones."""
-    upstream, seen = list(needs), set(needs)
-    for node in upstream:  # a skip hides the failure that caused it
-        if node.skippable and _join_of(node) not in ("all_done", "any_failed"):
-            upstream += [need for need in node.needed if need not in seen]
-            seen.update(node.needed)
-    if not any(node.contained for node in upstream):  # a failure ends the scope
-        return 'set `join = "all_done"`'
-    hidden = [node for node in upstream[len(needs) :] if node.contained]
-    added = [quoted(node.name) for node in hidden]
-    if all(node.skippable for node in (*needs, *hidden)):
-        added.append("a step that always runs")
-    return 'set `join = "none_failed"`' + (f" and also depend on {' and '.join(added)}" if added else "")
+    if not any(need.contained or need.may_expire or need.blockers.inherited for need in needs):
+        return 'set `join = "all_done"`'  # A failure ends the scope.
+    needs_another = all(need.skips_plainly for need in needs)
+    return 'set `join = "none_failed"`' + (" and also depend on a step that always runs" if needs_another else "")
 
 
 def _blocking(needs: list[NodeDecl], join: Join) -> list[NodeDecl]:

@@ -88,9 +88,9 @@ def check_node_resources(flow: FlowDecl, typing: ExpressionTyper, block: BlockDe
         typing.type_of(block, node, node.keys["priority"], "int")
     if "concurrency" in node.keys:
         _check_concurrency(flow, typing, block, node, node.keys["concurrency"], (*node.at, "concurrency"))
-    if node.flow is not None and node.flow.concurrency is not None and "concurrency" not in node.keys:
-        flow.report.warning(
-            "GR212",
+    if node.flow is not None and node.flow.concurrency is not None and not ("concurrency" in node.keys or flow.is_call):
+        flow.report.error(
+            "GR227",
             f"the `[concurrency]` of {quoted(node.flow.name)} has no effect in a sub-flow of a DAG",
             (*node.at, "flow"),
             suggestion="call it from an async flow, or set `concurrency` on this node to limit only this node's steps",

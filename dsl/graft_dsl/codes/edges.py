@@ -190,13 +190,11 @@ CODES: tuple[Code, ...] = (
         which rejects `${{ github.sha }}` and `${ matrix.os }` as a "bad substitution". Pass values through `env`.
         """,
         """
-        [params.who]
-        type = 'string'
         [nodes.a]
-        run = 'echo "$WHO"'
-        env = { WHO = '{{ params.who }}' }
+        run = 'echo "$ID"'
+        env = { ID = '{{ run.id }}' }
         """,
-        fix=("env = { WHO = '{{ params.who }}' }", "env = { WHO = '${ params.who }' }"),
+        fix=("{{ run.id }}", "${ run.id }"),
     ),
     code(
         "GR212",
@@ -309,29 +307,26 @@ CODES: tuple[Code, ...] = (
     ),
     code(
         "GR218",
-        "node still runs after a caught failure",
+        "node after a handler would run although nothing failed",
         """
-        When a failure is caught, the failed node's dependents are skipped. The default join ignores skipped
-        dependencies, so a later node still runs if it has another dependency. Below, the order would ship unpaid. If
-        that is intended, set `join = "all_done"` to silence this warning.
+        A `catch` target is skipped if nothing fails, and the default join ignores that if another dependency has
+        succeeded. Below, a successful release would be rolled back. State the `join`. A node that also depends on the
+        success path merges the two paths, and needs none.
         """,
         """
-        [nodes.order]
-        run = 'cat order.json'
-        [nodes.pay]
-        run = './pay'
-        catch = [{ on = ['exit.42'], to = 'declined' }]
-        [nodes.declined]
-        run = './tell'
-        [nodes.pack]
-        needs = ['pay']
-        run = './pack'
-        [nodes.ship]
-        needs = ['pack']
-        run = './ship'
-        stdin = '${ order.out }'
+        [nodes.snapshot]
+        run = './snapshot'
+        [nodes.release]
+        needs = ['snapshot']
+        run = './release'
+        catch = [{ on = ['*'], to = 'alert' }]
+        [nodes.alert]
+        run = './alert'
+        [nodes.roll_back]
+        needs = ['alert', 'snapshot']
+        run = './roll-back'
         """,
-        fix=("needs = ['pack']", "needs = ['pay', 'pack']"),
+        fix=("run = './roll-back'", "join = 'all_succeeded'\n        run = './roll-back'"),
     ),
     code(
         "GR219",
@@ -393,7 +388,7 @@ CODES: tuple[Code, ...] = (
         `.after()` therefore blocks it only if it has no other dependency, such as an argument that a task computes.
         State the meaning: `join="all_succeeded"` skips the step too, and `join="all_done"` runs it. `all_done` also
         runs it after a failure that `catch` or `on_failure` handles, even one further upstream that caused the skip. To
-        prevent that, set `join="none_failed"` and also depend on each step whose failure is handled.
+        prevent that, set `join="none_failed"`, and also depend on a step that always runs.
         """,
         """
         from graft import approval, flow, shell
@@ -409,21 +404,21 @@ CODES: tuple[Code, ...] = (
     ),
     code(
         "GR223",
-        "approval, timer or guard that no step waits for",
+        "signal, timer or guard that no step waits for",
         """
-        The order of statements does not order steps. An approval, a signal, a timer or a conditional `fail` holds back
-        only the steps that depend on it. If it is meant to run alongside them, declare it last.
+        The order of statements does not order steps. A signal, a timer or a conditional `fail` holds back only the
+        steps that depend on it. If it is meant to run alongside them, declare it last. This is a warning.
         """,
         """
-        from graft import approval, flow, shell
+        from graft import flow, shell, sleep
 
 
         @flow
         def purge():
-            review = approval("Purge the archive?")
+            grace = sleep("1h")
             shell("./purge")
         """,
-        fix=('shell("./purge")', 'shell("./purge").after(review)'),
+        fix=('shell("./purge")', 'shell("./purge").after(grace)'),
         language="python",
     ),
     code(
@@ -465,5 +460,71 @@ CODES: tuple[Code, ...] = (
         pages = '${ docs.out }'
         """,
         fix=("targets = ['build']", "targets = ['build', 'docs']"),
+    ),
+    code(
+        "GR226",
+        "approval that no step waits for",
+        """
+        The order of statements does not order steps, so the steps after an approval would run while it is still open.
+        Pass it to `.after()` of each step that must wait. If none must, declare it last.
+        """,
+        """
+        from graft import approval, flow, shell
+
+
+        @flow
+        def purge():
+            review = approval("Purge the archive?")
+            shell("./purge")
+        """,
+        fix=('shell("./purge")', 'shell("./purge").after(review)'),
+        language="python",
+    ),
+    code(
+        "GR227",
+        "protection would be dropped",
+        """
+        A node in a flow file inherits nothing from its `@task`, so it must repeat `effect = "once"`, `check`, `undo`,
+        `concurrency` and `uses`. The `[concurrency]` of a flow does not apply when a DAG calls it, so the calling node
+        needs its own. An undo cannot have its task's `concurrency`.
+        """,
+        """
+        [nodes.deploy]
+        flow = 'deploy.toml'
+        """,
+        fix=("flow = 'deploy.toml'", "flow = 'deploy.toml'\n        concurrency = { limit = 1 }"),
+        files={"deploy.toml": "[concurrency]\nlimit = 1\n[nodes.push]\nrun = './push'\n"},
+    ),
+    code(
+        "GR228",
+        "script for another interpreter",
+        "A shell runs the script, and takes its `#!` line for a comment. Name the interpreter in `shell`.",
+        """
+        [nodes.a]
+        run = '''#!/usr/bin/env python3
+        print(1)'''
+        """,
+        """
+        [nodes.a]
+        shell = ['python3', '-c']
+        run = 'print(1)'
+        """,
+    ),
+    code(
+        "GR229",
+        "`{{ … }}` names a param or a node",
+        """
+        Graft evaluates only `${ … }`, so the braces would reach the step. Pass a value to a script through `env`. If
+        the template is meant for another program, keep it in a file, or write its first braces as `${ '{{' }` in a
+        value.
+        """,
+        """
+        [params.who]
+        type = 'string'
+        [nodes.a]
+        run = 'echo "$WHO"'
+        env = { WHO = '{{ params.who }}' }
+        """,
+        fix=("{{ params.who }}", "${ params.who }"),
     ),
 )

@@ -149,6 +149,17 @@ CODES: tuple[Code, ...] = (
         _FETCH + "[nodes.a]\nvalue = \"${ upper(fetch.out.note or '') }\"",
     ),
     code(
+        "GR126",
+        "null in a string",
+        """
+        The value has an optional type, and null in a string fails the step. Use `default(x, y)`, test the value in
+        `when`, or write `json(x)` for the text `null`. Null is allowed in `stdin`, `notify`, `ask` and `fail`, and in
+        undos and `finally`.
+        """,
+        _FETCH + "[nodes.a]\nvalue = 'notes/${ fetch.out.note }'",
+        _FETCH + "[nodes.a]\nvalue = \"notes/${ default(fetch.out.note, 'none') }\"",
+    ),
+    code(
         "GR130",
         "unsupported operand types",
         "The operator is not defined for these types.",

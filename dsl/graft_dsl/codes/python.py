@@ -380,7 +380,8 @@ CODES: tuple[Code, ...] = (
         """
         An undo, a check or a hook inherits only `retry`, `timeout` and `uses` from its task, and a `once` undo also its
         effect and check. It does not inherit a computed timeout, a pool that is undeclared or too small, or the retry
-        policy of a `once` task that has no `on`. A node in a flow file inherits nothing.
+        policy of a `once` task that has no `on`. A node in a flow file inherits nothing. This is a warning, unless a
+        protection would be lost (GR227).
         """,
         """
         from graft import flow, shell, task

@@ -306,4 +306,34 @@ CODES: tuple[Code, ...] = (
         resources = { cpu = 2 }
         """,
     ),
+    code(
+        "GR310",
+        "`Decimal` passed to a parameter without an annotation",
+        """
+        A DAG stores a `Decimal` as a string, and only an annotation turns it back. Strings compare differently: "9.50"
+        is greater than "100.00".
+        """,
+        """
+        from decimal import Decimal
+
+        from graft import flow, task
+
+
+        @task
+        def quote() -> Decimal:
+            return Decimal("9.50")
+
+
+        @task
+        def show(price) -> None:
+            print(price)
+
+
+        @flow
+        def prices():
+            show(quote())
+        """,
+        fix=("show(price)", "show(price: Decimal)"),
+        language="python",
+    ),
 )

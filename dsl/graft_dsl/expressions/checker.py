@@ -44,17 +44,19 @@ _PATHS = frozenset({"var", "local", "attr", "index"})
 
 
 class Checked(Struct, frozen=True):
-    """An expression's type and its type errors."""
+    """An expression's type and its type errors. Whether `null_strings` are errors depends on where it is used."""
 
     type: Type
     problems: tuple[Problem, ...] = ()
+    null_strings: tuple[Problem, ...] = ()
 
 
 def check(parsed: Parsed, scope: ExpressionScope, expected: Type | None = None) -> Checked:
     """Type-check `parsed` in `scope`, optionally against an `expected` type."""
     checker = _Checker(parsed, scope)
     type_ = checker.expect(parsed.tree, "any" if expected is None else expected)
-    return Checked("any" if checker.problems and type_ is None else type_, sort_problems(checker.problems))
+    type_ = "any" if checker.problems and type_ is None else type_
+    return Checked(type_, sort_problems(checker.problems), tuple(checker.null_strings))
 
 
 class _Checker:
@@ -62,6 +64,7 @@ class _Checker:
         self.parsed = parsed
         self.scope = scope
         self.problems: list[Problem] = []
+        self.null_strings: list[Problem] = []
         self.locals: dict[str, Type] = {}
         self.not_null = scope.not_null  # narrowed paths
         self.guarded = 0  # nesting depth within first arguments of default()
@@ -435,8 +438,16 @@ class _Checker:
 
     def _format(self, tree: Tree) -> Type:
         for part in tree[1:]:
-            self.infer(part)
+            self.note_null_string(part, self.infer(part))
         return "string"
+
+    def note_null_string(self, tree: Tree, type_: Type) -> None:
+        """Note that `tree` becomes a part of a string, if it may be null."""
+        if head(type_) == "optional" and not self.guarded:
+            text = self.text(tree)
+            message = f"`{text}` may be null, which cannot be a part of this string"
+            hint = f"use `default({text}, …)`, or test it in `when`"
+            self.null_strings.append(Problem("GR126", message, *self.parsed.span(tree), None, None, hint))
 
     def _fmt(self, tree: Tree) -> Type:
         _, inner, spec = tree
@@ -486,6 +497,8 @@ class _Checker:
             types_of_keyword = self.argument(name, value, next(param for param in function.params if param.name == key))
             if key == "default":
                 return join(function.type_of(types), types_of_keyword)
+        if name == "str" and arguments:
+            self.note_null_string(arguments[0], types[0])
         if name == "now_of_run":
             return self.scope_of_run(tree)
         if error := operands.check_elements(name, types):

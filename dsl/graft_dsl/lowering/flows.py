@@ -41,7 +41,6 @@ from graft_dsl.suggest import quoted
 
 MAX_PASSES: Final = 8
 """Bounds the fixed-point passes over a loop whose types depend on its previous iteration."""
-_MISLEADING_FORMS: Final = {"Decimal": "a Decimal as a string", "key": "the numeric keys of a dict as strings"}
 
 
 def lower_flow(flow: FlowDecl, signatures: Signatures) -> None:
@@ -235,7 +234,7 @@ class _Analysis:
             self.document.table["operators"] = "python"  # so that `graft export` writes a file with the same plan
 
     def check_arguments(self, node: NodeDecl) -> None:
-        """Report a Decimal that a function would receive as a string: an error if it visibly computes with it."""
+        """Report a Decimal that a function would receive as a string: it has no annotation, or visibly computes."""
         arguments, signature = node.keys.get("with"), self.signature(node)
         if arguments is None or signature is None or not isinstance(arguments.items, dict):
             return
@@ -251,9 +250,13 @@ class _Analysis:
         for name, type_, _ in signature.params:
             if type_ is None and (argument := arguments.items.get(name)):
                 names = without_models(self.types[argument]).rich_names
-                if lost := next((text for kind, text in _MISLEADING_FORMS.items() if kind in names), None):
-                    message = f"the parameter {quoted(name)} has no annotation, so it receives {lost}"
-                    self.flow.report.warning("GR303", message, argument.at, suggestion="annotate the parameter")
+                subject = f"the parameter {quoted(name)} has no annotation, so it receives"
+                hint = "annotate the parameter"
+                if "Decimal" in names:
+                    self.flow.report.error("GR310", f"{subject} a Decimal as a string", argument.at, suggestion=hint)
+                elif "key" in names:
+                    message = f"{subject} the numeric keys of a dict as strings"
+                    self.flow.report.warning("GR303", message, argument.at, suggestion=hint)
 
     def specialize_sub_flows(self) -> None:
         """Apply the analysis of each sub-flow's first call. Other calls share its block, so they must agree."""

@@ -1,9 +1,8 @@
 """The options that an undo, a check or a hook inherits from its task's decorator.
 
 It inherits only those that decide how hard it tries. The others describe the task as a step, and could do harm here: a
-cached check could repeat a payment, and `runs_on` could strand a rollback. They get a warning instead.
-
-Inheriting never makes a flow invalid. A task may be written for another flow, whose pools and params this one lacks.
+cached check could repeat a payment, and `runs_on` could strand a rollback. They get a warning instead, since a task
+may be written for another flow. But it is an error if an undo would lose its `concurrency`, and so overlap.
 """
 
 from __future__ import annotations
@@ -23,6 +22,7 @@ from graft_dsl.python.sources import Position, nodes_of, span_of
 from graft_dsl.python.steps import FlowFunction, Task
 
 NOT_INHERITED: Final = "GR615"
+DROPPED_PROTECTION: Final = "GR227"
 
 _FROM_STEP: Final = ("executor_options", "queue", "runs_on")
 """The options that an undo or a check takes from its step. It also takes an `executor` that is not local."""
@@ -57,7 +57,7 @@ class Attachment:
             elif key == "uses":
                 inherited[key] = self._uses(value) or None
             elif not self._holds_anyway(key, value):
-                self._warn(f"`{key}`", self._hint(key))
+                self._warn(f"`{key}`", self._hint(key), is_limit=key == "concurrency")
         return {**options, **{key: value for key, value in inherited.items() if value is not None}}
 
     def _retry(self, retry: Any, *, is_once: bool) -> Any:
@@ -107,9 +107,10 @@ class Attachment:
             return f"to set it here, attach `{self.task.function.__name__}.using({key}=…)`"
         return f"no {self.role} can have it, so attach a task that does not declare it"
 
-    def _warn(self, option: str, hint: str) -> None:
+    def _warn(self, option: str, hint: str, *, is_limit: bool = False) -> None:
         text = f"the {self.role} `{self.task.function.__name__}` does not inherit the {option} of its task"
-        self.warnings.append(Misuse(text, hint, code=NOT_INHERITED))
+        code = DROPPED_PROTECTION if is_limit and self.role == "undo" else NOT_INHERITED
+        self.warnings.append(Misuse(text, hint, code=code))
 
 
 def _has_room(pool: Any, count: Any) -> bool:

@@ -26,11 +26,8 @@ HINTS_BY_HINT: Final[dict[str, tuple[str, str]]] = {
     "GR018": ("[", "pass another name as the first argument or `name=…`"),
     "GR019": ("[nodes", 'call a task, `shell("…")` or another step in the function'),
     "GR123": ("use `default(", "use `fn.default(step, fallback)`, or `default(…)` in an expression that is a string"),
+    "GR126": ("use `default(", "use `fn.default(value, fallback)`, or test it with `.when(…)`"),
     "GR202": ("read the nodes", 'inside a `scope`, read its steps directly; use `expression("item")` for its item'),
-    "GR218": (
-        "add ",
-        'add `.after(…)` with the failing step to skip it too, or set `join="all_done"` if this is intended',
-    ),
     "GR301": ("with =", "pass it in the call"),
     "GR307": ("use `x or []`", "use `fn.default(x, [])` to replace None with an empty list"),
     "GR504": ("declare ", "declare it: `@flow(resources={…})`"),

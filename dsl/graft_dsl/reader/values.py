@@ -25,7 +25,7 @@ from graft_dsl.declarations import Expr
 from graft_dsl.diagnostics import At, DiagnosticReport
 from graft_dsl.expressions import parse_bare, parse_claim, parse_template
 from graft_dsl.grammar.executors import ADDRESS_HINT
-from graft_dsl.grammar.foreign_syntax import FOREIGN_TEMPLATE, RESOURCE_SYNONYMS, normalize_key
+from graft_dsl.grammar.foreign_syntax import RESOURCE_SYNONYMS, normalize_key
 from graft_dsl.grammar.interpreters import lacks_script_option, program_name, with_script_option
 from graft_dsl.grammar.shapes import (
     UNLIMITED,
@@ -117,6 +117,7 @@ class ValueReader:
     kind: str | None = None
     names: tuple[str, ...] = ()
     node_keys: Container[str] = ()  # The key tables import this module, so the caller passes them in.
+    braced_texts: list[tuple[str, At]] = field(factory=list)
 
     def read(self, shape: Shape, value: Any, at: At) -> Any:
         """Convert `value`, or report an error and return INVALID."""
@@ -476,25 +477,18 @@ class ValueReader:
         return self.scalar(value, at)
 
     def text_or_template(self, value: str, at: At) -> Expr:
-        self.warn_foreign_template(value, at)
+        self.note_braces(value, at)
         return self.templated(value, at) if "${" in value else self.constant(value, at)
 
-    def warn_foreign_template(self, text: str, at: At) -> None:
-        """Warn about `{{ … }}` template syntax."""
-        match = re.search(FOREIGN_TEMPLATE, text) if "{{" in text else None
-        if match is not None:
-            self.report.warning(
-                "GR211",
-                f"{quoted(match[0])} is not evaluated",
-                at,
-                span=match.span(),
-                suggestion=f"did you mean `${{ {match[1]} }}`?",
-            )
+    def note_braces(self, text: str, at: At) -> None:
+        """Keep a text for `graft_dsl.checks.foreign_templates`, which needs the names of the whole flow."""
+        if "{{" in text:
+            self.braced_texts.append((text, at))
 
     def file_path(self, shape: FilePath, value: Any, at: At) -> Any:
         """Return an Expr for a template, and a string otherwise."""
         if isinstance(value, str):
-            self.warn_foreign_template(value, at)
+            self.note_braces(value, at)
             if "${" in value:
                 return self.templated(value, at)
         return self.text(Text(shape.expected), value, at)

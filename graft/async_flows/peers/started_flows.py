@@ -61,17 +61,23 @@ def _cache_entry(*key: Hashable) -> _CacheEntry:
 
 
 def compile_started_flow(
-    flow: StartableFlow, base: Path, recorder: Recorder | None = None, app: AppCode | None = None, app_name: str = ""
+    flow: StartableFlow,
+    base: Path,
+    recorder: Recorder | None = None,
+    app: AppCode | None = None,
+    app_name: str = "",
+    *,
+    is_strict: bool = True,
 ) -> StartedFlow:
     """Compile a flow object or a file for a starter whose directory is `base`. Raises UsageError.
 
     The other arguments are those of `graft.async_flows.templates.template_of`.
     """
     version = _file_version(base / flow) if isinstance(flow, str) else version_of(flow)
-    entry = _cache_entry(version, base, recorder, app, app_name)
+    entry = _cache_entry(version, base, recorder, app, app_name, is_strict)
     if entry.flow is None:
         # In an empty context no flow is running, so calling a task declares a node.
-        entry.flow = Context().run(_Compilation(base, recorder, app, app_name).compile, flow)
+        entry.flow = Context().run(_Compilation(base, recorder, app, app_name, is_strict=is_strict).compile, flow)
     return entry.flow
 
 
@@ -83,7 +89,10 @@ def _file_version(path: Path) -> Hashable:
 class _Compilation:
     """The compilation of one flow."""
 
-    def __init__(self, base: Path, recorder: Recorder | None, app: AppCode | None, app_name: str) -> None:
+    def __init__(
+        self, base: Path, recorder: Recorder | None, app: AppCode | None, app_name: str, *, is_strict: bool
+    ) -> None:
+        self._is_strict = is_strict
         self._base = base
         self._recorder = recorder
         self._app = app
@@ -124,7 +133,9 @@ class _Compilation:
         self, flow: FlowFunction, base: Path, target_of: Callable[[Any], str], app_name: str
     ) -> Compiled:
         if isinstance(flow, TaskFlow):
-            return compile_task(flow, base, target_of, is_simulated=self._recorder is not None)
+            return compile_task(
+                flow, base, target_of, is_simulated=self._recorder is not None, is_strict=self._is_strict
+            )
 
         @functools.cache
         def note_target(task: Callable[..., Any]) -> str:
@@ -141,10 +152,12 @@ class _Compilation:
             allow_outside=True,
             pauses_gc=False,
             app=app_name,
+            is_strict=self._is_strict,
         )
 
     def _compile_file(self, name: str) -> Compiled:
         options: dict[str, Any] = {"python": self._signature_of, "flows": self._build_sub_flow, "allow_outside": True}
+        options["is_strict"] = self._is_strict
         target = python_target(name, str(self._base))
         if target is None:
             return compile_file(find_flow(str(self._base / name)), **options)

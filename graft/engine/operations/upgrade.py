@@ -248,6 +248,8 @@ def _recount_edges(s: State, scope: Scope) -> None:
     for step in children:
         s.edit(step)
         step.ok = step.bad = step.skipped = step.afters = step.catches = 0
+        if step.status == "pending":
+            step.blockers = None
     for ordinal in graph.sources:
         step = s.step_in(scope, ordinal) or steps.create(s, scope, ordinal)
         if step.status == "pending":

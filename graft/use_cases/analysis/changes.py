@@ -126,7 +126,8 @@ def changed_flow(view: RunView) -> Path | None:
     from graft_dsl import compile_file
 
     try:
-        plan = as_selected(view, compile_file(file, flows=_reject_import, allow_outside=True).plan)
+        # The file of a run that is not strict may be unchanged, although it could start no new run.
+        plan = as_selected(view, compile_file(file, flows=_reject_import, allow_outside=True, is_strict=False).plan)
         return None if plan_hash(with_executor(plan, view.plan.executor)) == plan_hash(view.plan) else file
     except _NeedsImport:
         return None

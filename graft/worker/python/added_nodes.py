@@ -55,7 +55,8 @@ async def encode_added(attempt: RunningAttempt, result: NodeResult[Any]) -> byte
                 warn_once(attempt, LOSSY_ARGUMENTS)
             data = escape_json(encode_next([_to_next_node(item) for item in result.next_nodes]))
     except InvalidFlow as error:
-        first = next((str(getattr(item, "message", "")) for item in error.diagnostics), error.message)
+        errors = (item for item in error.diagnostics if getattr(item, "severity", "error") == "error")
+        first = next((str(getattr(item, "message", "")) for item in errors), error.message)
         raise StepFailure("output_schema", f"the added nodes are invalid: {first}", error.message) from None
     if len(data) > MAX_ADDED_BYTES:
         title = f"the added nodes take {len(data)} bytes; the limit is {MAX_ADDED_BYTES}"
@@ -86,7 +87,12 @@ def _compile(attempt: RunningAttempt, nodes: Any) -> Plan:
         return resolved_signature(code.resolver(Path(base)), target)
 
     plan = compile_nodes(
-        nodes, name=f"nodes added by {assignment.path}", secrets=secrets, base=assignment.base, python=signature
+        nodes,
+        name=f"nodes added by {assignment.path}",
+        secrets=secrets,
+        base=assignment.base,
+        python=signature,
+        is_strict=assignment.dataflow.strictness != "lenient",
     )
     if code.app_code is not None:
         code.app_code.check_plan(plan)

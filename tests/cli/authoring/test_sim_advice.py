@@ -71,7 +71,7 @@ def test_warning_has_a_line_replays_and_fails_only_strict(graft, tmp_path):
     result = graft(*command)
     (advice,) = json.loads(result.out.splitlines()[-1])["advice"]
     assert (result.code, advice["rank"], advice["line"]) == (0, 1, 16)
-    assert 'when = "default(review.out.approved, false)"' in advice["fix"]
+    assert 'when = "review.out.approved"' in advice["fix"]
     trace = graft(*shlex.split(advice["command"])[1:]).out
     assert trace.index("nobody answered") < trace.index("`publish` takes effect")
     assert f"warning: {advice['message']}" in trace

@@ -94,3 +94,40 @@ def test_a_node_that_a_failure_has_blocked_does_not_count_as_skipped(graft, writ
     assert result.code == 2
     assert "has results for test (" in result.err
     assert not Path("deployed").exists()
+
+
+@pytest.mark.parametrize("option", ["--only", "--from"])
+@pytest.mark.parametrize(
+    ("backup", "needs", "code"),
+    [
+        ('run = "false", on_failure = "continue"', ["verify", "scan"], 2),
+        ('wait = "approval", timeout = "1ms", on_timeout = "skip"', ["verify", "scan"], 2),
+        ('wait = "approval", timeout = "1ms", on_timeout = "skip"', ["backup", "scan"], 2),
+        ('run = "true", when = "run.id == \'never\'"', ["verify", "scan"], 0),
+    ],
+)
+def test_a_partial_run_does_not_get_past_a_blocked_dependency(graft, write, option, backup, needs, code):
+    flow = f"""
+        nodes.backup = {{ {backup} }}
+        nodes.verify = {{ needs = ["backup"], run = "true" }}
+        nodes.scan.run = "true"
+        nodes.purge = {{ needs = {needs}, run = "touch purged" }}
+    """
+    write("flow.toml", flow)
+    assert graft("run", "flow.toml").code == 0
+    Path("purged").unlink(missing_ok=True)
+    assert graft("run", "flow.toml", option, "purge").code == code
+    assert Path("purged").exists() == (code == 0)
+
+
+def test_a_merge_after_a_caught_failure_can_run_alone(graft, write):
+    flow = """
+        nodes.fetch = { run = "false", catch = [{ on = ["*"], to = "yesterday" }] }
+        nodes.parse = { needs = ["fetch"], run = "true" }
+        nodes.yesterday.run = "true"
+        nodes.publish = { needs = ["parse", "yesterday"], run = "echo publish >> ran" }
+    """
+    write("flow.toml", flow)
+    assert graft("run", "flow.toml").code == 0
+    assert graft("run", "flow.toml", "--only", "publish").code == 0
+    assert Path("ran").read_text().split() == ["publish", "publish"]

@@ -210,7 +210,7 @@ def test_a_definite_failure_of_a_cancelled_item_needs_no_resolution(graft, run):
 
 
 def test_a_lost_response_without_a_check_is_not_retried(run):
-    assert run("unchecked", 1) == ["pay"]
+    assert run("unchecked", 7) == ["pay"]
 
 
 @pytest.mark.release

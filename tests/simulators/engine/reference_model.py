@@ -32,6 +32,8 @@ class FlatFlow:
         self.status = dict.fromkeys(self.nodes, "waiting")
         self.losers: set[str] = set()  # race losers
         self.caught: set[str] = set()  # handlers that were triggered
+        self.caught_by: dict[str, str] = {}  # the handler of each caught failure
+        self.follows: dict[str, set[str]] = {}  # for each node whose join rule was met: the handlers before it
         self.started: set[str] = set()  # nodes that get an attempt
         self.outcome = ""
         self.is_ending = False
@@ -73,6 +75,7 @@ class FlatFlow:
             handler = next((catch.to for catch in node.catch if any(matches(on, error) for on in catch.on)), None)
             if handler is not None:
                 self.caught.add(handler)
+                self.caught_by[node.name] = handler
             elif node.on_failure == "fail" and not self.fail_fast:
                 self.outcome = "failed"
                 self._block_after(node)
@@ -98,6 +101,8 @@ class FlatFlow:
             for node in self.nodes.values():
                 if self.status[node.name] == "waiting":
                     self.status[node.name] = "cancelled" if self.is_ending else self._next(node)
+                    if self.status[node.name] == "running":
+                        self.follows[node.name] = self._handlers_before(node.name) | ({node.name} & self.caught)
                     if self.status[node.name] == "running" and node.join == "any_succeeded":
                         self._cancel_losers(node)
 
@@ -124,14 +129,17 @@ class FlatFlow:
         all_finished = all(status in FINISHED for status in needs)
         has_failed = any(status in (*BAD, "cancelled") for status in needs)
         has_succeeded = "succeeded" in needs
+        may_skip = all_finished or None in self._failures_before(node.name)
         match node.join:
             case "none_failed":
                 if has_failed:
-                    return "skipped"
+                    return "skipped" if may_skip else "waiting"
+                if not self._failures_before(node.name) <= self._handlers_before(node.name):
+                    return "skipped" if may_skip else "waiting"
                 return ("running" if has_succeeded else "skipped") if all_finished else "waiting"
             case "all_succeeded":
                 if has_failed or "skipped" in needs:
-                    return "skipped"
+                    return "skipped" if may_skip else "waiting"
                 return "running" if all_finished else "waiting"
             case "all_done":
                 return "running" if all_finished else "waiting"
@@ -139,6 +147,30 @@ class FlatFlow:
                 return "running" if has_succeeded else "skipped" if all_finished else "waiting"
             case "any_failed":
                 return "running" if has_failed else "skipped" if all_finished else "waiting"
+
+    def _has_failed(self, name: str) -> bool:
+        return self.status[name] in (*BAD, "cancelled") and name not in self.losers
+
+    def _failures_before(self, name: str) -> set[str | None]:
+        """Return the handler, or None, of each failure that reaches a node through nodes that their joins skipped."""
+        found: set[str | None] = set()
+        for need in self.nodes[name].needs:
+            if self._has_failed(need):
+                found.add(self.caught_by.get(need))
+            elif self.status[need] == "skipped" and need not in self.follows and self.nodes[need].join != "any_failed":
+                found |= self._failures_before(need)
+        return found
+
+    def _handlers_before(self, name: str) -> set[str]:
+        """Return the triggered handlers that a node follows, other than through a node that their failure blocks."""
+        found = set[str]()
+        needs = [need for need in self.nodes[name].needs if self.status[need] in FINISHED]
+        catchers = [other.name for other in self.nodes.values() if any(catch.to == name for catch in other.catch)]
+        for source in (*needs, *(catcher for catcher in catchers if self.status[catcher] in FINISHED)):
+            found |= self.follows[source] if source in self.follows else self._handlers_before(source)
+        if self.status[name] == "skipped" and self.nodes[name].join != "any_failed":
+            found -= {self.caught_by.get(need) for need in needs}
+        return found
 
     def _cancel_losers(self, race: Node) -> None:
         """Cancel the unfinished entrants of a race, unless another node depends on them."""
