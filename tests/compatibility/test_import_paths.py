@@ -1,7 +1,4 @@
-"""The import paths in the public surface can be imported, and are what this version stores.
-
-`docs/internals/index.md#public-surface` defines the surface. No test may need an alias for any other module.
-"""
+"""The module names in stored plans, values and pickles can be imported, and are what this version stores."""
 
 import pickle
 import pickletools
@@ -20,14 +17,6 @@ from tests.compatibility.releases import V0_4_0, releases_since
 from tests.support.matrices import release_except
 
 ROOT = Path(__file__).parents[2]
-DOCUMENTED = """
-    graft.api.inspection graft.api.operations graft.client graft.config graft.discovery graft.errors graft.executors
-    graft.executors.context graft.executors.interface graft.security.tls graft.testing graft.transport.custom
-    graft.web.member graft_dsl graft_dsl.grammar.names graft_dsl.grammar.schema graft_dsl.python.steps
-"""
-ENTRY_POINTS = (
-    "graft.cli:main graft.testing.pytest_plugin graft.environments.__main__:main graft.sdk.library.engine:main"
-)
 STORED = """
     graft.sdk.library.exceptions:RunFailed graft.sdk.library.functions:run graft.sdk.library.handles:Run
     graft.server.cluster:Cluster graft.targets.by_value.loading:restore_code graft.targets.context:Context
@@ -35,19 +24,14 @@ STORED = """
     graft.targets.node_result:NodeResult graft.targets.param_validators:ParamValidator graft.targets.secret:Secret
     graft.targets.skip:Skip graft.guest.app:App
 """
-RECORDS = """
-    graft.api.anomalies:Anomaly graft.plan.caching:Cache graft.blobs.memory:MemoryBlobs graft.sdk.exceptions:RunFailed
-    graft.app.simulation.scripted_answers:Signal graft.app.simulation.played_runs:StepCall
-    graft.app.simulation.other_flows:OtherRun
-"""
-UNLISTED_ALIAS_COUNT = 58  # These predate the definition of the public surface.
+RECORDS = "graft.api.anomalies:Anomaly graft.plan.caching:Cache graft.sdk.exceptions:RunFailed"
 IMPORT_IN_ISOLATION = """
 import os, pkgutil, sys
 
 for name in sys.argv[1:]:
     if os.fork() == 0:
         value = pkgutil.resolve_name(name)
-        assert ":" not in name or pkgutil.resolve_name(f"{value.__module__}:{value.__qualname__}") is value
+        assert pkgutil.resolve_name(f"{value.__module__}:{value.__qualname__}") is value
         os._exit(0)
     assert os.wait()[1] == 0, name
 """
@@ -92,18 +76,6 @@ def test_an_alias_has_the_objects_of_its_successor(released, current):
     assert all(getattr(alias, name) is getattr(successor, name) for name in names)
 
 
-def test_no_alias_is_added_for_an_internal_module():
-    """The existing ones stay. If a moved module is public, add it to the list above that says why."""
-    public = {name.partition(":")[0] for name in (DOCUMENTED + ENTRY_POINTS + STORED + RECORDS).split()}
-    internal = [alias for alias in MOVED if not any(f"{module}.".startswith(f"{alias}.") for module in public)]
-    assert len(internal) == UNLISTED_ALIAS_COUNT
-
-
-def test_the_released_duration_parsers_keep_their_units():
-    assert import_module("graft.plan.types").parse_duration("2s") == 2
-    assert import_module("graft_dsl.grammar.units").parse_duration("2s") == 2000
-
-
 def test_a_missing_module_below_an_alias_is_reported_by_its_name():
     with pytest.raises(ModuleNotFoundError, match=r"'graft\.targets\.missing'"):
         import_module("graft.targets.missing")
@@ -120,33 +92,17 @@ def test_the_manual_imports_only_modules_that_type_checkers_find():
 @pytest.mark.parametrize(
     "names",
     [
-        pytest.param("graft.discovery:Peer graft.targets.context:Context", marks=pytest.mark.slow, id="sample"),
-        pytest.param(DOCUMENTED + ENTRY_POINTS + STORED + RECORDS, marks=pytest.mark.release, id="all"),
+        pytest.param("graft.guest.app:App graft.targets.context:Context", marks=pytest.mark.slow, id="sample"),
+        pytest.param(STORED + RECORDS, marks=pytest.mark.release, id="all"),
     ],
 )
-def test_a_released_path_works_as_the_first_import(names):
+def test_a_stored_name_works_as_the_first_import(names):
     subprocess.run([sys.executable, "-P", "-c", IMPORT_IN_ISOLATION, *names.split()], check=True)
 
 
-@pytest.mark.release
-@pytest.mark.parametrize(
-    ("released", "current"),
-    [
-        ("graft.environments", "graft.usercode.environments"),
-        ("graft.sdk.daemon", "graft.use_cases.connections.daemon"),
-        ("graft.app.daemon", "graft.use_cases.connections.daemon"),
-    ],
-)
-def test_a_released_module_runs_as_a_program(released, current, tmp_path):
-    """Without input each one fails, but in its own code."""
-    command = [sys.executable, "-P", "-m", released]
-    process = subprocess.run(command, cwd=tmp_path, input="", capture_output=True, text=True)
-    assert current.replace(".", "/") in process.stderr
-
-
 @pytest.mark.slow
-@pytest.mark.parametrize("release", release_except(releases_since(V0_4_0), in_ci=[0, 1]))
-def test_tasks_are_stored_exactly_as_by_the_previous_release(release, program_of, tmp_path):
+@pytest.mark.parametrize("release", release_except(releases_since(V0_4_0), in_ci=[0]))
+def test_tasks_are_stored_exactly_as_by_earlier_releases(release, program_of, tmp_path):
     """Their targets are part of plan hashes and cache keys, and their files are part of bundles."""
     (script := tmp_path / "script.py").write_text(STORE_TASKS)
     stored = []

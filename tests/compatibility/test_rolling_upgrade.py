@@ -1,13 +1,16 @@
 """A cluster of the previous release is upgraded, or rolled back, one member at a time while runs keep arriving."""
 
 import json
+import re
 from collections import Counter
 
 import pytest
 import trio
 
 from graft.engine.commands import CLUSTER_VERSION, FLOOR_VERSION
-from tests.compatibility.releases import open_command_line, open_mixed_fleet
+from tests.compatibility.make_fixture import OUTPUTS
+from tests.compatibility.releases import UNSUPPORTED, open_command_line, open_mixed_fleet, unpack_fixture
+from tests.support.forking import graft_command
 from tests.support.matrices import release_except
 from tests.support.servers import plan_of
 from tests.support.waiting import until
@@ -86,6 +89,10 @@ async def restart(fleet, client, member, program=None):
     await until(has_registered)
 
 
+async def finalize_upgrade(*flags):
+    await trio.run_process([*graft_command(), "member", "finalize-upgrade", *flags])
+
+
 async def cluster_versions(fleet):
     """Return the versions that the members report, after comparing their state hashes."""
     return {status.cluster_version for status in (await fleet.settled()).values()}
@@ -132,4 +139,31 @@ async def test_no_run_is_lost_or_repeated_during_a_rolling_upgrade(ending, previ
         assert (await client.wait(spanning)).outputs == {"total": 6}
         await fleet.settled()
         assert Counter(map(int, load.ledger.read_text().split())) == Counter(range(1, load.started + 1))
+        assert not [member for member in "abc" if "Traceback" in fleet.log(member)]
+
+
+@pytest.mark.slow
+async def test_a_cluster_that_was_never_finalized_works_after_the_step_that_it_is_told(previous, tmp_path):
+    unpack_fixture(UNSUPPORTED, tmp_path)
+    async with open_mixed_fleet(tmp_path) as fleet, fleet.client(patience_seconds=60) as client:
+        for member in "abc":
+            fleet.start(member, previous)
+        await fleet.all_live()
+        await until(lambda: client.transfer("b"))
+        assert await cluster_versions(fleet) == {FLOOR_VERSION - 1}
+
+        assert await fleet.shut_down("a") == 0
+        fleet.start("a")
+        step = await until(lambda: re.search("`graft member finalize-upgrade (.*?)`", fleet.log("a")))
+        await finalize_upgrade(*step[1].split())
+        await fleet.all_live()
+        assert await cluster_versions(fleet) == {FLOOR_VERSION}
+
+        for member in "bc":
+            await restart(fleet, client, member)
+        await finalize_upgrade(*fleet.flags())
+        await client.retry("failed")
+        for run in ("finished", "crashed", "failed"):
+            assert (await client.wait(run)).outputs == OUTPUTS
+        assert await cluster_versions(fleet) == {CLUSTER_VERSION}
         assert not [member for member in "abc" if "Traceback" in fleet.log(member)]

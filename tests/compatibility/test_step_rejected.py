@@ -1,4 +1,4 @@
-"""`graft.StepRejected` was released as `graft.Rejected`, which programs and stored data still name."""
+"""`graft.StepRejected` was released as `graft.Rejected`, which stored data still names."""
 
 import io
 import pickle
