@@ -20,6 +20,7 @@ INVALID = [
     ("99999w", ValueError, "'99999w' is longer than a century"),
     (math.nan, TypeError, "expected seconds, a timedelta or a string"),
     ([1], TypeError, "expected seconds"),
+    (True, TypeError, "expected seconds"),
 ]
 
 
@@ -57,8 +58,6 @@ def test_a_handle_has_the_parameters_of_the_protocol(handle, method):
         (timedelta(hours=1), 3600),
         (Fraction(1, 2), 0.5),
         (-1, 0),
-        (True, 1),
-        (False, 0),
         (math.inf, math.inf),
     ],
 )
