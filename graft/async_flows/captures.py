@@ -102,13 +102,13 @@ def _is_frozen(cls: Any) -> bool:
     if attrs.has(cls):
         return bool(cls.__setattr__.__name__ == "_frozen_setattrs")
     if issubclass(cls, msgspec.Struct):
-        return cls.__struct_config__.frozen
+        return bool(cls.__struct_config__.frozen)
     return is_model(cls) and bool(cls.model_config.get("frozen"))
 
 
 def _identifying_fields(record: Any) -> list[str]:
     """Return the fields that a record compares. Those at their default are left out, so that a class can gain some."""
-    cls = type(record)
+    cls: Any = type(record)
     ignored = {field.name for field in default_fields(record)}
     if dataclasses.is_dataclass(cls):
         ignored.update(field.name for field in dataclasses.fields(cls) if not field.compare or field.hash is False)
