@@ -712,12 +712,20 @@ class AssessmentQuery(_message.Message):
     def __init__(self, run_id: _Optional[str] = ...) -> None: ...
 
 class RetryQuery(_message.Message):
-    __slots__ = ("run_id", "path")
+    __slots__ = ("run_id", "path", "stale", "plan", "keep", "nodes")
     RUN_ID_FIELD_NUMBER: _ClassVar[int]
     PATH_FIELD_NUMBER: _ClassVar[int]
+    STALE_FIELD_NUMBER: _ClassVar[int]
+    PLAN_FIELD_NUMBER: _ClassVar[int]
+    KEEP_FIELD_NUMBER: _ClassVar[int]
+    NODES_FIELD_NUMBER: _ClassVar[int]
     run_id: str
     path: str
-    def __init__(self, run_id: _Optional[str] = ..., path: _Optional[str] = ...) -> None: ...
+    stale: _containers.RepeatedScalarFieldContainer[str]
+    plan: bytes
+    keep: _containers.RepeatedScalarFieldContainer[str]
+    nodes: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, run_id: _Optional[str] = ..., path: _Optional[str] = ..., stale: _Optional[_Iterable[str]] = ..., plan: _Optional[bytes] = ..., keep: _Optional[_Iterable[str]] = ..., nodes: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RequestQuery(_message.Message):
     __slots__ = ("run_id", "id", "below", "limit")
@@ -934,7 +942,7 @@ class Anomaly(_message.Message):
     def __init__(self, kind: _Optional[str] = ..., node: _Optional[str] = ..., path: _Optional[str] = ..., value: _Optional[int] = ..., usual: _Optional[int] = ..., message: _Optional[str] = ..., is_running: bool = ...) -> None: ...
 
 class RetryEffect(_message.Message):
-    __slots__ = ("rerun", "reopened", "kept_later", "refusal", "remedy", "children", "unawaited", "dropped_messages", "warning", "repeated_messages", "lost_scratch")
+    __slots__ = ("rerun", "reopened", "kept_later", "refusal", "remedy", "children", "unawaited", "dropped_messages", "warning", "repeated_messages", "lost_scratch", "generation", "unstarted", "open_ended")
     RERUN_FIELD_NUMBER: _ClassVar[int]
     REOPENED_FIELD_NUMBER: _ClassVar[int]
     KEPT_LATER_FIELD_NUMBER: _ClassVar[int]
@@ -946,6 +954,9 @@ class RetryEffect(_message.Message):
     WARNING_FIELD_NUMBER: _ClassVar[int]
     REPEATED_MESSAGES_FIELD_NUMBER: _ClassVar[int]
     LOST_SCRATCH_FIELD_NUMBER: _ClassVar[int]
+    GENERATION_FIELD_NUMBER: _ClassVar[int]
+    UNSTARTED_FIELD_NUMBER: _ClassVar[int]
+    OPEN_ENDED_FIELD_NUMBER: _ClassVar[int]
     rerun: _containers.RepeatedScalarFieldContainer[str]
     reopened: _containers.RepeatedScalarFieldContainer[str]
     kept_later: _containers.RepeatedScalarFieldContainer[str]
@@ -957,7 +968,10 @@ class RetryEffect(_message.Message):
     warning: str
     repeated_messages: _containers.RepeatedScalarFieldContainer[str]
     lost_scratch: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, rerun: _Optional[_Iterable[str]] = ..., reopened: _Optional[_Iterable[str]] = ..., kept_later: _Optional[_Iterable[str]] = ..., refusal: _Optional[str] = ..., remedy: _Optional[str] = ..., children: _Optional[_Iterable[str]] = ..., unawaited: _Optional[_Iterable[str]] = ..., dropped_messages: _Optional[_Iterable[str]] = ..., warning: _Optional[str] = ..., repeated_messages: _Optional[_Iterable[str]] = ..., lost_scratch: _Optional[_Iterable[str]] = ...) -> None: ...
+    generation: int
+    unstarted: _containers.RepeatedScalarFieldContainer[str]
+    open_ended: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, rerun: _Optional[_Iterable[str]] = ..., reopened: _Optional[_Iterable[str]] = ..., kept_later: _Optional[_Iterable[str]] = ..., refusal: _Optional[str] = ..., remedy: _Optional[str] = ..., children: _Optional[_Iterable[str]] = ..., unawaited: _Optional[_Iterable[str]] = ..., dropped_messages: _Optional[_Iterable[str]] = ..., warning: _Optional[str] = ..., repeated_messages: _Optional[_Iterable[str]] = ..., lost_scratch: _Optional[_Iterable[str]] = ..., generation: _Optional[int] = ..., unstarted: _Optional[_Iterable[str]] = ..., open_ended: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RequestView(_message.Message):
     __slots__ = ("id", "name", "status", "data", "is_omitted", "note", "received_at")
