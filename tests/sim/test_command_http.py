@@ -24,6 +24,7 @@ POST = f"curl -fsS -d cents=1 {URL}"
 CLIENTS = {
     "curl": POST,
     "plain": POST.replace("https", "http"),
+    "plain in a tunnel": f"{POST.replace('https', 'http')} --proxytunnel",  # like the `fetch` of Node 24
     "chunked": f"echo cents=1 | curl -fsS -X POST -T - {URL}",
     "wget": f"wget -qO- --post-data cents=1 {URL}",
     "python": f'{sys.executable} -Sc \'from urllib.request import urlopen; urlopen("{URL}", b"cents=1").read()\'',
@@ -60,7 +61,7 @@ def client_command(name):
     return CLIENTS[name]
 
 
-@pytest.mark.parametrize("client", release_except(CLIENTS, in_ci=[0, 3]))
+@pytest.mark.parametrize("client", release_except(CLIENTS, in_ci=[0, 2, 4]))
 def test_a_crash_after_a_request_charges_twice(client):
     simulator = simulator_of(write_flow(client_command(client)))
     assert "instead of 1 in world.payments.charges" in findings(simulator, "a:after@1")
@@ -108,7 +109,8 @@ def test_a_request_without_a_route_fails_at_once_and_names_the_lines_to_add(clie
     command = client_command(client).replace("-fsS", "-s")
     (gap,) = simulator_of(write_flow(command, origins=["https://other.example"])).baseline.coverage.gaps
     assert gap.text == f"`a` was mocked: it sends POST {URL}, but no route matches"
-    Path("flow.toml").write_text(Path("flow.toml").read_text() + gap.hint.partition("\n")[2])
+    route = gap.hint.partition("\n")[2].partition("or keep it mocked")[0]
+    Path("flow.toml").write_text(Path("flow.toml").read_text() + route)
     assert simulator_of("flow.toml").baseline.coverage.real == {"a"}
 
 

@@ -33,10 +33,16 @@ def simulator_for(monkeypatch):
     return create
 
 
-def run_confined(command, home, *options):
+def failures(simulator):
+    sweep = FlowSweep()
+    sweep.add(simulator.baseline)
+    return simulator.untested_code(sweep)
+
+
+def run_confined(command, home, *options, **variables):
     """Sweep a flow of one command in a new process, and return the exit code and the report."""
     Path("flow.toml").write_text(f"[nodes.a]\nrun = '''{command} '''\ntimeout = '5m'")
-    variables = {"HOME": str(home), "XDG_CACHE_HOME": ""}
+    variables |= {"HOME": str(home), "XDG_CACHE_HOME": ""}
     arguments = ("sim", "flow.toml", "--real", "--seeds=1", "--members=1", *options)
     code, out, err = graft_process(*arguments, cwd=Path.cwd(), env=variables)
     return code, " ".join((out + err).split())
@@ -62,6 +68,15 @@ def test_only_a_command_that_writes_to_its_cache_gets_a_private_one(command, tmp
 
 @needs_landlock
 @pytest.mark.release
+def test_the_cache_of_npm_is_private_under_its_upper_case_name(tmp_path_factory):
+    home, cache = tmp_path_factory.mktemp("home"), tmp_path_factory.mktemp("cache")
+    command = "mkdir -p $NPM_CONFIG_CACHE; touch $NPM_CONFIG_CACHE/entry"
+    code, report = run_confined(command, home, NPM_CONFIG_CACHE=str(cache))
+    assert (code, "1 of 1 task ran for real" in report, list(cache.iterdir())) == (0, True, []), report
+
+
+@needs_landlock
+@pytest.mark.release
 def test_a_denied_write_is_not_blamed_on_a_database(tmp_path_factory):
     code, report = run_confined("touch ~/.tool", tmp_path_factory.mktemp("home"))
     assert (code, ".tool" in report, "write only to" in report) == (1, True, True), report
@@ -77,8 +92,10 @@ def test_the_budget_limits_a_declared_timeout(tmp_path):
 def test_a_declared_timeout_raises_the_limit(simulator_for, monkeypatch, timeout, real):
     monkeypatch.setattr(commands, "DEFAULT_COMMAND_SECONDS", 0.01)
     duration = 0.2 if real else 200
-    coverage = simulator_for(f"[nodes.build]\nrun = 'sleep {duration}'\n{timeout}").baseline.coverage
+    simulator = simulator_for(f"[nodes.build]\nrun = 'sleep {duration}'\n{timeout}")
+    coverage = simulator.baseline.coverage
     assert coverage.real == real
+    assert failures(simulator) == []  # A busy machine must not fail a sweep.
     assert all("`timeout`" in gap.hint for gap in coverage.gaps)
 
 
@@ -90,7 +107,6 @@ def test_a_step_that_follows_a_mocked_one_names_it(simulator_for, setting, fails
     (gap,) = (gap for gap in sweep.coverage.gaps if gap.subject == "report")
     assert gap.text.startswith("`report` was mocked: it fails without the real `install`: ")
     assert "--up-to install" in gap.hint
-    assert ("[sim.mock.install] real = false" in gap.hint) == fails
     assert bool(simulator.coverage_gaps(sweep)) == fails
 
 
@@ -131,3 +147,11 @@ def test_the_ca_is_blamed_only_if_a_route_would_answer(simulator_for, host, help
     """)
     (gap,) = simulator.baseline.coverage.gaps
     assert help in gap.hint
+
+
+def test_the_printed_lines_accept_a_task_that_had_to_be_mocked(simulator_for):
+    flow = f"{INSTALL}nodes.other.run = 'true'\n"
+    simulator = simulator_for(flow)
+    assert failures(simulator) == ["--real had to mock `install`, which only `real = false` allows"]
+    lines = [gap.hint.partition("keep it mocked:")[2] for gap in simulator.baseline.coverage.gaps]
+    assert failures(simulator_for(flow + "".join(lines))) == []

@@ -16,7 +16,7 @@ import pytest
 from graft.platform import file_tracing
 from graft.sim.flow.exploration import named_trial
 from graft.sim.flow.review.records import Tip
-from graft.sim.full import idempotency, interleaving
+from graft.sim.full import idempotency, interleaving, repetitions
 from graft.sim.full.imports import confined_imports
 from graft.sim.services.servers import provide_servers
 from tests.sim.real_flows import HEADER, simulator_of, small_working_directory  # noqa: F401
@@ -96,12 +96,37 @@ def add() -> None:
     with closing(sqlite3.connect('shop.db')) as db:
         [(n,)] = db.execute('select n from t')
     sql(f'update t set n = {{n + 1}}')
+@task
+def count() -> int:
+    with closing(sqlite3.connect('shop.db')) as db:
+        return db.execute('select count(*) from t').fetchone()[0]
+@task
+def insert_once() -> None:
+    if count.function() == 1:
+        sql('insert into t values (2)')
 @flow
 async def main() -> None:
     lock = asyncio.Lock()
     async def branch():
 {indent(body, " " * 8)}
     await asyncio.gather(branch(), branch())
+"""
+    return Flow("", code)
+
+
+def calling_again(second_key):
+    """Return an async flow that calls a task again if it fails."""
+    code = f"""
+from graft import flow, task
+@task
+def charge(key: str) -> None:
+    {CHARGE.format("{'Idempotency-Key': key}")}
+@flow(sim={{'http': {{'https://bank.example': {{'model': 'payments'}}}}}})
+async def main() -> None:
+    try:
+        await charge('a')
+    except OSError:
+        await charge({second_key!r})
 """
     return Flow("", code)
 
@@ -120,6 +145,8 @@ ADD_ONCE = (
     "create table if not exists done(k unique); begin; update t set n = n + 1 where not exists (select 1 from done)"
 )
 READ_AND_WRITE = "await execute(f'update t set n = {await read() + 1}')"
+CHECK_AND_INSERT = "if await count() == 1: await execute('insert into t values (2)')"
+INSERT_ONCE = "insert into t select 2 where not exists (select 1 from t where n = 2)"
 LOST_UPDATE = "[(n,)] = db.execute('select n from t{}')\ndb.execute('update t set n = %s', [n + 1])"
 RUNS = "# overlapping_runs"
 DUPLICATE = "# duplicate_run"
@@ -220,7 +247,7 @@ EXAMPLES = [
     (
         "_RUN_FIXES False",
         python("if not Path('a').exists(): sql('insert into t values (2)'); Path('a').touch()").plus(RUNS),
-        python("sql('insert into t select 2 where not exists (select 1 from t where n = 2)')").plus(RUNS),
+        python(f"sql('{INSERT_ONCE}')").plus(RUNS),
     ),
     (
         "_NEEDS",
@@ -229,11 +256,16 @@ EXAMPLES = [
     ),
     ("_BETWEEN_STEPS", racing(READ_AND_WRITE), racing(f"async with lock: {READ_AND_WRITE}")),
     ("_INSIDE_STEPS", racing("await add()"), racing("await execute('update t set n = n + 1')")),
+    # These races change the number of rows, and so are findings.
+    ("_BETWEEN_STEPS", racing(CHECK_AND_INSERT), racing(f"async with lock:\n    {CHECK_AND_INSERT}")),
+    ("_INSIDE_STEPS", racing("await insert_once()"), racing(f"await execute('{INSERT_ONCE}')")),
+    ("_SAME_KEY", calling_again("b"), calling_again("a")),
 ]
 WITHOUT_EXAMPLE = {
     "_RULES False",
     "_RULES True",
     "_OUTPUTS",
+    "_CARRY_PROGRESS",  # Its flow never finishes.
     "_IGNORE_VARYING",  # It is for a difference that occurs by chance, and exempts the file from the comparison.
 }
 
@@ -241,7 +273,7 @@ WITHOUT_EXAMPLE = {
 def remedies():
     """Return the text of each private constant in the modules that advise, by its name and any key."""
     texts = {}
-    for name, value in (vars(idempotency) | vars(interleaving)).items():
+    for name, value in (vars(idempotency) | vars(interleaving) | vars(repetitions)).items():
         if re.fullmatch("_[A-Z_]+", name) and isinstance(value, dict):
             texts |= {f"{name} {key}": text for key, text in value.items()}
         elif re.fullmatch("_[A-Z_]+", name) and isinstance(value, str | Tip):

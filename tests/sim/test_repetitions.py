@@ -1,4 +1,7 @@
-"""The tips about work that a flow's own code repeats, and the wording of traces and hints about it."""
+"""The checks of work that a flow's own code repeats, and the wording of traces and hints about it."""
+
+import json
+from pathlib import Path
 
 import pytest
 
@@ -25,7 +28,7 @@ RETRY = """
 
 
 @pytest.mark.parametrize(
-    ("body", "has_tip"),
+    ("body", "is_found"),
     release_except(
         [
             (RETRY.format("await charge('b')"), True),
@@ -37,13 +40,29 @@ RETRY = """
         in_ci=[0, 1],
     ),
 )
-def test_a_failed_call_is_repeated_under_another_key(body, has_tip):
+def test_a_failed_call_is_repeated_under_another_key(body, is_found):
     result = review(simulator_of(body, CHARGE, sim=BANK), "charge:reset@1")
-    if has_tip:
-        assert result.startswith("tip repeated_call: calling `charge` again after it failed")
+    if is_found:
+        assert result.startswith("repeated_call: calling `charge` again after it failed")
         assert "2 items instead of 1" in result
     else:
         assert result == ""
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("sim", [{"ignore": ["world.payments.charges"]}, {"mock": {"charge": {"may_fall_back": True}}}])
+def test_a_deliberate_second_call_is_accepted(sim):
+    assert review(simulator_of(RETRY.format("await charge('b')"), CHARGE, sim=BANK | sim), "charge:reset@1") == ""
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("route", [{"model": "store"}, {"model": "mail"}, {"recording": "bank.har"}], ids=str)
+def test_requests_with_the_same_key_count_once_unless_the_service_ignores_keys(route):
+    request = {"method": "POST", "url": "https://bank.example/charges"}
+    entry = {"request": request, "response": {"status": 200, "content": {"text": "{}"}}}
+    Path("bank.har").write_text(json.dumps({"log": {"entries": [entry]}}))
+    simulator = simulator_of(RETRY.format("await charge('a')"), CHARGE, sim={"http": {request["url"]: route}})
+    assert bool(review(simulator, "charge:reset@1")) == (route == {"model": "mail"})
 
 
 @pytest.mark.release

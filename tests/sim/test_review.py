@@ -475,8 +475,56 @@ def test_a_harmless_race_does_not_hide_one_inside_tasks():
     """
     simulator = simulator_of("await reserve.map(['ann', 'bob', 'cat'])", module, faults=["task_crash"])
     inside, between = review(simulator).splitlines()
+    assert inside.startswith("race: ")
     assert "3 rows instead of 2" in inside
-    assert "how steps interleave" in between
+    assert between.startswith("tip interleaving: the outcome depends on how steps interleave")
+
+
+SEATS = """
+@task
+def count() -> int:
+    sql("")
+    with closing(sqlite3.connect("shop.db")) as db:
+        return db.execute("select count(*) from seats").fetchone()[0]
+
+@task
+def book_row(names: str) -> None:
+    sql(f"insert into seats select value, '' from json_each('{json.dumps(list(names))}') "
+        "where not exists (select 1 from seats)")
+import json
+"""
+CHECK_THEN_CLAIM = """
+async def book(name, delay):
+    await asyncio.sleep(delay)
+    if not await count():
+        await claim(name)
+await asyncio.gather(book("a", 0), book("b", 1))
+"""
+HEDGE = """
+async def attempt(steps):
+    for name in steps:
+        await claim(name)
+    nursery.cancel_scope.cancel()
+async with graft.open_nursery() as nursery:
+    nursery.start_soon(attempt, "a")
+    nursery.start_soon(attempt, "bcd")
+"""
+
+
+@pytest.mark.release
+@pytest.mark.parametrize(
+    ("body", "rule"),
+    [
+        (CHECK_THEN_CLAIM, "race"),
+        ("await book_row.map(['a', 'b'])", "tip interleaving"),
+        ("await book_row.map(['a', 'bc'])", "tip interleaving"),
+        (HEDGE, "tip interleaving"),
+    ],
+    ids=["between steps", "another winner", "a winner with more rows", "a cancelled loser"],
+)
+def test_a_race_is_a_finding_unless_it_only_picks_another_winner(body, rule):
+    result = review(simulator_of(body, SEATS, faults=["task_crash"]))
+    assert result.startswith(f"{rule}: "), result
 
 
 @pytest.mark.release

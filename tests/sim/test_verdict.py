@@ -79,17 +79,17 @@ def failure_of(source, *, real=False):
     release_except(
         [
             ("await profile()", {}, {"real": 0, "of": 1}, True),
-            ("await profile(); await greet()", {}, {"real": 1, "of": 2}, False),
+            ("await profile(); await greet()", {}, {"real": 1, "of": 2}, True),
             ("await profile()", {"mock": {"profile": {"real": False}}}, {"real": 0, "of": 1}, False),
             ("await profile(); await greet()", {"mock": {"greet": {"real": False}}}, {"real": 0, "of": 2}, True),
         ],
-        in_ci=(0,),
+        in_ci=(1,),
     ),
 )
-def test_real_fails_only_if_it_had_to_mock_and_ran_nothing(needs_server, body, sim, tasks, fails):
+def test_real_fails_if_it_had_to_mock_a_task(needs_server, body, sim, tasks, fails):
     report, missing = assess(needs_server(body, sim), real=True)
     assert report.tasks == tasks
-    assert missing == ["--real had to mock every task that it reached: `profile`"] * fails
+    assert missing == ["--real had to mock `profile`, which only `real = false` allows"] * fails
 
 
 @pytest.mark.parametrize(
@@ -110,7 +110,7 @@ def test_the_verdict_of_a_sweep_that_reaches_no_task_is_a_failure(needs_server):
     flow = write(needs_server("(await profile()) if graft.now().year < 2000 else None"))
     code, out, err = graft_process("sim", flow, "--real", "--seeds=1", cwd=Path.cwd())
     assert code == 1, err
-    assert out.startswith("failed, because --real could not run the tasks")
+    assert out.startswith("failed, because --real could not run every task")
     assert graft_process("sim", flow, "--real", "--seed=0", cwd=Path.cwd())[0] == 0
 
 
@@ -142,16 +142,16 @@ def test_every_report_says_that_no_task_ran(needs_server, option):
     assert code == 1, err
     record = json.loads(out.splitlines()[-1])
     assert record["coverage"]["tasks"] == {"real": 0, "of": 1}
-    assert record["not_tested"] == ["--real had to mock every task that it reached: `profile`"]
+    assert record["not_tested"] == ["--real had to mock `profile`, which only `real = false` allows"]
     assert any("[sim.services]" in gap["hint"] for gap in record["coverage"]["gaps"])
     assert 'failures="1"' in Path("sim.xml").read_text()
     for file in ("sim.xml", "sim.html"):
-        assert "could not run the tasks; 0 of 1 task ran for real" in Path(file).read_text()
+        assert "could not run every task; 0 of 1 task ran for real" in Path(file).read_text()
 
 
 @pytest.mark.release
-def test_simulate_fails_if_it_had_to_mock_every_task(needs_server):
-    with pytest.raises(AssertionError, match="had to mock every task that it reached: `profile`"):
+def test_simulate_fails_if_it_had_to_mock_a_task(needs_server):
+    with pytest.raises(AssertionError, match="had to mock `profile`, which only `real = false` allows"):
         simulate(write(needs_server("await profile()")), seeds=1, members=1, real=True).play()
 
 

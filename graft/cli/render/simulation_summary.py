@@ -26,7 +26,7 @@ _PROTECTION: Final = "protection: real tasks used a copy of the working director
 class Assessment:
     """The overall result of a simulation. `summary` is None for a single run.
 
-    `untested` reports that `--real` could run no task at all. A summary also has that in `missing`.
+    `untested` reports that `--real` had to mock a task, or reached none. A summary also has that in `missing`.
     """
 
     coverage: CoverageReport
@@ -81,7 +81,7 @@ class Assessment:
         if self.finding_count:
             return f"{counted(self.finding_count, 'violation')} found"
         if self.untested:
-            return "failed, because --real could not run the tasks"
+            return "failed, because --real could not run every task"
         for gap in self.gaps:
             if gap.own_failure:
                 return f"{'failed' if self.color == 'red' else 'warning'}: {gap.own_failure}"

@@ -52,6 +52,8 @@ RULES: Final[dict[str, str]] = {
     "once": 'a step with `effect = "once"` took effect twice',
     "not_idempotent": "after a crash of a real task, its retries fail, or leave other files, rows or requests",
     "failed_request": "after a failed request of a real task, its retries fail, or the run succeeds without its work",
+    "repeated_call": "a flow called a real task again after it had failed, which added rows or requests",
+    "race": "the timing of concurrent real tasks changed the number of rows or requests",
     "duplicate_run": "a second run with the same params changed files, rows or services",
     "overlapping_runs": "overlapping runs left a state that they cannot leave one after the other",
     "assertion": "an assertion failed in the teardown of `[sim] setup`",

@@ -7,6 +7,7 @@ size is compared. If even that differs, only its directory as a whole can be.
 
 from __future__ import annotations
 
+import json
 import re
 from collections import Counter
 from collections.abc import Container, Iterable, Iterator, Sequence
@@ -48,6 +49,13 @@ class Difference:
         """True if a file has lost its format, or the end of its unknown one."""
         is_other_format = self.actual.unit != self.expected.unit and self.growth <= 0
         return is_other_format or self.actual.unit == BYTE
+
+    @property
+    def ignore_hint(self) -> str:
+        """A sentence to append to a hint, about the setting that accepts this difference, or ""."""
+        if self.name in (NEW_FILES, DELETED_FILES):
+            return ""
+        return f". If the difference is harmless, set [sim] ignore = [{json.dumps(self.name)}]"
 
     def describe(self) -> str:
         actual, expected = self.actual.items.total(), self.expected.items.total()

@@ -1,7 +1,7 @@
-"""The tips about work that a flow's own code repeats. A correct flow may do so, so they are no findings.
+"""The checks of work that a flow's own code repeats.
 
 The idempotency check exempts a failure that the flow handles, because the handler may do anything. But if the handler
-calls the same task again, that is a retry, and more rows or requests than without the failure are probably duplicates.
+calls the same task again, that is a retry, and more rows or requests than without the failure are duplicates.
 """
 
 from __future__ import annotations
@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Final
 
+from graft.plan.sim_settings import Mock
+from graft.sim.flow.invariants import Finding
 from graft.sim.flow.review.records import Tip
 from graft.sim.flow.steps import known_name, task_name
 from graft.sim.flow.world import FlowTrial, FlowWorld
@@ -20,18 +22,21 @@ from graft.utilities.safe_text import one_line
 
 _SAME_KEY: Final = (
     "a call that fails may have taken effect, so create one idempotency key before the first call and pass it to "
-    "every call, or use the task's `retry`, whose attempts share `ctx.idempotency_key`"
+    "every call, or use the task's `retry`, whose attempts share `ctx.idempotency_key`; if the service ignores such "
+    "keys, ask it whether the first call took effect"
 )
 _CARRY_PROGRESS: Final = (
     "pass the progress, such as a cursor, to `graft.restart(…)`; if the flow polls, sleep before it restarts"
 )
 
 
-def repeated_call_tips(run: RunEnvironment, rerun: Callable[[FlowTrial, Script], FinishedRun]) -> Iterator[Tip]:
-    """Yield a tip if the run's only fault failed a step, and the flow's next call of that task repeated its effect."""
+def repeated_calls(run: RunEnvironment, rerun: Callable[[FlowTrial, Script], FinishedRun]) -> Iterator[Finding]:
+    """Yield a finding if the run's only fault failed a step, and the next call of that task repeated its effect."""
     world = run.world
     failed = next((call for call in run.latest.values() if call.disturbance and not call.has_returned), None)
     if failed is None or len(world.injected) != 1 or run.finished.status != "succeeded" or run.sandbox.view is None:
+        return
+    if world.scenario.simulation.mocks.get(failed.name, Mock()).may_fall_back:
         return
 
     def is_same_task(path: str) -> bool:
@@ -46,11 +51,12 @@ def repeated_call_tips(run: RunEnvironment, rerun: Callable[[FlowTrial, Script],
     surplus = _surplus(run.finished, [fault_free_run(world, rerun, sample) for sample in range(SAMPLES)])
     if surplus is not None:
         message = (
-            f"calling `{failed.name}` again after it failed may repeat its effect: the run succeeded, "
+            f"calling `{failed.name}` again after it failed repeats its effect: the run succeeded, "
             f"but {surplus.describe()} (fault: {failed.disturbance})"
         )
         message = one_line(run.sandbox.view.hide_location(message))
-        yield Tip("repeated_call", failed.name, message, _SAME_KEY, world.checker.locations.get(failed.path, ""))
+        location = world.checker.locations.get(failed.path, "")
+        yield Finding("repeated_call", failed.name, message, _SAME_KEY + surplus.ignore_hint, location=location)
 
 
 def _surplus(actual: FinishedRun, references: list[FinishedRun]) -> Difference | None:

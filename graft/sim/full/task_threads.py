@@ -16,7 +16,7 @@ from typing import Any, Final
 import outcome
 import trio
 
-from graft.sim.flow.interfaces import NotSimulated
+from graft.sim.flow.interfaces import TooSlow
 from graft.sim.full.asyncio_loop import MAX_BLOCK_SECONDS, first_of, virtual_loop
 from graft.sim.full.calls import TaskCall
 from graft.sim.full.effects import holds_lock
@@ -128,7 +128,7 @@ class TaskThread:
         self._resume()
 
     def _resume(self) -> bool:
-        """Run the thread until it pauses, and return whether it has finished. Raises `NotSimulated`."""
+        """Run the thread until it pauses, and return whether it has finished. Raises `TooSlow`."""
         if self._result is not None:
             return True
         if self._awaited is not None and not self._awaited.done():
@@ -153,4 +153,4 @@ class TaskThread:
             elif checks == MAX_BLOCKED_CHECKS:
                 self._call.is_killed, self._pauses_left = True, 0
                 reason = f"it blocks for more than {MAX_BLOCKED_CHECKS * CHECK_SECONDS:g} s of real time"
-                raise NotSimulated(self._call.assignment.path, reason, "wait with `time.sleep`, which takes no time")
+                raise TooSlow(self._call.assignment.path, reason, "wait with `time.sleep`, which takes no time")

@@ -48,6 +48,7 @@ def hint_for_file(hint: str, file: str, *, app_flow: str = "") -> str:
     """
     if not file.endswith(".py"):
         return hint
+    hint = hint.replace("]\nreal = false", "] real = false")
     for pattern, replacement in _REWRITES.items():
         hint = re.sub(pattern, replacement, hint)
     if not app_flow:

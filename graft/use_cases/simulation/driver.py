@@ -422,11 +422,11 @@ def _sweep(flow: str, tiers: Sequence[TierRuns], options: SimulationOptions, rep
 def _withdraw(sweep: FlowSweep, failure: SweepFinding, error: NotReproducible) -> list[str]:
     """Turn a finding that did not recur into a tip. For a violated invariant, return a failure instead.
 
-    Only the check of retries compares runs, and so can mistake chance for the effect of a fault.
+    Only the checks of retries and races compare runs, and so can mistake chance for the effect of a fault.
     """
     finding = failure.finding
     message = f"a finding of seed {failure.first.seed} did not recur in a replay: {one_line(finding.text)}"
-    if finding.rule not in ("not_idempotent", "failed_request"):
+    if finding.rule not in ("not_idempotent", "failed_request", "repeated_call", "race"):
         return [f"{message}; {error.hint}"]
     del sweep.findings[finding.key]
     tip = Tip(UNREPEATABLE, finding.subject, message, "check whether the step depends on real time or chance", "")

@@ -258,7 +258,7 @@ def untouched_database(postgresql, monkeypatch):  # noqa: F811
 @pytest.mark.parametrize("switch", ["", "partial"])
 def test_an_undeclared_database_is_out_of_reach(switch, untouched_database, monkeypatch):
     monkeypatch.setenv("GRAFT_SIM_CONFINE", switch)
-    with pytest.raises(AssertionError, match="had to mock every task"):
+    with pytest.raises(AssertionError, match="had to mock `"):
         simulate(write_flow(CHARGE), real=True, seeds=1).play()
 
 
