@@ -101,6 +101,13 @@ class ActiveTest:
         self._raise_refusal()
         return self.recorder.calls()
 
+    async def raise_unseen_failure(self, waiter: Waiter) -> None:
+        """Raise the oldest failure that no call has raised or shown, without waiting for the runs."""
+        if self.recorder is None:
+            await self._raise_failure(waiter, is_ending=True)
+        else:
+            self._raise_refusal()
+
     def _session(self, waiter: Waiter) -> CallerSession:
         return session_at(self._location, waiter, is_app=True)
 
@@ -145,9 +152,9 @@ class ActiveTest:
                 self._refusals[token] = None
                 raise refusal
 
-    async def _raise_failure(self, waiter: Waiter) -> None:
+    async def _raise_failure(self, waiter: Waiter, *, is_ending: bool = False) -> None:
         self._raise_refusal()
-        failure = await self._session(waiter).take_failure()
+        failure = await self._session(waiter).take_failure(is_ending)
         if failure is not None:
             handle: AsyncRun = AsyncRun(failure.error.run_id, self._location, None, waiter, is_app=True)
             raise await waiter.compute(lambda: handle._with_cause(failure))

@@ -1,16 +1,23 @@
-"""A warning for a Django test that starts a flow whose tasks would run elsewhere, on the real database."""
+"""The refusal of a Django test's start of a flow whose tasks would run elsewhere, on the real database."""
 
 from __future__ import annotations
 
 import sys
-import warnings
-from functools import cache
+
+from graft.errors import UsageError
 
 
-def warn_if_test_database_is_active(*, is_app: bool) -> None:
-    """Warn once if Django has switched this process to a test database. This imports nothing."""
-    if _is_test_database_active():
-        _warn_once(is_app)
+def refuse_start_in_django_test(*, is_app: bool) -> None:
+    """Raise UsageError if Django has switched this process to a test database. This imports nothing."""
+    if not _is_test_database_active():
+        return
+    hint = "start it inside `with app.testing():`"
+    if not is_app:
+        hint = f"declare it with `@app.flow` of a `graft.django.App` and {hint}, or pass a temporary `data=`"
+    raise UsageError(
+        "Django's test database is active, but this flow's tasks would run in another process, on the real database",
+        hint=hint,
+    )
 
 
 def _is_test_database_active() -> bool:
@@ -23,13 +30,3 @@ def _is_test_database_active() -> bool:
         if name == str(database.get("TEST", {}).get("NAME")) or name.startswith(("test_", "file:memorydb_")):
             return True
     return False
-
-
-@cache
-def _warn_once(is_app: bool) -> None:
-    remedy = "Start it" if is_app else "Declare the flow with `@app.flow` of a `graft.django.App`, and test it"
-    message = (
-        "Django's test database is active, but this flow's tasks run in another process, which uses the real database. "
-        f"{remedy} inside `with app.testing():`"
-    )
-    warnings.warn(message, RuntimeWarning, stacklevel=1)

@@ -196,7 +196,7 @@ class AsyncRun(AsyncHandle[R]):
     async def status(self) -> str:
         """Return the current status. See `Run.status`."""
         await self._wait_for_relay()
-        return str((await self._session.summary(self.id)).condition)
+        return await self._session.status(self.id)
 
     def events(self, *, follow: bool = False) -> AsyncIterator[EventView]:
         """Iterate over the history with `async for`. See `Run.events`."""

@@ -155,27 +155,26 @@ def test_graft_worker_explains_a_bad_target(project, arguments, problem):
     assert "Traceback" not in err
 
 
-@pytest.mark.release
-def test_a_plain_flow_warns_once_while_django_s_test_database_is_active(project):
-    project.write("shop.py", SHOP + "\n@graft.flow\nasync def plain(): ...\n")
+def test_a_django_test_starts_no_real_run(project):
+    project.write("shop.py", SHOP + "\n@graft.flow\nasync def plain(): ...\n@app.task\ndef purge(): ...\n")
     done = project.python(
         """
-        import django, graft, shop, sys, warnings
+        import django, graft, shop
         from django.conf import settings
         from django.test.utils import setup_databases, setup_test_environment
 
-        warnings.simplefilter("always")
         settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "real.db"}})
         django.setup()
         setup_test_environment()
-        shop.plain()
         setup_databases(0, False)
-        print("now", file=sys.stderr)
-        shop.plain()
-        shop.plain()
+        for start in shop.plain, shop.purge.enqueue, lambda: shop.purge.enqueue_many([shop.purge.prepare()]):
+            try:
+                start()
+            except graft.errors.UsageError as error:
+                print(error.message, error.hint)
         """
     )
-    before, _, after = done.stderr.partition("now")
-    assert "test database" not in before
-    assert after.count("Django's test database is active") == 1
-    assert "graft.django.App" in after
+    plain, *enqueued = done.stdout.splitlines()
+    assert "test database is active" in plain
+    assert "`data=`" in plain
+    assert ["start it inside `with app.testing():`" in line for line in enqueued] == [True, True]

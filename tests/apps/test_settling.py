@@ -17,6 +17,7 @@ from starlette.testclient import TestClient
 import graft
 from graft.errors import RunConflict, UsageError
 from graft.sdk import app_tests
+from graft.sdk.waiters import BLOCKING, complete
 
 pytestmark = pytest.mark.slow
 
@@ -232,3 +233,40 @@ def test_misuse_is_explained():
                 app.advance(duration)
         with pytest.raises(graft.RunFailed, match="a task cannot wait"):
             settle_in_task.enqueue().result()
+
+
+# The end of a test
+
+
+def leave_unsettled(flow, *args, look=lambda handle: None):
+    """Start a run, and end the test once the engine is idle, but without `settle`."""
+    with app.testing():
+        handle = flow.enqueue(*args)
+        complete(app_tests.active_tests[app.location.data]._wait_until_idle(BLOCKING))
+        look(handle)
+
+
+def test_the_end_of_a_test_raises_a_failure_that_no_call_has_shown():
+    with pytest.raises(graft.RunFailed, match="broken receipt"):
+        leave_unsettled(send, "broken receipt")
+    assert app_tests.active_tests == {}
+
+
+@pytest.mark.release
+def test_the_end_of_a_test_raises_a_parked_run_unless_it_was_shown():
+    with pytest.raises(graft.RunBlocked, match="sku"):
+        leave_unsettled(parking)
+    leave_unsettled(parking, look=lambda handle: handle.status())
+
+
+@pytest.mark.parametrize("look", [lambda handle: app.runs(), pytest.param(graft.Run.status, marks=pytest.mark.release)])
+def test_the_end_of_a_test_accepts_a_failure_that_was_shown(look):
+    shown = []
+    leave_unsettled(send, "broken", look=lambda handle: shown.append(look(handle)))
+    assert "failed" in repr(shown)
+
+
+@pytest.mark.release
+def test_the_end_of_a_test_does_not_hide_its_own_exception():
+    with pytest.raises(ZeroDivisionError):
+        leave_unsettled(send, "broken", look=lambda handle: 1 / 0)

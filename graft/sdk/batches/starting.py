@@ -18,7 +18,7 @@ from graft.sdk.arguments import check_caller, run_name
 from graft.sdk.batches.calls import Calls, at_position
 from graft.sdk.batches.outcomes import Outcomes
 from graft.sdk.batches.sending import Batch, record_batch, send_batch
-from graft.sdk.django_tests import warn_if_test_database_is_active
+from graft.sdk.django_tests import refuse_start_in_django_test
 from graft.sdk.enqueueing import params_of
 from graft.sdk.functions import _load
 from graft.sdk.handles import AsyncRun
@@ -66,8 +66,8 @@ async def _prepare(waiter: Waiter, flow: FlowFunction, calls: Calls, *, is_for_o
     program, loaded, location = await _load(waiter, flow, _APP_LOCATION)
     if recorder_at(location) is None:
         check_has_engine(location)
-    if not apps_at(location):
-        warn_if_test_database_is_active(is_app=True)
+    if not (is_for_outbox or apps_at(location)):
+        refuse_start_in_django_test(is_app=True)
     batch = Batch(flow, program, location, capture_context(flow))
 
     def convert_calls() -> None:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import trio
 
-from graft.api.runs import APP_KINDS, BLOCKING_KINDS, InboxItem, RunView
+from graft.api.runs import APP_KINDS, BLOCKING_KINDS, InboxItem, RunSummary, RunView
 from graft.engine.backlog import rows
 from graft.engine.driver.observer import MemberObserver
 from graft.namespaces import unqualified
@@ -28,6 +28,7 @@ MAX_POLL_SECONDS: Final = 0.02
 TIMEOUT_MARGIN_MS: Final = 1000
 """An eager test stops this far short of a timeout, since real time passes too."""
 
+_FAILURE_KINDS: Final = (*BLOCKING_KINDS, "unreplayable", "quarantined")
 _STUCK_KINDS: Final = (*BLOCKING_KINDS, *APP_KINDS, "unplaceable", "quarantined")
 
 
@@ -48,6 +49,9 @@ class Settler(MemberObserver):
         # The failures that a caller has received, by run id and generation.
         self._observed_failures: set[tuple[str, int]] = set()
         self._observed_blocks: set[tuple[str, str, int]] = set()
+        # The same for those that a call has only shown, as in a status.
+        self._shown_failures: set[tuple[str, int]] = set()
+        self._shown_blocks: set[tuple[str, str, int]] = set()
         # Skipped time would otherwise expire runs before the test has listed them, or received their failures.
         for observer in self._host.observers:
             if isinstance(observer, Pruner):
@@ -163,21 +167,38 @@ class Settler(MemberObserver):
 
     def observe_block(self, item: InboxItem) -> bool:
         """Record that the test has been told about a blocked step, and return whether that is the first time."""
-        key = (item.run_id, item.path, item.since)
+        key = _key_of(item)
         is_new = key not in self._observed_blocks
         self._observed_blocks.add(key)
         return is_new
 
-    async def take_failure(self) -> RunView | InboxItem | None:
-        """Return the oldest unobserved failed run, or else the inbox item of an unobserved blocked one."""
+    async def note_shown(self, run: RunSummary | RunView) -> None:
+        """Record that the test has seen the state of a run. If that is a failure, the test's end does not raise it."""
+        if run.status in BAD:
+            self._shown_failures.add((run.run_id, run.generation))
+        elif run.waiting is not None:
+            self._shown_blocks.update(map(_key_of, await self._service.inbox(run.run_id)))
+
+    async def take_failure(self, *, is_ending: bool) -> RunView | InboxItem | None:
+        """Return the oldest unobserved failed run, or else the inbox item of an unobserved blocked one.
+
+        The end of a test omits the runs that it has been shown, and those that only lack a worker.
+        """
+        known = self._observed_failures | self._shown_failures if is_ending else self._observed_failures
         for no in list(self._finished):
             del self._finished[no]
             run = self._orchestrator.view.run(no)
             if run is None or run.status not in BAD or run.dismissed:
                 continue
-            if (unqualified(run.id), run.generation) not in self._observed_failures:
+            if (unqualified(run.id), run.generation) not in known:
                 return await self._service.get(unqualified(run.id), brief=True)
         for item in await self._service.inbox():
+            if is_ending and (item.kind not in _FAILURE_KINDS or _key_of(item) in self._shown_blocks):
+                continue
             if item.kind in _STUCK_KINDS and self.observe_block(item):
                 return item
         return None
+
+
+def _key_of(item: InboxItem) -> tuple[str, str, int]:
+    return item.run_id, item.path, item.since
