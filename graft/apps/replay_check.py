@@ -27,6 +27,7 @@ from graft.namespaces import qualify
 from graft.plan import ErrorRecord
 from graft.plan.actions import PythonAction
 from graft.plan.apps import REPLAY, AppRelease
+from graft.plan.calls import JOURNAL, PREVENTED_EFFECT
 from graft.plan.codec import decode_node
 from graft.plan.spilled import MAX_JSON_BYTES, decode_stored
 from graft.plan.task_runs import APP_MODULE, STAR_ARGS, STAR_KWARGS, takes_all_params
@@ -86,7 +87,8 @@ class _Checker:
         if outline.is_finished:
             return RunCheck(run_id, FINISHED)
         check = await judge_trials(run_id, outline.scopes, partial(self._replay, run_id, outline.flow))
-        if check.error is None and (error := self._find_unusable(outline.functions)):
+        is_open = check.error is None or check.error.type == PREVENTED_EFFECT
+        if is_open and (error := self._find_unusable(outline.functions)):
             return RunCheck(run_id, INCOMPATIBLE, error, check.old_branches)
         return check
 
@@ -114,6 +116,8 @@ class _Checker:
         return await follow_pages(activate)
 
     def _assignment(self, run_id: str, flow: str, number: int, trial: TrialInput) -> Assignment:
+        variables = decode_stored(trial.variables)
+        variables[JOURNAL]["is_rehearsal"] = True
         return Assignment(
             run_id=qualify(self._namespace, run_id),
             key=(number, 0, NONE),
@@ -121,7 +125,7 @@ class _Checker:
             attempt=1,
             path=trial.function.path,
             node=decode_node(trial.function.node),
-            lookup=decode_stored(trial.variables).__getitem__,
+            lookup=variables.__getitem__,
             secrets={},
             base=Path(trial.function.directory),
             idempotency_key="",

@@ -22,8 +22,10 @@ from graft.async_flows.current import running
 from graft.async_flows.events import EventDecoder
 from graft.async_flows.flow_run import FlowRun
 from graft.async_flows.guards import guarding
+from graft.async_flows.loop import IN_A_TASK
 from graft.async_flows.parking import ParkingObserver
 from graft.async_flows.pending import LoopTimer
+from graft.async_flows.rehearsal import RehearsalStopped
 from graft.async_flows.replay.check import ReplayCheck
 from graft.async_flows.replay.divergence import Diverged, InvalidOptions
 from graft.async_flows.reports import Report
@@ -55,6 +57,8 @@ class Execution:
 
         # The `JournalPage.prediction` of the last page that it has read, which the next page must confirm.
         self._prediction = 0
+
+        self._is_live_check = page.is_rehearsal
 
         # The context in which the flow's code runs. Each of its tasks starts with a copy.
         self._context = context
@@ -183,6 +187,9 @@ class Execution:
         self._context.run(wake)
         loop.accept_wakeups()
         self._context.run(self._run.run_until_idle)
+        if self._is_live_check and loop.rehearsal is not None and loop.rehearsal.prevented:
+            # A worker would continue, so the rest of the history must not be judged by this failure.
+            raise RehearsalStopped(loop.rehearsal.prevented, hint=IN_A_TASK)
 
     def _observe_finish(self, observer: ParkingObserver, entry: PageEntry) -> None:
         loop = self.loop

@@ -8,6 +8,7 @@ the simulator. What an effect leads to is decided by the first of these rules th
 * While the coroutine is being unloaded, it is refused, because the run is only waiting. The exception is a coroutine
   that has had an effect before: its `finally` block may release a lock that its replay acquires again.
 * It fails a flow that `is_guarded`, if it is in `_FORBIDDEN`.
+* It fails a rehearsal (`graft.async_flows.rehearsal`), unless it changes only the function's own temporary files.
 * It gets a warning. Such flows work in released versions, so they must continue to.
 
 Python calls the hook for the events of all threads, including one for each call of `id`, and cannot remove it. So it is
@@ -26,13 +27,16 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from functools import cache
 from types import CoroutineType, FrameType
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 from graft.async_flows import interpreter
+from graft.async_flows.exceptions import FlowError
 from graft.async_flows.loop import IN_A_TASK, FlowLoop
+from graft.async_flows.rehearsal import Rehearsal
 from graft.async_flows.source_lines import project_line
 
 USE_NETWORK: Final = "use the network"
+_CHANGE_FILE: Final = "change a file"
 _FORBIDDEN: Final = {
     **dict.fromkeys(
         (
@@ -65,14 +69,17 @@ _TOLERATED: Final = {
             "os.truncate",
             "os.utime",
         ),
-        "change a file",
+        _CHANGE_FILE,
     ),
     **dict.fromkeys(("os.kill", "os.killpg"), "signal a process"),
     "_thread.start_joinable_thread": "start a thread",
 }
-_WATCHED: Final = frozenset(_FORBIDDEN | _TOLERATED)
+_TEMPORARY: Final = ("tempfile.mkdtemp", "tempfile.mkstemp")
+_WATCHED: Final = frozenset((*_FORBIDDEN, *_TOLERATED, *_TEMPORARY))
 _WRITING_FLAGS: Final = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 _OUTPUT_DEVICES: Final = (os.devnull, "/dev/stdout", "/dev/stderr", "/dev/tty")
+
+_WHY_PREVENTED: Final = f"{IN_A_TASK}: the change would be real, and each replay repeats it"
 
 _LOGGING_MODULES: Final = ("logging", "loguru._handler")
 _LOGS: Final = "graft.worker.logs."  # which opens the log, and starts a thread if something asks for its descriptor
@@ -120,12 +127,21 @@ def _audit(event: str, args: tuple[Any, ...]) -> None:
 
 
 def _observe(loop: FlowLoop, event: str, args: tuple[Any, ...]) -> None:
+    if event in _TEMPORARY:
+        if loop.rehearsal is not None:
+            loop.rehearsal.add_temporary_path(args[0])
+        return
     if _is_harmless(event, args) or _is_exempt(sys._getframe(1)):
         return
     is_forbidden = loop.is_guarded and event in _FORBIDDEN
     # The garbage collector may be removing a temporary file that some step has dropped.
-    if is_forbidden or not interpreter.is_collecting():
-        _handle_effect(loop, _FORBIDDEN.get(event) or _TOLERATED[event], is_forbidden=is_forbidden)
+    if not is_forbidden and interpreter.is_collecting():
+        return
+    action = _FORBIDDEN.get(event) or _TOLERATED[event]
+    rehearsal = None if is_forbidden else loop.rehearsal
+    if rehearsal is not None and not (action == _CHANGE_FILE and rehearsal.allows(event, args)):
+        prevent_effect(action)
+    _handle_effect(loop, action, is_forbidden=is_forbidden)
 
 
 def _is_harmless(event: str, args: tuple[Any, ...]) -> bool:
@@ -147,11 +163,33 @@ def _handle_effect(loop: FlowLoop, action: str, *, is_forbidden: bool) -> None:
         loop.warn_of_effect(action)
 
 
+def prevent_effect(action: str) -> NoReturn:
+    """End the rehearsal on this thread, before an effect that a worker would allow."""
+    loop = _thread.loop
+    assert loop is not None
+    assert loop.rehearsal is not None
+    if not loop.is_draining:
+        try:
+            loop.refuse(f"an async flow cannot {action} in a simulation, a test or a check", _WHY_PREVENTED)
+        except FlowError as error:
+            loop.rehearsal.prevented = loop.rehearsal.prevented or error.message
+    # An `except Exception` would continue with the next change.
+    raise asyncio.CancelledError
+
+
 def report_connection_use(action: str) -> None:
     """Handle an effect through a connection. The caller has checked `guards_connections`."""
     loop = _thread.loop
     assert loop is not None
-    _handle_effect(loop, action, is_forbidden=loop.is_guarded and loop.history_version > 0)
+    is_forbidden = loop.is_guarded and loop.history_version > 0
+    if loop.rehearsal is not None and not is_forbidden:
+        prevent_effect(action)
+    _handle_effect(loop, action, is_forbidden=is_forbidden)
+
+
+def current_rehearsal() -> Rehearsal | None:
+    """Return the rehearsal whose function is running on this thread."""
+    return None if _thread.loop is None else _thread.loop.rehearsal
 
 
 def guards_connections() -> bool:
@@ -206,6 +244,8 @@ def _switch_guards(loop: FlowLoop | None) -> Iterator[None]:
     try:
         with ExitStack() as callbacks:
             _thread.callbacks = callbacks
+            if outer_loop is None and loop is not None and loop.rehearsal is not None:
+                loop.rehearsal.databases.guard()
             yield
     finally:
         _thread.callbacks = outer_callbacks

@@ -7,15 +7,11 @@ has created the file itself with `tempfile`.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
 from pathlib import Path
-from types import FrameType
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from graft.errors import GraftError
 from graft.platform.files import descriptor_path
-
-Profiler = Callable[[FrameType, str, Any], None]
 
 # For each audit event that changes directory entries, the positions of each path and of the descriptor that it is
 # relative to. These do not follow a symbolic link at the end of the path.
@@ -33,15 +29,21 @@ class RehearsalStopped(GraftError):
     """A live check cannot replay a function any further, because it would change something."""
 
 
+class Databases(Protocol):
+    """The SQLite connections that a function may use without opening them."""
+
+    def guard(self) -> None:
+        """Deny their writes until the function on this thread is idle."""
+
+    def forget(self) -> None:
+        """Search for them again before the function next runs."""
+
+
 class Rehearsal:
     """What one coroutine may change, and whether it has tried to change anything else."""
 
-    def __init__(self, profiler: Profiler) -> None:
-        # The profile function that watches the uses of files and connections that are already open.
-        self.profiler = profiler
-
-        # The ids of the SQLite connections that the function has opened. A worker guards those too.
-        self.own_connections: set[int] = set()
+    def __init__(self, databases: Databases) -> None:
+        self.databases = databases
 
         # Where the function was stopped and what it was about to do, or "".
         self.prevented = ""

@@ -47,6 +47,15 @@ def start_time(pid: int) -> int:
     return 0 if status is None or status[0] else status[1]
 
 
+def starved_seconds() -> float:
+    """Return how long this thread has waited for a CPU so far, or 0 if the system does not report that."""
+    try:
+        with open("/proc/thread-self/schedstat", "rb") as statistics:
+            return int(statistics.read().split()[1]) / 1e9
+    except OSError:
+        return 0.0
+
+
 def resident_bytes() -> int:
     """Return the resident memory of this process."""
     if LINUX:

@@ -6,6 +6,7 @@ The runs of an app are checked in the process of the command instead (`graft.app
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import TypeVar
 
 from graft.api.inspection import FINISHED, INCOMPATIBLE, NO_HISTORY, REPLAYED, UNCHECKED, RunCheck
@@ -15,7 +16,7 @@ from graft.engine.records import Run
 from graft.errors import ErrorCode, InvalidParams, RunConflict
 from graft.plan import ErrorRecord, Plan
 from graft.plan.apps import REPLAY, split_app_base
-from graft.plan.calls import decode_activation
+from graft.plan.calls import PREVENTED_EFFECT, decode_activation
 from graft.service.upgrades import plan_upgrade
 from graft.statuses import FINAL
 from graft.worker.assignment import Outcome
@@ -43,10 +44,11 @@ async def check_run(host: Host, run: Run, flow: Plan | None, base: str) -> RunCh
         if error.code != ErrorCode.SAME_PLAN:
             raise
 
+    rehearse = partial(try_replay, host, is_rehearsal=True)
     if upgrade is None:
         plan = values.plan(run.no).plan
         replays = [current_replay(values, scope) for scope in unfinished_flows(values, run.no)]
-        return await judge_trials(run.id, replays, lambda replay: try_replay(host, replay, plan, run.base))
+        return await judge_trials(run.id, replays, lambda replay: rehearse(replay, plan, run.base))
 
     plan, command = upgrade
     search = ContinuingScopes(host, plan, command)
@@ -57,16 +59,22 @@ async def check_run(host: Host, run: Run, flow: Plan | None, base: str) -> RunCh
     return await judge_trials(
         run.id,
         replays,
-        lambda replay: try_replay(host, replay, plan, base or run.base, command.params, is_upgrade=True),
+        lambda replay: rehearse(replay, plan, base or run.base, command.params, is_upgrade=True),
     )
 
 
 async def judge_trials(run_id: str, flows: Sequence[T], run_trial: Callable[[T], Awaitable[Outcome]]) -> RunCheck:
     """Run the trial of each flow of a run until one fails, and return the verdict."""
     old_branches: set[str] = set()
+    prevented = None
     for flow in flows:
         outcome = await run_trial(flow)
-        if (error := trial_error(outcome)) is not None:
+        error = trial_error(outcome)
+        if error is None:
+            old_branches.update(decode_activation(outcome.adds or b"").unpatched)
+        elif error.type == PREVENTED_EFFECT:
+            prevented = prevented or error
+        else:
             return RunCheck(run_id, INCOMPATIBLE if outcome.status == "failed" else UNCHECKED, error)
-        old_branches.update(decode_activation(outcome.adds or b"").unpatched)
-    return RunCheck(run_id, REPLAYED if flows else NO_HISTORY, old_branches=tuple(sorted(old_branches)))
+    verdict = REPLAYED if flows else NO_HISTORY
+    return RunCheck(run_id, UNCHECKED if prevented else verdict, prevented, tuple(sorted(old_branches)))

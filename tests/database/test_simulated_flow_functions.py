@@ -68,8 +68,8 @@ def test_a_write_to_a_database_is_refused(bank, command):
     assert "move it into a `@task`" in output or PLAY in command  # a story has no hints
 
 
-def test_a_write_to_a_file_is_a_tip():
-    write_flow(WRITE_FILE)
+def test_a_write_to_a_temporary_file_is_a_tip():
+    write_flow("with __import__('tempfile').NamedTemporaryFile() as file: file.write(b'hello')")
     (tip,) = simulate("signup.py", seeds=2, strict=True).play().advice
     assert (Path(tip.file).name, tip.line, tip.is_warning) == ("signup.py", 5, False)
     assert "should not change a file" in tip.message
@@ -82,11 +82,11 @@ def test_other_warnings_of_a_worker_are_tips():
     assert "nothing awaits it" in output
 
 
-@pytest.mark.slow
-def test_a_denied_write_to_a_file_calls_for_a_task():
+@pytest.mark.parametrize("command", KINDS[:2])
+def test_a_denied_write_to_a_file_calls_for_a_task(command):
     write_flow(WRITE_FILE)
-    status, output = run(*SIM, "--real")
-    assert status != 0
+    status, output = run(*command)
+    assert status == 1
     assert "move it into a `@task`" in output
     assert not Path("note.txt").exists()
 

@@ -76,12 +76,13 @@ def time_limits(build_seconds: float, import_seconds: float) -> Iterator[None]:
 
     previous = signal.signal(signal.SIGALRM, sample)
     interval = min(SAMPLE_SECONDS, build_seconds)
-    signal.setitimer(signal.ITIMER_REAL, interval, interval)
+    outer_timer = signal.setitimer(signal.ITIMER_REAL, interval, interval)
     try:
         yield
     finally:
         signal.setitimer(signal.ITIMER_REAL, 0)
         signal.signal(signal.SIGALRM, previous)
+        signal.setitimer(signal.ITIMER_REAL, *outer_timer)  # such as the time limit of a simulated flow
 
 
 def _is_importing(frame: FrameType | None) -> bool:

@@ -54,7 +54,7 @@ def report_record(target: str, report: LiveReport) -> dict[str, Any]:
         for problem in report.problems
     ]
     return {
-        "severity": "error" if problems else "info",
+        "severity": "error" if report.has_failed else "info",
         "target": target,
         "counts": {verdict: report.counts[verdict] for verdict in VERDICTS},
         "problems": problems,

@@ -15,6 +15,7 @@ from graft.api.inspection import FINISHED, INCOMPATIBLE, UNCHECKED, RunCheck
 from graft.api.run_query import RunQuery
 from graft.errors import Denied, GraftError, NoQuorum, Rejected, UnknownFlow, UnknownRun, Unreachable
 from graft.plan import ErrorRecord
+from graft.plan.calls import PREVENTED_EFFECT
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader
@@ -48,6 +49,11 @@ class LiveReport:
     counts: Counter[str]
     problems: tuple[Problem, ...]
     old_branches: dict[str, int]
+
+    @property
+    def has_failed(self) -> bool:
+        """True if there is a problem other than an effect that the check has prevented, and that a worker allows."""
+        return any(problem.error.type != PREVENTED_EFFECT for problem in self.problems)
 
 
 async def unfinished_runs(reader: RunReader, flow: str) -> list[str]:
