@@ -149,6 +149,32 @@ def test_a_script_or_a_value_must_not_be_for_another_reader(node, codes):
     assert errors_of(f"params.day.default = 'mon'\nnodes.fetch.run = 'true'\n[nodes.a]\n{node}") == codes
 
 
+PRICES = """
+from decimal import Decimal
+@task
+def quote() -> Decimal: ...
+@task
+def show(price) -> None: ...
+@task
+def typed(price: list[Decimal]) -> None: ...
+"""
+
+
+@pytest.mark.parametrize(
+    ("call", "is_refused"),
+    [
+        ("show(quote())", True),
+        ("show(Decimal(1))", True),
+        ("show({'all': [limit]})", True),
+        ("typed([quote(), limit, Decimal(1)])", False),
+        ("show([limit > 1, 'Decimal'])", False),
+    ],
+)
+def test_a_parameter_that_gets_a_decimal_must_be_annotated(tmp_path, call, is_refused):
+    diagnostics = diagnostics_of(write_flow(tmp_path, call, head=PRICES, params="limit: Decimal"))
+    assert [item.code for item in diagnostics] == ["GR310"] * is_refused
+
+
 OPTIONAL = "params.id = { type = 'string?', default = 'x' }\n"
 USE = "run = 'true', env = { X = 'a/${ params.id }' }"
 

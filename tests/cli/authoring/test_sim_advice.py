@@ -73,7 +73,7 @@ def test_warning_has_a_line_replays_and_fails_only_strict(graft, tmp_path):
     assert (result.code, advice["rank"], advice["line"]) == (0, 1, 16)
     assert 'when = "review.out.approved"' in advice["fix"]
     trace = graft(*shlex.split(advice["command"])[1:]).out
-    assert trace.index("nobody answered") < trace.index("`publish` takes effect")
+    assert trace.index("times out and uses its default") < trace.index("`publish` takes effect")
     assert f"warning: {advice['message']}" in trace
     assert graft(*command, "--strict").code == 1
 
