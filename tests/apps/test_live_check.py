@@ -72,7 +72,7 @@ def make_app(data, release="v2", change=""):
     async def alert() -> None:
         pass
 
-    undo = pay_back if change == "undo" else refund
+    undo = pay_back if change.endswith("undo") else refund
     hook = None if change == "hook" else alert
     ship = make_ship(needs_carrier=change == "signature")
 
@@ -85,6 +85,8 @@ def make_app(data, release="v2", change=""):
     async def order(item: str) -> None:
         if change == "io":
             os.system("true")  # noqa: ASYNC221
+        if change.startswith("file"):
+            (data.parent / "ledger").touch()
         if change == "patch" and graft.patched("fraud-check"):
             await charge("fraud")
         await charge(item + "!" if change == "arguments" else item).undo(undo, item=item)
@@ -215,6 +217,12 @@ def test_an_edit_that_would_park_runs_is_found(data, change, run_ids, path, text
     for node, title in found.values():
         assert node == path
         assert text in title
+
+
+@pytest.mark.parametrize(("change", "verdict"), [("file", "unchecked"), ("file and undo", "incompatible")])
+def test_a_function_is_stopped_before_it_changes_a_file(data, change, verdict):
+    assert check(data, change)["order-1"].verdict == verdict
+    assert not (data.parent / "ledger").exists()
 
 
 def test_a_history_is_read_in_pages(data, monkeypatch):

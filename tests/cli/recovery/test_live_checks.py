@@ -185,3 +185,14 @@ def test_runs_of_another_release_are_grouped_by_call_and_not_by_value():
         )
         checks.append(RunCheck(run_id, INCOMPATIBLE, ErrorRecord("diverged", message, "")))
     assert [problem.run_ids for problem in summarize_checks(checks).problems] == [("r1", "r2"), ("r3",)]
+
+
+def test_a_run_whose_function_writes_a_file_is_listed_without_repeating_that(graft):
+    ledger = Path("ledger").absolute()
+    write_flow(outer=f"str(__import__('pathlib').Path({str(ledger)!r}).write_text('paid'))")
+    start(graft, "blog.py:post", "r1")
+    ledger.unlink()
+    checked = graft("check", "blog.py:post", "--live", "--json")
+    assert not ledger.exists()
+    assert (checked.code, report(checked)["severity"], report(checked)["counts"]["unchecked"]) == (0, "info", 1)
+    assert "blog.py:15: an async flow cannot change a file" in report(checked)["problems"][0]["message"]
