@@ -301,7 +301,7 @@ class Project:
         with shared.lock:
             before = self.snapshot()
             shared.running.discard(self._attempt)
-            if not shared.running.isdisjoint(self._attempt.resources.attempts.copy()):
+            if any(item in self._attempt.resources.attempts for item in shared.running):
                 self._store.delete(("left", shared.id))  # The last item writes it.
                 return shared.id
             after = before if before.taken_ns > started_ns and not self._is_shared else self._scan()
