@@ -52,7 +52,12 @@ def replacements(processes: Mapping[str, ServerProcess]) -> list[Replacement]:
     async def open_channel(address: str, **_: Any) -> AsyncIterator[SimulatedChannel]:
         yield SimulatedChannel(processes, address)
 
-    return [(link, "open_channel", open_channel), (link, "needs_routing", lambda addresses: False)]
+    return [
+        (link, "open_channel", open_channel),
+        (link, "needs_routing", lambda addresses: False),
+        # They all run this release, and serve no status.
+        (link.Link, "_check_first", lambda _, attempt, channel, count: attempt(channel, count)),
+    ]
 
 
 class SimulatedChannel:
