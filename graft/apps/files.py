@@ -47,6 +47,7 @@ class WorkerFiles:
             since_ns=since_ns,
             scratch_id=self._scratch_id,
             earlier_scratch_id=assignment.workspace.earlier_scratch_id,
+            stops_if_missing=assignment.workspace.stops_if_missing,
         )
 
     async def download(self, channel: Channel, sha256: str) -> None:

@@ -7,7 +7,7 @@ stage                 what it does                                     why it is
 ====================  ===============================================  =================================================
 `Tracing`             adds the trace context                           first: it reads the log as of the start
 `Workspaces`          provides the scratch and code directories        the stages below grant and read them
-`CarriedFiles`        shares those directories' files with members     only a cluster has it, and apps do not
+`CarriedFiles`        shares those directories' files with members     it scans what the stage above provides
 `BlobClaims`          limits reads to the namespace; claims outputs    a claim is recorded once the file is durable
 `Replication`         fetches missing inputs; replicates outputs       it works on the member's store…
 `Confinement`         applies the namespace's user and executors       …and this moves files between that and the user's
@@ -26,6 +26,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import cache
 from pathlib import Path
 
 import trio
@@ -38,11 +39,11 @@ from graft.dispatch.jobs.service import open_jobs
 from graft.dispatch.jobs.settings import JobSettings
 from graft.dispatch.python_environments import PythonEnvironments
 from graft.dispatch.run_environments import RunEnvironments
-from graft.dispatch.stages import Attempt, Pipeline, Stage
+from graft.dispatch.stages import Attempt, Pipeline, Stage, Wait
 from graft.dispatch.step_sync import StepSync
 from graft.dispatch.workspaces import Workspaces
 from graft.engine.driver.host import Host
-from graft.worker import Assignment, HostedWorker, open_worker
+from graft.worker import Assignment, HostedWorker, Outcome, open_worker
 from graft.worker.hosts.caller import CallerEnvironment
 
 
@@ -56,6 +57,19 @@ class Tracing(Stage):
             attempt.assignment = replace(attempt.assignment, traceparent=self._traceparent(attempt.assignment))
 
 
+class _ForBundles(Stage):
+    """A stage that only a bundled run needs. It is created for the first, so that `graft run` starts faster."""
+
+    def __init__(self, create: Callable[[], Stage]) -> None:
+        self._stage = cache(create)
+
+    def prepare(self, attempt: Attempt) -> Outcome | Wait | None:
+        return self._stage().prepare(attempt) if attempt.assignment.workspace.bundle else None
+
+    def finish(self, attempt: Attempt, outcome: Outcome) -> Outcome | Wait:
+        return self._stage().finish(attempt, outcome) if attempt.assignment.workspace.bundle else outcome
+
+
 @asynccontextmanager
 async def open_pipeline(
     host: Host,
@@ -66,7 +80,7 @@ async def open_pipeline(
     data: Path,
     own: CallerEnvironment | None = None,
     files: FileReplicas | None = None,
-    max_carried_bytes: int | None = None,
+    max_carried_bytes: int = 256 << 20,
     traceparent: Callable[[Assignment], str] | None = None,
     sync_steps: bool = False,
 ) -> AsyncIterator[tuple[Pipeline, RunEnvironments | None, AppWorkers]]:
@@ -94,11 +108,15 @@ async def open_pipeline(
         claims = BlobClaims(host, nursery) if has_files else None
         replication = None if files is None else Replication(files, nursery)
         workspaces = Workspaces(host, settings.directory, nursery, fetch, owner_of, sync_steps) if has_files else None
-        carried = None
-        if workspaces is not None and files is not None and max_carried_bytes is not None:
-            from graft.dispatch.carried_files.stage import CarriedFiles
+        carried: Stage | None = None
+        if workspaces is not None:
 
-            carried = CarriedFiles(host, files, workspaces, hosts.settings, max_carried_bytes)
+            def carry_files() -> Stage:
+                from graft.dispatch.carried_files.stage import CarriedFiles
+
+                return CarriedFiles(host, files, workspaces, hosts.settings, max_carried_bytes, nursery)
+
+            carried = carry_files() if settings.is_server else _ForBundles(carry_files)
 
         # The table in the module's docstring explains this order. A stage that this member does not need is None.
         stages = (

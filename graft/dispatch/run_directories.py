@@ -18,7 +18,6 @@ cannot change it, so it is never archived.
 from __future__ import annotations
 
 import logging
-import math
 import os
 import re
 import shutil
@@ -34,7 +33,6 @@ from attrs import Factory, define
 from graft.engine.driver.host import Host
 from graft.engine.driver.observer import MemberObserver
 from graft.engine.records import Run
-from graft.ids import StepKey
 from graft.platform.file_sync import sync_file_system
 from graft.platform.files import rename_directory
 from graft.security.keys.file_keys import file_key
@@ -62,13 +60,11 @@ class RunPaths:
     since_ns: int = 0  # the run's start on the file clock; 0 until its first attempt in this process
     unpacked: dict[str, int] = Factory(dict)  # bundle -> time when unpacking finished
     boots: dict[str, str] = Factory(dict)  # bundle -> the boot in its copy's name
-    changed: set[str] = Factory(set)  # the bundled files that the run has changed, and that need no further warning
-    writers: set[tuple[StepKey, int]] = Factory(set)  # the attempts that may be changing its copy of a bundle
-    checked_at: float = -math.inf  # when that copy was last checked for changes, on Trio's clock
     unpacking: trio.Lock = Factory(trio.Lock)
     is_archived: bool = False  # attempts must wait for `RunDirectories.restore`
     needs_archiving: bool = True  # no archiving has been scheduled since the directories were last used
-    is_scratch_checked: bool = False  # for a loss, before the first attempt that uses it in this process
+    checked_generation: int = 0  # the latest for which `lost_writer` was determined
+    lost_writer: str = ""  # the first kept step whose scratch files are gone
     runs: set[int] = Factory(set)  # shared code only: the runs that used it, and were unfinished at the last sweep
 
     @property

@@ -154,9 +154,7 @@ class Pipeline:
         if self._sync is None or attempt.started is None:  # An attempt that no worker has received wrote nothing.
             attempt.settle(attempt.assignment, outcome)
         else:
-            self._sync.record_when_synced(
-                attempt.started, outcome, partial(attempt.settle, attempt.assignment, outcome)
-            )
+            self._sync.record_when_synced(attempt.started, outcome, partial(attempt.settle, attempt.assignment))
 
     def _delay(self, attempt: Attempt, wait: Wait) -> None:
         scope = trio.CancelScope()

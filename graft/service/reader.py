@@ -19,7 +19,7 @@ from graft.api.spilled_values import load_run, load_step, load_value
 from graft.api.starts import TOKEN_PREFIX
 from graft.engine.operations.interaction import request_number
 from graft.engine.records import STATE_TOPIC, STREAM_TOPIC
-from graft.errors import RunConflict, UsageError
+from graft.errors import RunConflict
 from graft.namespaces import DEFAULT_NAMESPACE, belongs_to, stored_name
 from graft.plan.peers import ALIAS_PREFIX
 from graft.service.confinement import localize
@@ -244,13 +244,6 @@ class StateReader(ABC):
 
     async def artifacts(self, run_id: str) -> Sequence[ArtifactView]:
         return self._history.artifacts(self._stored_run(run_id))
-
-    async def final_files(self, run_id: str) -> Sequence[ArtifactView]:
-        """List nothing, since only a running member reads a run's journal of files."""
-        return ()
-
-    async def read_final_file(self, run_id: str, sha256: str, offset: int = 0) -> bytes:
-        raise UsageError("only a running member can read the final files of a run")
 
     async def inbox(self, run_id: str = "") -> Sequence[InboxItem]:
         return self._local(self._history.inbox(self._now(), self.namespace, run_id=run_id and self._stored_run(run_id)))

@@ -200,6 +200,8 @@ class Worker:
         since_ns = file_clock_ns(time.time_ns()) if is_real and assignment.workspace.is_shared else 0
         try:
             outcome = await self._run_to_outcome(attempt)
+            if attempt.file_watch is not None:
+                outcome = attempt.file_watch.conclude(outcome)
             if since_ns:
                 record_period(attempt.assignment, self._resources.output_locks, since_ns)
             # The attempt's scope has ended, so no cancellation discards the outcome. Its files are still locked.
@@ -242,9 +244,9 @@ class Worker:
                 if is_real and kind is PythonAction:
                     is_pinned = _enter_code(attempt)
                 if assignment.workspace.missing:
-                    from graft.worker.files.missing_files import check_command
+                    from graft.worker.files.missing_files import check_start
 
-                    await check_command(attempt)
+                    await check_start(attempt)
 
                 attempt.start_timeout()
                 # A cache key covers the current files, so it does not describe an earlier version of the code.
@@ -256,10 +258,6 @@ class Worker:
                 else:
                     outcome = await self._execute(attempt)
 
-                if outcome.dependencies and assignment.workspace.missing:
-                    from graft.worker.files.missing_files import check_dependencies
-
-                    await check_dependencies(attempt, outcome.dependencies)
                 if outcome.cache_key and assignment.workspace.appears_in(outcome.value or b""):
                     attempt.log.note("the result is not cached: it contains a path that is private to this run")
                     outcome = replace(outcome, cache_key=())

@@ -18,7 +18,6 @@ from graft.client import Client
 from graft.database import create_outbox
 from graft.sdk.outbox import table
 from graft.storage.owner_socket import short_path
-from graft.worker.files import scratch_changes
 from tests.apps.harness import release_directory
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until_sync
 
@@ -255,30 +254,38 @@ def merge(ctx: graft.Context) -> int:
     return len(list(ctx.scratch.iterdir()))
 
 
-@pytest.mark.parametrize(("pages", "is_replaced"), [(2, True), (2, False), (0, True)])
-def test_a_step_that_lacks_the_scratch_files_of_its_run_warns(shared_data, monkeypatch, caplog, pages, is_replaced):
-    monkeypatch.setattr(scratch_changes, "_warned", set())
+@graft.task
+def stamp(ctx: graft.Context) -> int:
+    (ctx.scratch / "own").write_text("1")
+    return int((ctx.scratch / "own").read_text())
+
+
+@pytest.mark.parametrize(
+    ("last", "is_replaced", "expected"), [("merge", True, None), ("merge", False, 2), ("stamp", True, 1)]
+)
+def test_a_step_parks_if_it_uses_the_scratch_files_of_another_worker(shared_data, last, is_replaced, expected):
     app = new_app(shared_data)
 
     @app.flow
-    async def report(pages: int) -> int:
-        await export(pages)
+    async def report(last: str) -> int:
+        await export(2)
         graft.publish(is_exported=True)
         await graft.signal("go")
-        await merge()
-        return await merge()
+        return await (merge() if last == "merge" else stamp())
 
     with app:
-        run = report.enqueue(pages)
+        run = report.enqueue(last)
         until_sync(lambda: "is_exported" in run.state())
         if not is_replaced:
             run.signal("go")
-            assert run.result() == pages
+            assert run.result() == expected
+            return
     with app:
-        if is_replaced:
-            run.signal("go")
-            assert run.result() == 0
-    assert caplog.text.count("`ctx.scratch` lacks the files") == (is_replaced and pages > 0)
+        run.signal("go")
+        if expected:
+            assert run.result() == expected
+            return
+        until_sync(lambda: any("lacks the files that earlier" in event.reason for event in run.events()))
 
 
 # The outbox

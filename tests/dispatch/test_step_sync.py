@@ -65,6 +65,7 @@ def run_locally(name, text, *options):
 async def serve(field, **settings):
     settings = {"engine.lease": "30s", "storage.sync_steps": True} | settings
     async with field.open("a", "a", **settings) as process, field.client() as client:
+        await until(lambda: process.member.host.engine.state.meta.first_strict_run)
         yield process, client
 
 
@@ -169,19 +170,24 @@ def test_an_ephemeral_run_and_the_variable_turn_syncing_off(disk, monkeypatch):
     assert main(["run", "flow.toml"]) == 2
 
 
-def test_a_failed_sync_is_a_warning(disk, capsys):
-    disk.error = OSError(errno.EIO, "Input/output error")
-    run_locally("flow.toml", 'nodes.a.run = "touch a"')
-    assert "the files of a may be incomplete, now or after a power cut: syncing them failed" in " ".join(
-        capsys.readouterr().err.split()
+@pytest.mark.parametrize("code", [errno.EIO, errno.ENOSPC, errno.EDQUOT])
+def test_a_failed_sync_parks_the_step_until_it_is_retried(disk, capsys, code):
+    disk.error = OSError(code, "Disk error")
+    Path("flow.toml").write_text(
+        'nodes.a.run = "echo a >> calls"\nnodes.b = { needs = ["a"], run = "echo b >> calls" }'
     )
+    assert main(["run", "flow.toml", "--id", "r"]) == 3
+    assert "the files of a may be incomplete: syncing them failed" in " ".join(capsys.readouterr().err.split())
+    assert main(["resume", "r"]) == 3
+    assert Path("calls").read_text() == "a\n"
+    disk.error = None
+    assert main(["retry", "r"]) == 0
+    assert Path("calls").read_text() == "a\na\nb\n"
 
 
-def test_an_endless_sync_is_a_warning(disk, monkeypatch, capsys):
-    monkeypatch.setattr(step_sync, "SYNC_SECONDS", 0.01)
-    disk.is_free.clear()
+def test_a_file_system_that_cannot_sync_parks_nothing(disk):
+    disk.error = OSError(errno.ENOSYS, "Function not implemented")
     run_locally("flow.toml", 'nodes.a.run = "touch a"')
-    assert "syncing them took more than" in " ".join(capsys.readouterr().err.split())
 
 
 def test_a_run_that_has_waited_long_names_the_setting_once(disk, monkeypatch, capsys):
@@ -250,7 +256,7 @@ async def test_results_wait_for_a_sync_outside_their_timeout_and_share_the_next(
     assert len(disk.syncs) <= 2
 
 
-async def test_a_clean_shutdown_records_a_waiting_result(disk, monkeypatch, tmp_path):
+async def test_a_shutdown_parks_a_result_that_is_not_synced(disk, monkeypatch, tmp_path):
     monkeypatch.setattr(step_sync, "STOP_SECONDS", 0)
     field = Field(tmp_path, "a")
     disk.is_free.clear()
@@ -261,10 +267,8 @@ async def test_a_clean_shutdown_records_a_waiting_result(disk, monkeypatch, tmp_
     disk.is_free.set()
     async with serve(field) as (_, client):
         view = await client.wait(run_id)
-    assert (view.status, (tmp_path / "ledger").read_text()) == ("succeeded", "1\n")
-    assert view.warnings == (
-        "the files of a may be incomplete, now or after a power cut: Graft stopped before they were synced",
-    )
+    assert (view.steps[0].status, (tmp_path / "ledger").read_text()) == ("waiting", "1\n")
+    assert view.steps[0].error.title == "the files of a may be incomplete: Graft stopped before they were synced"
 
 
 PUBLISH = """
@@ -309,5 +313,5 @@ async def test_a_copy_survives_a_reboot_if_it_was_synced_throughout(monkeypatch,
             (tmp_path / "a" / FILE).unlink()
     if survives:
         assert (view.outputs["published"], view.warnings[-1:]) == (f"production\n{view.outputs['built']}", ())
-    else:
-        assert (view.outputs["published"].split()[0], view.warnings) == ("staging", (workspaces.LOST_COPY,))
+    else:  # The journal restores it.
+        assert (view.outputs["published"].split()[0], view.warnings) == ("production", ())

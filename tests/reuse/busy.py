@@ -1,4 +1,4 @@
-"""Generated flows that queue for three slots, and their warnings' remedies: `python -m tests.reuse.busy --fresh`."""
+"""Generated flows that queue for three slots, and parked steps' remedies: `python -m tests.reuse.busy --fresh`."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from random import Random
 import pytest
 import trio
 
+from graft.api.json_records import walk_steps
 from graft.engine.scheduler import staying
 from tests.reuse.busy_flows import Flow, Step, generate_flow
 from tests.reuse.cluster_sweep import Mismatch, Sweep
@@ -31,7 +32,7 @@ HOLD = 'echo $member > "$root/seed/held"; while test -e "$root/seed/fault"; do s
 
 
 class User:
-    """The author of one flow, who runs it with the real CLI and does what its warnings say."""
+    """The author of one flow, who runs it with the real CLI and follows the remedies of parked steps."""
 
     def __init__(self, cluster: Cluster, flow: Flow) -> None:
         self.flow = flow
@@ -77,37 +78,45 @@ class User:
         )
         output = process.stdout.decode().partition("\n  graft ")[0]  # without the suggested commands
         self._transcript.append(f"$ graft {shlex.join(arguments)}\n{output}")
-        if process.returncode not in (0, 1):
+        if process.returncode not in (0, 1, 3):
             self._fail(f"the command exited with {process.returncode}")
 
     async def get_local_outputs(self) -> None:
-        """Follow remedies until the outputs are right. The first is followed anyway, since it must do no harm."""
-        for count in range(MAX_REMEDIES + 1):
+        """Follow the remedies of parked steps until the run ends. It must then have the outputs of a local run."""
+        for _ in range(MAX_REMEDIES + 1):
             if self.problem:
                 return
             view = await self._cluster.client.wait(self._run_id)
-            is_right = view.status == "succeeded" and view.outputs == self._expected
-            if is_right and (count or not view.file_warnings):
+            errors = [step.error for step in walk_steps(view.steps) if step.status == "waiting" and step.error]
+            if errors:
+                await self._follow([f"{error.title}; {error.detail}" for error in errors])
+            elif view.status == "succeeded" and view.outputs == self._expected:
                 return
-            if not view.file_warnings:
-                self._fail("a wrong result without a warning")
-            elif count == MAX_REMEDIES:
-                self._fail("the remedies do not work")
+            elif any("was not reverted" in warning for warning in view.file_warnings):
+                # A repeated step has added its lines again to a file that a kept one shares, as it would locally.
+                self.remedies.append("new run")
+                await self.start_run()
             else:
-                await self._follow(view.file_warnings, has_failed=view.status == "failed")
+                self._fail("a wrong result")
+        if not self.problem:
+            self._fail("the remedies do not work")
 
-    async def _follow(self, warnings: Sequence[str], *, has_failed: bool) -> None:
-        """Make all the advised edits and start a new run. If no warning asks for that, run the first one's command."""
-        edits = [edit for warning in warnings if (edit := edit_flow(self.flow, warning))]
-        if edits or any("start a new run" in warning and "`graft " not in warning for warning in warnings):
+    async def _follow(self, messages: Sequence[str]) -> None:
+        """Make all the advised edits and start a new run. If no message asks for that, run the first one's commands."""
+        edits = [edit for message in dict.fromkeys(messages) if (edit := edit_flow(self.flow, message))]
+        commands = re.findall("`graft ((?:retry|cancel) [^`]*)`", messages[0])
+        if edits or ("start a new run" in messages[0] and not commands):
             self.remedies += edits or ["new run"]
+            await self._cluster.client.cancel(self._run_id)
             await self.start_run()
-        elif commands := re.findall("`graft (retry [^`]*)`", warnings[0]):
-            command = commands[0] if has_failed else commands[-1]
-            self.remedies.append("advised --from" if "--from" in command else "plain retry")
-            await self._call(*shlex.split(command))
+        elif commands:
+            commands = commands[:1] if "is back" in messages[0] else commands
+            self.remedies.append("advised --from" if "--from" in commands[-1] else "plain retry")
+            for command in commands:
+                await self._call(*shlex.split(command))
+                await self._cluster.client.wait(self._run_id)
         else:
-            self._fail("a warning without a remedy")
+            self._fail("a parked step without a remedy")
 
     def _fail(self, reason: str) -> None:
         flow = (self._directory / "flow.toml").read_text()
@@ -115,10 +124,10 @@ class User:
         self.problem = "\n".join([reason, *self._transcript, f"expected {self._expected}, from {stores} in", flow])
 
 
-def edit_flow(flow: Flow, warning: str) -> str:
-    """Change a flow as a warning says, and return the name of that remedy or ""."""
-    words = re.findall(r"[\w$./]+", warning)
-    if "run them one after the other" in warning:
+def edit_flow(flow: Flow, message: str) -> str:
+    """Change a flow as a message says, and return the name of that remedy or ""."""
+    words = re.findall(r"[\w$./]+", message)
+    if "run them one after the other" in message:
         named = [step for step in flow.steps if step.name in words]
         for step in named:
             step.keys |= {"max_parallel": 1} if step.items else {}
@@ -126,7 +135,7 @@ def edit_flow(flow: Flow, warning: str) -> str:
             if not flow.waits_for(earlier, later):
                 later.needs.add(earlier.name)
         return "one after the other"
-    advice = re.search(r'give the others `affinity = "(\w+)"`|without `affinity`, with .* on (\w+),', warning)
+    advice = re.search(r'give the others `affinity = "(\w+)"`|without `affinity`, with .* on (\w+),', message)
     if advice is None:
         return ""
     anchor = flow.step(advice[1] or advice[2])

@@ -97,7 +97,7 @@ class Flow:
 
 
 def generate_flow(rng: Random, name: str, *, ignores_repeats: bool) -> Flow:
-    # With few kinds of stores, a warning about one seldom excuses a fault in another.
+    # With few kinds of stores, a remedy for one seldom hides a fault in another.
     stores = rng.sample(STORES, rng.choice([1, 2, 2]))
     steps: list[Step] = []
 

@@ -98,7 +98,7 @@ async def open_cluster(root: Path, **settings: object) -> AsyncIterator[Cluster]
     (root / "bin/probe").chmod(0o755)
     start_on = dispatch._start_on
 
-    # `runs_on` cannot force the spreading, because files are carried only between steps for which it is equal.
+    # Unlike `runs_on`, this also moves the attempts of one step.
     def start_in_turn(state, run, step, member, line, **options) -> None:
         start_on(state, run, step, cluster.choose_member(state, run, step, line) or member, line, **options)
 

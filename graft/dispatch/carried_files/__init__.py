@@ -1,4 +1,4 @@
-"""The files that the steps of a DAG leave in its directories follow the run to the other members of a cluster.
+"""The files that the steps of a run leave in its directories follow the run to the other members of a cluster.
 
 Each member has its own copy of a run's bundle and scratch directory. After an attempt, and before its outcome, the
 member stores the changes of its copy as one blob, and appends an entry to the run's journal. Before an attempt, it

@@ -11,9 +11,11 @@ from typing import Final
 from graft.formatting import join_names
 from graft.service.carried_files import journal
 from graft.service.carried_files.journal import Change, Pending, Reader, Writer
+from graft.utilities.missing_paths import Lack
 from graft.worker.workspace import MissingFile
 
 MAX_MISSING: Final = 1000  # Beyond this, an attempt is told about directories instead of their files.
+_LACKS: Final[dict[str, Lack]] = {journal.CONFLICT: "conflict", journal.TOOL: "tool"}
 _INDEX: Final = re.compile(r"\[[^\]]*\]")
 
 Unavailable = Sequence[tuple[Pending, str]]
@@ -70,14 +72,19 @@ def describe_conflicts(conflicts: Sequence[Sequence[Pending]]) -> str:
     )
 
 
-def list_missing(conflicts: Iterable[Sequence[Pending]], unavailable: Unavailable) -> tuple[MissingFile, ...]:
-    """Return the files that a worker compares with those that a step names (`graft.worker.files.missing_files`)."""
-    missing = [MissingFile(tips[0].change.path, journal.CONFLICT) for tips in conflicts]
+def list_missing(
+    conflicts: Iterable[Sequence[Pending]], unavailable: Unavailable, results: tuple[str, ...]
+) -> tuple[MissingFile, ...]:
+    """Return the list for a worker (`graft.worker.files.missing_files`). `results` are the names of staged inputs."""
+    changes = (tips[0].change for tips in conflicts)
+    missing = [MissingFile(change.path, journal.CONFLICT, 0, change.is_tool, lack="conflict") for change in changes]
     for pending, reason in unavailable:
         change = pending.change
-        is_tool = change.problem == journal.TOOL
-        may_be_result = change.problem not in (journal.TOOL, journal.CREDENTIAL)
-        missing.append(MissingFile(change.path, reason, change.mtime_ns, is_tool, may_be_result))
+        lack = _LACKS.get(reason, "file")
+        is_passed = os.fsdecode(change.path).endswith(results)
+        missing.append(
+            MissingFile(change.path, reason, change.mtime_ns, lack == "tool", lack=lack, is_passed=is_passed)
+        )
     if len(missing) <= MAX_MISSING:
         return tuple(missing)
     reason = Counter(file.reason for file in missing).most_common(1)[0][0]

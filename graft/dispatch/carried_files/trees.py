@@ -103,20 +103,29 @@ class Tree:
                         pending.append(path)
         return found
 
-    def has_changed_inside(self, path: bytes, since_ns: int) -> bool:
-        """Return whether a file in a tool's directory was written since a time. Raises OSError, as `scan` does."""
+    def _walk_tool(self, path: bytes) -> Iterator[tuple[bytes, int]]:
+        """Yield the path and the change time of each file in a tool's directory. Raises OSError, as `scan` does."""
         pending = [path]
         while pending:
             directory = pending.pop()
             with _ignoring_steps(), self._open_directory(directory) as descriptor, os.scandir(descriptor) as entries:
                 for entry in entries:
-                    if entry.name == "__pycache__":
-                        continue
-                    if entry.is_dir(follow_symlinks=False):
-                        pending.append(directory + b"/" + os.fsencode(entry.name))
-                    elif entry.stat(follow_symlinks=False).st_ctime_ns >= since_ns:
-                        return True
-        return False
+                    inner = directory + b"/" + os.fsencode(entry.name)
+                    if not entry.is_dir(follow_symlinks=False):
+                        yield inner, entry.stat(follow_symlinks=False).st_ctime_ns
+                    elif entry.name != "__pycache__":
+                        pending.append(inner)
+
+    def has_changed_inside(self, path: bytes, since_ns: int) -> bool:
+        return any(ctime_ns >= since_ns for _, ctime_ns in self._walk_tool(path))
+
+    def starts_with(self, previous: Change) -> bool:
+        """Return whether a file still has an earlier version at its start. If that was not stored, assume so."""
+        checksum = sha256()
+        with _ignoring_steps(), self._open_file(previous.path) as file:
+            while previous.sha256 and (chunk := file.read(min(CHUNK_BYTES, previous.size - file.tell()))):
+                checksum.update(chunk)
+        return previous.sha256 in (b"", checksum.digest())
 
     def describe(self, known: Scan, found: Scan) -> list[Change]:
         """Return the differences between two scans. Files have yet to be passed to `pack`."""
@@ -134,6 +143,8 @@ class Tree:
             change.mtime_ns = signature.mtime_ns
             if signature == TOOL:
                 change = Change(path, "opaque", journal.TOOL_VERSION, problem=journal.TOOL)
+                if change.is_tool:
+                    change.sha256 = _digest(b"\0".join(sorted(name for name, _ in self._walk_tool(path))))
             elif stat.S_ISDIR(signature.mode):
                 change.kind = "directory"
                 change.version = b"%o" % signature.mode

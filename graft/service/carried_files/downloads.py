@@ -11,11 +11,13 @@ from typing import Final
 
 import trio
 
+from graft.api.blob_fetch import Fetch, no_fetch
 from graft.api.runs import ArtifactView
 from graft.engine.driver.host import Host
+from graft.engine.driver.state.view import StateView
 from graft.engine.records import Run
-from graft.engine.registries.carried_files import has_staying_rules
 from graft.errors import RunConflict
+from graft.interfaces import BlobStore
 from graft.plan.artifacts import DEFAULT_MODE
 from graft.service.carried_files import final, journal
 from graft.service.carried_files.journal import Pending
@@ -26,53 +28,68 @@ CHUNK_BYTES: Final = 1 << 20
 CACHED_RUNS: Final = 4
 
 
-class Downloads:
-    """A member's reader of final files."""
+class FinalFiles:
+    """A reader of final files. `fetch` gets a pack from another member."""
 
-    def __init__(self, host: Host) -> None:
-        self._host = host
-        # The entry and the path of each file's content, by run and generation. A release changes neither.
-        self._places: LruCache[tuple[int, int], dict[str, tuple[int, bytes]]] = LruCache(CACHED_RUNS)
+    def __init__(self, view: StateView, blobs: BlobStore | None, fetch: Fetch = no_fetch) -> None:
+        self._view = view
+        self._blobs = blobs
+        self._fetch = fetch
+        # The entry and the path of each content, and whether it conflicts, by run and generation. A release keeps them.
+        self._places: LruCache[tuple[int, int], dict[str, tuple[int, bytes, bool]]] = LruCache(CACHED_RUNS)
 
     async def list_files(self, run: Run) -> list[ArtifactView]:
-        return [_describe(pending) for pending in await self._find_readable(run)]
+        return [_describe(pending) for pending, _ in await self._find_readable(run)]
 
     async def read(self, run: Run, sha256: str, offset: int) -> bytes:
         """Return the next chunk of a listed file, or nothing at its end. Raises RunConflict or StorageError."""
-        host = self._host
         places = self._places.get((run.no, run.generation))
         if places is None:
             files = await self._find_readable(run)
-            places = {file.change.sha256.hex(): (file.position, file.change.path) for file in files}
+            files.sort(key=lambda item: not item[1])  # An intact file with the same content takes precedence.
+            places = {file.change.sha256.hex(): (file.position, file.change.path, split) for file, split in files}
             if places:
                 self._places.put((run.no, run.generation), places)
-        position, path = places.get(sha256, (0, b""))
-        entry = final.read_entry(host.view, run, position)
+        position, path, is_conflict = places.get(sha256, (0, b"", False))
+        entry = final.read_entry(self._view, run, position)
         changes = [] if entry is None else entry.changes
         change = next((change for change in changes if change.path == path), None)
         if entry is None or change is None or not change.is_stored:
             raise RunConflict(f"run {run.id} does not have that file", hint="it may have been retried or evicted")
+        if is_conflict:
+            hint = "give each step its own file, or run them one after the other, and start a new run"
+            raise RunConflict(f"{change.name} {journal.CONFLICT}, so no version has all changes", hint=hint)
         if offset >= change.size:
             return b""
         assert entry.pack is not None
-        assert host.environment.blobs is not None
-        assert host.large_decisions is not None
-        await host.large_decisions.fetch(entry.pack["sha256"])
+        assert self._blobs is not None
+        await self._fetch(entry.pack["sha256"])
         size = min(CHUNK_BYTES, change.size - offset)
-        chunks = read_range(host.environment.blobs, entry.pack["sha256"], change.offset + offset, size)
+        chunks = read_range(self._blobs, entry.pack["sha256"], change.offset + offset, size)
         return await trio.to_thread.run_sync(b"".join, chunks)
 
-    async def _find_readable(self, run: Run) -> list[Pending]:
-        """Return the final files, except those whose mode, or that of a directory, admits only their owner."""
-        if run.status != "succeeded" or not has_staying_rules(self._host.engine.state, run):
+    async def _find_readable(self, run: Run) -> list[tuple[Pending, bool]]:
+        """Return the final files, each with whether it conflicts, except those that only their owner may read."""
+        if run.status != "succeeded":
             return []
-        latest = {pending.change.path: pending for pending in await final.find_final(self._host.view, run)}
+        state = await final.read_journal(self._view, run)
+        conflicts = {tips[0].change.path for tips in state.final_conflicts()}
+        # The oldest runs record no writers, and keep no final files.
+        latest = {pending.change.path: pending for pending in state.final_changes() if pending.writers}
         private = {path for path, pending in latest.items() if _is_private(pending.change)}
         return [
-            pending
+            (pending, path in conflicts)
             for path, pending in sorted(latest.items())
             if pending.change.is_stored and private.isdisjoint((path, *journal.parents(path)))
         ]
+
+
+class Downloads(FinalFiles):
+    """A member's reader of final files."""
+
+    def __init__(self, host: Host) -> None:
+        replicas = host.large_decisions
+        super().__init__(host.view, host.environment.blobs, no_fetch if replicas is None else replicas.fetch)
 
 
 def _is_private(change: journal.Change) -> bool:

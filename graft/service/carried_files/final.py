@@ -1,7 +1,7 @@
 """The *final* files of a run: those that its working directory has after the last entry of its journal.
 
 An entry keeps all its changes when their contents are released, and those only get a `problem`. So a journal is valid
-however many of its entries have been rewritten, and a step that would get a released file warns about it.
+however many of its entries have been rewritten, and a step that uses a released file parks.
 """
 
 from __future__ import annotations
@@ -35,13 +35,17 @@ def read_entries(view: StateView, run: Run) -> Iterator[Entry]:
         yield entry
 
 
-async def find_final(view: StateView, run: Run, *, with_scratch: bool = False) -> list[Pending]:
-    """Return the last changes of the paths in the working directory, in the journal's order."""
+async def read_journal(view: StateView, run: Run) -> CopyState:
     state = CopyState("", "")
     for entry in read_entries(view, run):
         state.read(entry)
         await trio.lowlevel.checkpoint()
-    return state.final_changes(with_scratch=with_scratch)
+    return state
+
+
+async def find_final(view: StateView, run: Run, *, with_scratch: bool = False) -> list[Pending]:
+    """Return the last changes of the paths in the working directory, in the journal's order."""
+    return (await read_journal(view, run)).final_changes(with_scratch=with_scratch)
 
 
 def places_of(changes: list[Pending]) -> Places:

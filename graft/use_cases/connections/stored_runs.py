@@ -6,6 +6,7 @@ import heapq
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
+from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -26,8 +27,10 @@ if TYPE_CHECKING:
     from graft.api.inspection import LogQuery, LogSlice
     from graft.api.logs import LogLine
     from graft.api.resources import NamedQueueView
-    from graft.api.runs import EventView, StepProgress
+    from graft.api.runs import ArtifactView, EventView, StepProgress
     from graft.client import Client
+    from graft.engine.records import Run
+    from graft.service.carried_files.downloads import FinalFiles
     from graft.service.queries.history import RunReader
 
 POLL_SECONDS: Final = 0.2
@@ -86,6 +89,34 @@ class StoredRuns(StateReader):
 
         for chunk in BlobDirectory(Path(self._data) / FILES).read(sha256, offset):
             yield chunk
+
+    async def final_files(self, run_id: str) -> Sequence[ArtifactView]:
+        """Must not be called from an event loop, and neither must `read_final_file`."""
+        run = self._find_run(run_id)
+        if not run.file_changes:
+            return ()
+        import trio
+
+        return trio.run(self._downloads.list_files, run)
+
+    async def read_final_file(self, run_id: str, sha256: str, offset: int = 0) -> bytes:
+        import trio
+
+        return trio.run(self._downloads.read, self._find_run(run_id), sha256, offset)
+
+    def _find_run(self, run_id: str) -> Run:
+        run = self._history.view.run_by_id(self._stored_run(run_id))
+        if run is None:
+            raise self._history.view.unknown_run(f"there is no run {run_id}")
+        return run
+
+    @cached_property
+    def _downloads(self) -> FinalFiles:
+        from graft.service.carried_files.downloads import FinalFiles
+        from graft.storage.blobs import BlobDirectory
+        from graft.storage.directory import FILES
+
+        return FinalFiles(self._history.view, BlobDirectory(Path(self._data) / FILES))
 
     async def watch(self, run_id: str, after: int = 0, *, brief: bool = False) -> AsyncGenerator[EventView, None]:
         while True:

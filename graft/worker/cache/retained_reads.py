@@ -142,7 +142,9 @@ def start_observing(step: PythonStep, assignment: Assignment) -> None:
     """Observe a step until `step.stop_observing`. Call this before its module is imported."""
     global _bundle, _is_observing, _preloaded
     _preloaded = _preloaded or frozenset(sys.modules)
-    if not _is_observing and (assignment.flow_caches_functions or assignment.node.cache is not None):
+    file_watch = getattr(step.attempt, "file_watch", None)
+    needs_journal = assignment.node.cache is not None or file_watch is not None
+    if not _is_observing and (assignment.flow_caches_functions or needs_journal):
         _is_observing = True
         install_hooks()
         _mark_unobserved_modules()
@@ -154,12 +156,13 @@ def start_observing(step: PythonStep, assignment: Assignment) -> None:
     with suppress(OSError):
         directory = bundle or os.getcwd()
     journal = ""
-    if assignment.node.cache is not None:
+    if needs_journal:
         import tempfile
 
         journal = f"{tempfile.gettempdir()}/graft-files-{os.urandom(16).hex()}"
     observer = running[step] = Observer(project_roots(assignment.base, directory, bool(bundle)), journal, os.getpid())
     observer.before_access = _take_first_fingerprints
+    observer.watch = None if file_watch is None else file_watch.note_access
     step.stop_observing = partial(_stop_observing, step)
 
 

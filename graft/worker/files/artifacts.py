@@ -31,6 +31,7 @@ from graft.plan.artifacts import (
     replace_stored,
     stored_file,
 )
+from graft.plan.error_types import MISSING_FILES
 from graft.worker.failures import AttemptLost, StepFailure, UnstorableResult
 from graft.worker.files.access import AbandonFlag, evaluate_path, in_thread, is_os_safe, read_chunks
 from graft.worker.files.appends import append_predicate
@@ -358,7 +359,11 @@ class StepFiles:
     def _warn_of_omissions(self, key: str, locations: Sequence[OutputPath], *, is_empty: bool) -> None:
         name = locations[0].name
         if links := [link for pattern in locations for link in pattern.skipped_links()]:
-            self._attempt.warn_of_pattern(f"`{name}` in `{key}` skips links that lead outside: {join_names(links)}")
+            text = f"`{name}` in `{key}` skips links that lead outside: {join_names(links)}"
+            if key == "output_path" and self._attempt.assignment.workspace.stops_if_missing:
+                hint = "have the step copy their targets instead, or narrow the pattern, and retry it"
+                raise AttemptLost(MISSING_FILES, text, hint)
+            self._attempt.warn_of_pattern(text)
         if is_empty:
             self._attempt.warn_of_pattern(describe_search(key, locations))
 

@@ -1,8 +1,8 @@
 """Detect that another run has changed a directory which one step passes to a later one by name.
 
 A directory stands for the results that the run has recorded under it (`graft.worker.files.shared_results`). Naming a
-directory does not prove that a step reads each of its files, so the step fails only if it names a declared output
-directory, or one inside it, in which another run has overwritten or removed a result. Any other conflict is a warning.
+directory does not prove that a step reads each of its files, so the step is stopped only if it names a declared output
+directory, or one inside it, in which another run has changed a file. Any other conflict is a warning.
 
 The names of ledger entries are digests, so a run also lists its results in a journal. Everything here blocks.
 """
@@ -94,7 +94,10 @@ class SharedDirectories:
                     yield Conflict(file, "removed", file.startswith(protected))
         for directory in self._outputs:
             added = (file for file in FileReference(Path(directory), "input").files() if self._is_added(file))
-            yield from (Conflict(file, "added", is_fatal=False) for file in added)
+            yield from (
+                Conflict(file, "added", self._workspace.stops_if_missing and directory in self.protected)
+                for file in added
+            )
 
     def _is_added(self, file: str) -> bool:
         """Return whether another run has put a file there since this one started."""

@@ -18,10 +18,11 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from graft.plan.actions import ExecAction, RunAction
 from graft.plan.artifacts import files_in, is_stored
+from graft.plan.error_types import MISSING_FILES
 from graft.platform.files import names_matching
 from graft.worker.assignment import Assignment
 from graft.worker.cache.file_references import FileReference, may_be_path, normalize
-from graft.worker.failures import StepFailure
+from graft.worker.failures import StepDeferred, StepFailure
 from graft.worker.files.access import AbandonFlag, in_thread, is_os_safe
 from graft.worker.files.file_systems import FileSystems
 from graft.worker.files.shared_directories import Conflict, SharedDirectories, append_results, locate_results
@@ -171,6 +172,9 @@ class SharedResults:
             return ""
         base = self._assignment.base
         name = conflict.file.removeprefix(f"{base}/").removeprefix(f"{os.path.realpath(base)}/")  # noqa: ASYNC240
+        if conflict.is_fatal and conflict.event == "added":
+            title = f"another run has added {name} to a directory that this step reads"
+            raise StepDeferred(MISSING_FILES, title, f"remove that file and retry the step; {HINT}")
         if conflict.is_fatal:
             raise StepFailure("expression", f"another run has {conflict.event} {name}, which this step reads", HINT)
         return f"another run has {conflict.event} {name}, which this step may read".encode(errors="replace").decode()

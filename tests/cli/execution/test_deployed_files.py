@@ -70,26 +70,15 @@ def test_the_cache_key_of_a_command_covers_the_deployed_import_path(graft, write
         assert run(graft) == rate
 
 
-@pytest.mark.parametrize("small_bundle_files", [64, 0])
-def test_a_change_to_a_bundled_file_is_reported_once(graft, write, monkeypatch, small_bundle_files):
-    monkeypatch.setattr("graft.dispatch.workspaces.SMALL_BUNDLE_FILES", small_bundle_files)
-    later = "[nodes.b]\nrun = 'echo 3 > last.txt'\nneeds = ['a']\n"
-    write("src/flow.toml", COMMAND % "cat kept.txt; echo 2 > last.txt; rm gone.txt; touch new.txt" + later)
-    for name in ("kept", "last", "gone"):
+def test_the_files_that_a_deployed_flow_leaves_are_listed_and_kept(graft, write):
+    write("src/flow.toml", COMMAND % "cat kept.txt; echo 2 > last.txt; touch new.txt")
+    for name in ("kept", "last"):
         write(f"src/{name}.txt", "1\n")
     graft("deploy", "src")
-    result = graft("run", "etl")
+    result = graft("run", "etl", "--id", "r")
     assert result.code == 0, result.err
-    warnings = {
-        line.partition("the run has changed ")[2].partition(", and that")[0] for line in result.err.splitlines()
-    }
-    assert warnings == {"", "gone.txt, last.txt"}
-
-
-def test_a_bundled_file_that_a_step_stores_again_is_not_reported(graft, write):
-    write("src/flow.toml", COMMAND % "echo 2 > report.txt" + "artifacts = ['report.txt']\n")
-    write("src/report.txt", "1\n")
-    graft("deploy", "src")
-    result = graft("run", "etl")
-    assert result.code == 0, result.err
-    assert "has changed" not in result.err
+    assert "final files: last.txt, new.txt" in result.err
+    assert "warning" not in result.err
+    path = graft("artifacts", "r", "get", "--to", "fetched").out.splitlines()[0]
+    with open(path) as file:
+        assert file.read() == "2\n"

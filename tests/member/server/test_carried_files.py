@@ -1,4 +1,4 @@
-"""A step sees the files that the steps before it have left on other members, or is told that it does not."""
+"""A step sees the files that the steps before it have left on other members, or parks if it uses one that it lacks."""
 
 import os
 from contextlib import asynccontextmanager
@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from graft.api.json_records import walk_steps
 from graft.service.carried_files import journal
 from graft.storage.blobs import BlobDirectory
 from graft.use_cases.flows.loading import compile_flow
@@ -46,7 +47,7 @@ def cluster(tmp_path):
         async with field.together("abc", **{"engine.lease": "30s"} | settings) as members, field.client() as client:
             await until(lambda: all(len(process.member.host.engine.state.members) == 3 for process in members.values()))
             await until(lambda: all(process.has_joined for process in members.values()))
-            await until(lambda: members["a"].member.host.engine.state.meta.first_lasting_run)
+            await until(lambda: members["a"].member.host.engine.state.meta.first_strict_run)
             yield SimpleNamespace(
                 run=run, run_python=run_python, exchange=exchange, client=client, directory=directory, members=members
             )
@@ -57,6 +58,14 @@ def cluster(tmp_path):
 def read_by(view):
     assert view.status == "succeeded", view.error or view.steps
     return view.outputs["read"]
+
+
+def parked(view):
+    """Return the message of the first parked step."""
+    errors = [step.error for step in walk_steps(view.steps) if step.status == "waiting" and step.error]
+    assert errors, (view.status, view.outputs, view.error, view.warnings)
+    assert errors[0].type == "missing_files"
+    return f"{errors[0].title}; {errors[0].detail}"
 
 
 async def test_files_follow_a_run(cluster, tmp_path):
@@ -100,7 +109,7 @@ async def test_files_follow_a_run(cluster, tmp_path):
         # An output is newer than its bundled source, also on a member that unpacks the bundle later.
         assert read_by(await flows.exchange("cp gone built", "test built -nt gone && echo fresh")) == "fresh"
         view = await flows.exchange('echo "$GRAFT_SCRATCH/x"', 'true "$X"', reader=', env.X = "${ write.out }"')
-        assert view.warnings[0].startswith("read uses an absolute path into the run's directory on another member")
+        assert parked(view).startswith("the step uses an absolute path into the run's directory on another member")
 
         # Items that run one at a time build on each other.
         ledger = gather.replace("mkdir -p out;", 'echo "$PART" >> ledger; mkdir -p out;').replace(
@@ -109,7 +118,7 @@ async def test_files_follow_a_run(cluster, tmp_path):
         view = await flows.run(ledger.replace("env.PART", "max_parallel = 1\nenv.PART"))
         assert (read_by(view), view.warnings) == ("a b c", ())
         view = await flows.run(ledger)
-        assert view.warnings[0].startswith("gather uses ledger, which was changed differently on several members; pass")
+        assert parked(view).startswith("the step uses ledger, which was changed differently on several members; build")
 
         # A failed attempt's files reach a retry, a `finally` step and a hook.
         failing = f"""
@@ -125,7 +134,7 @@ async def test_files_follow_a_run(cluster, tmp_path):
         assert read_by(await flows.client.wait(view.run_id)) == "kept"
 
 
-async def test_a_step_is_told_about_files_that_do_not_follow(cluster, tmp_path, monkeypatch):
+async def test_a_step_that_uses_a_file_which_does_not_follow_parks(cluster, tmp_path, monkeypatch):
     secrets = 'params.key = { type = "string", secret = true }\nsecrets.token = { file = "%s" }' % (tmp_path / "token")
     (tmp_path / "token").write_text("declared-hunter2\n")
     monkeypatch.setattr(journal, "MAX_CHANGES", 20)
@@ -144,22 +153,21 @@ async def test_a_step_is_told_about_files_that_do_not_follow(cluster, tmp_path, 
         write = write.replace("hunter2-name", "hunter''2-name").replace("param-hunter2", "param-hunter''2")
         params = {"key": "param-hunter2"}
         view = await flows.exchange(write, "cat small", secrets, params=params)
+        assert (read_by(view), view.warnings) == ("small", ())
+        view = await flows.exchange(write, "cat small", f'missing_files = "warn"\n{secrets}', params=params)
         (warning,) = view.warnings
-        assert read_by(view) == "small"
         assert warning.startswith("read ran without ")
-        assert all(name in warning for name in ("write has left", '`affinity = "write"`'))
-        assert "graft retry" not in warning  # It would place the steps as before.
         reasons = {"large": journal.TOO_LARGE, "env/bin/tool": journal.TOOL}
         for name, reason in (reasons | dict.fromkeys((".env", "copied", "leaked"), journal.CREDENTIAL)).items():
             view = await flows.exchange(write, f"cat {name}", secrets, params=params)
-            assert view.status == "failed"
-            assert view.warnings[0].startswith(f"read uses {name.partition('/')[0]}, which {reason}; ")
-            assert ("output =" in view.warnings[0]) == (name == "large")
+            assert parked(view).startswith(f"the step uses {name.partition('/')[0]}, which {reason}; ")
+            assert '`affinity = "write"`' in parked(view)
+            assert "graft retry" not in parked(view)  # It would place the steps as before.
         stored = (BlobDirectory(tmp_path / name / "files") for name in "abc")
         assert not any(b"hunter2" in b"".join(blobs.read(blob)) for blobs in stored for blob in blobs.hashes())
 
         view = await flows.exchange("mkdir out; touch out/{1..30}", "ls out/* | wc -l || true")
-        assert view.warnings[0].startswith("read uses out, which is part of a change of more than")
+        assert parked(view).startswith("the step uses out, which is part of a change of more than")
         view = await flows.exchange("touch x", "ls x || true", "carry_files = false")
         assert (read_by(view), "because of `carry_files = false`" in view.warnings[0]) == ("", True)
         view = await flows.exchange(write, f"touch {tmp_path}/began; cat large", 'missing_files = "fail"')
@@ -169,10 +177,10 @@ async def test_a_step_is_told_about_files_that_do_not_follow(cluster, tmp_path, 
         # A cached command is seen to use a file, and a function names one.
         (flows.directory / "hidden").write_text("cat large || true")
         view = await flows.exchange(write, 'eval "$(cat hidden)"', reader=', cache = "1d"')
-        assert view.warnings[0].startswith("read uses large")
+        assert parked(view).startswith("the step uses large")
         (flows.directory / "sizes.py").write_text("import os\ndef exists(name='large'): return os.path.exists(name)")
         view = await flows.run(f"nodes.write.run = '''{write}'''\nnodes.read = {{ {READER}, python = 'sizes:exists' }}")
-        assert view.warnings[0].startswith("read uses large")
+        assert parked(view).startswith("the step uses large")
 
 
 CLONE = """
@@ -209,9 +217,8 @@ async def test_a_run_stays_where_its_files_are(cluster, tmp_path):
         assert read_by(await flows.client.wait(view.run_id)) == "v1 v1 v1 v1"
 
         view = await flows.run(CLONE % 'affinity.apart_from = ["clone"]')
-        (warning,) = view.warnings
-        assert warning.startswith("package uses src/.git")
-        assert '`affinity = "clone"`' in warning
+        assert parked(view).startswith("the step uses src/.git")
+        assert '`affinity = "clone"`' in parked(view)
         view = await flows.exchange("mkdir .pytest_cache; touch .pytest_cache/CACHEDIR.TAG", "true")
         assert (view.stays, view.warnings) == ((), ())
 
@@ -220,10 +227,7 @@ async def test_a_run_stays_where_its_files_are(cluster, tmp_path):
         assert (read_by(view), view.warnings) == ("[(3,)]", ())
         spread = ', affinity.spread = "members"'
         view = await flows.run(LOADS % ("", spread))
-        assert view.warnings[0].startswith("load changed sales differently on several members")
-        view = await flows.run(LOADS % ('missing_files = "fail"', spread))
-        assert view.status == "succeeded"  # No step names the database.
-        assert view.warnings[0].startswith("load changed sales differently")
+        assert "load changed sales differently on several members" in parked(view)
         naming = """missing_files = "fail"
             nodes.copy = { needs = ["load"], run = "cat sales" }
             finally.clean.run = 'wc sales'"""
@@ -231,10 +235,10 @@ async def test_a_run_stays_where_its_files_are(cluster, tmp_path):
         assert view.error.title.startswith("the step uses sales, which was changed differently")
         assert [step.status for step in view.steps if step.path == "clean"] == ["succeeded"]
 
-        # A stamp follows without its environment. The warning names the key that makes each member build its own.
+        # A stamp follows without its environment, unless each member builds its own.
         build = "test -e stamp || { mkdir env; touch env/pyvenv.cfg stamp; }; ls -d e?v || true"
         view = await flows.exchange(build, build)
-        assert (read_by(view), "`carry_files = false`" in view.warnings[0]) == ("", True)
+        assert parked(view).startswith("the step uses env, which is an environment")
         assert read_by(await flows.exchange(build, build, "carry_files = false")) == "env"
         view = await flows.exchange("mkdir -p empty data/sub; touch data/a", "echo */", "carry_files = false")
         assert (read_by(view), view.stays) == ("empty/", ())
@@ -307,14 +311,12 @@ PARTS = """
 
 
 @pytest.mark.release
-async def test_the_tasks_of_an_async_flow_stay_with_their_scratch_files(cluster):
+async def test_the_tasks_of_an_async_flow_get_their_scratch_files(cluster):
     async with cluster() as flows:
         view = await flows.run_python(PARTS % ("", "await write(0)"))
         assert (view.outputs, view.warnings) == ({"result": 7}, ())
         view = await flows.run_python(PARTS % ("", ""))
-        (warning,) = view.warnings
-        assert warning.startswith("gather ran without $GRAFT_SCRATCH/part-"), warning
-        assert warning.endswith("set `carry_files` to true on the flow, and start a new run")
+        assert (view.outputs, view.warnings) == ({"result": 6}, ())
         view = await flows.run_python(PARTS % ("(carry_files=True)", ""))
         assert (view.outputs, view.warnings) == ({"result": 6}, ())
 
@@ -333,11 +335,10 @@ async def test_the_files_of_a_kept_step_survive_an_upgrade(cluster):
 
 
 @pytest.mark.release
-async def test_a_step_with_other_labels_gets_a_warning_instead_of_a_copy(cluster):
+async def test_files_follow_to_a_step_with_other_labels(cluster):
     async with cluster(**{"resources.labels": {"gpu": "yes"}}) as flows:
         view = await flows.exchange("touch x", "ls x || true", reader=', runs_on.gpu = "yes"')
-        assert read_by(view) == ""
-        assert view.warnings[0].startswith(f"read uses x, which {journal.OTHER_PLACE}")
+        assert (read_by(view), view.warnings) == ("x", ())
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can run steps as another user")

@@ -14,7 +14,7 @@ from graft.service.carried_files import release
 from graft.use_cases.operations.artifacts import download_artifact, list_final_files, read_final_file
 from graft_dsl import compile_file
 from tests.member.server.harness import Field
-from tests.member.server.test_carried_files import READER, cluster, read_by  # noqa: F401
+from tests.member.server.test_carried_files import READER, cluster, parked, read_by  # noqa: F401
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -114,10 +114,10 @@ async def test_a_retry_sees_the_final_state(cluster, monkeypatch, is_released):
         if is_released:
             await wait_for_status(flows.client, len("final\n"))
         view = await retry(flows.client, view.run_id, "look[0]")
-        assert read_by(view)[0] == "final flow.toml state"
-        assert "$GRAFT_SCRATCH/d/x" in view.warnings[0]
-        assert f"graft retry {view.run_id} --from write" in view.warnings[0]
-        assert "affinity" not in view.warnings[0]
+        assert "$GRAFT_SCRATCH/d/x" in parked(view)
+        assert f"graft retry {view.run_id} --from write" in parked(view)
+        await flows.client.cancel(view.run_id)
+        await flows.client.wait(view.run_id)
         view = await retry(flows.client, view.run_id, "write")
         assert (read_by(view)[0], view.warnings) == ("old flow.toml gone state d", ())
 
@@ -144,8 +144,10 @@ async def test_a_new_run_starts_with_final_files_until_they_are_evicted(cluster)
         with pytest.raises(RunConflict, match="evicted to free space: ") as refusal:
             await client.retry(first.run_id, "count")
         assert "--from split" in refusal.value.hint
-        assert "evicted" in (await start_from_count(flows, first.run_id)).warnings[0]
-        assert "evicted" in (await retry(client, first.run_id, "count", force=True)).warnings[0]
+        assert "evicted" in parked(await start_from_count(flows, first.run_id))
+        assert "evicted" in parked(await retry(client, first.run_id, "count", force=True))
+        await client.cancel(first.run_id)
+        await client.wait(first.run_id)
         view = await retry(client, first.run_id, "split")
         assert (read_by(view), view.warnings) == ("1 2", ())
 
@@ -159,17 +161,18 @@ async def test_a_full_quota_evicts_the_oldest_files(cluster):
         assert [file.name for file in await flows.client.final_files(new.run_id)] == ["x"]
 
 
-async def test_a_single_server_warns_and_a_viewer_gets_no_files(tmp_path):
+async def test_a_single_server_keeps_final_files_and_a_viewer_gets_no_files(tmp_path):
     field = Field(tmp_path, "a")
     directory = tmp_path / "flow"
     directory.mkdir()
     (directory / "flow.toml").write_text(PARTS)
     async with field.together("a") as members, field.client() as client, field.client(role="viewer") as viewer:
-        await until(lambda: members["a"].member.host.engine.state.meta.first_staying_run)
+        await until(lambda: members["a"].member.host.engine.state.meta.first_strict_run)
         run_id = await client.start(compile_file(directory / "flow.toml").plan, bundle=directory)
         assert read_by(await client.wait(run_id)) == "1 2"
         view = await start_from_count(SimpleNamespace(client=client, directory=directory), run_id)
-        assert "because a single server does not store them" in view.warnings[0]
+        assert (read_by(view), view.warnings) == ("1 2", ())
+        assert [file.name for file in await client.final_files(run_id)] == ["a.part", "b.part"]
 
         for request in (partial(viewer.final_files, run_id), partial(viewer.read_final_file, run_id, "0" * 64)):
             with pytest.raises(Denied):

@@ -6,7 +6,7 @@ import pytest
 from graft.api.starts import Start
 from graft.engine.scheduler import staying
 from graft_dsl import compile_file
-from tests.member.server.test_carried_files import cluster, read_by  # noqa: F401
+from tests.member.server.test_carried_files import cluster, parked, read_by  # noqa: F401
 from tests.member.server.test_final_files import quick_polls, retry, stored  # noqa: F401
 from tests.support.waiting import until
 
@@ -104,7 +104,6 @@ async def test_an_item_removes_no_file_of_its_siblings(cluster, start):
 
 async def test_conflicts_are_never_silent(cluster):
     build = """
-        missing_files = "fail"
         [nodes.build]
         for_each = [1, 2, 3]
         env.N = "${ item }"
@@ -113,15 +112,17 @@ async def test_conflicts_are_never_silent(cluster):
     async with cluster() as flows:
         tools = build % "mkdir -p target; touch target/CACHEDIR.TAG target/$N"
         tools += '[nodes.ship]\nneeds = ["build"]\nrun = "ls target | xargs"\n[outputs]\nread = "${ ship.out }"'
-        (warning,) = (await flows.run(tools)).warnings
-        assert warning.startswith("build changed target differently on several members")
+        assert "build changed target differently on several members" in parked(await flows.run(tools))
         view = await flows.run(tools.replace("env.N", "max_parallel = 1\nenv.N"))
         assert (read_by(view), view.warnings) == ("1 2 3 CACHEDIR.TAG", ())
+        # Each member has installed the same.
+        assert read_by(await flows.run(tools.replace("target/$N", "target/1"))) == "1 CACHEDIR.TAG"
 
         (warning,) = (await flows.run(build % "echo $N >> rows")).warnings
         assert warning.startswith("build changed rows differently on several members")
-        replaced = build % "echo $N >> rows" + '[nodes.other]\nneeds = ["build"]\nrun = "echo 1 > rows"'
-        assert len((await flows.run(replaced.replace('"fail"', '"warn"'))).warnings) == 1  # It is not repeated.
+        replaced = build % "echo $N >> rows" + '[nodes.other]\nneeds = ["build"]\nrun = "echo replaced > rows"'
+        view = await flows.run(replaced)
+        assert (view.status, view.warnings) == ("succeeded", ())
 
 
 async def test_a_failed_run_keeps_only_what_its_retry_needs(cluster, tmp_path):
@@ -153,24 +154,27 @@ CLONE_AND_WAIT = """
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("fallback", ["", "|| true"])
-async def test_the_advice_for_a_draining_holder_works(cluster, fallback):
+@pytest.mark.parametrize("comes_back", [True, False])
+async def test_the_advice_for_a_draining_holder_works(cluster, comes_back):
     async with cluster() as flows:
         client = flows.client
-        view = await flows.run(CLONE_AND_WAIT % fallback)
+        view = await flows.run(CLONE_AND_WAIT % "|| true")
+        run_id = view.run_id
         holder = view.steps[0].member
         await client.drain(holder)
-        await client.signal(view.run_id, "go")
-        (warning,) = (await client.wait(view.run_id)).warnings
-        assert (f"`graft retry {view.run_id}` once {holder} is back" in warning) == (not fallback)
-        assert f"`graft retry {view.run_id} --from clone` recreates" in warning
-        if fallback:
-            await retry(client, view.run_id, "clone")
-            await client.signal(view.run_id, "go")
-        else:
+        await client.signal(run_id, "go")
+        message = parked(await client.wait(run_id))
+        assert f"`graft retry {run_id}` once {holder} is back" in message
+        assert f"`graft cancel {run_id}` and then `graft retry {run_id} --from clone` recreates" in message
+        if comes_back:
             await client.drain(holder, undo=True)
-            await client.retry(view.run_id)
-        view = await client.wait(view.run_id)
+            await client.retry(run_id)
+        else:
+            await client.cancel(run_id)
+            await client.wait(run_id)
+            await retry(client, run_id, "clone")
+            await client.signal(run_id, "go")
+        view = await client.wait(run_id)
         assert (read_by(view), view.warnings) == ("v1", ())
 
 
@@ -209,12 +213,13 @@ async def test_the_advice_covers_the_files_that_a_step_would_lose_by_following_i
         for member in set("abc") - {front}:
             await client.drain(member)
         await client.signal(view.run_id, "go")
-        warning = (await client.wait(view.run_id)).file_warnings[-1]
-        assert f"once {back} is back; otherwise `graft retry {view.run_id} --from front`" in warning
+        message = parked(await client.wait(view.run_id))
+        assert f"once {back} is back" in message
+        assert f"`graft retry {view.run_id} --from front`" in message
         await client.drain(back, undo=True)
         await client.retry(view.run_id)
-        warning = (await client.wait(view.run_id)).file_warnings[-1]
-        assert 'write and use them or .git on one member: give the others `affinity = "front"`' in warning
+        message = parked(await client.wait(view.run_id))
+        assert 'write and use them or .git on one member: give the others `affinity = "front"`' in message
 
 
 @pytest.mark.release
@@ -278,8 +283,9 @@ async def test_a_step_that_adds_to_a_deleted_scratch_file_is_sent_to_its_first_w
             nodes.b = { needs = ["a"], run = 'cd "$GRAFT_SCRATCH"; echo b >> f; xargs < f' }
             outputs.read = "${ b.out }"
         """)
-        (warning,) = (await retry(flows.client, view.run_id, "b")).warnings
-        assert warning.endswith(f"`graft retry {view.run_id} --from a` recreates the files")
-        assert "affinity" not in warning
+        message = parked(await retry(flows.client, view.run_id, "b"))
+        assert message.endswith(f"`graft retry {view.run_id} --from a` recreates the files")
+        await flows.client.cancel(view.run_id)
+        await flows.client.wait(view.run_id)
         view = await retry(flows.client, view.run_id, "a")
         assert (read_by(view), view.warnings) == ("a b", ())
