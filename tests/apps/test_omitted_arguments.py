@@ -105,6 +105,9 @@ def test_the_relay_counts_an_omitted_argument_as_its_default(warnings):
         until_sync(lambda: db.execute(refused).fetchall() == [(2,)])
     with pytest.raises(TimeoutError, match=r"may have been refused.*`graft inbox`"):
         later[0].result(timeout=0)
+    for _ in later[:2]:
+        with pytest.raises(RunConflict, match="different params"):
+            app.settle()
 
 
 @pytest.mark.parametrize("is_in_flow", [False, True])
