@@ -1012,14 +1012,16 @@ class StartedSlice(_message.Message):
     def __init__(self, runs: _Optional[_Iterable[_Union[RunSummary, _Mapping]]] = ..., next: _Optional[int] = ..., has_restarted: bool = ...) -> None: ...
 
 class FootprintSlice(_message.Message):
-    __slots__ = ("steps", "inherited", "next")
+    __slots__ = ("steps", "inherited", "next", "changed_variables")
     STEPS_FIELD_NUMBER: _ClassVar[int]
     INHERITED_FIELD_NUMBER: _ClassVar[int]
     NEXT_FIELD_NUMBER: _ClassVar[int]
+    CHANGED_VARIABLES_FIELD_NUMBER: _ClassVar[int]
     steps: _containers.RepeatedCompositeFieldContainer[StepFootprint]
     inherited: bytes
     next: int
-    def __init__(self, steps: _Optional[_Iterable[_Union[StepFootprint, _Mapping]]] = ..., inherited: _Optional[bytes] = ..., next: _Optional[int] = ...) -> None: ...
+    changed_variables: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, steps: _Optional[_Iterable[_Union[StepFootprint, _Mapping]]] = ..., inherited: _Optional[bytes] = ..., next: _Optional[int] = ..., changed_variables: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class StepFootprint(_message.Message):
     __slots__ = ("path", "footprint", "update", "update_number", "started_at", "ended_at")
