@@ -138,6 +138,8 @@ async def test_the_api_and_the_client_refuse_a_retry_past_a_cleanup(tmp_path):
 async def test_the_preview_of_a_retry_keeps_a_confirmed_step(tmp_path, name):
     async with open_api(tmp_path) as api:
         await start(api, name, "r")
+        await api.post_ok("/runs/r/cancel")
+        await api.engine.wait("r")
         assert "pay" in (await api.read("/runs/r/retry-preview"))["rerun"]
         await api.service.submit(Resolve("r", "pay", "did"))
         preview = await api.read("/runs/r/retry-preview")
