@@ -173,7 +173,7 @@ def test_an_untraced_step_in_a_huge_project_is_cached_only_if_it_lists_its_input
 
 def test_a_database_that_the_step_itself_has_since_changed_is_a_miss(chain, write):
     write("db", "0")
-    run = chain(load="cat version 1<> db", report="cat db; printf %s $(cat db) 1<> db", named=["load"])
+    run = chain(load="cat version 1<> $(echo bd | rev)", report="cat db; printf %s $(cat db) 1<> db", named=["load"])
     for version in "1121":
         write("version", version)
         run()
