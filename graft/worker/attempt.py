@@ -144,7 +144,6 @@ class RunningAttempt:
         self.may_have_written = False  # its code may have changed any file (`graft.worker.files.written_paths`)
         self.written: set[str] = set()  # the paths that it is known to have changed; threads share it
         self.run_waits: list[None] = []  # one for each of its code's waits for another run; threads share it
-        self.has_masked_value = False  # redaction has changed its result
         self.footprint: FootprintRecorder | None = None  # unless the attempt records none
         self._files: StepFiles | None = None
         self._hashing: ProgressNote | None = None
@@ -610,7 +609,6 @@ class RunningAttempt:
         self._accept_mask("the result", is_read=is_read)
 
     def _accept_mask(self, subject: str, *, is_read: bool) -> None:
-        self.has_masked_value = True
         title = f"{subject} contains a secret, which cannot be stored"
         self._accept_change(UnstorableResult("output_schema", title, SECRET_HINT), f"{subject} {MASKED}", is_read)
 

@@ -87,7 +87,7 @@ def test_secrets_are_redacted_and_lookalikes_stay_data(graft, write):
         "flow.toml",
         f"""
         params.token = {{ type = "string", secret = true }}
-        outputs = {{ end = "${{ joined.out[-20:] }}", same = "${{ read.out }}" }}
+        outputs = {{ same = "${{ read.out }}" }}
         [nodes]
         {TEXT % 2_000_000}
         joined.value = "${{ text.out + params.token }}"

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
-from functools import cache
+from functools import cache, partial
 from hashlib import blake2b
 from typing import Any, Final
 
@@ -81,12 +81,13 @@ def item_keys(
     """Evaluate `program` with each item bound to `name`. Raises ExpressionError for an invalid or duplicate key."""
     indexes: dict[str, int | str] = {}
     outside = cache(lookup)  # the same for every item
+
+    def variable(own: dict[str, Any], name: str) -> Any:
+        return own[name] if name in own else outside(name)
+
     for index, item in items.items() if isinstance(items, dict) else enumerate(items):
         own = {name: item, "index": index}
-        key = program(
-            lambda variable, own=own: own[variable] if variable in own else outside(variable), strictness=strictness
-        )  # type: ignore[misc]
-        key = plain(key)
+        key = plain(program(partial(variable, own), strictness=strictness))
         text = str(key) if isinstance(key, (str, int)) and not isinstance(key, bool) else ""
         if not text:
             raise ExpressionError(
