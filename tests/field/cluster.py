@@ -20,12 +20,13 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
+from graft.api.exit_codes import WAITING
 from tests.field.project import NAMES, Project, load_project
 from tests.field.tools import install_graft, install_tools
 from tests.field.workspace import Workspace
 from tests.support.waiting import until_sync
 
-REMEDY = re.compile(r"warning: .*?`graft (retry [^`]*)`", re.DOTALL)
+REMEDY = re.compile(r"`graft (cancel [^`]*)` and then `graft (retry [^`]*)`")
 
 
 def write_flow(workspace: Workspace) -> None:
@@ -110,9 +111,11 @@ def check_kill(trial: Trial, cluster: int) -> bool:
     (workspace.root / "go").touch()
     result = trial.run(f"resume {project.name}")
     verdict = "the same outputs"
-    if not trial.is_right(result) and (remedy := REMEDY.search(result.stderr)):
-        verdict = f"the same outputs after `graft {remedy[1]}`"
-        result = trial.run(remedy[1])
+    if result.returncode == WAITING and (remedy := REMEDY.search(result.stderr)):
+        verdict = f"parked, and the same outputs after `graft {remedy[2]}`"
+        trial.run(remedy[1])
+        trial.run(f"resume {project.name}")
+        result = trial.run(remedy[2])
     if not trial.is_right(result):
         verdict = f"WRONG: {result.stderr}{result.stdout}"
     print(f"{project.name}, with a member killed: {verdict}", flush=True)

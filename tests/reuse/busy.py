@@ -72,7 +72,8 @@ class User:
         field = self._cluster.field
         options = [f"--server={','.join(field.address.values())}", f"--tls-ca={field.files.authority}"]
         options += [f"--tls-cert={field.files.certificate}", f"--tls-key={field.files.key}"]
-        command = [*graft_command(), *arguments, "-q", *options]
+        options += [] if arguments[0] == "cancel" else ["-q"]
+        command = [*graft_command(), *arguments, *options]
         process = await trio.run_process(
             command, cwd=self._directory, capture_stdout=True, stderr=subprocess.STDOUT, check=False
         )
