@@ -1,4 +1,4 @@
-"""On a busy cluster, a flow gives its local outputs, or a warning whose remedy does.
+"""On a busy cluster, a flow gives its local outputs, or parks with a remedy that does.
 
 See docs/internals/reuse-testing.md. Longer sweeps use `python -m tests.reuse.busy`.
 """

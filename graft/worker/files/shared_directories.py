@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, Literal, NamedTuple
@@ -54,13 +54,22 @@ def _read_results(workspace: Workspace) -> Iterator[tuple[str, dict[str, LedgerE
 class SharedDirectories:
     """The results of other nodes under the directories that a step names.
 
-    `named` tells for each directory whether the step probably reads the files in it.
+    `named` tells for each directory whether the step probably reads the files in it. It reads the matches of
+    `patterns`, which count here only if another run has added them.
 
     Attributes:
         protected: The directories in which a conflict fails the step, and which it therefore locks.
     """
 
-    def __init__(self, workspace: Workspace, ledger: WriteLedger, named: Mapping[str, bool]) -> None:
+    def __init__(
+        self,
+        workspace: Workspace,
+        ledger: WriteLedger,
+        named: Mapping[str, bool],
+        patterns: Sequence[FileReference] = (),
+    ) -> None:
+        self._patterns = patterns
+        self._declared: set[str] = set()
         self._workspace = workspace
         self._ledger = ledger
         self._results: dict[str, LedgerEntry] = {}
@@ -69,6 +78,8 @@ class SharedDirectories:
         directories = {os.path.join(os.path.realpath(path), ""): is_read for path, is_read in named.items()}
         prefixes = tuple(directories)
         for declared, files in _read_results(workspace):
+            if declared and any(entry.writer != ledger.writer for entry in files.values()):
+                self._declared.add(os.path.join(declared, ""))
             results = {file: entry for file, entry in files.items() if file.startswith(prefixes)}
             self._results |= results
             if declared and any(entry.writer != ledger.writer for entry in results.values()):
@@ -78,7 +89,11 @@ class SharedDirectories:
 
     def find_conflict(self) -> Conflict | None:
         """Return the most serious conflict. The caller has locked the `protected` directories."""
-        return min(self._conflicts(), key=lambda conflict: (not conflict.is_fatal, conflict.file), default=None)
+
+        def rank(conflict: Conflict) -> tuple[bool, bool, str]:
+            return not conflict.is_fatal, conflict.event == "added", conflict.file
+
+        return min(self._conflicts(), key=rank, default=None)
 
     def _conflicts(self) -> Iterator[Conflict]:
         protected = tuple(self.protected)
@@ -93,11 +108,13 @@ class SharedDirectories:
                 if last_write is not None and last_write.writer == REMOVED and last_write.run != ours.run:
                     yield Conflict(file, "removed", file.startswith(protected))
         for directory in self._outputs:
-            added = (file for file in FileReference(Path(directory), "input").files() if self._is_added(file))
-            yield from (
-                Conflict(file, "added", self._workspace.stops_if_missing and directory in self.protected)
-                for file in added
-            )
+            is_fatal = self._workspace.stops_if_missing and directory in self.protected
+            for file in filter(self._is_added, FileReference(Path(directory), "input").files()):
+                yield Conflict(file, "added", is_fatal)
+        for pattern in self._patterns if self._declared else ():
+            for file in map(os.path.realpath, pattern.files()):
+                if file.startswith(tuple(self._declared)) and self._is_added(file):
+                    yield Conflict(file, "added", self._workspace.stops_if_missing)
 
     def _is_added(self, file: str) -> bool:
         """Return whether another run has put a file there since this one started."""

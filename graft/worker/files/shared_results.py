@@ -136,6 +136,8 @@ class SharedResults:
         files = self._named_in(inputs.get("with_"))
         directories: dict[str, bool] = {}
 
+        patterns: list[FileReference] = []
+
         def search_command() -> None:
             from graft.worker.cache.command_files import CommandFiles
 
@@ -143,6 +145,9 @@ class SharedResults:
             command = CommandFiles(action, inputs, assignment.base, os.environ)
             files.update(command.operands())
             directories.update(_named_directories(command))
+            if not command.programs <= _LISTING_PROGRAMS:
+                inputs_named = (item for item in command.references if item.role != "output" and not item.is_guess)
+                patterns.extend(item for item in inputs_named if item.pattern)
 
         def look_up() -> dict[str, LedgerEntry | None]:
             directories.update(dict.fromkeys(filter(os.path.isdir, files), True))
@@ -154,11 +159,11 @@ class SharedResults:
         files -= self._originals(inputs).keys()  # it has private copies
         entries = await self._access(files, look_up)
         results = {file: entry for file, entry in entries.items() if entry and entry.writer != self._ledger.writer}
-        if not directories:
+        if not (directories or patterns):
             return SharedInputs(results, None)
         if assignment.undoes_key:  # An undo most likely removes the directory.
             directories = dict.fromkeys(directories, False)
-        search = partial(SharedDirectories, assignment.workspace, self._ledger, directories)
+        search = partial(SharedDirectories, assignment.workspace, self._ledger, directories, patterns)
         return SharedInputs(results, await in_thread(search, AbandonFlag()))
 
     async def verify(self, inputs: SharedInputs) -> str:

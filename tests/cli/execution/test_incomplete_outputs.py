@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+import pytest
+
 SHARED = """
 params.name.type = "string"
 [nodes.write]
@@ -14,7 +16,7 @@ needs = ["write"]
 wait = "signal"
 [nodes.read]
 needs = ["go"]
-run = "cat out/*"
+run = "%s"
 [outputs]
 read = "${ read.out }"
 """
@@ -31,8 +33,9 @@ def test_a_link_that_leads_outside_parks_the_step(graft, write, tmp_path_factory
     assert graft("retry", "r").code == 0
 
 
-def test_a_file_that_another_run_has_added_parks_the_reader(graft, write):
-    write("flow.toml", SHARED)
+@pytest.mark.parametrize("command", ["cat out/*", "tar cf all.tar out"])
+def test_a_file_that_another_run_has_added_parks_the_reader(graft, write, command):
+    write("flow.toml", SHARED % command)
     for name in "ab":
         assert graft("run", "flow.toml", "--id", name, "--name", name).code == 3
     result = graft("signal", "a", "go")

@@ -159,7 +159,7 @@ def test_a_step_does_not_read_the_directory_of_another_run(overlap, write, build
     [
         (OVERWRITE, "run = 'grep -rl --include=flow.toml Deploy .'", "overwritten dist/bin/app"),
         (OVERWRITE, "run = 'du -s dist; find dist -delete'", "overwritten dist/bin/app"),
-        ("mkdir -p dist; touch dist/$B.js", "run = 'cp -r dist live'", "added dist/experiment.js"),
+        ("mkdir -p dist; touch dist/$B.js", "run = 'ls dist'", "added dist/experiment.js"),
     ],
     ids=["project", "cleanup", "accumulated"],
 )
