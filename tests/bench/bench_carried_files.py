@@ -1,6 +1,6 @@
-"""The cost of scanning for changed files in a map that passes only results: `python -m tests.bench carried_files`.
+"""The cost of carrying files in a map that passes only results: `python -m tests.bench carried_files`.
 
-Two clusters of three members, one of release 0.6.0, run the same bundled flow in turn. The figure is the median ratio
+Two clusters of three members, one of the previous release, run the same bundled flow in turn. The figure is the median ratio
 of their wall times.
 """
 
@@ -12,7 +12,7 @@ from pathlib import Path
 
 import trio
 
-from tests.compatibility.releases import V0_6_0, check_out, open_mixed_fleet
+from tests.compatibility.releases import PREVIOUS, check_out, open_mixed_fleet
 from tests.support.servers import plan_of
 
 ROUNDS = 7
@@ -31,7 +31,7 @@ async def main(scratch):
     (flow / "README").write_text("text")
     async with AsyncExitStack() as stack:
         clients = []
-        for name, program in (("new", None), ("old", check_out(V0_6_0, scratch / "older"))):
+        for name, program in (("new", None), ("old", check_out(PREVIOUS, scratch / "older"))):
             (scratch / name).mkdir()
             fleet = await stack.enter_async_context(open_mixed_fleet(scratch / name))
             for member in "abc":
@@ -40,7 +40,9 @@ async def main(scratch):
             clients.append(await stack.enter_async_context(fleet.client()))
         rounds = [[await seconds_of(client, flow) for client in clients] for _ in range(1 + ROUNDS)][1:]
     seconds = statistics.median(new for new, _ in rounds)
-    print(f"1,000 items: {seconds:.2f} s, {statistics.median(new / old for new, old in rounds):.2f} times 0.6.0's")
+    print(
+        f"1,000 items: {seconds:.2f} s, {statistics.median(new / old for new, old in rounds):.2f} times as long as before"
+    )
 
 
 if __name__ == "__main__":

@@ -37,7 +37,7 @@ from tests.compatibility.releases import (
     unpack_archive,
 )
 from tests.support.forking import graft_command
-from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until
+from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, pause_sync, until
 
 # The first attempt of `charge` times out. Its check finds no effect, so a second one follows.
 ORDER = """
@@ -153,7 +153,7 @@ def wait_for_last_step(project):
     deadline = time.monotonic() + DEFAULT_TIMEOUT_SECONDS
     while not (project / "stop").exists():
         assert time.monotonic() < deadline, "the run has not reached its last step"
-        time.sleep(0.001)
+        pause_sync(0.001)
 
 
 @contextmanager

@@ -236,7 +236,7 @@ def _reference_edges(links: Links, block: BlockDecl, node: NodeDecl, leaf: Expr,
         elif source.final == waiting.final:
             _join_edge(links.edges(waiting), name, "need" if attribute == "out" else "after", leaf.at)
             if attribute in ("out", "status"):
-                waiting.reads.add(source)
+                waiting.reads[source] = None
 
 
 def _join_edge(edges: dict[str, Dependency], name: str, kind: EdgeKind, at: At) -> None:

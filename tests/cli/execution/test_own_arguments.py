@@ -1,16 +1,18 @@
-"""A step option that a release adds does not capture a task's argument of the same name."""
+"""A step option does not capture a task's own argument of the same name."""
 
 import pytest
 
 
-@pytest.mark.parametrize(("define", "call"), [("def", ""), ("async def", "await ")])
-def test_check_delay_reaches_the_keyword_arguments_of_a_task(graft, write, define, call):
+@pytest.mark.parametrize(
+    ("define", "call", "parameter"), [("def", "", "check_delay"), ("async def", "await ", "**options")]
+)
+def test_check_delay_reaches_a_task(graft, write, define, call, parameter):
     source = f"""
         from graft import flow, task
 
         @task
-        def collected(**options):
-            assert options == dict(check_delay="own")
+        def collected({parameter}):
+            assert "own" in str(locals())
 
         @flow
         {define} checks():

@@ -246,7 +246,7 @@ class Process:
         outcome = Outcome("cancelled") if is_stopped else result
 
         def settle() -> None:
-            self.half.attempts.settled(assignment, outcome, CLUSTER_VERSION)
+            self.half.attempts.settled(assignment, outcome)
             self._carry_out(self.half.attempts.submit())
 
         self._do(settle)
