@@ -52,7 +52,6 @@ from graft.worker.workspace import scratch_to_report
 
 if TYPE_CHECKING:
     from graft.worker.cache.footprint_recorder import FootprintRecorder
-    from graft.worker.files.missing_files import FileWatch
     from graft.worker.files.output_claim import OutputClaim
     from graft.worker.logs.redaction import Redactor
     from graft.worker.python.current_step import PythonStep
@@ -80,6 +79,18 @@ class Observation(Protocol):
     def traced_roots(self) -> tuple[str, ...]: ...
 
     async def receive(self, journal: bytes) -> str: ...
+
+
+class Watch(Protocol):
+    """The part of `graft.worker.files.missing_files.FileWatch` that running a step needs."""
+
+    traced_roots: tuple[str, ...]
+
+    def encode(self) -> bytes: ...
+
+    def receive(self, journal: bytes) -> None: ...
+
+    def conclude(self, outcome: Outcome) -> Outcome: ...
 
 
 def reducible(fields: Sequence[StateField], data: bytes) -> bytes:
@@ -138,8 +149,7 @@ class RunningAttempt:
         self.warning = ""  # the first
         self._pattern_warnings: list[str] = []
         self.site_warnings: dict[str, str] = {}  # in an app: see `warn_about_site`
-        self.has_warned_of_scratch = False
-        self.file_watch: FileWatch | None = None  # if it lacks files, and must not use them
+        self.file_watch: Watch | None = None  # if it lacks files, and must not use them
         self.missing_files = ""  # see `Outcome.missing_files`
         self.may_have_written = False  # its code may have changed any file (`graft.worker.files.written_paths`)
         self.written: set[str] = set()  # the paths that it is known to have changed; threads share it

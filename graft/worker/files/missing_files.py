@@ -190,7 +190,7 @@ async def check_start(attempt: RunningAttempt) -> None:
         command = None
         with suppress(OSError):
             command = CommandFiles(action, fields, assignment.base, environment)
-        if attempt.file_watch is not None:
+        if isinstance(attempt.file_watch, FileWatch):
             attempt.file_watch.start_command(command)
             return []
         return list(_find_named(workspace, () if command is None else command.references))
@@ -206,7 +206,7 @@ async def check_arguments(attempt: RunningAttempt, function: PythonFunction, arg
         pattern = value if isinstance(value, str) and has_magic(value) else ""
         references.append(FileReference(base if pattern else Path(normalize(base / value)), role_of(name), pattern))
     named = await in_thread(lambda: list(_find_named(attempt.assignment.workspace, references)), AbandonFlag())
-    if attempt.file_watch is None:
+    if not isinstance(attempt.file_watch, FileWatch):
         _report(attempt, named)
         return
     attempt.file_watch.check_names(named)

@@ -32,6 +32,6 @@ def open_scratch(attempt: RunningAttempt) -> str:
         from graft.worker.files.missing_files import FileWatch
 
         lost = MissingFile(SCRATCH_ROOT, CHANGED, lack="unlisted")
-        attempt.file_watch = FileWatch(attempt, [lost])
-        watch_app_step(attempt.python_step, attempt.file_watch.note_access)
+        watch = attempt.file_watch = FileWatch(attempt, [lost])
+        watch_app_step(attempt.python_step, watch.note_access)
     return directory
