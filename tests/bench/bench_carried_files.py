@@ -1,7 +1,7 @@
 """The cost of carrying files in a map that passes only results: `python -m tests.bench carried_files`.
 
-Two clusters of three members, one of the previous release, run the same bundled flow in turn. The figure is the median ratio
-of their wall times.
+Two clusters of three members, one of the previous release, run the same bundled flow in turn. The figure is the
+median ratio of their wall times.
 """
 
 import statistics
