@@ -18,6 +18,7 @@ from graft.api import operations
 from graft.api.cancellation import submit_cancel
 from graft.api.handles import AsyncHandle
 from graft.api.interaction import PublishedState, ReplyView, StreamItem, StreamPage, check_after, to_state
+from graft.api.repairs import OnStale, stale_policy
 from graft.api.starts import nonce_of
 from graft.errors import UnknownRun, UsageError
 from graft.expressions.dataflow import uses_pickle
@@ -218,16 +219,19 @@ class AsyncRun(AsyncHandle[R]):
         cancel = operations.Cancel(self.id, reason=reason)
         await submit_cancel(cancel, partial(session.cancel, seen=seen), session.summary, missing_ok=missing_ok)
 
-    async def retry(self, step: str | None = None, *, force: bool = False) -> None:
+    async def retry(self, step: str | None = None, *, force: bool = False, on_stale: OnStale | None = None) -> None:
         """Run failed steps again. See `Run.retry`."""
         await self._wait_for_relay()
         seen: list[RunState] = []
         program = self._flow.program if self._flow else None
-        await self._session_with(seen.append).retry(self.id, step, program, force, seen)
+        await self._session_with(seen.append).retry(self.id, step, program, force, stale_policy(on_stale), seen)
 
-    async def approve(self, step: str | None = None, data: Any = None, *, reason: str = "") -> None:
+    async def approve(
+        self, step: str | None = None, data: Any = None, *, reason: str = "", on_stale: OnStale | None = None
+    ) -> None:
         """Grant an approval. See `Run.approve`."""
         data, path = to_json(data, "`data`"), await self._approval(step)
+        await self._session.check_outputs(self.id, stale_policy(on_stale))
         await self._answer(operations.Approve(self.id, path, data, reason, secrets.token_hex(8)))
 
     async def reject(self, step: str | None = None, *, reason: str = "", force: bool = False) -> None:
@@ -442,18 +446,22 @@ class Run(Generic[R]):
         """
         complete(self._run.cancel(reason, missing_ok=missing_ok))
 
-    def retry(self, step: str | None = None, *, force: bool = False) -> None:
+    def retry(self, step: str | None = None, *, force: bool = False, on_stale: OnStale | None = None) -> None:
         """Run `step` again, or by default the steps that did not succeed.
 
         Args:
             force: Retry an async flow although its cleanup may have reversed a step that is kept.
+            on_stale: What to do about finished steps whose files or variables have changed, as with `--stale`. The
+                default is `$GRAFT_STALE`.
 
         Raises:
-            RunConflict: If there is nothing to retry, or the retry needs `step` or `force`.
+            RunConflict: If there is nothing to retry, or the retry needs `step`, `force` or `on_stale`.
         """
-        complete(self._run.retry(step, force=force))
+        complete(self._run.retry(step, force=force, on_stale=on_stale))
 
-    def approve(self, step: str | None = None, data: Any = None, *, reason: str = "") -> None:
+    def approve(
+        self, step: str | None = None, data: Any = None, *, reason: str = "", on_stale: OnStale | None = None
+    ) -> None:
         """Grant an approval.
 
         Args:
@@ -461,12 +469,13 @@ class Run(Generic[R]):
                 In an async flow, wait until the run reaches the step, finishes or needs other input.
             data: Values for the fields of its form.
             reason: A note for the run's history.
+            on_stale: With `keep`, approve although another run has overwritten an output of this one.
 
         Raises:
             InvalidParams: If `data` does not match the form.
             RunConflict: If the step is no longer waiting.
         """
-        complete(self._run.approve(step, data, reason=reason))
+        complete(self._run.approve(step, data, reason=reason, on_stale=on_stale))
 
     def reject(self, step: str | None = None, *, reason: str = "", force: bool = False) -> None:
         """Reject an approval, so that its step fails, or the message that has parked the run. See `Client.reject`."""

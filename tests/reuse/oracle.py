@@ -138,7 +138,7 @@ class Oracle:
             _check_outputs(flow, command, observation, run)
             for task, files in _find_culprits(flow, command, run, observation):
                 self._check_culprit(command, staleness, warnings, task, files)
-                if command.stale == "fail" and self._is_overwritten(command, observation, files):
+                if command.stale != "keep" and self._is_overwritten(command, observation, files):
                     raise Violation("missing refusal", f"another run has overwritten a file of {task.path}")
         for task in finished & run.results.keys():
             self._writes += [(command.run_id, file, text) for file, text in run.results[task].left.items()]
@@ -255,19 +255,16 @@ class Oracle:
             raise Violation("silently stale", cause)
         if not files & changed:
             return
-        if command.stale == "fail" and command.verb != "approve":
-            raise Violation("missing refusal", cause)
+        if command.verb == "approve" or command.stale == "keep":
+            return
         if staleness.must_rerun(task):
             raise Violation("missing rerun", cause)
-        if command.verb == "run" and task in self._direct_tasks(command) and self._edit_style == "in place":
-            is_needed = any(task in self._flow.parents(other) for other in self._runs[command.run_id].selected)
-            is_needed_output = is_needed and task.step.declares_output and task.output_file in files
-            inputs = {task.source_file, task.step.code_file}
-            # Releases up to 0.8.0 did not refuse this, so it is only a warning.
-            if task.step.language == "python" and task.step.source_directory == "outside":
-                inputs.remove(task.source_file)
-            if is_needed_output or files & inputs:
-                raise Violation("missing refusal", cause)
+        # A change to an output may be harmless: it is merely missing, or the run's own work.
+        if command.stale == "fail" or (files - {task.output_file} and self._edit_style == "in place"):
+            raise Violation("missing refusal", cause)
+        is_needed = command.verb == "run" and any(task in self._flow.parents(other) for other in run.selected)
+        if is_needed and task.step.declares_output and task.output_file in files:
+            raise Violation("missing refusal", cause)
 
     def _direct_tasks(self, command: Command) -> set[Task]:
         """Return the tasks whose results `--from` or `--only` copies into the new run."""
@@ -322,12 +319,14 @@ class Oracle:
             plan = read_plan(self._flow, observation.files_before)
             if plan == run.plan and "already uses this plan" in observation.stderr:
                 return None
-        if command.stale != "fail":
+        if command.stale == "keep":
             return set()
         staleness = Staleness(self._flow, run, command, observation.files_before)
         if command.verb == "approve":
             foreign = {file for run_id, file, _ in self._writes if run_id != command.run_id}
             return {task for task in staleness.stale_tasks if staleness.changed_files(task) & foreign}
+        if command.stale != "fail" and all(map(staleness.must_rerun, staleness.stale_tasks)):
+            return set()
         return staleness.stale_tasks
 
     def _was_undone(self, tasks: set[Task], mode: str) -> bool:

@@ -1,4 +1,4 @@
-"""Whatever a successful run has reused, it equals a clean run, unless Graft named the stale step.
+"""Whatever a successful run has reused, it equals a clean run, unless the user chose to keep a stale step.
 
 See docs/internals/reuse-testing.md. Longer sweeps use `python -m tests.reuse`.
 """

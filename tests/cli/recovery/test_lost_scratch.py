@@ -1,5 +1,5 @@
 # ruff: noqa: F811 - an imported fixture
-"""A step that uses the lost scratch files of finished steps parks."""
+"""A retry without the scratch files of its finished steps needs consent, and a step that uses them parks."""
 
 import json
 
@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from graft import Client
-from graft.use_cases.analysis.retry_preview import preview_retry, read_for_retry
+from graft.errors import RunConflict
 from tests.member.server.test_carried_files import cluster, parked  # noqa: F401
 from tests.support.background import background_server
 
@@ -18,7 +18,7 @@ FLOW = """
     outputs.rows = "${ count.out }"
 """
 WAITING = FLOW.replace('needs = ["split"]', 'needs = ["go"]') + 'nodes.go = { needs = ["split"], wait = "signal" }'
-PREVIEW = "lacks any scratch files of split"
+PREVIEW = "$GRAFT_SCRATCH, which split writes, was deleted"
 LOST = "uses $GRAFT_SCRATCH, which lacks the files of split"
 
 
@@ -30,8 +30,10 @@ def stderr_of(result, code=0):
 def test_a_retry_of_a_successful_run_parks_until_the_writer_runs_again(graft, write):
     write("flow.toml", FLOW)
     assert "scratch" not in stderr_of(graft("run", "flow.toml", "--id", "r"))
-    assert PREVIEW in stderr_of(graft("retry", "r", "--from", "count", "--plan"))
-    text = stderr_of(graft("retry", "r", "--from", "count"), 3)
+    for options in (["--plan"], []):
+        assert PREVIEW in stderr_of(graft("retry", "r", "--from", "count", *options), 2)
+    assert json.loads(graft("retry", "r", "--from", "count", "--stale", "rerun").out) == {"rows": 1}
+    text = stderr_of(graft("retry", "r", "--from", "count", "--stale", "keep"), 3)
     assert text.index(PREVIEW) < text.index(LOST)
     assert "`graft cancel r` and then `graft retry r --from split`" in text
     assert LOST in stderr_of(graft("retry", "r"), 3)
@@ -42,18 +44,18 @@ def test_a_retry_of_a_successful_run_parks_until_the_writer_runs_again(graft, wr
     assert json.loads(result.out) == {"rows": 1}
 
 
-def test_a_server_warns_in_the_preview_and_parks_the_step(graft, write, tmp_path):
+def test_a_client_stops_or_else_the_step_parks(graft, write, tmp_path):
     async def retry():
         async with Client(address) as client:
-            preview = await preview_retry(client, await read_for_retry(client, "r", "count"), "count")
-            await client.retry("r", "count")
-            return preview.warnings, parked(await client.wait("r"))
+            with pytest.raises(RunConflict, match="which split writes, was deleted"):
+                await client.retry("r", "count")
+            await client.retry("r", "count", on_stale="keep")
+            return parked(await client.wait("r"))
 
     write("flow.toml", FLOW)
     with background_server(tmp_path / "server") as address:
         stderr_of(graft("run", "flow.toml", "--id", "r", "--server", address))
-        (before,), after = trio.run(retry)
-    assert PREVIEW in before
+        after = trio.run(retry)
     assert "$GRAFT_SCRATCH" in after
 
 
@@ -78,7 +80,7 @@ def test_a_retry_of_an_async_flow_parks(graft, write):
         """,
     )
     stderr_of(graft("run", "flow.py", "--id", "r"))
-    text = stderr_of(graft("retry", "r", "--from", "count"), 3)
+    text = stderr_of(graft("retry", "r", "--from", "count", "--stale", "keep"), 3)
     assert text.index(PREVIEW) < text.index(LOST)
 
 
@@ -113,9 +115,9 @@ def test_only_a_restored_run_parks_when_it_continues(graft, write, is_restored):
 
 
 @pytest.mark.slow
-async def test_a_cluster_warns_in_the_preview(cluster):
+async def test_a_cluster_stops_too(cluster):
     async with cluster() as flows:
         view = await flows.run(FLOW)
-        (warning,) = (await preview_retry(flows.client, view, "count")).warnings
-        assert PREVIEW in warning
-        assert (await preview_retry(flows.client, view, "split")).warnings == []
+        with pytest.raises(RunConflict, match="which split writes, was deleted"):
+            await flows.client.retry(view.run_id, "count")
+        await flows.client.retry(view.run_id, "split")
