@@ -17,6 +17,8 @@ import trio
 
 from graft import formatting
 from graft.api.operations import Approve, Reject
+from graft.api.repairs import OnStale, check_question, stale_policy
+from graft.cli.options.verbosity import is_ci
 from graft.cli.render.terminal import Paint, is_terminal, note, warn
 from graft.engine.driver.state.reason_formatting import display_reason
 from graft.errors import Denied, GraftError, InvalidParams, RunConflict
@@ -29,6 +31,7 @@ from graft.utilities.safe_text import plain_text
 if TYPE_CHECKING:
     from graft.api.protocol import Service
     from graft.api.runs import InboxItem, RunView
+    from graft.use_cases.analysis.stale_steps import StaleSteps
 
 MAX_LINE: Final = 4096
 YES, NO = ("y", "yes"), ("n", "no")
@@ -94,9 +97,11 @@ class _Prompt:
                         question.cancel()
 
     async def _dialogue(self) -> bool:
+        from graft.use_cases.analysis.overwrites import check_approval
         from graft.use_cases.analysis.stale_steps import retry_warnings, stale_in_answer
 
-        for text in retry_warnings(await stale_in_answer(self._engine, self._item.run_id), self._item.run_id):
+        item = self._item
+        for text in retry_warnings(await stale_in_answer(self._engine, item.run_id), item.run_id):
             warn(text)
         paint = Paint.of(sys.stderr)
         until = "" if self._item.until is None else f" (until {formatting.timestamp(self._item.until)})"
@@ -106,14 +111,17 @@ class _Prompt:
             if reply not in (*YES, *NO):
                 return False
             try:
+                answer: Approve | Reject
                 if reply in YES:
-                    await self._engine.submit(Approve(self._item.run_id, path=self._item.path, data=await self._form()))
+                    answer = Approve(item.run_id, item.path, await self._form())
+                    await check_approval(self._engine, item.run_id, stale_policy())
                 else:
-                    reason = await _read_line("reason: ")
-                    await self._engine.submit(Reject(self._item.run_id, path=self._item.path, reason=reason))
+                    answer = Reject(item.run_id, item.path, await _read_line("reason: "))
+                await check_question(self._engine, item.run_id, item.path, item.since)
+                await self._engine.submit(answer)
                 return True
             except (InvalidParams, Denied, RunConflict) as error:
-                note(plain_text(error.message))
+                note(plain_text("; ".join(filter(None, (error.message, error.hint)))))
                 if not isinstance(error, InvalidParams):
                     return False
 
@@ -128,12 +136,21 @@ class _Prompt:
         return values
 
 
-async def confirm(question: str) -> bool:
-    """Ask a question on the terminal until the answer is yes or no. No answer means no."""
-    while True:
-        answer = (await _read_line(f"{question} [y/N] ")).lower()
-        if answer in (*YES, *NO, ""):
-            return answer in YES
+async def ask_about_stale_steps(stale: StaleSteps) -> OnStale | None:
+    """Ask what to do about the stale steps that stop a repair. Return None without an answer or a terminal."""
+    from graft.use_cases.analysis.stale_steps import describe_changes
+
+    if not stale.unsettled or not can_prompt() or is_ci(os.environ):
+        return None
+    for text in describe_changes(stale.unsettled):
+        note(text)
+    steps = formatting.join_names([change.step for change in stale.unsettled])
+    choices: dict[str, OnStale] = {"k": "keep", "keep": "keep"}
+    question = f"Keep the results of {steps}? k, or Enter to stop: "
+    if not stale.remedy:
+        choices |= {"r": "rerun", "rerun": "rerun"}
+        question = f"Rerun {steps} with everything that followed, or keep the results? r, k, or Enter to stop: "
+    return choices.get((await _read_line(question)).lower())
 
 
 async def _read_line(prompt: str) -> str:

@@ -17,7 +17,7 @@ from graft.cli.read_session import read_or_stale
 from graft.cli.render.table import print_table
 from graft.cli.render.terminal import flush, is_terminal, note, out, out_json, warn
 from graft.cli.session import run_with_service
-from graft.errors import RunConflict
+from graft.errors import RunConflict, UsageError
 from graft.formatting import counted, join_names, timestamp
 from graft.statuses import BAD, FINAL
 from graft.use_cases.analysis.run_filter import blocked_runs_filter, combine_filters, waiting_reasons
@@ -86,13 +86,32 @@ def act_on_matching(
     if not plan_only and (is_direct or selector.yes or (not as_json and _confirm(selection))):
         return _apply(selection, location, as_json=as_json, is_direct=is_direct)
 
-    if as_json:
-        for run_id in selection.runs:
-            _print_json(action, RunResult(run_id, "selected"))
+    results = [RunResult(run_id, "selected") for run_id in selection.runs]
+    if plan_only and action.check is not None:
+        results = read_or_stale(location, lambda reader: _check(reader, selection), stale=False, quiet=True)
+    for result in results:
+        if as_json:
+            _print_json(action, result)
+        elif result.error is not None:
+            note(f"would be refused: {_describe_error(result)}")
     runs = counted(len(selection.runs), "run")
     verb = "replace --plan with" if plan_only else "add"
     note(f"nothing was {action.participle}; to {action.verb} {runs}, {verb}: {_time_limit(selection)} --yes")
-    return exit_codes.SUCCEEDED
+    return exit_codes.FAILED if any(result.error for result in results) else exit_codes.SUCCEEDED
+
+
+async def _check(reader: RunReader, selection: RunSelection) -> list[RunResult]:
+    """Return the result that each run would have."""
+    assert selection.action.check is not None
+    results = []
+    for run_id in selection.runs:
+        try:
+            await selection.action.check(reader, run_id)
+        except UsageError as error:
+            results.append(RunResult(run_id, REFUSED, error))
+        else:
+            results.append(RunResult(run_id, "selected"))
+    return results
 
 
 def _time_limit(selection: RunSelection) -> str:

@@ -33,8 +33,9 @@ from graft.engine.driver.state.answers import may_answer
 from graft.engine.driver.state.loader import Loader
 from graft.engine.driver.state.secret_params import decrypt
 from graft.engine.driver.state.values import Values
+from graft.engine.driver.state.view import StateView
 from graft.engine.graph import BlockGraph, plan_graph
-from graft.engine.operations.upgrade import check_upgrade
+from graft.engine.operations.upgrade import KEEP_OR_WAIT, check_upgrade
 from graft.engine.records import Run, Scope
 from graft.engine.retries import find_catch
 from graft.errors import Denied, ErrorCode, InvalidParams, RunConflict, UnknownRun, UsageError
@@ -76,7 +77,7 @@ def plan_upgrade(
         RunConflict: If the upgrade would have no effect.
     """
     old = values.plan(run.no).plan
-    plan = align_plan(old, _as_selected(values, run, flow))
+    plan = align_plan(old, as_selected(values, run, flow))
     if stale is not None and not (isinstance(stale, list) and all(isinstance(path, str) for path in stale)):
         raise UsageError(INVALID_UPGRADE_DATA)
     changes = compare_plans(old, plan, keep, stale or ())
@@ -106,23 +107,47 @@ def plan_upgrade(
     )
 
 
-def find_rejection(host: Host, run: Run, plan: Plan, command: UpgradeRun) -> str | None:
+def find_rejection(view: StateView, run: Run, plan: Plan, command: UpgradeRun) -> str | None:
     """Return the reason why the engine would reject an upgrade, if any, by checking it on a copy of the run."""
     engine = Engine()
-    Loader(engine, host.view).load_copy(run.no)
+    Loader(engine, view).load_copy(run.no)
     return check_upgrade(engine.state, engine.state.runs[run.no], plan_graph(plan, command.plan), command)
 
 
-def find_nodes_to_keep(
-    host: Host, run: Run, plan: Plan, command: UpgradeRun, keep: Sequence[str], stale: Sequence[str]
+def explain_partial_map(
+    view: StateView,
+    values: Values,
+    run: Run,
+    plan: Plan,
+    command: UpgradeRun,
+    keep: Sequence[str],
+    stale: Sequence[str],
+    rejection: str,
+) -> RunConflict:
+    """Return the error for a `rejection` that ends with `KEEP_OR_WAIT`, with advice that works."""
+    hint = "wait until the run has ended, or start a new one"
+    if paths := _find_nodes_to_keep(view, values, run, plan, command, keep, stale):
+        options = " ".join(f"--keep {path}" for path in paths)
+        hint = f"add `{options}` to change only the steps that have yet to start, or {hint}"
+    return RunConflict(f"run {run.id}: {rejection.removesuffix(KEEP_OR_WAIT)}", hint=hint)
+
+
+def _find_nodes_to_keep(
+    view: StateView,
+    values: Values,
+    run: Run,
+    plan: Plan,
+    command: UpgradeRun,
+    keep: Sequence[str],
+    stale: Sequence[str],
 ) -> list[str]:
     """Return the nodes that a rejected upgrade must also keep in order to be accepted, or [] if that cannot help."""
-    old = host.values.plan(run.no).plan
+    old = values.plan(run.no).plan
 
     def is_accepted(more: Sequence[str]) -> bool:
         changes = compare_plans(old, plan, [*keep, *more], [path for path in stale if path not in more])
         rerun, inside = nodes_to_rerun(changes)
-        return find_rejection(host, run, plan, replace(command, rerun=rerun, inside=inside)) is None
+        return find_rejection(view, run, plan, replace(command, rerun=rerun, inside=inside)) is None
 
     paths = [change.path for change in compare_plans(old, plan, keep, stale) if change.fate == "changed"]
     if not is_accepted(paths):
@@ -134,7 +159,7 @@ def find_nodes_to_keep(
     return paths
 
 
-def _as_selected(values: Values, run: Run, flow: Plan) -> Plan:
+def as_selected(values: Values, run: Run, flow: Plan) -> Plan:
     """Return the plan that a run gets from `flow`. With `--only`, the flow's outputs would read excluded nodes."""
     old = values.plan(run.no)
     if old.plan.up_to:

@@ -46,6 +46,10 @@ class Backend(Protocol):
     def namespaces(self) -> Sequence[str]:
         """The namespaces to offer to an operator of the cluster."""
 
+    @property
+    def reads_files(self) -> bool:
+        """False if steps run as another user, so that this process must not read their directories."""
+
     def reading(self, caller: Caller) -> AbstractAsyncContextManager[RunReader]:
         """Open a reader that reflects every acknowledged write. A streaming response may hold it for a long time."""
 

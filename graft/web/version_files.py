@@ -18,6 +18,7 @@ import trio
 
 from graft.api.deployments import Deploy
 from graft.api.protocol import RunReader
+from graft.api.repairs import StaleCheck
 from graft.api.runs import RunView
 from graft.use_cases.analysis.deployment_changes import read_file
 from graft.use_cases.analysis.stale_steps import StaleSteps
@@ -26,13 +27,13 @@ from graft.utilities.coroutines import run_sync
 
 
 @asynccontextmanager
-async def open_version_files(reader: RunReader) -> AsyncIterator[FindStale]:
+async def open_version_files(reader: RunReader, check: StaleCheck) -> AsyncIterator[FindStale]:
     """Yield a function that compares one run at a time, and unpacks each version once."""
     scratch, limiter = TemporaryDirectory(prefix="graft-"), trio.CapacityLimiter(1)
-    files = VersionFiles(cast("RunReader", _BlockingReader(reader)), Path(scratch.name), may_import=False)
+    files = VersionFiles(cast("RunReader", _BlockingReader(reader)), Path(scratch.name), check, may_import=False)
 
-    async def find_stale(run: RunView, version: Deploy) -> StaleSteps:
-        return await trio.to_thread.run_sync(lambda: run_sync(files.find_stale(run, version)), limiter=limiter)
+    async def find_stale(run: RunView, version: Deploy, path: str | None) -> StaleSteps:
+        return await trio.to_thread.run_sync(lambda: run_sync(files.find_stale(run, version, path)), limiter=limiter)
 
     try:
         yield find_stale

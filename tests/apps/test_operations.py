@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from graft.api.repairs import StaleCheck
 from graft.api.starts import Start
 from graft.cli import main
 from graft.client import Client
@@ -203,7 +204,7 @@ async def test_a_rerun_does_not_compare_releases_as_files_or_versions(shop):
     await shop.workers.connect("B", plan)
     (warning,) = (await select_ship(base=Path("app:shop/B"), sees_files=True)).warnings
     assert "another release" in warning
-    retry = await prepare_retry(shop.client, run="r", step=None, upgrade=False, flags="")
+    retry = await prepare_retry(shop.client, run="r", step=None, upgrade=False, flags="", check=StaleCheck())
     assert retry.description[1:] == ["  runs again: ship", "  keeps: pay", "  moves to the current release, B"]
 
 

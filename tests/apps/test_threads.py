@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 import graft
+from graft.api.inspection import RetryEffect
 from graft.api.json_records import walk_steps
 from graft.cli.render.apps import print_apps
 from graft.statuses import AWAITS_THREAD
@@ -144,7 +145,7 @@ async def test_a_hold_is_renewed_after_a_dropped_connection(tmp_path):
 async def test_an_operator_can_override_a_hold(tmp_path):
     async with open_hotel(tmp_path) as client:
         run_id = await start_held(client, "undone")
-        assert "although a thread" in describe_retry(await client.get(run_id), None)[0]
+        assert "although a thread" in describe_retry(await client.get(run_id), None, RetryEffect((), ()))[0]
         await client.retry(run_id)
         await until(lambda: finished(client, run_id))
         assert world.events == ["cancelled"]

@@ -7,6 +7,7 @@ import trio
 
 import graft
 from graft.api.operations import Retry, Upgrade
+from graft.api.repairs import StaleCheck
 from graft.cli import main
 from graft.cli.read_session import stored_runs
 from graft.errors import Denied, RunConflict
@@ -177,7 +178,7 @@ async def web_preview(data, run_id):
     with stored_runs(str(data), DEFAULT_TIMEOUT_SECONDS) as reader:
         run = await reader.get(run_id)
         assert await find_target(reader, run, None, 1, None) is None
-        return await preview_on_version(reader, run, None, None)
+        return await preview_on_version(reader, run, None, None, StaleCheck())
 
 
 def test_only_a_restricted_approval_needs_more_than_an_author(data, command):

@@ -117,7 +117,7 @@ async def start(api, name, *run_ids):
 async def test_the_api_and_the_client_refuse_a_retry_past_a_cleanup(tmp_path):
     async with open_api(tmp_path) as api, open_services(api.engine) as address, Client(address) as client:
         await start(api, "maintenance", "r")
-        assert REFUSAL in (await api.read("/runs/r/retry-preview"))["warnings"][0]
+        assert REFUSAL in (await api.read("/runs/r/retry-preview"))["refusal"]
         refused = await api.post("/runs/r/retry", json={})
         assert refused.status_code == 409
         assert all(text in refused.text for text in (REFUSAL, "set `path`", "set `force`"))

@@ -76,10 +76,10 @@ class Staleness:
         )
 
     def must_rerun(self, task: Task) -> bool:
-        """Return whether a warning is not enough if `task` is stale."""
+        """Return whether neither a warning nor a refusal will do if `task` is stale."""
         if any(other.step.effect in ("once", "undo") for other in self._excluded) and task in self._reused:
             return False
-        if task in self._excluded and self._is_unfinished:
+        if (task in self._excluded and self._is_unfinished) or (self._excluded and not self._command.stale):
             return False
         return self._is_rerun_chosen(task, ignored=self.due) and not self._is_protected(task, ignored=set())
 
@@ -88,14 +88,11 @@ class Staleness:
         return is_chosen and bool(self.changed_files(task)) and not self._is_protected(task, ignored=self.may_run)
 
     def _is_rerun_chosen(self, task: Task, ignored: set[Task]) -> bool:
-        if self._command.verb not in ("retry", "upgrade"):
+        if self._command.verb not in ("retry", "upgrade", "resume"):
             return False
         if self._command.stale:
             return self._command.stale == "rerun"
-        # An output that is merely missing is no reason to repeat an ordinary step, other than those of `ignored`.
-        if self.changed_files(task) == {task.output_file} and task.output_file not in self._files:
-            return self._repeated_effects(task, ignored) <= {"cached", "pure"}
-        return task.step.effect in ("cached", "pure")
+        return self._repeated_effects(task, ignored) <= {"cached", "pure"}
 
     def _has_new_script(self, task: Task) -> bool:
         is_script = task.step.language == "script"

@@ -16,6 +16,7 @@ from tests.support.servers import open_engine
 
 class EngineBackend:
     only_namespace, namespaces = None, ()
+    reads_files = True
 
     def __init__(self, service):
         self.service = service

@@ -4,6 +4,7 @@ import pytest
 from attrs import evolve
 
 from graft.api.deployed_flows import package_flow
+from graft.api.repairs import StaleCheck
 from graft.use_cases.flows.loading import compile_flow
 from graft.use_cases.repairs.retries import prepare_retry
 from tests.support.waiting import until
@@ -93,7 +94,9 @@ async def test_previews_list_the_failed_child_and_no_validator(api):
     assert "params@input" in [step.path for step in (await api.service.get("r")).steps]
     preview = await api.read("/runs/r/retry-preview")
     assert (preview["children"], preview["children_count"]) == (["child"], 1)
-    lines = (await prepare_retry(api.service, run="r", step=None, upgrade=False, flags="")).description
+    lines = (
+        await prepare_retry(api.service, run="r", step=None, upgrade=False, flags="", check=StaleCheck())
+    ).description
     assert "  also retries these runs, when it awaits them: child" in lines
     assert "params@" not in str([preview, lines, await api.read("/flows/order/grid")])
 
@@ -103,6 +106,6 @@ async def test_previews_list_the_failed_child_and_no_validator(api):
 
 async def test_a_preview_warns_of_a_child_that_blocks_the_retry(api):
     await start(api, "order", child="locked", input={"action": "amend"})
-    warnings = (await api.read("/runs/r/retry-preview"))["warnings"]
-    assert any("refused: the awaited run child cannot be retried" in warning for warning in warnings)
+    refusal = (await api.read("/runs/r/retry-preview"))["refusal"]
+    assert "the awaited run child cannot be retried" in refusal
     assert (await api.post("/runs/r/retry", json={})).status_code == 409

@@ -6,9 +6,11 @@ import pytest
 import trio
 
 from graft.api.deployed_flows import package_flow
+from graft.api.inspection import RetryQuery
 from graft.api.operations import Upgrade
 from graft.api.runs import is_in_step
 from graft.errors import Denied
+from graft.plan import encode
 from graft.use_cases.analysis.file_diffs import MAX_COMPARED_LINES, MAX_DIFF_LINES, diff_texts
 from graft.use_cases.analysis.upgrade_preview import upgrade_effects
 from graft.use_cases.flows.loading import compile_flow
@@ -141,16 +143,18 @@ async def test_an_upgrade_runs_what_its_preview_shows(api, new, path, rerun, rem
 
 
 @pytest.mark.slow
-async def test_changed_scripts_rerun_and_changed_data_is_reported(api):
+async def test_changed_scripts_rerun_and_changed_data_needs_a_choice(api):
     flow = "nodes.a.run = 'sh a.sh'\nnodes.b.run = 'cat b.txt'\nnodes.c = { needs = ['a', 'b'], fail = 'no' }"
     for text in ("echo 1", "echo 2"):
         for name in ("a.sh", "b.txt"):
             (api.base / name).write_text(text)
         await deploy(api, flow)
         await start(api)
-    preview, succeeded = await retry(api, version=2)
-    assert (preview["rerun"], succeeded) == (["a", "c"], ["a"])
-    assert preview["warnings"][0].startswith("b.txt has changed, but the earlier result of b is kept")
+    preview = await api.read("/runs/r/retry-preview", version=2)
+    assert (preview["rerun"], preview["stale"][-1]) == (["a", "c"], "b.txt, which b reads, has changed")
+    assert (await api.post("/runs/r/retry", json={"version": 2})).json()["code"] == "stale_steps"
+    preview, succeeded = await retry(api, version=2, on_stale="rerun")
+    assert (preview["rerun"], sorted(succeeded)) == (["a", "b", "c"], ["a", "b"])
 
 
 TOLERATED = """
@@ -171,24 +175,25 @@ max_parallel = 1
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("flow", "rerun", "kept"),
-    [(TOLERATED, {"a"}, "b"), (PARTLY_RERUN, set(), "each/b")],
+    ("flow", "kept"),
+    [(TOLERATED, "b"), (PARTLY_RERUN, "each/b")],
     ids=["tolerated", "partly rerun"],
 )
-async def test_a_failed_item_does_not_hide_a_changed_file(api, flow, rerun, kept):
+async def test_a_failed_item_does_not_hide_a_changed_file(api, flow, kept):
     for run_id, text in (("r", "echo 1"), ("s", "echo 2")):
         for name in ("a.sh", "b.txt"):
             (api.base / name).write_text(text)
         await deploy(api, flow)
         await start(api, run_id)
-    preview, succeeded = await retry(api, version=2)
-    assert set(succeeded) == rerun <= set(preview["rerun"])
+    preview, succeeded = await retry(api, version=2, on_stale="keep")
+    assert succeeded == []
     assert any(f"b.txt has changed, but the earlier result of {kept} is kept" in text for text in preview["warnings"])
 
 
 async def test_the_plan_of_an_upgrade_keeps_a_map_with_a_tolerated_failure(api):
     view = await api.run(re.sub("run = .*? }", "value = 1 }", TOLERATED))
-    effects = {effect.path: effect.kind for effect in upgrade_effects(view, view.plan, ())}
+    plan = await api.service.inspect(RetryQuery(view.run_id, plan=encode(view.plan)))
+    effects = {effect.path: effect.kind for effect in upgrade_effects(view, view.plan, (), plan)}
     assert effects == {"pull": "keep", "a": "keep", "b": "keep", "last": "rerun"}
 
 
@@ -303,14 +308,20 @@ def test_diffs_are_bounded():
     assert len(diff_texts("", middle * 2)) == MAX_DIFF_LINES + 1
 
 
-async def test_a_retry_reruns_a_stale_pure_step_and_warns_of_an_ordinary_one(api):
-    nodes = "nodes.a = { run = 'cat source', effect = 'pure' }\nnodes.b.run = 'cat source'\n"
+async def test_a_retry_reruns_a_stale_pure_step(api):
+    nodes = "nodes.a = { run = 'cat source', effect = 'pure' }\nnodes.b.run = 'true'\n"
     (api.base / "source").write_text("buggy")
     await api.run(nodes + "nodes.c = { needs = ['a', 'b'], run = 'grep fixed source' }")
     (api.base / "source").write_text("fixed")
     preview, succeeded = await retry(api)
     assert succeeded == preview["rerun"] == ["a", "c"]
-    assert preview["warnings"] == [
-        "a runs again, because source has changed.",
-        "source has changed, but the earlier result of b is kept. Rerun from there to recompute it.",
-    ]
+    assert preview["warnings"] == ["a runs again, because source has changed."]
+
+
+async def test_a_retry_of_another_generation_is_a_conflict(api):
+    await api.run("nodes.a.fail = 'no'")
+    seen = (await api.read("/runs/r/retry-preview"))["current_generation"]
+    await retry(api)
+    assert (await api.post("/runs/r/retry", json={"generation": seen})).status_code == 409
+    assert (await api.post_ok("/bulk/retry", run_ids=["r"], generations={"r": seen})).json()["succeeded"] == []
+    await api.post_ok("/runs/r/retry", generation=seen + 1)

@@ -65,8 +65,7 @@ async def test_the_preview_of_a_rerun_from_an_old_iteration(api, monkeypatch):
     monkeypatch.setattr("graft.service.queries.run_views.MAX_ITERATIONS", 2)
     await api.run("[nodes.a]\nrun = 'true'\nrepeat = { until = 'index == 4', max = 9 }\n")
     preview = await api.read("/runs/r/retry-preview", path="a[1]")
-    assert (preview["rerun"], preview["kept"]) == (["a[1]", "a[3]", "a[4]"], [])
-    assert "not listed" in preview["warnings"][0]
+    assert (sorted(preview["rerun"]), preview["open_ended"]) == (["a[1]", "a[2]", "a[3]", "a[4]"], ["a"])
 
 
 async def test_rerunning_and_resolving_a_step_that_may_run_only_once(api):

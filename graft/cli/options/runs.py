@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from graft.api.repairs import STALE_VARIABLE
 from graft.errors import GraftError
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.use_cases.connections.data_directory import require_data_directory
@@ -88,13 +89,11 @@ def runs_argument(*, required: bool = True) -> Callable[[F], F]:
     return click.argument("runs", metavar=metavar, nargs=-1, required=required, type=RunName())
 
 
-STALE_VARIABLE: Final = "GRAFT_STALE"
-
 stale_option = click.option(
     "--stale",
     type=click.Choice(["rerun", "keep", "fail"]),
     envvar=STALE_VARIABLE,
-    help="What to do about finished steps whose files have changed.",
+    help="What to do about finished steps whose files or variables have changed.",
 )
 
 

@@ -25,6 +25,9 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 import trio
 
+from graft.api.bundles import is_directory_base
+from graft.api.json_records import walk_steps
+from graft.statuses import FINAL
 from graft.use_cases.analysis.changes import FileChange
 from graft.use_cases.analysis.outline import plan_path, walk_nodes
 from graft.use_cases.analysis.run_records import Record, RunRecords, step_directories, step_directory
@@ -40,6 +43,7 @@ from graft.worker.cache.footprints import (
     tree_digest,
 )
 from graft.worker.files.access import AbandonFlag
+from graft.worker.files.shared_results import SHARED_BY_DESIGN
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader
@@ -198,7 +202,17 @@ class _Comparison:
         if later is not None:
             event = f"was then {'removed' if is_missing else 'changed'} by {later.path}"
         may_be_own = not use.is_named and self._changed_during_later_step(record, path)
-        is_inconclusive = may_be_own or (is_missing and use.kind == "write")
+        is_inconclusive = may_be_own
+        if use.kind == "write" and not is_directory_base(self._records.run.flow_base):
+            is_inconclusive = True  # The run's outputs are in its own copy of the bundle.
+        elif use.kind == "write" and is_missing:
+            is_inconclusive |= not self._is_named_again(path, self._later_writers(record, path))
+        elif use.digest == MISSING and (node := plan_path(record.path)) in self._unsuccessful:
+            # The user has supplied what a failed item lacked, and this one has succeeded without it.
+            is_inconclusive |= any(reference.covers(path) for reference in self._upcoming_inputs.get(node, ()))
+        elif later is not None:
+            # Steps share logs and databases on purpose, and a failed step may always have left partial work.
+            is_inconclusive |= path.endswith(SHARED_BY_DESIGN) or later.path in self._unsuccessful
         return self._change(step, record, use, path, event, is_inconclusive=is_inconclusive)
 
     def _read_digest(self, path: str) -> bytes:
@@ -272,11 +286,19 @@ class _Comparison:
     # Files that the run has removed
 
     @cached_property
+    def _unsuccessful(self) -> set[str]:
+        """The paths of the steps that have not succeeded, and of their nodes."""
+        paths = {step.path for step in walk_steps(self._records.run.steps) if step.status != "succeeded"}
+        return paths | set(map(plan_path, paths))
+
+    @cached_property
     def _upcoming(self) -> dict[str, Node]:
         """The nodes that are about to run, by path. A `finally` step is left out, since it can rely on no file."""
         plan = self._records.run.plan
         finals = {id(node) for block in plan.blocks for node in block.finals}
         items = {plan_path(record.path) for step, record in self._all if self._reruns(step)}
+        if self._records.run.status not in FINAL:
+            items |= self._unsuccessful
         nodes = walk_nodes(plan, plan.root)
         return {
             path: node for path, node, _ in nodes if (path in items or self._reruns(path)) and id(node) not in finals

@@ -2,24 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Set
 from typing import TYPE_CHECKING
 
 from graft.plan import Plan
 from graft.plan.flow_paths import inherit_flow_paths
-from graft.plan.partial_runs import isolate_like, still_excluded
+from graft.plan.partial_runs import isolate_like
 from graft.plan.targets import with_same_targets
 from graft.statuses import NOT_SELECTED, REUSED
 
 if TYPE_CHECKING:
     from graft.api.runs import RunView
-
-
-def excluded_nodes(view: RunView, plan: Plan, rerun: Set[str], named: Iterable[str] = ()) -> set[str]:
-    """Return the root nodes that stay out of a run if it continues with `plan`. See `still_excluded`."""
-    excluded = {step.node for step in view.steps if step.reason == NOT_SELECTED}
-    reused = {step.node for step in view.steps if step.reason == REUSED}
-    return still_excluded(plan.root, excluded, reused, rerun, named)
 
 
 def as_selected(view: RunView, flow: Plan) -> Plan:

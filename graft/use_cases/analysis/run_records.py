@@ -56,6 +56,7 @@ class RunRecords:
         unfinished: Those of attempts whose steps have not finished. They only account for changes.
         updates: The steps that have updated the flow's state, in order, or None if the member cannot report them.
         inherited_definitions: For the reused and excluded root nodes. None if the run has inherited nothing.
+        changed_variables: As in `FootprintSlice`.
     """
 
     run: RunView
@@ -63,6 +64,7 @@ class RunRecords:
     unfinished: list[Record]
     updates: list[StepFootprint] | None
     inherited_definitions: dict[str, bytes] | None
+    changed_variables: tuple[str, ...] = ()
 
     def changed_definitions(self, plan: Plan, roots: Collection[str]) -> list[str]:
         """Return the root nodes whose results were computed by another definition than the one in `plan`."""
@@ -118,7 +120,7 @@ async def read_records(source: RunReader, run: RunView) -> RunRecords:
             footprints += ((heir, record) for heir in dict.fromkeys(candidates) if heir in heirs)
         definitions = {name: digest for name, digest in inheritance.definitions.items() if name in heirs}
     updates = sorted((step for step in steps if step.update), key=lambda step: step.update_number)
-    return RunRecords(run, footprints, unfinished, updates, definitions)
+    return RunRecords(run, footprints, unfinished, updates, definitions, pages[0].changed_variables)
 
 
 def step_directories(plan: Plan, base: Path) -> dict[str, Path]:

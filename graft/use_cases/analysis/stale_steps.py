@@ -1,125 +1,129 @@
-"""The policy of retries, resumes and upgrades for *stale* steps: finished ones whose files have changed.
+"""The one check behind every retry, resume and upgrade: does the run keep a *stale* step?
 
-=====================================================  ==========================================================
-step                                                   by default
-=====================================================  ==========================================================
-cached or pure                                         It runs again with its dependents, except in a resume.
-ordinary                                               It is kept with a warning, unless the user asks otherwise.
-`once`, with an undo, or upstream of such a step       It is kept with a warning. Only `--from` reruns it.
-=====================================================  ==========================================================
+A step is stale if its files, or the variables that it names, have changed since it succeeded. The service's planner
+tells what would run again with it, and the least repeatable of those steps decides:
 
-An upgrade also reruns an ordinary command whose script has changed, since that is an edit of the flow. An inconclusive
-change, such as a missing output, reruns its step by default only if that repeats no finished ordinary step.
+=========================  ===================================================================================
+cached or pure             The step runs again.
+ordinary                   The repair stops until the user chooses `rerun` or `keep`.
+`once`, or with an undo    Likewise, but `rerun` stops too. Only `--from` repeats such a step.
+=========================  ===================================================================================
+
+An upgrade also reruns an ordinary command whose script has changed, since that is an edit of the flow. A change that
+may be harmless, such as a deleted log, follows the same rules, except that it stops nothing.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from enum import IntEnum
 from pathlib import Path
 from shlex import quote
-from typing import TYPE_CHECKING, Final, Literal
+from typing import TYPE_CHECKING, Final
 
-from attrs import frozen
+from attrs import Factory, evolve, frozen
 
-from graft.api.bundles import is_directory_base, split_base
+from graft.api.bundles import split_base
+from graft.api.inspection import RetryEffect, RetryQuery
 from graft.api.json_records import walk_steps
-from graft.errors import Denied, UnknownRun, UsageError
-from graft.formatting import counted
+from graft.api.repairs import StaleCheck, has_local_files, may_be_stale
+from graft.errors import Denied, ErrorCode, RunConflict, UnknownRun
+from graft.formatting import MAX_LISTED, counted
+from graft.plan import encode
 from graft.plan.actions import PythonAction, ValueAction
-from graft.plan.added_nodes import GROUP
 from graft.plan.calls import is_async
 from graft.plan.targets import with_same_targets
 from graft.statuses import FINAL, NOT_SELECTED, REUSED
-from graft.use_cases.analysis.changed_files import Reruns, changed_files
+from graft.use_cases.analysis.changed_files import changed_files
 from graft.use_cases.analysis.changes import FileChange
-from graft.use_cases.analysis.exclusions import excluded_nodes
-from graft.use_cases.analysis.outline import (
-    downstream_nodes,
-    has_async_flow,
-    plan_path,
-    root_name,
-    run_nodes,
-    walk_nodes,
-)
-from graft.use_cases.analysis.retry_preview import check_retry, read_for_retry, reopened_scopes
+from graft.use_cases.analysis.outline import has_async_flow, plan_path, run_nodes, walk_nodes
+from graft.use_cases.analysis.retry_preview import read_for_retry, read_plan, read_retry_effect
 from graft.use_cases.analysis.reused_types import check_reused_types
-from graft.use_cases.analysis.run_records import read_records
-from graft.use_cases.analysis.upgrade_preview import plan_migration, upgrade_effects
+from graft.use_cases.analysis.run_records import RunRecords, read_records
+from graft.use_cases.analysis.upgrade_preview import check_same_flow, upgrade_effects
+from graft.use_cases.run_environment.changes import task_variables
+from graft.worker.cache.inherited_variables import counts
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader
-    from graft.api.runs import RunView, StepView
-    from graft.plan import Block, Node, Plan
+    from graft.api.runs import RunView
+    from graft.plan import Node, Plan
 
-Policy = Literal["rerun", "keep", "fail"] | None
-"""The value of `--stale`."""
-
-_PART: Final = re.compile(r"(?:[^/\[]|\[[^\]]*\])+")  # A node's name, with the keys of its item and iteration.
 _BOUNDARY: Final = re.compile(r"\[[^\]]*\]|/")
+_SCRATCH: Final = "$GRAFT_SCRATCH"
 
 
 @frozen
 class StaleSteps:
-    """The changes that make a step run again, and those that are only reported.
+    """The plan of a repair, with its stale steps.
 
     Attributes:
-        optional: Those of `kept` that `--stale rerun` would rerun.
-        by_node: True if the whole node of each step runs again, and not only its item of a map.
-        excluded: The nodes that `--from` or `--only` has left out. They run only if they are named as steps.
+        effect: The plan, which includes `rerun`. It is empty if an unfinished run merely continues.
+        rerun: The changes that make a step run again.
+        reasons: For each node that these rerun as a whole, the reason. They are the `data` of an `Upgrade`.
+        items: The others of `rerun`, whose steps are the `stale` of an operation.
+        kept: The changes that are only reported.
+        unsettled: The changes that stop the repair.
+        remedy: The command that reruns one of those, or "" if the policy `rerun` does.
+        is_checked: False if the run's files could not be compared.
     """
 
+    effect: RetryEffect = Factory(lambda: RetryEffect((), ()))
     rerun: Sequence[FileChange] = ()
+    reasons: Mapping[str, str] = Factory(dict)
+    items: Sequence[FileChange] = ()
     kept: Sequence[FileChange] = ()
-    optional: Sequence[FileChange] = ()
-    by_node: bool = False
-    excluded: Container[str] = ()
+    unsettled: Sequence[FileChange] = ()
+    remedy: str = ""
+    is_checked: bool = True
 
-    @property
-    def reasons(self) -> dict[str, str]:
-        """The reason for each node that an upgrade reruns as a whole."""
-        items = set(self.items)
-        return {plan_path(change.step): change.reason for change in self.rerun if change not in items}
+    def check(self, run_id: str) -> None:
+        """Raise RunConflict if the repair has to stop."""
+        if not self.unsettled:
+            return
+        problems = list(describe_changes(self.unsettled))
+        more = f"; and {len(problems) - MAX_LISTED} more" if len(problems) > MAX_LISTED else ""
+        rerun = "`--stale rerun` runs them again with what followed"
+        if self.remedy:
+            rerun = f"they cannot be repeated automatically: use {self.remedy}"
+        raise RunConflict(
+            f"run {run_id} has stale steps: {'; '.join(problems[:MAX_LISTED])}{more}",
+            hint=f"{rerun}; `--stale keep` continues with their results (or set `on_stale` or GRAFT_STALE)",
+            code=ErrorCode.STALE_STEPS,
+        )
 
-    @property
-    def items(self) -> list[FileChange]:
-        """The changes for which an upgrade names a step: an item, an iteration or an excluded node."""
-        changes = () if self.by_node else self.rerun
-        return [item for item in changes if item.step in self.excluded or (item.is_recorded and "[" in item.step)]
+
+async def stale_in_retry(
+    source: RunReader, run: RunView, path: str | None, check: StaleCheck, steps: Sequence[str] = ()
+) -> StaleSteps:
+    """Plan a retry from `path` and any further `steps`. Raises RunConflict if there is nothing to retry."""
+    query = RetryQuery(run.run_id, path or "", tuple(steps))
+    effect = await (read_plan(source, query) if steps else read_retry_effect(source, run, path))
+    return await _Decision(source, run, run.plan, query, check).decide(effect, _own_directory(run, check))
 
 
-async def stale_in_retry(source: RunReader, run: RunView, path: str | None, policy: Policy) -> StaleSteps:
-    """Find the stale steps that a retry from `path` would keep. Raises UsageError if the policy is to fail."""
-    if not _has_local_files(run):
+async def read_stale_in_retry(source: RunReader, run_id: str, path: str | None, check: StaleCheck) -> StaleSteps:
+    """Check the retry of a run, which is read in full only if it can have stale steps."""
+    if not may_be_stale(await source.get(run_id, brief=True)):
         return StaleSteps()
-    check_retry(run, path)
-    reruns = _Paths()
-    if run.status in FINAL:
-        reruns.add(step for scope in reopened_scopes(run, path) for step in scope.rerun)
-    return await _Decision(run, run.plan, reruns, policy).decide(source, Path(run.flow_base))
+    return await stale_in_retry(source, await read_for_retry(source, run_id, path), path, check)
 
 
-async def read_stale_in_retry(source: RunReader, run_id: str, path: str | None, policy: Policy = None) -> StaleSteps:
-    """Apply a policy to the retry of a run, which is read in full only if its files can have changed."""
-    if not _has_local_files(await source.get(run_id, brief=True)):
-        return StaleSteps()
-    return await stale_in_retry(source, await read_for_retry(source, run_id, path), path, policy)
-
-
-async def stale_in_resume(source: RunReader, run_id: str, policy: Policy) -> Sequence[FileChange]:
-    """Return the stale steps of an unfinished run. Raises UsageError if the policy is to fail."""
+async def stale_in_resume(source: RunReader, run_id: str, check: StaleCheck) -> StaleSteps:
+    """Check an unfinished run that is about to continue. The cleanup of a cancelled one is never held up."""
     run = await source.get(run_id, brief=True)
-    if run.status in FINAL or not _has_local_files(run):
-        return ()
+    if run.status in (*FINAL, "cancelling") or not has_local_files(run):
+        return StaleSteps()
     run = await source.get(run_id, summarize=True)
-    decision = _Decision(run, run.plan, _Paths(), "fail" if policy == "fail" else "keep")
-    return (await decision.decide(source, Path(run.flow_base))).kept
+    decision = _Decision(source, run, run.plan, RetryQuery(run_id), _unless_bound(run, check))
+    return await decision.decide(RetryEffect((), ()), _own_directory(run, check))
 
 
 async def stale_in_answer(source: RunReader, run_id: str) -> Sequence[FileChange]:
     """Return the stale steps of a run that is about to get an answer, which reruns none of them."""
     try:
-        return await stale_in_resume(source, run_id, None)
+        return (await stale_in_resume(source, run_id, StaleCheck("keep", lambda run_id: ()))).kept
     except (Denied, UnknownRun):  # The caller may only be allowed to answer, or the answer starts the run.
         return ()
 
@@ -128,41 +132,42 @@ async def stale_in_upgrade(
     source: RunReader,
     run: RunView,
     plan: Plan,
-    base: Path,
+    base: Path | None,
     keep: Sequence[str],
+    check: StaleCheck,
     *,
     path: str | None = None,
-    policy: Policy = None,
+    nodes: Sequence[str] = (),
+    steps: Sequence[str] = (),
     may_import: bool = True,
 ) -> StaleSteps:
-    """Find the stale steps that the plans alone would keep. Raises UsageError if the policy is to fail.
+    """Plan an upgrade to the flow in `base`, which reruns `path`, `nodes` and `steps` in any case.
 
     Without `may_import`, no annotation is read, so a result that may be a Decimal is rejected more often.
     """
+    check_same_flow(run, plan)
+    query = RetryQuery(run.run_id, path or "", tuple(steps), encode(plan), tuple(keep), tuple(nodes))
+    effect = await read_plan(source, query)
     plan = with_same_targets(run.plan, plan)
     unchecked = _Paths(keep)
-    effects = list(upgrade_effects(run, plan, keep, {}))
-    reused = [effect.path for effect in effects if effect.kind == "keep" and effect.path not in unchecked]
-    if may_import:
+    effects = upgrade_effects(run, plan, keep, effect)
+    reused = [node.path for node in effects if node.kind == "keep" and node.path not in unchecked]
+    if may_import and base is not None:
         await check_reused_types(source, run, plan, base, reused, "--keep {node}")
     else:
         await check_reused_types(source, run, plan, None, reused, "use `graft upgrade`, which reads annotations")
-    if is_async(run.plan.root):
-        return StaleSteps()
-
-    reruns = _Paths(effect.path for effect in effects if effect.kind in ("gone", "replay"))
-    if run.status in FINAL:
-        migration = plan_migration(run, plan, {}, keep)
-        scopes = reopened_scopes(migration.view, path, changed=migration.changed)
-        reruns.add(step for scope in scopes for step in scope.rerun)
-    else:
-        reruns.add(effect.path for effect in effects if effect.kind == "rerun")
-    return await _Decision(run, plan, reruns, policy, unchecked, is_upgrade=True).decide(source, base)
+    decision = _Decision(source, run, plan, query, _unless_bound(run, check))
+    return await decision.decide(effect, None if is_async(run.plan.root) else base)
 
 
-def _has_local_files(run: RunView) -> bool:
-    """Return whether a DAG works in a directory of this machine. The files of a bundle or an app cannot change."""
-    return not is_async(run.plan.root) and is_directory_base(run.flow_base) and Path(run.flow_base).is_dir()
+def _unless_bound(run: RunView, check: StaleCheck) -> StaleCheck:
+    """Compare no variables for a run whose process is alive. Only a retry gives that another environment."""
+    is_bound = run.status not in FINAL and not run.is_interrupted
+    return evolve(check, changed_variables=lambda run_id: ()) if is_bound else check
+
+
+def _own_directory(run: RunView, check: StaleCheck) -> Path | None:
+    return Path(run.flow_base) if check.reads_files and has_local_files(run) else None
 
 
 def stale_warnings(changes: Iterable[FileChange], command: Callable[[str], str]) -> Iterator[str]:
@@ -211,155 +216,175 @@ def _enclosing(path: str) -> set[str]:
     return paths | set(map(plan_path, paths))
 
 
+class _Repeats(IntEnum):
+    """The least repeatable kind of step among those that would run again."""
+
+    REPEATABLE = 0
+    ORDINARY = 1
+    IRREVERSIBLE = 2  # or the engine cannot rerun the step in the run's present state
+
+
 class _Decision:
-    """The choice of the stale steps that run again. `plan` is the one with which the run continues.
+    """The choice of the stale steps that run again. `query` is the repair without them, and `plan` its plan."""
 
-    `reruns` starts with the steps that run again anyway, and grows. The files of `unchecked` steps do not matter.
-    """
-
-    def __init__(
-        self,
-        run: RunView,
-        plan: Plan,
-        reruns: _Paths,
-        policy: Policy,
-        unchecked: _Paths | None = None,
-        *,
-        is_upgrade: bool = False,
-    ) -> None:
+    def __init__(self, source: RunReader, run: RunView, plan: Plan, query: RetryQuery, check: StaleCheck) -> None:
+        self._source = source
         self._run = run
         self._plan = plan
-        self._reruns = reruns
-        self._policy = policy
-        self._unchecked = unchecked or _Paths()
-        self._is_upgrade = is_upgrade
-        self._by_node = run.status not in FINAL or has_async_flow(run.plan)
+        self._query = query
+        self._check = check
         self._nodes = run_nodes(run)
         self._steps = {step.path: step for step in walk_steps(run.steps)}
-        self._added = {addition.path: addition.plan for addition in run.added}
-        self._followers: dict[str, set[str]] = {}  # by node path
-        effects = [step for step in self._steps.values() if step.path not in reruns and self._has_effect(step)]
-        self._effects = _Paths(step.path for step in effects)
-        self._around_effects = {path for step in effects for path in _enclosing(step.path)}
-        self._excluded = excluded_nodes(run, plan, set())
-        self._excludes_effect = any(step.reason == NOT_SELECTED for step in effects)
 
-    async def decide(self, source: RunReader, base: Path) -> StaleSteps:
-        records = await read_records(source, self._run)
-        edited = records.changed_definitions(self._plan, records.inherited_definitions or ())
-        is_copy = Path(self._run.flow_base).resolve() != base.resolve() and not split_base(self._run.flow_base)  # noqa: ASYNC240
-        reruns: Reruns = self._reruns.__contains__
-        rerun: list[FileChange] = []
+    async def decide(self, effect: RetryEffect, base: Path | None) -> StaleSteps:
+        """Settle the changes to the files in `base`, if there is one. `effect` is the plan of `query`."""
+        policy = self._check.policy
+        records = None if base is None else await read_records(self._source, self._run)
+        stale = StaleSteps(effect, is_checked=base is not None or not has_local_files(self._run))
         # A step that reruns no longer accounts for its changes to files, which can make further steps stale.
         while True:
-            changes = await changed_files(source, records, base, reruns)
-            changes += (FileChange.of_definition(name) for name in edited if not reruns(name))
-            changes = [change for change in changes if change.step not in self._unchecked]
-            if changes and self._policy == "fail":
-                raise _refusal(self._run, changes)
-            # In a fresh copy of the directory, every timestamp is new.
-            allowed = [change for change in changes if self._may_rerun(change) and (change.is_recorded or not is_copy)]
-            chosen = list(filter(self._should_rerun, allowed))
-            if not chosen:
-                return StaleSteps(rerun, changes, allowed, self._by_node, self._excluded)
-            for change in chosen:
-                self._reruns.add(self._dependents(self._start(change)))
-            rerun += chosen
+            changes = await self._find_changes(stale.effect, records, base)
+            if policy == "keep" or not changes:
+                return evolve(stale, kept=changes)
+            certain = [change for change in changes if not (change.is_suspicion or change.is_inconclusive)]
+            if policy == "fail":
+                return await self._stop(stale, changes, [])
+            for group, limit in self._candidates(changes, certain):
+                trial, repeats = await self._try(stale, group)
+                if repeats <= limit:
+                    stale = trial
+                    break
+            else:
+                others = set(changes).difference(certain)
+                return await self._stop(stale, certain, [change for change in changes if change in others])
 
-    def _start(self, change: FileChange) -> str:
-        """Return the step or the node that runs again for a change."""
-        is_whole = self._by_node or (self._is_upgrade and not change.is_recorded)
-        return plan_path(change.step) if is_whole else change.step
+    def _candidates(
+        self, changes: list[FileChange], certain: list[FileChange]
+    ) -> Iterator[tuple[list[FileChange], _Repeats]]:
+        """Yield the groups of changes whose steps may run again, each with the most that this may repeat."""
+        limit = _Repeats.ORDINARY if self._check.policy == "rerun" else _Repeats.REPEATABLE
+        if self._query.plan and (edits := list(filter(self._is_script_edit, certain))):
+            yield edits, _Repeats.ORDINARY
+        # Whether the remaining steps need the scratch files is for the user to say.
+        if certain and (limit == _Repeats.ORDINARY or all(change.file != _SCRATCH for change in certain)):
+            yield certain, limit
+        doubtful: dict[str, list[FileChange]] = {}
+        for change in changes:
+            if change.is_inconclusive and not change.is_suspicion:
+                doubtful.setdefault(change.node, []).append(change)
+        yield from ((group, limit) for group in doubtful.values())
 
-    def _should_rerun(self, change: FileChange) -> bool:
+    def _is_script_edit(self, change: FileChange) -> bool:
         node = self._nodes.get(change.node)
-        if self._policy is not None or node is None:
-            return self._policy == "rerun"
-        is_script = change.is_code and not isinstance(node.action, PythonAction)
-        if change.is_inconclusive and self._repeats_ordinary_step(self._start(change)):
-            return False
-        return _is_repeatable(node) or (self._is_upgrade and is_script)
+        return change.is_code and node is not None and not isinstance(node.action, PythonAction)
 
-    def _repeats_ordinary_step(self, start: str) -> bool:
-        affected = _Paths(self._dependents(start))
-        for step in self._steps.values():
-            if step.status == "succeeded" and not step.children and step.path in affected:
-                node = self._nodes.get(plan_path(step.path))
-                if step.path not in self._reruns and not (node is not None and _is_repeatable(node)):
-                    return True
-        return False
+    async def _stop(self, stale: StaleSteps, unsettled: list[FileChange], kept: list[FileChange]) -> StaleSteps:
+        remedy = ""
+        if unsettled and (await self._try(stale, unsettled))[1] == _Repeats.IRREVERSIBLE:
+            step = max(unsettled, key=lambda change: self._kind_of(change.step)).step
+            remedy = f"`graft retry {self._run.run_id} --from {quote(step)}`"
+            if self._run.status not in FINAL:
+                remedy = f"`graft cancel {self._run.run_id}` and then {remedy}"
+        # The choice also applies to the steps that would have run again without it.
+        return evolve(stale, kept=kept, unsettled=unsettled and [*stale.rerun, *unsettled], remedy=remedy)
 
-    def _may_rerun(self, change: FileChange) -> bool:
-        """Return whether a step can run again without repeating an irreversible one or interrupting a map."""
-        start = self._start(change)
-        if change.is_suspicion or start in self._effects:
-            return False
-        if not self._around_effects.isdisjoint(self._dependents(start)):
-            return False
-        root = self._steps.get(root_name(start))
-        if self._excludes_effect and root is not None and root.reason in (REUSED, NOT_SELECTED):
-            return False
-        if not self._by_node:
-            return True
-        # An upgrade, which also serves the retry of an unfinished run, can name only the selected nodes of the plan.
-        if start in self._excluded or (not self._is_upgrade and has_async_flow(self._run.plan)):
-            return False
-        layers = (self._steps.get(path) for path in _enclosing(change.step))
-        is_partial = any(step and step.status not in FINAL and (step.map_total or step.rounds) for step in layers)
-        return not is_partial and not any(path in self._added for path in _enclosing(change.step) - {change.step})
+    # Finding the changes
 
-    def _has_effect(self, step: StepView) -> bool:
-        """Return whether a step is `once` or has an undo, and has started here or in the run that it is reused from."""
-        node = self._nodes.get(step.path) or self._nodes.get(plan_path(step.path))
-        if node is None or not (step.started_at or step.reason == NOT_SELECTED):
-            return False
+    async def _find_changes(
+        self, effect: RetryEffect, records: RunRecords | None, base: Path | None
+    ) -> list[FileChange]:
+        """Return a change for each stale step that `effect` keeps."""
+        event = "was deleted when the run succeeded"
+        changes = [FileChange(plan_path(path), path, _SCRATCH, "writes", event) for path in effect.lost_scratch]
+        if records is not None and base is not None:
+            reruns = _Paths((*effect.rerun, *effect.unstarted))
+            files = await changed_files(self._source, records, base, reruns.__contains__)
+            if not split_base(self._run.flow_base) and Path(self._run.flow_base).resolve() != base.resolve():  # noqa: ASYNC240
+                # In a fresh copy of the directory, every timestamp is new.
+                files = [change if change.is_recorded else evolve(change, is_suspicion=True) for change in files]
+            edited = records.changed_definitions(self._plan, records.inherited_definitions or ())
+            changes += files
+            changes += (FileChange.of_definition(name) for name in edited if name not in reruns)
+            changes += self._variable_changes(reruns, records, base)
+        unchecked = _Paths(self._query.keep)
+        return [change for change in changes if change.step not in unchecked]
+
+    def _variable_changes(self, reruns: _Paths, records: RunRecords, base: Path) -> Iterator[FileChange]:
+        """Yield the kept tasks that name a changed variable. Those that the cache ignores do not count here either."""
+        find = self._check.changed_variables
+        changed = records.changed_variables if find is None else find(self._run.run_id)
+        names = [name for name in changed if counts(name, is_named=True)]
+        if not names:
+            return
+        steps: dict[str, list[str]] = {}
+        for path, step in self._steps.items():
+            if step.status == "succeeded" and step.attempt and not step.children and path not in reruns:
+                steps.setdefault(plan_path(path), []).append(path)
+        for path, node, directory in walk_nodes(self._run.plan, self._run.plan.root):
+            if path in steps and (named := task_variables(names, node, base / directory)):
+                yield from (FileChange(path, step, f"${min(named)}", "reads", is_recorded=True) for step in steps[path])
+
+    # Asking the planner
+
+    async def _try(self, stale: StaleSteps, changes: list[FileChange]) -> tuple[StaleSteps, _Repeats]:
+        """Return the repair that also reruns the steps of `changes`, and what that repeats in addition."""
+        run = self._run
+        is_upgrade = bool(self._query.plan) or run.status not in FINAL  # A live run is upgraded to its own plan.
+        takes_steps = run.status in FINAL and not has_async_flow(run.plan)
+        if not (is_upgrade or takes_steps):
+            return stale, _Repeats.IRREVERSIBLE
+
+        items = list(stale.items)
+        reasons = dict(stale.reasons)
+        for change in changes:
+            if takes_steps and (not is_upgrade or self._is_part_of_node(change)):
+                items.append(change)
+            else:
+                reasons[plan_path(change.step)] = change.reason
+        query = evolve(
+            self._query,
+            stale=(*self._query.stale, *dict.fromkeys(change.step for change in items)),
+            nodes=(*self._query.nodes, *reasons),
+        )
+        if is_upgrade and not query.plan:
+            query = evolve(query, plan=encode(run.plan), path="")
+        try:
+            effect = await read_plan(self._source, query)
+        except RunConflict:
+            return stale, _Repeats.IRREVERSIBLE
+
+        reruns = _Paths(effect.rerun)
+        if not all(change.step in reruns for change in changes):
+            return stale, _Repeats.IRREVERSIBLE
+        repeats = max(map(self._kind_of, set(effect.rerun).difference(stale.effect.rerun)), default=_Repeats.REPEATABLE)
+        return evolve(stale, effect=effect, rerun=[*stale.rerun, *changes], reasons=reasons, items=items), repeats
+
+    def _is_part_of_node(self, change: FileChange) -> bool:
+        """Return whether an upgrade must name the step: it is an item, an iteration or an excluded node."""
+        step = self._steps.get(change.step)
+        return (change.is_recorded and "[" in change.step) or (step is not None and step.reason == NOT_SELECTED)
+
+    def _kind_of(self, path: str) -> _Repeats:
+        """Return what running a step again would repeat, of this run or of the one that it was reused from."""
+        node = self._nodes.get(path) or self._nodes.get(plan_path(path))
+        step = self._steps.get(path)  # The view lacks old iterations, which have succeeded.
+        if node is None:
+            return _Repeats.ORDINARY
+        is_inherited = step is not None and step.reason in (REUSED, NOT_SELECTED)
+        if step is not None and not is_inherited:
+            has_own_items = step.map_total is not None or step.rounds is not None
+            if has_own_items or not (step.attempt or step.children or step.status == "succeeded"):
+                return _Repeats.REPEATABLE
         nodes: list[Node] = [node]
-        if step.reason in (REUSED, NOT_SELECTED) and (block := node.action.opens()) is not None:
+        if is_inherited and (block := node.action.opens()) is not None:
             nodes += (inner for _, inner, _ in walk_nodes(self._run.plan, self._run.plan.blocks[block]))
-        elif step.map_total is not None or step.rounds is not None:
-            return False  # Its items or iterations answer for themselves.
-        return any(node.effect == "once" or node.undo is not None for node in nodes)
-
-    def _dependents(self, start: str) -> Iterator[str]:
-        """Yield the steps that run again if this one does, including itself."""
-        yield from self._downstream(start)
-        if self._excluded:
-            # A reused step that runs again starts the excluded nodes whose results it needs.
-            root = root_name(start)
-            for name in self._excluded - excluded_nodes(self._run, self._plan, {root}, [root]):
-                yield from self._downstream(name)
-
-    def _downstream(self, start: str) -> Iterator[str]:
-        """Yield a step, and its dependents, `finally` steps and later iterations at each level of its path."""
-        yield start
-        plan = self._plan
-        block: Block | None = plan.root
-        prefix = ""
-        for part in _PART.findall(start):
-            name = part.partition("[")[0]
-            node = None if block is None else next((node for node in block.nodes if node.name == name), None)
-            if block is None or node is None:
-                return
-            # Items share a node path, but each may have added other nodes. In such a run, followers are recomputed.
-            if (key := plan_path(prefix + name)) not in self._followers or self._added:
-                self._followers[key] = downstream_nodes(block, name) | {final.name for final in block.finals}
-            yield from (prefix + follower for follower in self._followers[key])
-            if node.repeat is not None and part.count("[") == len(node.layers):
-                loop, _, index = (prefix + part).removesuffix("]").rpartition("[")
-                rounds = (self._steps[loop].rounds or 0) if loop in self._steps else 0
-                yield from (f"{loop}[{later}]" for later in range(int(index) + 1, rounds + 1))
-            plan = self._added.get(prefix + part, plan)
-            index_of_block = GROUP if prefix + part in self._added else node.action.opens()
-            block = None if index_of_block is None else plan.blocks[index_of_block]
-            prefix += f"{part}/"
+        if any(node.effect == "once" or node.undo is not None for node in nodes):
+            return _Repeats.IRREVERSIBLE
+        has_result = is_inherited or step is None or step.status == "succeeded"
+        return _Repeats.ORDINARY if has_result and not all(map(_is_repeatable, nodes)) else _Repeats.REPEATABLE
 
 
 def _is_repeatable(node: Node) -> bool:
-    return node.cache is not None or node.effect == "pure" or isinstance(node.action, ValueAction)
-
-
-def _refusal(run: RunView, changes: Sequence[FileChange]) -> UsageError:
-    return UsageError(
-        f"run {run.run_id} has stale steps: {'; '.join(describe_changes(changes))}",
-        hint="`graft retry --stale rerun` recomputes them in a finished run, and `--stale keep` keeps their results",
-    )
+    """Return whether a node has no effect. The steps inside a group or a sub-flow answer for themselves."""
+    action = node.action
+    return node.cache is not None or node.effect == "pure" or action.is_scope or isinstance(action, ValueAction)

@@ -6,22 +6,23 @@ from collections.abc import Callable
 from shlex import quote
 from typing import TYPE_CHECKING, Final
 
+from graft.api.inspection import RetryQuery
 from graft.api.operations import Cancel, Dismiss, Pause, Resolve, Resume, Retry, Unpause
 from graft.api.run_query import FAILING, IS_PAUSED, IS_SUSPECT, comparison
 from graft.errors import RunConflict, UnknownRun, UsageError
 from graft.reasons import parse_reason
 from graft.service.resolution import ADD_RESULT_HINT, DID, DID_NOT, REMAINING_STEPS
 from graft.statuses import BAD, FINAL, MANUAL
-from graft.use_cases.analysis.retry_preview import check_retry, read_for_retry, read_retry_effect
+from graft.use_cases.analysis.retry_preview import check_retry, read_for_retry
 from graft.use_cases.analysis.rewind_warnings import read_rewind_warnings
 from graft.use_cases.analysis.stale_steps import retry_warnings
 from graft.use_cases.bulk.runner import DONE, LEFT_TO_STARTER, BulkAction, RunResult
-from graft.use_cases.repairs.retries import retry_on_version
+from graft.use_cases.repairs.retries import plan_on_version, retry_on_version
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader, Service
+    from graft.api.repairs import StaleCheck
     from graft.api.runs import RunSummary
-    from graft.use_cases.analysis.stale_steps import Policy
     from graft.use_cases.repairs.retries import FindStale
 
 UNSUCCESSFUL: Final = sorted({*BAD, "cancelled"})
@@ -171,11 +172,11 @@ def resolve_action(reason: str, *, had_effect: bool, flags: str = "") -> BulkAct
 
 def retry_action(
     reason: str,
-    find_stale: Callable[[Service], FindStale],
+    find_stale: Callable[[RunReader], FindStale],
+    check: StaleCheck,
     *,
     version: int | None = None,
     force: bool = False,
-    policy: Policy = None,
     unsuccessful: bool = False,
     live: bool = False,
     flags: str = "",
@@ -215,11 +216,15 @@ def retry_action(
             reason,
             version,
             find_stale(service),
+            check,
             force=force,
-            policy=policy,
             generation=run.generation,
         )
         return RunResult(run.run_id, DONE, warnings=[*warnings, *retry_warnings(kept, run.run_id, flags)])
+
+    async def preview(reader: RunReader, run_id: str) -> None:
+        stale, _ = await plan_on_version(reader, run_id, None, version, find_stale(reader), check)
+        stale.check(run_id)
 
     finished = comparison("status", "in", UNSUCCESSFUL) if unsuccessful else FAILING
     return BulkAction(
@@ -228,6 +233,7 @@ def retry_action(
         participle="retried",
         apply=apply,
         accepts=accepts,
+        check=preview,
         condition=None if live else finished,
         live=live,
         identity=lambda run: run.generation,
@@ -256,6 +262,6 @@ class _JointRetries:
             return False
         key = (starter.run_id, starter.generation)
         if key not in self._children:
-            effect = await read_retry_effect(reader, await read_for_retry(reader, starter.run_id, None), None)
-            self._children[key] = set() if effect is None else set(effect.children).difference(effect.unawaited)
+            effect = await reader.inspect(RetryQuery(starter.run_id))
+            self._children[key] = set(effect.children).difference(effect.unawaited)
         return run.run_id in self._children[key]

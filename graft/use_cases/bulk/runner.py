@@ -69,6 +69,7 @@ class BulkAction:
         verb: Its name, such as `cancel`. `progressive` and `participle` are the other forms of the word.
         apply: Acts on one run. If it raises UsageError, the run counts as refused unless it has changed.
         accepts: Returns whether it applies to a run that matches the query.
+        check: Raises the UsageError with which a run would be refused, as far as a preview can tell.
         condition: An expression that is added to the user's query.
         live: True if it applies to unfinished runs, and False if to finished ones.
         identity: Returns the facts about a run that must be the same as in the preview.
@@ -88,6 +89,7 @@ class BulkAction:
     participle: str
     apply: Callable[[Service, RunSummary], Awaitable[RunResult]]
     accepts: Callable[[RunReader, RunSummary], Awaitable[bool]]
+    check: Callable[[RunReader, str], Awaitable[None]] | None = None
     condition: Any = None
     live: bool = True
     identity: Callable[[RunSummary], object] = lambda run: None

@@ -13,13 +13,13 @@ from graft.plan.apps import split_app_base
 from graft.statuses import FINAL
 from graft.use_cases.bulk.live_checks import FATAL_ERRORS
 from graft.use_cases.repairs.recovery import check_upgrade, upgrade_run
-from graft.use_cases.run_environment.checks import environment_warning
+from graft.use_cases.run_environment.checks import environment_warning, stale_check
 
 if TYPE_CHECKING:
     from graft.api.protocol import Service
+    from graft.api.repairs import OnStale
     from graft.api.runs import RunView
     from graft.plan import Plan
-    from graft.use_cases.analysis.stale_steps import Policy
     from graft.use_cases.connections.location import Location
 
 UPGRADED: Final = "upgraded"
@@ -61,7 +61,7 @@ class BulkUpgrade:
     reason: str
     location: Location
     is_preview: bool
-    policy: Policy = None
+    policy: OnStale | None = None
 
     async def upgrade_all(self, run_ids: Sequence[str], report: Callable[[UpgradeResult], None]) -> None:
         """Upgrade the runs in turn, and report each result. Raises only errors that would repeat for every run."""
@@ -81,10 +81,11 @@ class BulkUpgrade:
         notes: list[str] = []
         if target.directory is not None and split_app_base(view.flow_base) is None:
             stale = await stale_in_upgrade(
-                self.service, view, target.plan, target.directory, self.keep, policy=self.policy
+                self.service, view, target.plan, target.directory, self.keep, stale_check(self.location, self.policy)
             )
             if self.is_preview:
-                notes += [line.strip() for line in describe_upgrade(view, target.plan, self.keep, stale.reasons)[1:]]
+                lines = describe_upgrade(view, target.plan, self.keep, stale.effect, stale.reasons)
+                notes += [line.strip() for line in lines[1:]]
             notes += [f"warning: {text}" for text in retry_warnings(stale.kept, run_id, self.location.flags)]
         if self.is_preview and (warning := environment_warning(self.location, view, "upgrade")):
             notes.append(f"warning: {warning}")

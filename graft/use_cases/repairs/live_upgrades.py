@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Literal
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from graft.api.operations import Resume
 from graft.errors import RunConflict
@@ -16,7 +16,7 @@ from graft.plan.calls import is_async
 from graft.service.release_moves import MATCHES_HISTORY
 from graft.statuses import FINAL
 from graft.use_cases.analysis.outline import has_async_flow
-from graft.use_cases.analysis.stale_steps import retry_warnings
+from graft.use_cases.analysis.stale_steps import describe_changes, retry_warnings
 from graft.use_cases.analysis.upgrade_preview import describe_upgrade
 from graft.use_cases.repairs.recovery import check_upgrade, upgrade_run
 from graft.use_cases.repairs.retries import FindStale, Target, read_target
@@ -38,6 +38,9 @@ class UpgradeCheck:
         hint: More about a refusal, or "".
         changes: If only a sub-flow is async, the effect on the other steps, as `graft upgrade` prints it.
         changed_variables: The names of the environment variables that would differ from those that the run has had.
+        generation: The run's. Pass it to the upgrade, which is a conflict if the run has moved on.
+        stale: A description of each stale node that stops the upgrade until `on_stale` is given.
+        can_rerun_stale: False if only `keep` settles those.
     """
 
     version: int
@@ -47,6 +50,9 @@ class UpgradeCheck:
     hint: str = ""
     changes: tuple[str, ...] = ()
     changed_variables: tuple[str, ...] = ()
+    generation: int = 0
+    stale: tuple[str, ...] = ()
+    can_rerun_stale: bool = True
 
 
 def is_upgradable(run: RunView) -> bool:
@@ -74,10 +80,19 @@ async def _read(service: Service, run_id: str, version: int, find_stale: FindSta
 async def check_live_upgrade(service: Service, run_id: str, version: int, find_stale: FindStale) -> UpgradeCheck:
     """Replay a run with a version, the current one for 0, without changing the run."""
     run, target = await _read(service, run_id, version, find_stale)
+    stale = tuple(describe_changes(target.stale.unsettled))
+    check = await _replay(service, run, target)
+    return evolve(check, generation=run.generation, stale=stale, can_rerun_stale=not target.stale.remedy)
+
+
+async def _replay(service: Service, run: RunView, target: Target) -> UpgradeCheck:
+    run_id = run.run_id
     content = target.content
     _, release = split_app_base(content.base) or ("", "")
     try:
-        move = await check_upgrade(service, run_id, content.plan, content.base, (), path=None, force=False)
+        move = await check_upgrade(
+            service, run_id, content.plan, content.base, (), path=None, force=False, stale=target.stale
+        )
     except RunConflict as error:
         message = error.message.removeprefix(f"run {run_id} was not upgraded: ").removeprefix("flow: ")
         return UpgradeCheck(target.number, release, "refused", message, error.hint or "")
@@ -85,7 +100,7 @@ async def check_live_upgrade(service: Service, run_id: str, version: int, find_s
         return UpgradeCheck(target.number, release, "unchecked", move)
     if release or is_async(run.plan.root):
         return UpgradeCheck(target.number, release, "replays")
-    effects = describe_upgrade(run, content.plan, (), target.stale.reasons)
+    effects = describe_upgrade(run, content.plan, (), target.stale.effect, target.stale.reasons)
     warnings = (f"warning: {text}" for text in retry_warnings(target.stale.kept, run_id))
     return UpgradeCheck(target.number, release, "replays", changes=(*effects, *warnings))
 

@@ -45,6 +45,7 @@ class ConnectedBackend:
 
     service: Service
     location: Location
+    reads_files: bool = True
 
     @property
     def only_namespace(self) -> str:

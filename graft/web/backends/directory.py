@@ -29,6 +29,8 @@ from graft.web.backends.overrides import with_overrides
 
 
 class DirectoryBackend:
+    reads_files = True
+
     def __init__(self, location: Location, notify: Notify) -> None:
         self._location, self._notify = location, notify
         self._reads = SharedReads(location.data, location.namespace)

@@ -34,6 +34,7 @@ class MemberBackend:
     def __init__(self, host: WebHost, peers: Client) -> None:
         self._host, self._peers = host, peers
         self.namespaces = list(host.settings.namespaces)
+        self.reads_files = not host.settings.resources.worker_user
 
     @asynccontextmanager
     async def writing(self, caller: Caller) -> AsyncIterator[Service]:

@@ -12,14 +12,15 @@ from msgspec import Meta
 
 from graft.api import operations
 from graft.api.deployed_flows import submit_with_start
-from graft.api.json_records import walk_steps
 from graft.api.protocol import Service, run_id_of, with_run_id
+from graft.api.repairs import OnStale, StaleCheck, check_question
 from graft.errors import ErrorCode, GraftError, RunConflict
-from graft.statuses import FINAL
 from graft.use_cases.operations.messages import refuse_misspelled_keys
+from graft.use_cases.repairs import retries
+from graft.use_cases.repairs.client_repairs import check_outputs
 from graft.web.problems import Problem, to_problem
 from graft.web.records import CheckKeys, ReasonRequest, StartIfAbsent
-from graft.web.routing import Route
+from graft.web.routing import Call, Route
 
 ACT: Final = "Workflows/Act"
 MAX_BULK_RUNS: Final = 200
@@ -28,6 +29,13 @@ BLOCKING_CODES: Final = (ErrorCode.KEY_HELD, ErrorCode.ALIAS_HELD)
 CLOSED_SECONDS: Final = 30.0  # for a run that has closed a signal to finish
 
 StepPath = Annotated[str, Meta(min_length=1, description="The path of a step, such as `deploy/upload[2]`.")]
+StalePolicy = Annotated[
+    OnStale,
+    Meta(description="What to do about finished steps whose files or variables have changed, as with `--stale`."),
+]
+Since = Annotated[
+    int, Meta(description="That of the inbox item that you saw. If the step has moved on, the result is a conflict.")
+]
 
 
 @frozen
@@ -39,6 +47,13 @@ class TargetRequest:
 
 
 @frozen
+class ResumeRequest:
+    """A request to continue a run."""
+
+    on_stale: StalePolicy | None = None
+
+
+@frozen
 class ResolveRequest:
     """The outcome of an uncertain step. `result` is its result, if it did take effect."""
 
@@ -46,6 +61,7 @@ class ResolveRequest:
     answer: Literal["did", "did_not"]
     result: Any = None
     reason: str = ""
+    since: Since | None = None
 
 
 @frozen
@@ -54,13 +70,14 @@ class ApproveRequest:
 
     Attributes:
         data: A value for each field of the approval's form.
-        since: That of the inbox item that the approver saw. If the step has been rerun since, the result is a conflict.
+        on_stale: With `keep`, approve although another run has overwritten an output of this one.
     """
 
     path: StepPath
     data: Any = None
     reason: str = ""
-    since: int | None = None
+    since: Since | None = None
+    on_stale: OnStale | None = None
 
 
 @frozen
@@ -70,6 +87,7 @@ class RejectRequest:
     path: StepPath
     reason: str = ""
     force: bool = False
+    since: Since | None = None
 
 
 @frozen
@@ -132,6 +150,12 @@ class BulkResult:
     failed: list[BulkFailure]
 
 
+def stale_check(call: Call, policy: OnStale | None) -> StaleCheck:
+    """Return the options of the check for stale steps, for the process that continues this request's runs."""
+    backend = call.backend
+    return StaleCheck(policy, lambda run_id: backend.changed_variables(call.caller, [run_id]), backend.reads_files)
+
+
 async def cancel_run(service: Service, run_id: str, body: TargetRequest) -> None:
     """Cancel a run or one of its steps."""
     await service.submit(operations.Cancel(run_id, body.path, body.reason))
@@ -147,9 +171,9 @@ async def unpause_run(service: Service, run_id: str, body: ReasonRequest) -> Non
     await service.submit(operations.Unpause(run_id, body.reason))
 
 
-async def resume_run(service: Service, run_id: str) -> None:
+async def resume_run(call: Call, service: Service, run_id: str, body: ResumeRequest) -> None:
     """Continue an interrupted or paused run."""
-    await service.submit(operations.Resume(run_id))
+    await retries.resume_run(service, run_id, stale_check(call, body.on_stale))
 
 
 async def choose_keys(service: Service, run_id: str, body: KeysRequest) -> None:
@@ -165,22 +189,21 @@ async def dismiss_run(service: Service, run_id: str, body: ReasonRequest) -> Non
 async def resolve_step(service: Service, run_id: str, body: ResolveRequest) -> None:
     """Record whether an uncertain step took effect."""
     result = "" if body.result is None else msgspec.json.encode(body.result).decode()
+    await check_question(service, run_id, body.path, body.since)
     await service.submit(operations.Resolve(run_id, body.path, body.answer, result, body.reason))
 
 
-async def approve_step(service: Service, run_id: str, body: ApproveRequest, request_id: str) -> None:
+async def approve_step(call: Call, service: Service, run_id: str, body: ApproveRequest, request_id: str) -> None:
     """Grant an approval."""
-    if body.since is not None:
-        view = await service.get(run_id, around=body.path, summarize=True)
-        step = next((step for step in walk_steps(view.steps) if step.path == body.path), None)
-        if step is None or (step.status not in FINAL and step.started_at != body.since):
-            message = f"{body.path} of run {run_id} no longer waits with the prompt that you saw"
-            raise RunConflict(message, hint="read the current one in the inbox")
+    if call.backend.reads_files:
+        await check_outputs(service, run_id, body.on_stale)
+    await check_question(service, run_id, body.path, body.since)
     await service.submit(operations.Approve(run_id, body.path, body.data, body.reason, request_id))
 
 
 async def reject_step(service: Service, run_id: str, body: RejectRequest, request_id: str) -> None:
     """Deny an approval, or reject the message that has parked a run (`message_path` in the inbox)."""
+    await check_question(service, run_id, body.path, body.since)
     await service.submit(operations.Reject(run_id, body.path, body.reason, request_id, body.force))
 
 

@@ -5,11 +5,12 @@ from __future__ import annotations
 from typing import Annotated, Final
 
 import trio
-from attrs import evolve, frozen
+from attrs import Factory, evolve, frozen
 from msgspec import Meta
 
 from graft.api.deployments import MAX_VERSION_NUMBER
 from graft.api.protocol import RunReader, Service
+from graft.api.repairs import StaleCheck, check_question
 from graft.errors import GraftError
 from graft.use_cases.analysis.retry_preview import RetryPreview, read_for_retry
 from graft.use_cases.analysis.run_filter import combine_filters, ended_before_filter
@@ -32,9 +33,12 @@ from graft.web.routes.operations import (
     BulkFailure,
     BulkRequest,
     BulkResult,
+    Since,
+    StalePolicy,
     StepPath,
     bulk_failure,
     for_each_run,
+    stale_check,
 )
 from graft.web.routes.runs import (
     MAX_TIMESTAMP,
@@ -66,6 +70,9 @@ TargetVersion = Annotated[
 Force = Annotated[
     bool, Meta(description="Retry an async flow although its cleanup may have reversed a step that is kept.")
 ]
+Generation = Annotated[
+    int, Meta(ge=0, description="The run's generation as you saw it. If it has moved on, the result is a conflict.")
+]
 Unsuccessful = Annotated[
     bool, Meta(description="Also select cancelled runs, and failures that are dismissed, handled or superseded.")
 ]
@@ -80,14 +87,19 @@ class RetryRequest:
     reason: str = ""
     version: TargetVersion | None = None
     force: Force = False
+    on_stale: StalePolicy | None = None
+    generation: Generation = 0
+    since: Since | None = None
 
 
 @frozen
 class BulkRetryRequest(BulkRequest):
-    """A retry of several runs independently. `version` refers to the flow of each."""
+    """A retry of several runs independently. `version` refers to the flow of each, and `generations` is by id."""
 
     version: TargetVersion | None = None
     force: Force = False
+    on_stale: StalePolicy | None = None
+    generations: dict[str, Generation] = Factory(dict)
 
 
 @frozen
@@ -148,6 +160,7 @@ class RetryMatchingRequest(RunFilters):
     reason: str = ""
     version: TargetVersion | None = None
     force: Force = False
+    on_stale: StalePolicy | None = None
 
 
 @frozen
@@ -169,22 +182,33 @@ class RetryMatchingResult:
 
 
 async def get_retry_preview(
-    call: Call, reader: RunReader, run_id: str, path: StepPath | None = None, version: TargetVersion | None = None
+    call: Call,
+    reader: RunReader,
+    run_id: str,
+    path: StepPath | None = None,
+    version: TargetVersion | None = None,
+    on_stale: StalePolicy | None = None,
 ) -> RetryPreview:
     """Show which steps a retry, or a rerun from `path`, would run again, and whether another version is current."""
-    async with open_version_files(reader) as find_stale:
-        return await _preview(call, reader, run_id, path, version, find_stale)
+    check = stale_check(call, on_stale)
+    async with open_version_files(reader, check) as find_stale:
+        return await _preview(call, reader, run_id, path, version, find_stale, check)
 
 
 async def get_bulk_retry_preview(
-    call: Call, reader: RunReader, run_id: RunIds, version: TargetVersion | None = None
+    call: Call,
+    reader: RunReader,
+    run_id: RunIds,
+    version: TargetVersion | None = None,
+    on_stale: StalePolicy | None = None,
 ) -> BulkRetryPreview:
     """Show what a retry of several runs would do."""
     items, failed = [], []
-    async with open_version_files(reader) as find_stale:
+    check = stale_check(call, on_stale)
+    async with open_version_files(reader, check) as find_stale:
         for id in dict.fromkeys(run_id):
             try:
-                items.append(RunRetryPreview(id, await _preview(call, reader, id, None, version, find_stale)))
+                items.append(RunRetryPreview(id, await _preview(call, reader, id, None, version, find_stale, check)))
             except GraftError as error:
                 failed.append(BulkFailure(id, to_problem(error), is_blocked=False))
             await trio.lowlevel.checkpoint()  # a reader in this process never yields
@@ -192,33 +216,57 @@ async def get_bulk_retry_preview(
 
 
 async def _preview(
-    call: Call, reader: RunReader, run_id: str, path: str | None, version: int | None, find_stale: FindStale
+    call: Call,
+    reader: RunReader,
+    run_id: str,
+    path: str | None,
+    version: int | None,
+    find_stale: FindStale,
+    check: StaleCheck,
 ) -> RetryPreview:
     run = await read_for_retry(reader, run_id, path)
     target = None if version is None else await find_target(reader, run, path, version, find_stale)
-    preview = await preview_on_version(reader, run, path, target)
+    preview = await preview_on_version(reader, run, path, target, check)
     return evolve(preview, changed_variables=call.backend.changed_variables(call.caller, [run.run_id]))
 
 
-async def retry_run(service: Service, run_id: str, body: RetryRequest) -> None:
+async def retry_run(call: Call, service: Service, run_id: str, body: RetryRequest) -> None:
     """Retry the unsuccessful steps of a run. With `path`, also rerun that step and those that depend on it.
 
     With `version`, the run is upgraded in the same operation, with the checks and permissions of `graft upgrade`.
     """
-    async with open_version_files(service) as find_stale:
-        await _retry(service, run_id, body, find_stale)
+    await check_question(service, run_id, body.path or "", body.since)
+    check = stale_check(call, body.on_stale)
+    async with open_version_files(service, check) as find_stale:
+        await _retry(service, run_id, body, find_stale, check)
 
 
-async def retry_runs(service: Service, body: BulkRetryRequest) -> BulkResult:
+async def retry_runs(call: Call, service: Service, body: BulkRetryRequest) -> BulkResult:
     """Retry several runs, optionally on another version."""
-    request = RetryRequest(None, body.reason, body.version, body.force)
-    async with open_version_files(service) as find_stale:
-        return await for_each_run(service, body.run_ids, lambda run_id: _retry(service, run_id, request, find_stale))
+    check = stale_check(call, body.on_stale)
+    async with open_version_files(service, check) as find_stale:
+
+        async def retry(run_id: str) -> None:
+            generation = body.generations.get(run_id, 0)
+            request = RetryRequest(None, body.reason, body.version, body.force, generation=generation)
+            await _retry(service, run_id, request, find_stale, check)
+
+        return await for_each_run(service, body.run_ids, retry)
 
 
-async def _retry(service: Service, run_id: str, request: RetryRequest, find_stale: FindStale) -> None:
+async def _retry(
+    service: Service, run_id: str, request: RetryRequest, find_stale: FindStale, check: StaleCheck
+) -> None:
     await retry_on_version(
-        service, run_id, request.path, request.reason, request.version, find_stale, force=request.force
+        service,
+        run_id,
+        request.path,
+        request.reason,
+        request.version,
+        find_stale,
+        check,
+        force=request.force,
+        generation=request.generation,
     )
 
 
@@ -251,8 +299,8 @@ async def count_retry_matching(
         queue=queue,
         error_type=error_type,
     )
-    async with open_version_files(reader) as find_stale:
-        action = retry_action("", lambda _: find_stale, unsuccessful=unsuccessful)
+    async with open_version_files(reader, StaleCheck()) as find_stale:
+        action = retry_action("", lambda _: find_stale, StaleCheck(), unsuccessful=unsuccessful)
         below = decode_cursor(cursor, RunNumber)
         with naming_parameters():
             selection = await select_runs(reader, action, filters.query(), below, COUNTED_PAGES)
@@ -261,12 +309,18 @@ async def count_retry_matching(
     return RetryMatches(len(selection.runs), groups, selection.ended_before, encode_cursor(selection.below), names)
 
 
-async def retry_matching(service: Service, body: RetryMatchingRequest) -> RetryMatchingResult:
+async def retry_matching(call: Call, service: Service, body: RetryMatchingRequest) -> RetryMatchingResult:
     """Retry the failing runs that match the filters, up to 200 at a time. It is safe to repeat a request."""
     results: list[RunResult] = []
-    async with open_version_files(service) as find_stale:
+    check = stale_check(call, body.on_stale)
+    async with open_version_files(service, check) as find_stale:
         action = retry_action(
-            body.reason, lambda _: find_stale, version=body.version, force=body.force, unsuccessful=body.unsuccessful
+            body.reason,
+            lambda _: find_stale,
+            check,
+            version=body.version,
+            force=body.force,
+            unsuccessful=body.unsuccessful,
         )
         with naming_parameters():
             query = body.query()

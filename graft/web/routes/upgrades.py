@@ -9,8 +9,10 @@ from msgspec import Meta
 
 from graft.api.deployments import MAX_VERSION_NUMBER
 from graft.api.protocol import Service
+from graft.api.validation import check_generation
 from graft.use_cases.repairs.live_upgrades import UpgradeCheck, check_live_upgrade, submit_live_upgrade
-from graft.web.routes.operations import ACT
+from graft.web.routes.operations import ACT, StalePolicy, stale_check
+from graft.web.routes.retries import Generation
 from graft.web.routing import Call, Route
 from graft.web.version_files import open_version_files
 
@@ -20,6 +22,7 @@ class UpgradeCheckRequest:
     """A request to check a deployed version, or the current one for 0."""
 
     version: Annotated[int, Meta(ge=0, le=MAX_VERSION_NUMBER)] = 0
+    on_stale: StalePolicy | None = None
 
 
 @frozen
@@ -28,6 +31,8 @@ class UpgradeRequest:
 
     version: Annotated[int, Meta(ge=1, le=MAX_VERSION_NUMBER)]
     reason: str = ""
+    on_stale: StalePolicy | None = None
+    generation: Generation = 0
 
 
 async def check_run_upgrade(call: Call, service: Service, run_id: str, body: UpgradeCheckRequest) -> UpgradeCheck:
@@ -35,19 +40,20 @@ async def check_run_upgrade(call: Call, service: Service, run_id: str, body: Upg
 
     This executes the flow's code, and needs the same permissions as the upgrade.
     """
-    async with open_version_files(service) as find_stale:
+    async with open_version_files(service, stale_check(call, body.on_stale)) as find_stale:
         check = await check_live_upgrade(service, run_id, body.version, find_stale)
     run = await service.summary(run_id)
     names = call.backend.changed_variables(call.caller, [run_id], skip_bound=not run.is_interrupted)
     return evolve(check, changed_variables=tuple(names))
 
 
-async def upgrade_run(service: Service, run_id: str, body: UpgradeRequest) -> None:
+async def upgrade_run(call: Call, service: Service, run_id: str, body: UpgradeRequest) -> None:
     """Move an unfinished async run to a deployed version, with the checks and permissions of `graft upgrade`.
 
     For an app's run, the version must be that of the current release.
     """
-    async with open_version_files(service) as find_stale:
+    check_generation(run_id, (await service.summary(run_id)).generation, body.generation)
+    async with open_version_files(service, stale_check(call, body.on_stale)) as find_stale:
         await submit_live_upgrade(service, run_id, body.version, body.reason, find_stale)
 
 

@@ -45,11 +45,11 @@ def test_results_are_not_reused_after_file_change(graft, write, edit, node, file
         assert graft("run", "flow.toml", option, "b").err.startswith(f"error: {file}, which a ")
 
 
-def test_files_written_by_run_do_not_count_as_changed(graft, write):
+def test_files_written_by_run_count_only_if_their_writer_runs_again(graft, write):
     write("v.txt", "1")
     # The pauses keep the writes clear of the steps' edges, where the clocks of the engine and of files can disagree.
     write("flow.toml", flow("run = 'sleep 0.02; uniq v.txt copy'", "run = 'echo 2 >> copy; sleep 0.02'"))
-    assert [graft("run", "flow.toml", *args).code for args in ([], ["--from", "b"], ["--from", "b"])] == [0, 0, 0]
+    assert [graft("run", "flow.toml", *args).code for args in ([], ["--from", "a"], ["--from", "b"])] == [0, 0, 2]
 
 
 @pytest.mark.parametrize(
@@ -59,7 +59,7 @@ def test_files_written_by_run_do_not_count_as_changed(graft, write):
         ("run = 'sh s.sh'\ncache = '1d'\nfor_each = [1, 2]", [], ["new", "new"], False),
         ("nodes.inner.run = 'sh s.sh'", [], {"inner": "new"}, False),
         ("run = 'sh s.sh'", ["--keep", "a"], "old", False),
-        ("run = 'sh s.sh'\neffect = 'once'", [], "old", True),
+        ("run = 'sh s.sh'\neffect = 'once'", ["--stale", "keep"], "old", True),
     ],
 )
 def test_an_upgrade_repeats_a_step_whose_script_changed(graft, write, edit, node, args, result, warns):
@@ -94,16 +94,16 @@ def delete(file):
 
 
 @pytest.mark.parametrize(
-    ("command", "file", "message"),
+    ("command", "file"),
     [
-        ("cat data/*.csv", "data/b.csv", "error: data/*.csv, which a reads, changed"),
-        ("grep -r 1 data", "data/deep/b.csv", "error: data, which a reads, changed"),
-        ("cat data/*/*.csv", "data/deep/b.csv", "error: data/*/*.csv, which a reads, changed"),
-        ("cat *.csv", "b.csv", "warning: b.csv, which a reads, no longer exists"),
-        ("wc -l b.csv", "b.csv", "warning: b.csv, which a reads, no longer exists"),
+        ("cat data/*.csv", "data/b.csv"),
+        ("grep -r 1 data", "data/deep/b.csv"),
+        ("cat data/*/*.csv", "data/deep/b.csv"),
+        ("cat *.csv", "b.csv"),
+        ("wc -l b.csv", "b.csv"),
     ],
 )
-def test_deleted_files_are_noticed(graft, write, command, file, message):
+def test_deleted_files_are_noticed(graft, write, command, file):
     write("data/a.csv", "1")
     doomed = write(file, "1")
     write("flow.toml", flow(f"run = '{command}'"))
@@ -112,8 +112,7 @@ def test_deleted_files_are_noticed(graft, write, command, file, message):
     delete(doomed)
     assert "which a reads" in graft("upgrade", "r", "--to", "flow.toml", "--plan").err
     result = graft("run", "flow.toml", "--from", "b")
-    assert message in result.err
-    assert (result.code == 0) == message.startswith("warning")
+    assert f"error: {file}, which a reads, changed" in result.err
 
 
 def test_a_file_deleted_from_a_bundled_glob_is_noticed(graft, write, tmp_path_factory):

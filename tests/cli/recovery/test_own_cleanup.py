@@ -113,12 +113,13 @@ def test_a_missing_output_repeats_an_ordinary_step_only_on_request(graft, write,
     assert ("warning: rows.tmp, which fetch writes, no longer exists" in result.err) == (rows == 3)
 
 
-def test_an_edited_output_still_reruns_the_ordinary_steps_behind_it(graft, write):
+def test_an_edited_output_reruns_the_ordinary_steps_behind_it_only_on_request(graft, write):
     write("flow.toml", NIGHTLY % "load")
     assert graft("run", "flow.toml", "--id", "r").code == 1
     write("rows.tmp", "junk")
     write("chat-is-up", "")
-    assert graft("retry", "r").code == 0
+    assert graft("retry", "r").code == 2
+    assert graft("retry", "r", "--stale", "rerun").code == 0
     assert len(lines("table.csv")) == 6
 
 

@@ -422,9 +422,9 @@ def test_reused_file_result_must_be_intact(graft: Graft, write: Any, tmp_path: P
     changed = graft("run", "flow.toml", "--from", "b")
     assert (changed.code, changed.err) == (
         2,
-        "error: the file made.txt, the result of a in run again, has changed\n"
-        "  recreate it with --from a, or reuse the result anyway with --accept-changed\n",
+        "error: made.txt, which a writes, changed after run again, whose results would be reused\n"
+        "  rerun with --from a, or reuse the results anyway with --accept-changed\n",
     )
     assert graft("run", "flow.toml", "--from", "b", "--accept-changed", "--id", "accepted").code == 0
     (tmp_path / "made.txt").unlink()
-    assert "in run accepted, no longer exists\n" in graft("run", "flow.toml", "--from", "b").err
+    assert graft("run", "flow.toml", "--from", "b").code == 2

@@ -168,10 +168,9 @@ def test_preview_reports_what_a_new_step_in_a_limited_map_reruns(graft: Graft, w
     write("flow.toml", mapped)
     assert graft("run", "flow.toml", "--id", "r").code == 0
     write("flow.toml", mapped.replace("nodes.pack", "nodes.wrap"))
-    assert graft("upgrade", "r", "--to", "flow.toml").err.splitlines()[1:3] == [
-        "  keeps: ship/label (only in the first `max_parallel` items of ship)",
-        "  runs again: last (after ship)",
-    ]
+    assert graft("upgrade", "r", "--to", "flow.toml").err.splitlines()[1] == (
+        "  runs again: ship/label (in some items or iterations), last (after ship)"
+    )
     assert recorded_lines().count("label") == 3
     assert recorded_lines().count("last") == 2
 
@@ -221,7 +220,7 @@ nodes.go = { wait = "signal", needs = ["resize"] }
         (ALBUM.replace("small", "large") + 'nodes.thumb = { run = "true" }', (), None),
     ],
 )
-def test_preview_warns_of_a_partial_map_with_advice_that_works(graft, write, flow, keep, advice):
+def test_preview_refuses_a_partial_map_with_advice_that_works(graft, write, flow, keep, advice):
     write("flow.toml", ALBUM)
     graft("run", "flow.toml", "--id", "r")
     assert graft("signal", "r", "go").code == 3
@@ -229,12 +228,12 @@ def test_preview_warns_of_a_partial_map_with_advice_that_works(graft, write, flo
     upgrade = ("upgrade", "r", "--to", "new.toml")
     preview = graft(*upgrade, *keep, "--plan")
     refused = graft(*upgrade, *keep)
-    assert (preview.code, refused.code) == (0, 2)
-    assert preview.err.partition("would fail:")[2].split() == refused.err.partition("error:")[2].split()
+    assert (preview.code, refused.code) == (2, 2)
+    assert preview.err.partition("error:")[2].split() == refused.err.partition("error:")[2].split()
     assert "images is in the middle of its items" in refused.err
     if advice is None:
         assert "keep" not in refused.err.partition("error")[2]
         return
     assert f"`--keep {advice}`" in refused.err
-    assert "would fail" not in graft(*upgrade, "--keep", advice, "--plan").err
+    assert graft(*upgrade, "--keep", advice, "--plan").code == 0
     assert graft(*upgrade, "--keep", advice).code == 3

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 import graft as sdk
+from graft.errors import RunConflict
 
 FLOW = """
 params.stage.type = "string"
@@ -39,7 +40,7 @@ def start(graft, write):
 
 @pytest.mark.parametrize(("wait", "answer"), ANSWERS, ids=["approve", "signal"])
 def test_an_answer_warns_before_it_counts_and_reruns_nothing(graft, start, monkeypatch, wait, answer):
-    monkeypatch.setenv("GRAFT_STALE", "rerun")
+    monkeypatch.setenv("GRAFT_STALE", "keep" if wait == APPROVAL else "rerun")
     start(wait, "prod", "staging", options='effect = "pure"')
     result = graft(*answer)
     assert result.code == 0
@@ -48,20 +49,16 @@ def test_an_answer_warns_before_it_counts_and_reruns_nothing(graft, start, monke
     assert Path("calls.log").read_text().split() == ["build", "build"]
 
 
-@pytest.mark.parametrize(("wait", "answer"), ANSWERS, ids=["approve", "signal"])
-def test_the_policy_to_fail_refuses_the_overwrite_of_another_run(graft, start, write, monkeypatch, wait, answer):
-    start(wait, "prod", "staging")
+def test_an_approval_is_refused_after_the_overwrite_of_another_run(graft, start, write):
+    answer = ("approve", "prod")
+    start(APPROVAL, "prod", "staging")
     write("app.src", "An edited input does not hide the overwrite.")
-    monkeypatch.setenv("GRAFT_STALE", "fail")
     result = graft(*answer)
     assert result.code == 2
     assert "run staging has overwritten bundle.txt" in result.err
-    monkeypatch.delenv("GRAFT_STALE")
-    assert graft("resume", "prod").code == 3
     assert "`graft cancel prod` and then `graft retry prod --from build`" in result.err
     graft("cancel", "prod")
     assert graft("retry", "prod", "--from", "build").code == 3
-    monkeypatch.setenv("GRAFT_STALE", "fail")
     assert graft(*answer).code == 0
     assert "prod" in Path("deployed.txt").read_text()
 
@@ -83,13 +80,14 @@ def test_a_rejection_is_never_refused(graft, start, monkeypatch):
 
 
 @pytest.mark.parametrize("wait", [APPROVAL, SIGNAL], ids=["approve", "signal"])
-def test_an_answer_from_python_warns(start, capsys, monkeypatch, wait):
-    monkeypatch.setenv("GRAFT_STALE", "fail")
+def test_an_answer_from_python_warns(start, capsys, wait):
     start(wait, "prod", "staging")
     try:
         run = sdk.get_run("prod")
         if wait == APPROVAL:
-            run.approve()
+            with pytest.raises(RunConflict, match="run staging has overwritten"):
+                run.approve()
+            run.approve(on_stale="keep")
         else:
             run.signal("review")
         assert STALE in capsys.readouterr().err
@@ -106,10 +104,13 @@ def original(graft, write, tmp_path, monkeypatch):
     return directory
 
 
-def test_a_retry_in_a_copy_names_the_original(graft, original, tmp_path, monkeypatch):
+def test_a_retry_in_a_copy_does_not_work_in_the_original_unasked(graft, original, tmp_path, monkeypatch):
     monkeypatch.chdir(shutil.copytree(original, tmp_path / "copy", symlinks=True))
-    for options in (["--plan"], [], []):
-        assert graft("retry", "ci", *options).err.count(f"works in the original, {original}") == 1
+    for accepted, code in (("", 2), ("1", 1)):
+        monkeypatch.setenv("GRAFT_ACCEPT_ENVIRONMENT", accepted)
+        preview, result = graft("retry", "ci", "--plan"), graft("retry", "ci")
+        assert (preview.code == 2, result.code) == (code == 2, code)
+        assert f"works in the original, {original}" in result.err
 
 
 def test_a_retry_from_elsewhere_or_with_moved_data_is_no_copy(graft, original, tmp_path, monkeypatch):

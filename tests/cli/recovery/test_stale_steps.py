@@ -34,9 +34,9 @@ def fix_after_failure(graft, write, build="", test="", extra=""):
         (CACHED, [], "fixed"),
         (', effect = "pure"', [], "fixed"),
         (CACHED, ["--stale", "keep"], "buggy"),
-        ("", ["-q"], "buggy"),
+        ("", ["-q", "--stale", "keep"], "buggy"),
         ("", ["--stale", "rerun"], "fixed"),
-        (', effect = "once"', ["--stale", "rerun"], "buggy"),
+        (', effect = "once"', ["--stale", "keep"], "buggy"),
     ],
 )
 def test_a_retry_reruns_or_names_a_stale_step(graft, write, build, options, released):
@@ -46,13 +46,57 @@ def test_a_retry_reruns_or_names_a_stale_step(graft, write, build, options, rele
     assert (KEPT in result.err) == (released == "buggy")
 
 
-def test_a_retry_warns_under_json(graft, write):
+@pytest.mark.parametrize(
+    ("build", "options", "remedy"),
+    [
+        ("", ["--json"], "`--stale rerun`"),
+        ("", ["--plan"], "`--stale rerun`"),
+        (', effect = "once"', ["--stale", "rerun"], "`graft retry ci --from build`"),
+    ],
+)
+def test_a_retry_stops_before_it_keeps_or_repeats_an_effect(graft, write, build, options, remedy):
+    fix_after_failure(graft, write, build)
+    result = graft("retry", "ci", *options)
+    assert (result.code, remedy in result.err, Path("app.bin").read_text()) == (2, True, "buggy")
+
+
+def test_a_bulk_retry_lists_the_runs_that_it_refuses(graft, write):
     fix_after_failure(graft, write)
-    assert KEPT in graft("retry", "ci", "--json").err
+    for option in ("--plan", "--yes"):
+        result = graft("retry", "--all", option)
+        assert (result.code, "run ci has stale steps" in result.err) == (1, True)
 
 
-@pytest.mark.parametrize(("answer", "released"), [("y", "fixed"), ("", "buggy")])
-def test_a_retry_in_a_terminal_asks(graft, write, monkeypatch, answer, released):
+@pytest.mark.parametrize(("name", "code"), [("TARGET", 2), ("API_TOKEN", 0)])
+def test_a_variable_that_a_kept_step_names_counts_unless_the_cache_ignores_it(graft, write, monkeypatch, name, code):
+    write("flow.toml", f"nodes.a.run = 'test -n \"${name}\"'\nnodes.b = {{ needs = ['a'], run = 'test -e ok' }}")
+    monkeypatch.setenv(name, "old")
+    assert graft("run", "flow.toml", "--id", "r").code == 1
+    monkeypatch.setenv(name, "new")
+    write("ok", "")
+    assert graft("retry", "r").code == code
+
+
+@pytest.mark.parametrize(("command", "code"), [("cat rows | wc -l", 2), ("true", 0)])
+def test_a_deleted_output_counts_only_if_a_remaining_step_names_it(graft, write, command, code):
+    nodes = "nodes.a.run = 'echo 1 > rows'\nnodes.b = { needs = ['a'], run = 'test -e ok' }"
+    write("flow.toml", nodes + f"\nnodes.c = {{ needs = ['b'], run = '{command}' }}")
+    assert graft("run", "flow.toml", "--id", "r").code == 1
+    os.remove("rows")
+    write("ok", "")
+    assert graft("retry", "r").code == code
+
+
+def test_the_partial_work_of_the_failed_step_stops_no_retry(graft, write):
+    second = "cat rows; sed -i s/1/2/ rows; test -e ok"
+    write("flow.toml", f"nodes.a.run = 'echo 1 > rows'\nnodes.b = {{ needs = ['a'], run = '{second}' }}")
+    assert graft("run", "flow.toml", "--id", "r").code == 1
+    write("ok", "")
+    assert graft("retry", "r").code == 0
+
+
+@pytest.mark.parametrize(("answer", "out"), [("r", '{"released": "fixed"}'), ("k", '{"released": "buggy"}'), ("", "")])
+def test_a_retry_in_a_terminal_asks(graft, write, monkeypatch, answer, out):
     async def read_line(prompt):
         prompts.append(prompt)
         return answer
@@ -62,8 +106,8 @@ def test_a_retry_in_a_terminal_asks(graft, write, monkeypatch, answer, released)
     monkeypatch.delenv("CI", raising=False)
     monkeypatch.setattr("graft.cli.approval_prompt.can_prompt", lambda: True)
     monkeypatch.setattr("graft.cli.approval_prompt._read_line", read_line)
-    assert json.loads(graft("retry", "ci").out) == {"released": released}
-    assert prompts == ["Run build again, with everything that followed? [y/N] "]
+    assert graft("retry", "ci").out.strip() == out
+    assert prompts == ["Rerun build with everything that followed, or keep the results? r, k, or Enter to stop: "]
 
 
 def test_stale_fail_changes_nothing(graft, write, monkeypatch):
@@ -75,10 +119,10 @@ def test_stale_fail_changes_nothing(graft, write, monkeypatch):
     assert Path("app.bin").read_text() == "buggy"
 
 
-def test_a_step_upstream_of_a_finished_effect_is_kept(graft, write):
+def test_a_step_upstream_of_a_finished_effect_is_not_rerun(graft, write):
     upload = 'nodes.upload = { needs = ["build"], run = "echo x >> uploads", effect = "once" }'
     fix_after_failure(graft, write, CACHED, extra=upload)
-    assert KEPT in graft("retry", "ci", "--stale", "rerun").err
+    assert "use `graft retry ci --from build`" in graft("retry", "ci", "--stale", "rerun").err
     assert Path("uploads").read_text() == "x\n"
 
 
@@ -96,15 +140,25 @@ def test_run_retry_follows_the_same_rules(graft, write, tmp_path):
     assert run.result() == {"released": "fixed"}
 
 
-def test_continuing_an_interrupted_run_warns(graft, write):
+def test_continuing_an_interrupted_run_stops_but_an_answer_only_warns(graft, write):
     write("flow.toml", 'nodes.build.run = "cat app.src"\nnodes.ok = { needs = ["build"], wait = "approval" }')
     write("app.src", "buggy")
     assert graft("run", "flow.toml", "--id", "ci").code == 3
     assert "warning" not in graft("resume", "ci").err
     write("app.src", "fixed")
-    assert graft("resume", "ci", "--stale", "fail").code == 2
-    for command in (["resume", "ci", "-q"], ["run", "flow.toml", "--id", "ci"], ["approve", "ci/ok"]):
-        assert KEPT in graft(*command).err
+    for command in (["resume", "ci", "--plan"], ["resume", "ci"], ["run", "flow.toml", "--id", "ci"]):
+        assert graft(*command).code == 2
+    assert KEPT in graft("resume", "ci", "--stale", "keep").err
+    assert KEPT in graft("approve", "ci/ok").err
+
+
+def test_a_resume_reruns_a_cached_step(graft, write):
+    build = 'nodes.build = { run = "cp app.src app.bin", cache = "1d" }'
+    write("flow.toml", build + '\nnodes.ok = { needs = ["build"], wait = "approval" }')
+    write("app.src", "buggy")
+    assert graft("run", "flow.toml", "--id", "ci").code == 3
+    write("app.src", "fixed")
+    assert (graft("resume", "ci").code, Path("app.bin").read_text()) == (3, "fixed")
 
 
 SAMPLES = """
@@ -144,7 +198,7 @@ def test_a_file_that_a_run_with_other_params_has_overwritten(graft, write):
     assert graft("run", "flow.toml", "--region", "us").code == 0
     for option in ("--from", "--only"):
         result = graft("run", "flow.toml", "-q", "--region", "eu", option, "report")
-        assert "warning: rows.csv, which extract writes, has changed" in result.err
+        assert "error: rows.csv, which extract writes, changed" in result.err
     assert json.loads(graft("retry", "eu").out) == {"report": "eu"}
 
 
@@ -164,9 +218,10 @@ def test_only_checks_all_ancestors_even_after_their_run_is_gone(graft, write, fi
     write("app.src", "buggy")
     assert graft("run", "flow.toml", "--id", "first").code == 0
     write(file, text)
-    assert f"warning: {subject} has changed" in graft("run", "flow.toml", "--only", "release").err
+    assert f"error: {subject} changed" in graft("run", "flow.toml", "--only", "release").err
+    assert graft("run", "flow.toml", "--only", "release", "--accept-changed").code == 0
     assert graft("rm", "first").code == 0
-    assert f"warning: {subject} has changed" in graft("run", "flow.toml", "--only", "release").err
+    assert f"error: {subject} changed" in graft("run", "flow.toml", "--only", "release").err
     write("flow.toml", CHAIN % "cat")
     write("app.src", "buggy")
     assert "warning" not in graft("run", "flow.toml", "--only", "release").err
@@ -189,7 +244,7 @@ def test_an_excluded_step_that_a_stale_one_starts_is_not_reported_as_kept(graft,
     assert graft("run", "flow.toml", "--only", "report", "--id", "r").code == 1
     for name in ("rows", "rules", "ok"):
         write(name, "b")
-    result = graft(*command)
+    result = graft(*command, "--stale", "rerun")
     assert json.loads(result.out) == {"report": "bb"}
     assert "is kept" not in result.err
 
@@ -220,7 +275,7 @@ def test_the_runs_own_work_makes_nothing_stale(graft, write, second):
     assert graft("run", "flow.toml", "--id", "r").code == 1
     assert "warning" not in graft("retry", "r", "--plan").err
     event = "changed" if Path("tmp").exists() else "removed"
-    assert f"warning: tmp, which a writes, was then {event} by b" in graft("retry", "r", "--from", "b", "--plan").err
+    assert f"tmp, which a writes, was then {event} by b" in graft("retry", "r", "--from", "b", "--plan").err
 
 
 def test_the_reader_of_a_file_that_the_run_only_appended_to_is_stale(graft, write):
@@ -229,7 +284,7 @@ def test_the_reader_of_a_file_that_the_run_only_appended_to_is_stale(graft, writ
     assert graft("run", "flow.toml", "--id", "r").code == 1
     assert "warning" not in graft("retry", "r", "--plan").err
     write("rows", "edited")
-    assert "warning: rows, which b reads, has changed" in graft("retry", "r", "--plan").err
+    assert "stale steps: rows, which b reads, has changed" in graft("retry", "r", "--plan").err
 
 
 def test_the_reader_of_an_overwritten_file_keeps_its_right_result(graft, write):
@@ -238,7 +293,7 @@ def test_the_reader_of_an_overwritten_file_keeps_its_right_result(graft, write):
     assert graft("run", "flow.toml", "--id", "r").code == 1
     write("tmp", "wrong")
     write("ok", "")
-    result = graft("retry", "r")
+    result = graft("retry", "r", "--stale", "keep")
     assert json.loads(result.out) == {"b": "right"}
     assert "warning: tmp, which a writes, has changed" in result.err
 
@@ -253,7 +308,7 @@ def test_a_new_file_in_a_directory_counts_whatever_its_size(graft, write, monkey
     assert graft("run", "flow.toml", "--id", "r").code == 1
     assert "warning" not in graft("retry", "r", "--plan").err
     write("data/3", "1")
-    assert f"warning: {'data' if limit else 'data/3'}, which a reads, has" in graft("retry", "r", "--plan").err
+    assert f"stale steps: {'data' if limit else 'data/3'}, which a reads, has" in graft("retry", "r", "--plan").err
 
 
 def test_a_function_writes_the_new_files_that_it_returns(graft, write):
@@ -271,7 +326,7 @@ def test_a_function_writes_the_new_files_that_it_returns(graft, write):
     write("found.txt", "new")
     assert "warning" not in graft("retry", "r", "--plan").err
     write("made.txt", "junk")
-    assert "warning: made.txt, which a writes, has changed" in graft("retry", "r", "--plan").err
+    assert "stale steps: made.txt, which a writes, has changed" in graft("retry", "r", "--plan").err
 
 
 def test_the_cache_tracks_every_file_of_a_shell_array(graft, write):
@@ -283,15 +338,14 @@ def test_the_cache_tracks_every_file_of_a_shell_array(graft, write):
         assert json.loads(graft("run", "flow.toml").out) == {"a": text}
 
 
-def test_a_touched_input_is_not_refused_because_of_a_changed_output(graft, write):
+def test_only_refuses_a_changed_output_but_not_a_touched_input(graft, write):
     write("flow.toml", "nodes.a.run = 'cat source > made'\nnodes.b = { needs = ['a'], run = 'true' }")
     write("source", "1")
     assert graft("run", "flow.toml").code == 0
-    write("made", "junk")
     os.utime("source", (2e9, 2e9))
-    result = graft("run", "flow.toml", "--only", "b")
-    assert result.code == 0
-    assert "made, which a writes, has changed, but the earlier result is kept; `--up-to b` recomputes it" in result.err
+    assert graft("run", "flow.toml", "--only", "b").code == 0
+    write("made", "junk")
+    assert "error: made, which a writes, changed" in graft("run", "flow.toml", "--only", "b").err
 
 
 def test_no_secret_is_recorded_as_the_name_of_a_missing_file(graft, write, monkeypatch):

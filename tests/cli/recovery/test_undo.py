@@ -92,7 +92,8 @@ def test_retry_plan_lists_nested_steps(graft: Graft, write: Any) -> None:
     """
     write("flow.toml", text)
     graft("run", "flow.toml", "--id", "r")
-    assert "\n    in m: m[0]/book, m[0]/pay, m[1]/book, m[1]/pay\n" in graft("retry", "r", "--plan").err
+    # An item beyond `max_parallel` starts again as a whole.
+    assert "\n    in m: m[0]/book, m[0]/pay, m[1]\n" in graft("retry", "r", "--plan").err
 
 
 def test_retry_accepts_step_as_path_argument_or_option(graft: Graft, write: Any) -> None:

@@ -59,7 +59,7 @@ POLL_SECONDS = 0.05
 PARKED_POLL_SECONDS = 1.0
 
 
-def _stale_check(location: Location, *, may_refuse: bool) -> Check:
+def _stale_check(location: Location, *, is_approval: bool) -> Check:
     """Return a check for stale steps that passes only once, since a repeated response may have counted already."""
     from graft.cli.session import check_before_answer
 
@@ -68,7 +68,7 @@ def _stale_check(location: Location, *, may_refuse: bool) -> Check:
     async def check(engine: Service, run_id: str) -> None:
         nonlocal has_passed
         if not has_passed:
-            await check_before_answer(engine, run_id, location.flags, may_refuse=may_refuse)
+            await check_before_answer(engine, run_id, location.flags, is_approval=is_approval)
             has_passed = True
 
     return check
@@ -81,7 +81,7 @@ def submit_response(
     no_wait: bool,
     as_json: bool,
     signal: Signal | None = None,
-    may_refuse: bool = True,
+    is_approval: bool = False,
 ) -> int:
     """Submit a response. If the run is interrupted, resume it here and return its exit code.
 
@@ -90,7 +90,7 @@ def submit_response(
     from graft.cli.session import attach_to_run, run_with_service
 
     id, answered = secrets.token_hex(8), list[str]()  # holds the run id once the response is accepted
-    check = _stale_check(location, may_refuse=may_refuse)
+    check = _stale_check(location, is_approval=is_approval)
 
     async def body(engine: Service) -> int:
         since = None
@@ -219,7 +219,7 @@ def approve(
     """
     values = dict(map(_field, fields))
     answer = approval_responder(partial(Approve, data=values or None, reason=reason), "approved", run, step_name)
-    return submit_response(answer, location, no_wait=no_wait, as_json=as_json)
+    return submit_response(answer, location, no_wait=no_wait, as_json=as_json, is_approval=True)
 
 
 def _field(text: str) -> tuple[str, str]:
@@ -247,7 +247,7 @@ def reject(
     STEP and interrupted runs are handled as in `graft approve`.
     """
     answer = approval_responder(partial(Reject, reason=reason, force=force), "rejected", run, step_name)
-    return submit_response(answer, location, no_wait=no_wait, as_json=as_json, may_refuse=False)
+    return submit_response(answer, location, no_wait=no_wait, as_json=as_json)
 
 
 @click.command("signal")
@@ -322,7 +322,7 @@ def request(
         raise UsageError("--timeout must be greater than zero")
     operation = Request(run, name, _read(content, "request"), id or secrets.token_hex(8))
     start = _start(flow, params)
-    check = _stale_check(location, may_refuse=False)
+    check = _stale_check(location, is_approval=False)
 
     async def body(engine: Service) -> int:
         run_id = await _send(engine, operation, start, check)

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import os
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -13,13 +12,13 @@ from typing import TYPE_CHECKING
 import click
 
 from graft.api import exit_codes
-from graft.api.operations import Resume
+from graft.api.operations import Resume, Retry
 from graft.api.protocol import last_event
 from graft.cli.options.common import SingleUseOption, reason_option
 from graft.cli.options.location import location_options
 from graft.cli.options.run_filters import Selector, ended_before_option, reject_bulk_options, selector_options
 from graft.cli.options.runs import StepName, continuing_options, force_option, run_argument, stale_option
-from graft.cli.options.verbosity import Verbosity, is_ci, verbosity_options
+from graft.cli.options.verbosity import Verbosity, verbosity_options
 from graft.cli.read_session import read
 from graft.cli.render.terminal import note, warn
 from graft.errors import UnknownRun, UsageError
@@ -38,9 +37,8 @@ from graft.use_cases.repairs.retries import FindStale, PreparedRetry, VersionFil
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader, Service
+    from graft.api.repairs import OnStale
     from graft.api.runs import RunSummary
-    from graft.use_cases.analysis.changes import FileChange
-    from graft.use_cases.analysis.stale_steps import Policy
 
 
 @click.command("resume")
@@ -51,7 +49,7 @@ if TYPE_CHECKING:
 @location_options
 def resume(
     run: str | None,
-    stale: Policy,
+    stale: OnStale | None,
     plan_only: bool,
     no_wait: bool,
     as_json: bool,
@@ -61,8 +59,7 @@ def resume(
     """Continue an interrupted run (default: the newest) and wait for it to finish.
 
     Finished steps are not repeated. Attempts that were lost with the process restart, and do not count against the
-    retry limit. A finished step whose files have changed is named in a warning, or refused with `--stale fail`.
-    Exit codes and Ctrl-C work as in `graft run`.
+    retry limit. Stale steps are treated as in `graft retry`. Exit codes and Ctrl-C work as in `graft run`.
 
     The interrupted runs that it has started or waits for are resumed too. If it has finished, the command waits for
     the runs that it started instead.
@@ -72,10 +69,9 @@ def resume(
     """
     with Interrupts() as interrupts:
         if plan_only:
-            for line in read(location, lambda source: _preview(source, run, stale, location)):
-                note(line)
+            read(location, lambda source: _preview(source, run, stale, location))
             return exit_codes.SUCCEEDED
-        from graft.cli.session import attach_to_run, resume_other_runs, run_with_service, warn_of_stale_steps
+        from graft.cli.session import attach_to_run, resume_other_runs, run_with_service, settle_stale_steps
 
         chosen: list[str] = []
 
@@ -95,9 +91,10 @@ def resume(
             if view.paused == MANUAL and not is_first:
                 pass  # it was paused while this command waited
             elif view.status not in FINAL and view.paused:
-                await warn_of_stale_steps(engine, view.run_id, stale, location.flags)
-                verbosity.announce(describe_resume(view))
                 since = await last_event(engine, view.run_id)
+                if is_first:  # A run that only changes its owner is not held up.
+                    await settle_stale_steps(engine, view.run_id, location, stale, may_ask=not as_json)
+                verbosity.announce(describe_resume(await engine.get(view.run_id)))
                 await engine.submit(Resume(view.run_id))
             elif view.status not in FINAL:
                 watch = f"graft events {view.run_id} -f{location.flags}"
@@ -131,20 +128,24 @@ async def _follow_started(
     return next(filter(None, codes.values()), exit_codes.SUCCEEDED)
 
 
-async def _preview(source: RunReader, run: str | None, policy: Policy, location: Location) -> list[str]:
-    from graft.use_cases.analysis.stale_steps import retry_warnings, stale_in_resume
-    from graft.use_cases.run_environment.checks import preview_warnings
+async def _preview(source: RunReader, run: str | None, policy: OnStale | None, location: Location) -> None:
+    """Describe a resume, and raise the error with which it would be refused."""
+    from graft.use_cases.analysis.stale_steps import describe_changes, retry_warnings, stale_in_resume
+    from graft.use_cases.run_environment.checks import preview_warnings, stale_check
 
     view = await source.get(await choose_run_to_resume(source, run, note))
     lines = [] if view.status in FINAL else describe_resume(view)
-    changes = await stale_in_resume(source, view.run_id, policy)
-    lines += (f"warning: {text}" for text in retry_warnings(changes, view.run_id, location.flags))
+    stale = await stale_in_resume(source, view.run_id, stale_check(location, policy if view.paused else "keep"))
+    lines += (f"  stale, so it runs again: {text}" for text in describe_changes(stale.rerun))
+    lines += (f"warning: {text}" for text in retry_warnings(stale.kept, view.run_id, location.flags))
     if view.status not in FINAL:
         lines += (f"warning: {text}" for text in await preview_warnings(source, location, view.run_id, "resume"))
     descendants = await RelatedRuns(source).descendants([view.run_id], view.started_at)
     if started := [other.run_id for other in descendants if other.is_interrupted]:
         lines.append(f"resume the runs that {view.run_id} started: {join_names(started)}")
-    return lines
+    for line in lines:
+        note(line)
+    stale.check(view.run_id)
 
 
 @click.command("retry")
@@ -181,7 +182,7 @@ def retry(
     upgrade: bool,
     selector: Selector,
     unsuccessful: bool,
-    stale: Policy,
+    stale: OnStale | None,
     force: bool,
     reason: str,
     plan_only: bool,
@@ -196,9 +197,9 @@ def retry(
     unfinished run, only steps that gave up can be retried. The run keeps its version unless you pass --upgrade; `graft
     upgrade` moves it to a flow file. Exit codes and Ctrl-C work as in `graft run`.
 
-    A successful step whose files have changed is stale. It runs again if it is cached or pure. Otherwise a terminal
-    asks, and elsewhere the step is kept with a warning, unless --stale decides. Only --from reruns a step that is
-    `once`, has an undo, or precedes such a finished step.
+    A successful step whose files or variables have changed is stale. It runs again if that repeats only cached and
+    pure steps. Otherwise a terminal asks, and elsewhere the retry stops unless --stale decides. Only --from repeats a
+    step that is `once` or has an undo.
 
     A failed run that RUN has started is retried too, when RUN awaits its result again.
 
@@ -231,18 +232,21 @@ def retry(
         if from_node is not None or failed:
             raise UsageError(f"the step is already given as {step}", hint="omit --from and --failed")
         from_node = step
-    prepare = partial(prepare_retry, run=run, step=from_node, upgrade=upgrade, flags=location.flags, policy=stale)
+    from graft.use_cases.run_environment.checks import preview_warnings, stale_check
+
+    check = stale_check(location, stale)
+    prepare = partial(prepare_retry, run=run, step=from_node, upgrade=upgrade, flags=location.flags, check=check)
     with Interrupts() as interrupts:
         if plan_only:
-            from graft.use_cases.run_environment.checks import preview_warnings
-
             preview = read(location, prepare)
             for line in preview.description:
                 note(line)
-            _print_warnings(preview, preview.stale.kept, location.flags)
+            _print_warnings(preview, location.flags)
             for text in read(location, lambda source: preview_warnings(source, location, preview.run_id, "retry")):
                 warn(text)
+            preview.check(force=force)
             return exit_codes.SUCCEEDED
+        from graft.cli.approval_prompt import ask_about_stale_steps
         from graft.cli.session import attach_to_run, resume_if_interrupted, run_with_service
 
         opened: list[PreparedRetry] = []  # holds the retry once it is accepted
@@ -251,14 +255,14 @@ def retry(
             since: int | None = None
             if not opened:
                 prepared = await prepare(engine)
-                if stale is None and not as_json and await _wants_rerun(prepared.stale.optional):
-                    prepared = await prepare(engine, run=prepared.run_id, policy="rerun")
+                request = Retry(prepared.run_id, prepared.path, reason, force, generation=prepared.generation)
+                if stale is None and not as_json and (choice := await ask_about_stale_steps(prepared.stale)):
+                    prepared = await prepare(engine, run=prepared.run_id, check=stale_check(location, choice))
+                prepared.stale.check(prepared.run_id)
                 verbosity.announce(prepared.description)
                 since = await last_event(engine, prepared.run_id)
-                ignored = await submit_retry(
-                    engine, prepared.run_id, prepared.path, reason, prepared.target, force=force, stale=prepared.stale
-                )
-                _print_warnings(prepared, [*prepared.stale.kept, *ignored], location.flags)
+                await submit_retry(engine, request, prepared.stale, prepared.target)
+                _print_warnings(prepared, location.flags)
                 opened.append(prepared)
             else:
                 await resume_if_interrupted(engine, opened[0].run_id)
@@ -287,7 +291,7 @@ def _retry_matching(
     selector: Selector,
     reason: str,
     location: Location,
-    policy: Policy,
+    policy: OnStale | None,
     *,
     upgrade: bool,
     force: bool,
@@ -297,7 +301,9 @@ def _retry_matching(
 ) -> int:
     from graft.cli.bulk import act_on_matching
     from graft.use_cases.bulk.actions import retry_action
+    from graft.use_cases.run_environment.checks import stale_check
 
+    check = stale_check(location, policy)
     if_empty = ""
     if not (unsuccessful or selector.waiting):
         if_empty = (
@@ -305,19 +311,19 @@ def _retry_matching(
             "and --waiting selects unfinished ones"
         )
     with TemporaryDirectory(prefix="graft-") as scratch:
-        files: dict[Service, VersionFiles] = {}  # A new connection is a new service.
+        files: dict[RunReader, VersionFiles] = {}  # A new connection is a new service.
 
-        def find_stale(service: Service) -> FindStale:
+        def find_stale(service: RunReader) -> FindStale:
             if service not in files:
-                files[service] = VersionFiles(service, Path(scratch), may_import=True, policy=policy)
+                files[service] = VersionFiles(service, Path(scratch), check, may_import=True)
             return files[service].find_stale
 
         action = retry_action(
             reason,
             find_stale,
+            check,
             version=0 if upgrade else None,
             force=force,
-            policy=policy,
             unsuccessful=unsuccessful,
             live=selector.waiting,
             flags=location.flags,
@@ -325,23 +331,10 @@ def _retry_matching(
         return act_on_matching(action, selector, location, as_json=as_json, plan_only=plan_only, if_empty=if_empty)
 
 
-async def _wants_rerun(changes: Sequence[FileChange]) -> bool:
-    """Ask whether to rerun stale steps, if there are any and a user is at the terminal."""
-    from graft.cli.approval_prompt import can_prompt, confirm
-    from graft.use_cases.analysis.stale_steps import describe_changes
-
-    if not changes or not can_prompt() or is_ci(os.environ):
-        return False
-    for text in describe_changes(changes):
-        note(text)
-    steps = join_names([change.step for change in changes])
-    return await confirm(f"Run {steps} again, with everything that followed?")
-
-
-def _print_warnings(retry: PreparedRetry, changes: Sequence[FileChange], flags: str) -> None:
+def _print_warnings(retry: PreparedRetry, flags: str) -> None:
     from graft.use_cases.analysis.stale_steps import retry_warnings
 
-    for text in retry_warnings(changes, retry.run_id, flags):
+    for text in retry_warnings(retry.stale.kept, retry.run_id, flags):
         warn(text)
     for text in retry.warnings:
         warn(text)

@@ -75,7 +75,7 @@ class Inspector:
         if isinstance(query, SampleQuery):
             return await sample_events(state, query.limit, pacer)
         if isinstance(query, RetryQuery):
-            return await joint_retry_effect(state, query.path, self._checkpoint)
+            return await joint_retry_effect(state, query, self._checkpoint)
         if isinstance(query, RequestQuery):
             return await find_requests(state, query, pacer)
         if isinstance(query, StartedQuery):

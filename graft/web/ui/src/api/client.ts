@@ -58,6 +58,7 @@ export async function unwrap<T>(call: Promise<{ data?: T; error?: unknown; respo
     response.status,
     describeProblem(problem) || `The server responded with status ${response.status}.`,
     new Map(problem.errors?.map(({ field, detail }) => [control(field), detail])),
+    problem.code,
   );
 }
 

@@ -17,6 +17,7 @@ export class ApiError extends FormError {
     readonly status: number,
     message: string,
     fields?: ReadonlyMap<string, string>,
+    readonly code?: string,
   ) {
     super(message, fields);
   }

@@ -12,9 +12,17 @@ import { subjectOf } from "./subject";
 /** The ways to respond to a waiting step. The remedies for a parked run are in the header of its page. */
 export function ResponseButtons({ item, small }: { item: Schemas["InboxItem"]; small?: boolean }) {
   const [open, setOpen] = useState<"approve" | "reject" | "resolve" | "retry">();
+  // A dialog answers the question that it was opened on, although the inbox may have moved on to the next.
+  const [seen, setSeen] = useState(item);
   const isOnRunPage = useLocation().pathname.startsWith("/run/");
   if (!useCanWrite()) return null;
-  const opens = (dialog: typeof open) => ({ small, onClick: () => setOpen(dialog) });
+  const opens = (dialog: typeof open) => ({
+    small,
+    onClick() {
+      setSeen(item);
+      setOpen(dialog);
+    },
+  });
   const onClose = () => setOpen(undefined);
   return (
     <div className="inbox-actions row">
@@ -65,10 +73,10 @@ export function ResponseButtons({ item, small }: { item: Schemas["InboxItem"]; s
           <CopyButton text={item.address} label="Copy the webhook URL" />
         </>
       )}
-      {open === "approve" && <ApproveDialog item={item} onClose={onClose} />}
-      {open === "reject" && <RejectDialog item={item} onClose={onClose} />}
-      {open === "resolve" && <ResolveDialog item={item} onClose={onClose} />}
-      {open === "retry" && <RetryDialog runId={item.run_id} path={item.path} onClose={onClose} />}
+      {open === "approve" && <ApproveDialog item={seen} onClose={onClose} />}
+      {open === "reject" && <RejectDialog item={seen} onClose={onClose} />}
+      {open === "resolve" && <ResolveDialog item={seen} onClose={onClose} />}
+      {open === "retry" && <RetryDialog runId={seen.run_id} path={seen.path} since={seen.since} onClose={onClose} />}
     </div>
   );
 }

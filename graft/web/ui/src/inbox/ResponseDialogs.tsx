@@ -77,7 +77,12 @@ export function RejectDialog({ item, onClose }: Props) {
       success={`Rejected ${path}`}
       onClose={onClose}
       action={(form) =>
-        unwrap(api.POST("/api/v1/runs/{run_id}/reject", { ...request, body: { path, reason: readReason(form) } }))
+        unwrap(
+          api.POST("/api/v1/runs/{run_id}/reject", {
+            ...request,
+            body: { path, since: item.since, reason: readReason(form) },
+          }),
+        )
       }
     >
       <Prompt item={item} />
@@ -99,7 +104,13 @@ export function ResolveDialog({ item, onClose }: Props) {
   const request = useRunRequest(runId);
   const [answer, setAnswer] = useState<"did" | "did_not">();
   async function resolve(form: FormData) {
-    const body = { path, answer: answer!, result: readJson(form, "Result"), reason: readReason(form) };
+    const body = {
+      path,
+      since: item.since,
+      answer: answer!,
+      result: readJson(form, "Result"),
+      reason: readReason(form),
+    };
     await unwrap(api.POST("/api/v1/runs/{run_id}/resolve", { ...request, body }));
   }
   return (

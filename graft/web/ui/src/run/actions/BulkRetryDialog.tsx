@@ -4,7 +4,15 @@ import { api, describeProblem, type Schemas, unwrap, useIdempotencyKey } from ".
 import { ActionDialog, Badge, Loading, Notice } from "../../components";
 import { plural } from "../../lib/format";
 import { readReason, ReasonField } from "./forms";
-import { canUpgrade, ONCE, type Preview, RetryEffects, upgradesByDefault, VersionChoice } from "./RetryPreview";
+import {
+  canUpgrade,
+  ONCE,
+  type Preview,
+  Refusal,
+  RetryEffects,
+  upgradesByDefault,
+  VersionChoice,
+} from "./RetryPreview";
 
 type Item = { run_id: string; preview?: Preview; error?: Schemas["Problem"] };
 type Result = Schemas["BulkResult"];
@@ -56,6 +64,13 @@ function Group({ items }: { items: Item[] }) {
         </p>
       </div>
       {preview && <RetryEffects preview={preview} />}
+      {preview?.refusal && <Refusal text={preview.refusal} />}
+      {!!preview?.stale.length && (
+        <Notice tone="danger">
+          <strong>Skipped, because steps are stale:</strong> {preview.stale.join("; ")}. Retry each of these runs from
+          its own page.
+        </Notice>
+      )}
       {error && <Notice tone="danger">{describeProblem(error)}</Notice>}
     </section>
   );
@@ -92,7 +107,8 @@ export function BulkRetryDialog({ ids, ...handlers }: Props) {
   async function retry(batch: Item[], reason: string, round: number) {
     const result: Result = { succeeded: [], failed: [] };
     for (const [version, group] of groupBy(batch, versionFor)) {
-      const body = { run_ids: group.map((item) => item.run_id), version, reason };
+      const generations = Object.fromEntries(group.map((item) => [item.run_id, item.preview?.current_generation ?? 0]));
+      const body = { run_ids: group.map((item) => item.run_id), version, generations, reason };
       const headers = { "Idempotency-Key": `${key}-${round}-${version}` };
       const { succeeded, failed } = await unwrap(api.POST("/api/v1/bulk/retry", { headers, body }));
       result.succeeded.push(...succeeded);
@@ -125,7 +141,8 @@ export function BulkRetryDialog({ ids, ...handlers }: Props) {
   const label = `Retry ${plural(ids.length, "run")}`;
   const flows = new Set(outdated.map(({ preview }) => preview!.flow));
   const current = flows.size === 1 ? `v${outdated[0]!.preview!.current_version}` : undefined;
-  const effectOf = ({ preview, error }: Item) => JSON.stringify(error ?? { ...preview, generation: 0 });
+  const effectOf = ({ preview, error }: Item) =>
+    JSON.stringify(error ?? { ...preview, generation: 0, current_generation: 0 });
   return (
     <ActionDialog title={`${label}?`} confirm={label} disabled={!items} action={submit} {...handlers}>
       {waiting.length > 0 && (

@@ -1,6 +1,9 @@
+import { useState } from "react";
 import { api, unwrap } from "../../api/client";
+import { ApiError } from "../../api/errors";
 import { ActionDialog } from "../../components";
 import { type DialogProps, readReason, ReasonField, useRunRequest } from "./forms";
+import { type OnStale, StaleChoice } from "./RetryPreview";
 
 export function CancelDialog({ runId, path, onClose }: DialogProps) {
   const request = useRunRequest(runId);
@@ -45,7 +48,17 @@ export function PauseDialog({ runId, onClose }: DialogProps) {
 
 export function ResumeDialog({ runId, isInterrupted, onClose }: DialogProps & { isInterrupted: boolean }) {
   const request = useRunRequest(runId);
-  const resume = () => unwrap(api.POST("/api/v1/runs/{run_id}/resume", request));
+  const [stale, setStale] = useState<string[]>([]);
+  const [on_stale, setOnStale] = useState<OnStale>();
+  async function resume() {
+    try {
+      await unwrap(api.POST("/api/v1/runs/{run_id}/resume", { ...request, body: { on_stale } }));
+    } catch (error) {
+      if (on_stale || !(error instanceof ApiError) || error.code !== "stale_steps") throw error;
+      setStale(error.message.split("\n", 1));
+      throw new Error("The run was not resumed. Choose what to do about its stale steps.", { cause: error });
+    }
+  }
   const unpause = (form: FormData) =>
     unwrap(api.POST("/api/v1/runs/{run_id}/unpause", { ...request, body: { reason: readReason(form) } }));
   return (
@@ -53,10 +66,12 @@ export function ResumeDialog({ runId, isInterrupted, onClose }: DialogProps & { 
       title={`Resume ${runId}?`}
       confirm="Resume run"
       success="Run resumed"
+      disabled={stale.length > 0 && !on_stale}
       onClose={onClose}
       action={isInterrupted ? resume : unpause}
     >
-      <p className="muted">The run continues where it stopped. Finished steps do not run again.</p>
+      <p className="muted">The run continues where it stopped. Finished steps run again only if they are stale.</p>
+      <StaleChoice stale={stale} canRerun value={on_stale} onChange={setOnStale} />
       {!isInterrupted && <ReasonField />}
     </ActionDialog>
   );

@@ -52,6 +52,11 @@ export function RetryEffects({ preview }: { preview: Preview }) {
     <>
       <ChangedVariables names={preview.changed_variables} />
       <Paths title="Will run" tone="active" paths={preview.rerun} count={preview.rerun_count} />
+      {preview.open_ended.length > 0 && (
+        <p className="muted">
+          Further steps are known only once these run: <span className="mono">{preview.open_ended.join(", ")}</span>
+        </p>
+      )}
       <Paths title="Runs retried with it" tone="active" paths={preview.children} count={preview.children_count} />
       <Paths title="Results kept" tone="neutral" paths={preview.kept} count={preview.kept_count} />
       <Paths title="Removed" tone="danger" paths={preview.removed} count={preview.removed.length} />
@@ -61,6 +66,64 @@ export function RetryEffects({ preview }: { preview: Preview }) {
         </Notice>
       ))}
     </>
+  );
+}
+
+export type OnStale = "rerun" | "keep";
+
+interface StaleProps {
+  stale: readonly string[];
+  canRerun: boolean;
+  value?: OnStale;
+  onChange: (value: OnStale) => void;
+}
+
+/** Neither choice is preselected: one repeats effects, and the other continues with an outdated result. */
+export function StaleChoice({ stale, canRerun, value, onChange }: StaleProps) {
+  if (!stale.length) return null;
+  const options = [
+    {
+      choice: "rerun",
+      label: "Run them again",
+      hint: canRerun ? "With everything that followed" : "Only “Rerun from here” can repeat these steps",
+    },
+    { choice: "keep", label: "Keep their results", hint: "Continue although they may be out of date" },
+  ] as const;
+  return (
+    <div className="field">
+      <h3>Stale steps</h3>
+      <Notice tone="warning">
+        {stale.map((text) => (
+          <div key={text}>{text}</div>
+        ))}
+      </Notice>
+      <div className="version-choice" role="radiogroup" aria-label="Stale steps">
+        {options.map(({ choice, label, hint }) => (
+          <label key={choice} className="row">
+            <input
+              type="radio"
+              name="on_stale"
+              checked={value === choice}
+              disabled={choice === "rerun" && !canRerun}
+              onChange={() => onChange(choice)}
+            />
+            <span>
+              {label}
+              <span className="muted small">{hint}</span>
+            </span>
+          </label>
+        ))}
+      </div>
+    </div>
+  );
+}
+
+export function Refusal({ text }: { text: string }) {
+  return (
+    <Notice tone="danger">
+      <strong>A plain retry is refused:</strong> <Message text={text} />. Open the step that has to be repeated, and
+      choose “Rerun from here”.
+    </Notice>
   );
 }
 

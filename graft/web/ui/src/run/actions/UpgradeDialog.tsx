@@ -1,13 +1,15 @@
 import { useQuery } from "@tanstack/react-query";
+import { useState } from "react";
 import { Link } from "react-router";
 import { api, type Schemas, unwrap } from "../../api/client";
+import { hasStatus } from "../../api/errors";
 import { useSession } from "../../api/session";
 import { ActionDialog, Loading, Message, Notice } from "../../components";
 import { changesUrl } from "../../flows/Versions";
 import { forRun, type Run } from "../resources";
 import "./actions.css";
 import { readReason, ReasonField, useRunRequest } from "./forms";
-import { ChangedVariables, ONCE } from "./RetryPreview";
+import { ChangedVariables, ONCE, type OnStale, StaleChoice } from "./RetryPreview";
 
 type Check = Schemas["UpgradeCheck"];
 
@@ -47,19 +49,23 @@ function Verdict({ check }: { check: Check }) {
   );
 }
 
+/** Each `round` checks anew. */
+function useCheck(runId: string, round: number, on_stale?: OnStale) {
+  return useQuery({
+    ...ONCE,
+    refetchInterval: false,
+    queryKey: ["upgrade-check", runId, round, on_stale],
+    queryFn: () => unwrap(api.POST("/api/v1/runs/{run_id}/upgrade-check", { ...forRun(runId), body: { on_stale } })),
+  });
+}
+
 /** Replay a run with the current version of its flow, show the result, and upgrade to the version that was checked. */
 export function UpgradeDialog({ run, onClose }: { run: Run; onClose: () => void }) {
   const request = useRunRequest(run.run_id);
-  const {
-    data: check,
-    error,
-    isPending,
-  } = useQuery({
-    ...ONCE,
-    refetchInterval: false,
-    queryKey: ["upgrade-check", run.run_id],
-    queryFn: () => unwrap(api.POST("/api/v1/runs/{run_id}/upgrade-check", { ...forRun(run.run_id), body: {} })),
-  });
+  const [round, setRound] = useState(0);
+  const [on_stale, setOnStale] = useState<OnStale>();
+  const unsettled = useCheck(run.run_id, round).data;
+  const { data: check, error, isPending } = useCheck(run.run_id, round, on_stale);
   const own = run.app ? `release ${run.release}` : run.version ? `v${run.version}` : "the code that it started with";
   return (
     <ActionDialog
@@ -68,9 +74,14 @@ export function UpgradeDialog({ run, onClose }: { run: Run; onClose: () => void 
       success="Run upgraded"
       disabled={!check || check.verdict === "refused"}
       onClose={onClose}
-      action={(form) => {
-        const body = { version: check!.version, reason: readReason(form) };
-        return unwrap(api.POST("/api/v1/runs/{run_id}/upgrade", { ...request, body }));
+      action={async (form) => {
+        const body = { version: check!.version, generation: check!.generation, on_stale, reason: readReason(form) };
+        try {
+          await unwrap(api.POST("/api/v1/runs/{run_id}/upgrade", { ...request, body }));
+        } catch (failure) {
+          if (hasStatus(failure, 409)) setRound(round + 1);
+          throw failure;
+        }
       }}
     >
       <p>
@@ -83,7 +94,15 @@ export function UpgradeDialog({ run, onClose }: { run: Run; onClose: () => void 
       </p>
       {isPending && <Loading rows={2} />}
       {error && <Notice tone="danger">{error.message}</Notice>}
-      {check && <Verdict check={check} />}
+      {unsettled && (
+        <StaleChoice
+          stale={unsettled.stale}
+          canRerun={unsettled.can_rerun_stale}
+          value={on_stale}
+          onChange={setOnStale}
+        />
+      )}
+      {check && !check.stale.length && <Verdict check={check} />}
       <ChangedVariables names={check?.changed_variables} />
       {!!check?.changes?.length && <pre className="upgrade-changes mono small">{check.changes.join("\n")}</pre>}
       {check && check.verdict !== "refused" && <ReasonField />}

@@ -52,6 +52,15 @@ function StepTabs({ run, preferred, onChange }: { run: Run; preferred: string; o
   // An async run gains its steps as it makes its calls.
   if (at !== undefined && hasStatus(query.error, 404))
     return <Empty icon={History} title="The run had no such step at this event" />;
+  if (run.generation > 1 && hasStatus(query.error, 404))
+    return (
+      <Empty
+        icon={History}
+        title={
+          run.ended_at ? "The rerun did not reach a step of this name" : "Pending: the rerun has not reached this step"
+        }
+      />
+    );
   return (
     <Async query={query}>
       {(detail) => {
