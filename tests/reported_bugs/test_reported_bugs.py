@@ -17,6 +17,7 @@ NAMES = sorted(path.name.removesuffix("_corrected.py") for path in FLOWS.glob("*
 # A part of the finding for each bug that the simulator detects.
 FINDINGS = {
     "abandoned_handler": "restarted without answering the request `price`",
+    "fresh_key": "calling `charge` again after it failed",
     "invoice_conflict": "`record` cannot recover",
     "offset_backfill": "`fill_domains` is not safe to retry",
     "popped_job": "`drain` is not safe to retry",
@@ -27,7 +28,6 @@ FINDINGS = {
 TIPS = {
     "dropped_cursor": "keeps restarting with the same params",
     "early_rollback": "`create` took effect after `remove_all`",
-    "fresh_key": "calling `charge` again after it failed",
     "interleaved_handlers": "depends on how steps interleave",
     "late_compensation": "`cancel_bookings` ran but missed this effect",
     "merged_settings": "depends on how tasks interleave",

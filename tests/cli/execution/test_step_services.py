@@ -87,5 +87,5 @@ def keywords(**options) -> int:
 def test_real_simulation_mocks_the_step(graft, write):
     write("flow.toml", f'[nodes.other]\nrun = "true"\n[nodes.test]\nrun = "true"\n{SERVICE}')
     code, out, err = graft_process("sim", "flow.toml", "--real", "--seeds", "2", cwd=Path.cwd())
-    assert code == 0, out + err
+    assert code == 1, out + err
     assert "`test` was mocked: simulations do not start its `services`" in out + err
