@@ -15,10 +15,11 @@ and the evidence are local notes, without which any difference is a miss.
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import threading
 import time
-from collections.abc import Callable, Iterable, Set
+from collections.abc import Callable, Iterable, Iterator, Set
 from contextlib import suppress
 from functools import cached_property, lru_cache
 from pathlib import Path
@@ -44,10 +45,14 @@ if TYPE_CHECKING:
     from graft.worker.attempt import RunningAttempt
 
 MAX_PROJECT_FILES: Final = 50_000
+MAX_DEPTH: Final = 256
 MAX_HASHED_BYTES: Final = 256 << 20  # A larger file counts by its size and its change time.
 MAX_INLINE_FILES: Final = 200  # that an entry lists itself
 MAX_USES: Final = 100  # that are remembered for an entry
 TRUSTED: Final = 2  # see `_Writes.evidence`
+_MANIFESTS: Final = ("go.mod", "go.work", "Cargo.toml", "package.json", "pyproject.toml")
+_NEIGHBOUR: Final = re.compile(r"\.\./[\w./-]+")
+_LIBRARY_VARIABLES: Final = ("R_LIBS", "R_LIBS_USER", "NODE_PATH")
 _SCRATCH: Final = os.fsencode(f"${SCRATCH_VARIABLE}/")
 
 Listing = dict[bytes, bytes]
@@ -75,6 +80,8 @@ class Snapshot:
             self._add_directory(root, prefix)
             if os.path.exists(os.path.join(root, ".git")):
                 self.files[prefix + b".git"] = FileState(_digest_repository(root), 0)
+        for directory, depth in _outside_packages(roots):
+            self._add_directory(directory, os.fsencode(f"{os.path.relpath(directory, roots[0])}/"), depth)
         self._add_directory(os.fsdecode(scratch), _SCRATCH)
         self.files.pop(_SCRATCH, None)  # It is created only when the first command starts.
 
@@ -87,7 +94,7 @@ class Snapshot:
             name = (os.path.dirname(name.rstrip(b"/")) or b".") + b"/"
         return name in self.files and any(self.files[name].ctime_ns in period for period in periods)
 
-    def _add_directory(self, path: str, prefix: bytes, depth: int = 256) -> None:
+    def _add_directory(self, path: str, prefix: bytes, depth: int = MAX_DEPTH) -> None:
         try:
             status = os.stat(path)
             with os.scandir(path) as listing:
@@ -121,6 +128,18 @@ class Snapshot:
             with suppress(PermissionError):
                 content = DIGESTS.digest(entry.path, self._abandoned)
         return FileState(digest_of(content), status.st_ctime_ns)
+
+
+def _outside_packages(roots: tuple[str, ...]) -> Iterator[tuple[str, int]]:
+    """Yield the path dependencies of a project and the user's libraries, each with the depth to which it counts."""
+    for manifest in (Path(root, name) for root in roots for name in _MANIFESTS):
+        with suppress(OSError):
+            for name in _NEIGHBOUR.findall(manifest.read_text(errors="replace")):
+                directory = os.path.realpath(manifest.parent / name)
+                if not roots[0].startswith(os.path.join(directory, "")):
+                    yield directory, MAX_DEPTH
+    for variable in _LIBRARY_VARIABLES:  # Each package has its version in a file at its top.
+        yield from ((path, 1) for path in os.environ.get(variable, "").split(os.pathsep) if os.path.isabs(path))
 
 
 def _is_tool_state(directory: str, names: Set[str]) -> bool:

@@ -144,6 +144,15 @@ def test_an_untraced_step_depends_on_the_repository_and_on_installed_packages(ch
         assert run() == set(), change
 
 
+def test_an_untraced_step_depends_on_a_path_dependency(chain, write, untraced, tmp_path_factory):
+    module = tmp_path_factory.mktemp("money")
+    write("go.mod", f"replace money => ../{module.name}")
+    run = chain(a="true")
+    assert [run(), run()] == [set(), {"a"}]
+    (module / "money.go").touch()
+    assert run() == set()
+
+
 def test_the_items_of_an_untraced_map_share_their_searches_of_the_project(graft, write, untraced, monkeypatch):
     searches = []
     scan = Project._scan
