@@ -88,7 +88,7 @@ def test_a_step_that_uses_only_its_own_scratch_files_runs(graft, write):
     own = 'cd "$GRAFT_SCRATCH"; echo 1 > b; cp b c; mkdir d; mv c d/e; rm -r "$(mktemp -d -p d)"; cat d/e'
     write("flow.toml", FLOW.replace('ls "$GRAFT_SCRATCH" | wc -l', own))
     stderr_of(graft("run", "flow.toml", "--id", "r"))
-    stderr_of(graft("retry", "r", "--from", "count"))
+    stderr_of(graft("retry", "r", "--from", "count", "--stale", "keep"))
 
 
 def test_a_run_without_scratch_files_does_not_warn(graft, write):
