@@ -71,15 +71,6 @@ def paths_of(dependencies: KeyParts, base: str, *kinds: str) -> dict[str, bytes]
     return {parse_dependency(name, base)[1]: digest for name, digest in dependencies if name.startswith(prefixes)}
 
 
-def input_paths(dependencies: KeyParts, base: str, scratch: str) -> Iterator[tuple[str, bool]]:
-    """Yield the path of each input, and whether that is a directory which was listed."""
-    for name, digest in dependencies:
-        directory = scratch if name.startswith(SCRATCH_PREFIX) else base
-        kind, path = parse_dependency(name.removeprefix(SCRATCH_PREFIX), directory)
-        if digest and kind in _INPUT_KINDS:
-            yield path, kind in ("list", "names", "tree")
-
-
 def as_file_uses(dependencies: KeyParts) -> Iterator[FileUse]:
     """Yield the entries of a footprint for the dependencies of a cached result. Both use the same digests."""
     for name, digest in dependencies:
