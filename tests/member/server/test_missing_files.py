@@ -1,10 +1,13 @@
 # ruff: noqa: F811 - an imported fixture
 """A step never works without its data, and one that does not use what it lacks is left alone."""
 
+import os
+
 import pytest
 
 from graft.errors import RunConflict
 from tests.member.server.test_carried_files import READER, cluster, parked, read_by  # noqa: F401
+from tests.support.plugins import install_plugins
 
 pytestmark = pytest.mark.slow
 
@@ -125,3 +128,22 @@ async def test_a_run_stays_where_its_absolute_paths_are_valid(cluster):
             outputs.read = "${ read.out }"
         """)
         assert read_by(view) == ["1", "1", "1"]
+
+
+@pytest.mark.release
+async def test_files_follow_to_an_external_executor(cluster, tmp_path, monkeypatch):
+    for path in install_plugins(tmp_path / "site").split(os.pathsep):
+        monkeypatch.syspath_prepend(path)
+    async with cluster(**LIMIT, **{"executors.hpc": {"type": "detached"}}) as flows:
+        (flows.directory / "script").write_text("cat out/large || true")
+        view = await flows.run(f"""
+            nodes.write.run = "{WRITE}"
+            nodes.go = {{ needs = ["write"], wait = "signal" }}
+            nodes.small = {{ needs = ["go"], executor = "hpc", run = "test $(cat small) = 1" }}
+            nodes.large = {{ needs = ["small"], executor = "hpc", run = 'eval "$(cat script)"' }}
+        """)
+        await flows.client.drain(view.steps[0].member)
+        await flows.client.signal(view.run_id, "go")
+        view = await flows.client.wait(view.run_id)
+        assert [step.status for step in view.steps] == ["succeeded"] * 3 + ["waiting"]
+        assert "out/large" in parked(view)
