@@ -41,7 +41,7 @@ FLOWS = {
 # The limits of reads are lowered, so that the small backlog already exceeds them.
 LIMITS = (
     "api.live_runs.FEW_RUNS",
-    "app.analysis.health.SCANNED_RUNS",
+    "use_cases.analysis.health.SCANNED_RUNS",
     "engine.driver.state.view.MAX_PAGE",
     "service.maintenance.indexer.MIN_RUNS",
     "service.queries.anomalies.assessor.MAX_SCANNED_RUNS",

@@ -57,6 +57,7 @@ READS: dict[str, Callable[[Embedded, str], Any]] = {
     "has_schedules": lambda graft, run: graft.has_schedules(),
     "active_hooks": lambda graft, run: graft.active_hooks(),
     "inbox": lambda graft, run: graft.inbox(),
+    "cluster_inbox": lambda graft, run: graft.cluster_inbox(),
     "interrupted": lambda graft, run: graft.interrupted(),
     "listed_params": lambda graft, run: graft.listed_params(run),
     "live_runs": lambda graft, run: graft.live_runs(),
