@@ -619,7 +619,8 @@ def test_an_upgrade_reruns_a_cached_function_whose_files_have_changed(graft, wri
     postdate(write("rate", "2"))
     write("flow.toml", PARTIAL_FLOW + '    nodes.last = { needs = ["report"], run = "true" }')
     assert graft("run", "flow.toml").code == 0  # it replaces the entry
-    assert "runs again: load (rate has changed)" in graft("upgrade", "old", "--to", "flow.toml").err
+    upgraded = graft("upgrade", "old", "--to", "flow.toml", "--stale", "rerun")  # An ordinary step follows it.
+    assert "runs again: load (rate has changed)" in upgraded.err
 
 
 @pytest.mark.release
