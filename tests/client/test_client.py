@@ -351,7 +351,7 @@ async def test_upgrade(client: Client, engine: Embedded, tmp_path: Path) -> None
     old = FLOW.replace('until test -e "$W"; do sleep 0.05; done', "sleep 3600")
     run_id = await client.start(plan_of(old), base=tmp_path)
     await until(lambda: engine.run_view(run_id).steps[2].status == "running")
-    with pytest.raises(RunConflict, match="not of tiny"):
+    with pytest.raises(RunConflict, match="not tiny"):
         await client.upgrade(run_id, TINY)
     (tmp_path / "go").touch()
     await client.upgrade(run_id, PLAN, reason="it hung")

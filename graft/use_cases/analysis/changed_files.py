@@ -161,6 +161,9 @@ class _Comparison:
         verb = _VERBS.get(use.kind, "reads")
         name = os.path.relpath(file, self._base) if Path(file).is_relative_to(self._base.parent) else file
         is_inconclusive = is_inconclusive or use.is_guess or file in self._guessed
+        if event == "has appeared" and (node := plan_path(record.path)) in self._unsuccessful:
+            # The user has supplied what a failed item lacked, and this one has succeeded without it.
+            is_inconclusive |= any(reference.covers(file) for reference in self._upcoming_inputs.get(node, ()))
         return FileChange(
             plan_path(record.path), step, name, verb, event, is_recorded=True, is_inconclusive=is_inconclusive
         )
@@ -207,9 +210,6 @@ class _Comparison:
             is_inconclusive = True  # The run's outputs are in its own copy of the bundle.
         elif use.kind == "write" and is_missing:
             is_inconclusive |= not self._is_named_again(path, self._later_writers(record, path))
-        elif use.digest == MISSING and (node := plan_path(record.path)) in self._unsuccessful:
-            # The user has supplied what a failed item lacked, and this one has succeeded without it.
-            is_inconclusive |= any(reference.covers(path) for reference in self._upcoming_inputs.get(node, ()))
         elif later is not None:
             # Steps share logs and databases on purpose, and a failed step may always have left partial work.
             is_inconclusive |= path.endswith(SHARED_BY_DESIGN) or later.path in self._unsuccessful
