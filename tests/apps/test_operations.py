@@ -12,6 +12,7 @@ from graft.api.repairs import StaleCheck
 from graft.api.starts import Start
 from graft.cli import main
 from graft.client import Client
+from graft.errors import UsageError
 from graft.member.server.monitoring import flow_metrics as metrics
 from graft.member.server.monitoring.monitor import RunLog
 from graft.observability.instruments import Registry
@@ -202,8 +203,8 @@ async def test_a_rerun_does_not_compare_releases_as_files_or_versions(shop):
     assert not (await select_ship(base=Path("app:shop/A"), sees_files=True)).warnings
 
     await shop.workers.connect("B", plan)
-    (warning,) = (await select_ship(base=Path("app:shop/B"), sees_files=True)).warnings
-    assert "another release" in warning
+    with pytest.raises(UsageError, match="another release"):
+        await select_ship(base=Path("app:shop/B"), sees_files=True)
     retry = await prepare_retry(shop.client, run="r", step=None, upgrade=False, flags="", check=StaleCheck())
     assert retry.description[1:] == ["  runs again: ship", "  keeps: pay", "  moves to the current release, B"]
 

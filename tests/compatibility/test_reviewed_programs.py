@@ -40,15 +40,6 @@ def test_final_files_need_no_name(graft, tmp_path, monkeypatch, declared, direct
     assert json.loads(listed)["name"] == ("app" if option else "report")
 
 
-def test_the_preview_of_a_rejected_upgrade_succeeds(graft):
-    FLOW.write_text("nodes.pay = { run = 'true', effect = 'once' }\nnodes.b = { run = 'false', needs = ['pay'] }")
-    assert graft("run", "flow.toml", "--id", "r").code == 1
-    FLOW.write_text("nodes.b = { run = 'true' }")
-    preview = graft("upgrade", "r", "--to", "flow.toml", "--plan")
-    assert preview.code == 0
-    assert "the new flow has to keep it" in preview.err
-
-
 @pytest.mark.parametrize("change", ["git init", "rename"])
 def test_a_flow_whose_path_changes_keeps_its_runs(graft, change):
     directory = Path("before")

@@ -91,7 +91,7 @@ def test_a_retry_goes_on_at_the_round_that_failed(graft: Graft, write: Any, tmp_
     assert "page[3]" in graft("show", "mine", "--all").out
     steps = [json.loads(line) for line in graft("show", "mine", "--json").out.splitlines()[1:]]
     assert {step["path"]: step["rounds"] for step in steps if step["rounds"] is not None} == {"page": 4}
-    result = graft("retry", "mine", "--from", "page[1]")
+    result = graft("retry", "mine", "--from", "page[1]", "--stale", "keep")
     assert result.code == 0
     assert (tmp_path / "fetched").read_text().split() == ["0", "1", "2", "3", "1", "2", "3"]
 

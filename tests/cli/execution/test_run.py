@@ -100,6 +100,7 @@ def test_failed_run_and_retry(graft: Graft, shop: Path) -> None:
     assert planned.err == golden("""
         retry mine (shop), generation 2
           runs again: fetch, pack, tidy
+          further steps are known only once these run: pack
     """)
 
     (shop / "stock").touch()
@@ -116,6 +117,7 @@ def test_failed_run_and_retry(graft: Graft, shop: Path) -> None:
     assert from_pack.err == golden("""
         retry mine (shop), generation 3
           runs again: pack, tidy
+          further steps are known only once these run: pack
           keeps: fetch
     """)
 

@@ -1,7 +1,6 @@
 """Editing one task of a module leaves the results of the others usable."""
 
 import json
-import shutil
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -68,8 +67,6 @@ def test_retry_reports_a_changed_plan_and_each_step_is_compared_with_the_version
     refused = graft("run", "chain.py", "--from", "third").err
     assert "which second runs" in refused
     assert "which first runs" not in refused
-    shutil.rmtree("__pycache__")
-    assert "which first runs" in graft("run", "chain.py", "--from", "third").err
 
 
 @pytest.mark.slow

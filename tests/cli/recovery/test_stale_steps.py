@@ -7,7 +7,10 @@ import tempfile
 from pathlib import Path
 
 import pytest
+from attrs import evolve
 
+from graft.api.inspection import RetryQuery
+from graft.service.queries.inspection.joint_retries import joint_retry_effect
 from graft.worker.cache import footprint_recorder
 
 RELEASE = """
@@ -446,3 +449,14 @@ def test_a_file_that_appears_in_a_declared_output_directory_makes_its_step_stale
     assert "warning" not in graft("retry", "r", "--plan").err
     write("site/draft", "")
     assert "site/draft, which a writes, has appeared" in graft("retry", "r", "--plan").err
+
+
+def test_a_server_that_cannot_plan_a_rerun_never_keeps_a_stale_step(graft, write, monkeypatch):
+    async def ignore_new_fields(state, query, checkpoint):
+        return evolve(await joint_retry_effect(state, RetryQuery(query.run_id, query.path), checkpoint), generation=0)
+
+    fix_after_failure(graft, write, CACHED)
+    monkeypatch.setattr("graft.service.queries.inspection.inspector.joint_retry_effect", ignore_new_fields)
+    assert "use `graft retry ci --from build`" in graft("retry", "ci").err
+    assert "the server runs an older Graft" in graft("upgrade", "ci", "--to", "flow.toml").err
+    assert json.loads(graft("retry", "ci", "--from", "build").out) == {"released": "fixed"}

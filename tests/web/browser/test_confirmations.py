@@ -5,7 +5,7 @@ from playwright.sync_api import expect
 
 from tests.support.terminals import graft_process
 from tests.web.browser.harness import check_accessibility, serve_ui
-from tests.web.browser.run_page import button, confirm
+from tests.web.browser.run_page import button, confirm, node, tab
 from tests.web.browser.samples import wait_for_status
 
 pytestmark = pytest.mark.release
@@ -63,7 +63,9 @@ def test_a_resume_asks_about_a_stale_step(browser, page, tmp_path):
 def test_a_rerun_that_was_previewed_before_a_repair_is_a_conflict(browser, page, tmp_path):
     start(tmp_path, BUILD, 1)
     with serve_ui(tmp_path / ".graft", browser, cwd=tmp_path) as ui:
-        ui.open(page, "/run/r?step=test")
+        ui.open(page, "/run/r")
+        tab(page, "Graph").click()
+        node(page, "test", "Failed").click()
         button(page, "Rerun from here").click()
         dialog = page.get_by_role("dialog")
         expect(dialog.get_by_role("list", name="Will run")).to_be_visible()
@@ -93,7 +95,7 @@ def test_a_rejection_of_an_earlier_question_is_a_conflict(browser, page, tmp_pat
 
 
 def test_a_resolution_of_an_earlier_attempt_is_a_conflict(browser, page, tmp_path):
-    start(tmp_path, 'nodes.pay = { run = "echo x >> paid; sleep 60", timeout = "1s", effect = "once" }', 4)
+    start(tmp_path, 'nodes.pay = { run = "echo x >> paid; sleep 60", timeout = "1s", effect = "once" }', 7)
     with serve_ui(tmp_path / ".graft", browser, cwd=tmp_path) as ui:
         first = wait_for_question(ui, page)
         page.route("**/api/v1/inbox*", lambda route: route.fulfill(json={"items": [first]}))
@@ -101,7 +103,7 @@ def test_a_resolution_of_an_earlier_attempt_is_a_conflict(browser, page, tmp_pat
         button(page, "Resolve").click()
         dialog = page.get_by_role("dialog")
         dialog.get_by_role("radio", name="It had no effect").check()
-        ui.post("/runs/r/resolve", path="pay", answer="did_not", since=first["since"])
+        ui.send("POST", "/runs/r/resolve", {"path": "pay", "answer": "did_not", "since": first["since"]})
         wait_for_question(ui, page, first["since"])
         button(dialog, "Resolve").click()
         expect(dialog).to_contain_text("no longer waits with the prompt that you saw")
