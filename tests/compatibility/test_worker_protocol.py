@@ -13,9 +13,9 @@ pytestmark = pytest.mark.pure
 
 # The records are shared with a member's own hosts. List here the additions that only those need: raising the version
 # for them would make a new worker refuse the previous release's server.
-UNUSED_BY_APPS = ()
-# An older worker ignores these, and so keeps its earlier rules for values. An older member omits them.
-OPTIONAL_FOR_APPS = (":read_paths ", ":strictness ")
+UNUSED_BY_APPS = ("MissingFile field 5:", "MissingFile field 6:")
+# An older worker ignores these, and so keeps its earlier rules. An older member omits them.
+OPTIONAL_FOR_APPS = (":read_paths ", ":strictness ", ":stops_if_missing ", " is_rehearsal ")
 RELEASED = (Path(__file__).parent / "protocol" / f"{PREVIOUS_PROTOCOL}.txt").read_text().splitlines()
 
 
@@ -67,8 +67,8 @@ def test_a_member_accepts_only_the_previous_release_and_its_own():
         app_wire.check_version(PREVIOUS_PROTOCOL - 1)
 
 
-def test_a_later_worker_recognizes_the_refusal_of_this_member(monkeypatch):
+@pytest.mark.parametrize(("offset", "step"), [(1, "on the members first"), (-1, "upgrade the app")])
+def test_a_refusal_names_the_side_to_upgrade(offset, step):
     with pytest.raises(UsageError) as refusal:
-        app_wire.check_version(app_wire.VERSION + 1)
-    monkeypatch.setattr(app_wire, "VERSION", app_wire.VERSION + 1)
-    assert app_wire.is_from_older_member(refusal.value)
+        app_wire.check_version(app_wire.VERSION + offset)
+    assert step in refusal.value.hint
