@@ -177,6 +177,8 @@ def test_a_parameter_that_gets_a_decimal_must_be_annotated(tmp_path, call, is_re
 
 OPTIONAL = "params.id = { type = 'string?', default = 'x' }\n"
 USE = "run = 'true', env = { X = 'a/${ params.id }' }"
+GUARD = "nodes.guard = { when = 'params.id == null', fail = 'give an id' }\nnodes.x.value = 1\n"
+FILTERED = """'${ [u for u in [{"id": params.id}] if u.id != null] }'"""
 
 
 @pytest.mark.parametrize(
@@ -186,10 +188,26 @@ USE = "run = 'true', env = { X = 'a/${ params.id }' }"
         ("nodes.a.http = 'https://localhost/${ params.id }'", True),
         ("nodes.a.value = \"${ f'a{params.id}' }\"", True),
         ("nodes.a.value = '${ str(params.id) }'", True),
-        ("nodes.a.value = 1\noutputs.path = 'a/${ params.id }'", True),
+        ("nodes.a.value = 1\noutputs.path = 'a/${ params.id }'", False),
+        ("nodes.a.flow = 'returning.toml'", True),
         (f"nodes.a = {{ run = 'true', effect = 'once', check = {{ {USE} }} }}", True),
         (f"nodes.a = {{ {USE}, when = 'params.id != null' }}", False),
         ("nodes.a.value = \"a/${ default(params.id, 'all') } ${ json(params.id) } ${ [params.id] }\"", False),
+        (f"nodes.a = {{ {USE}, when = \"params.id in ['a', 'b']\" }}", False),
+        (f"nodes.a = {{ {USE}, when = \"default(params.id, '') != ''\" }}", False),
+        (f"nodes.g = {{ when = \"params.id == 'prod'\", nodes.a = {{ {USE} }} }}", False),
+        (f"{GUARD}nodes.b = {{ value = 1, needs = ['guard', 'x'] }}\nnodes.a = {{ {USE}, needs = ['b'] }}", False),
+        (f"{GUARD}nodes.g = {{ needs = ['guard', 'x'], nodes.a = {{ {USE} }} }}", False),
+        (f"{GUARD}nodes.a = {{ {USE} }}", True),
+        (f"params.go.default = true\nnodes.a = {{ {USE}, when = 'params.go' }}", True),
+        ("nodes.a = { flow = 'inner.toml', with.id = '${ params.id }', when = 'params.id != null' }", False),
+        ("nodes.a.value = \"${ f'a{params.id}' if params.id == 'prod' else '' }\"", False),
+        ("nodes.a = { value = 'a/${ item }', for_each = '${ [params.id] }' }", True),
+        (f"nodes.a = {{ value = 'a/${{ item.id }}', for_each = {FILTERED} }}", False),
+        (
+            "nodes.g = { for_each = '${ ids.out }', nodes.a.value = 'a/${ item.id }' }\nnodes.ids.value = " + FILTERED,
+            False,
+        ),
         ("nodes.a.value = '${ params.id }'", False),
         ("nodes.a = { run = 'cat', stdin = 'id: ${ params.id }' }", False),
         ("nodes.a.notify = { url = 'json://localhost', body = 'id: ${ params.id }' }", False),
@@ -203,4 +221,5 @@ USE = "run = 'true', env = { X = 'a/${ params.id }' }"
 )
 def test_null_must_not_get_into_a_string(tmp_path, text, is_refused):
     (tmp_path / "inner.toml").write_text(f"{OPTIONAL}nodes.a = {{ {USE} }}")
+    (tmp_path / "returning.toml").write_text(f"{OPTIONAL}nodes.a.value = 1\noutputs.path = 'a/${{ params.id }}'")
     assert errors_of(OPTIONAL + text, base=tmp_path) == ["GR126"] * is_refused

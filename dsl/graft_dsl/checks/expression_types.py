@@ -37,7 +37,7 @@ from graft_dsl.checks.dependencies import (
     resolve_node,
 )
 from graft_dsl.checks.effects import is_undone_after_timeout
-from graft_dsl.checks.null_strings import allows_null, is_in_finally
+from graft_dsl.checks.null_strings import allows_null, is_guarded, is_in_finally
 from graft_dsl.checks.reachability import PresenceAnalysis
 from graft_dsl.checks.secrets import NO_SECRETS, PASSING_HINT, is_passed_secret, may_be_secret
 from graft_dsl.declarations import BlockDecl, Expr, FlowDecl, NodeDecl
@@ -254,7 +254,9 @@ class ExpressionTyper:
         for problem in checked.problems:
             self.report_problem(block, node, expr, problem, subject)
         if checked.null_strings and not allows_null(block, node, expr.key):
-            self.flow.null_strings += ((expr.at, problem) for problem in checked.null_strings)
+            for value, problem in checked.null_strings:
+                if not is_guarded(value, expr, block, node):
+                    self.flow.null_strings.append((expr, problem))
         if block is not None and node is not None and not checked.problems:
             if "default" in parsed.text and not parsed.refs <= absent:
                 self.warn_unused_defaults(block, node, expr, {name: types[name] for name in types.keys() - absent})

@@ -153,8 +153,9 @@ CODES: tuple[Code, ...] = (
         "null in a string",
         """
         The value has an optional type, and null in a string fails the step. Use `default(x, y)`, test the value in
-        `when`, or write `json(x)` for the text `null`. Null is allowed in `stdin`, `notify`, `ask` and `fail`, and in
-        undos and `finally`.
+        `when`, or write `json(x)` for the text `null`. The `when` may be that of the node, of a group around it, or of
+        a node that it depends on. Null is allowed in `stdin`, `notify`, `ask` and `fail`, in undos and `finally`, and
+        in the `[outputs]` of a flow that no other flow calls.
         """,
         _FETCH + "[nodes.a]\nvalue = 'notes/${ fetch.out.note }'",
         _FETCH + "[nodes.a]\nvalue = \"notes/${ default(fetch.out.note, 'none') }\"",

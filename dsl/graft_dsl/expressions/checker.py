@@ -48,7 +48,7 @@ class Checked(Struct, frozen=True):
 
     type: Type
     problems: tuple[Problem, ...] = ()
-    null_strings: tuple[Problem, ...] = ()
+    null_strings: tuple[tuple[Tree, Problem], ...] = ()
 
 
 def check(parsed: Parsed, scope: ExpressionScope, expected: Type | None = None) -> Checked:
@@ -64,7 +64,7 @@ class _Checker:
         self.parsed = parsed
         self.scope = scope
         self.problems: list[Problem] = []
-        self.null_strings: list[Problem] = []
+        self.null_strings: list[tuple[Tree, Problem]] = []
         self.locals: dict[str, Type] = {}
         self.not_null = scope.not_null  # narrowed paths
         self.guarded = 0  # nesting depth within first arguments of default()
@@ -447,7 +447,7 @@ class _Checker:
             text = self.text(tree)
             message = f"`{text}` may be null, which cannot be a part of this string"
             hint = f"use `default({text}, …)`, or test it in `when`"
-            self.null_strings.append(Problem("GR126", message, *self.parsed.span(tree), None, None, hint))
+            self.null_strings.append((tree, Problem("GR126", message, *self.parsed.span(tree), None, None, hint)))
 
     def _fmt(self, tree: Tree) -> Type:
         _, inner, spec = tree
