@@ -74,3 +74,11 @@ def test_a_simulation_has_the_same_rules(graft, write, key, code):
     write("flow.toml", f"nodes.act = {{ run = 'true', {key % '${ order.out.id }'} }}\n{ORDER}{mock}")
     result = graft("sim", "flow.toml", "--seed", "0", "--only", "none", "--tier", "core")
     assert (result.code, "is null" in result.out + result.err) == (code, bool(code)), result
+
+
+@pytest.mark.parametrize(("flow", "code"), [("inner.toml", 0), ("outer.toml", 1)])
+def test_outputs_take_null_unless_a_flow_gets_them(graft, write, flow, code):
+    write("inner.toml", "outputs.summary = 'c/${ order.out.id }'" + ORDER)
+    write("outer.toml", "nodes.call.flow = 'inner.toml'")
+    result = graft("run", flow)
+    assert (result.code, "c/null" in result.out) == (code, not code), result.err

@@ -232,6 +232,9 @@ class Decider:
         _, scope_no, ordinal = effect.key
         if node is None:
             assert block.outputs is not None
+            if not self._has_calling_flow(effect.key):
+                # These outputs only report on the run. Failing for a null would undo steps that have all succeeded.
+                programs = programs.allowing_null()
             outputs = self._encode_checked(programs.forward(block.outputs, lookup), "outputs")
             return Decision(scope_no, NONE, "outputs", data=outputs)
         if ordinal == NONE:
