@@ -91,12 +91,21 @@ GIT_CHANGES = [
     "git remote set-url origin x",
     "git fetch --depth=1",
     "git $COMMAND",
+    "git config --global user.name Robot",
+    "git clone $URL /tmp/x && (cd /tmp/x && git pull) && git reset --hard",
+    "git clone $URL /tmp/x && cd /tmp/x\ngit reset --hard",  # `-e` does not stop the script if the clone fails.
+    "git clone $URL /tmp/x; cd /tmp/x; cd -; git reset --hard",
+    "git clone $URL /tmp/x; cd docs; git reset --hard",
 ]
 GIT_READS = [
     "git diff --exit-code && git log -1 --grep commit",
     "git config --get user.name; git config user.email > email",
     "git tag --list 'v*' | tail -1; git branch --show-current; git remote -v; git stash list",
     "git fetch --tags origin",
+    "git clone https://example.com/x /tmp/x && cd /tmp/x && git checkout v1 && make",
+    "git clone https://example.com/tools.git\ncd tools\ngit checkout v1",
+    'git clone --depth 1 $URL "$TMP/x"; git -C "$TMP/x" pull',
+    'git config --global --add safe.directory "$PWD"; make',
     "# git push\necho 'now run git push'",
     "apt-get install git make; legit push; ls .git add",
 ]
@@ -106,6 +115,11 @@ GIT_READS = [
 def test_the_checkout_of_a_job_that_changes_the_repository_is_a_todo(script: str) -> None:
     steps = [{"uses": "actions/checkout@v4"}, {"run": script}]
     assert ('"todo"' in import_workflow({"jobs": {"a": {"steps": steps}}}, "ci").text()) == (script in GIT_CHANGES)
+
+
+def test_a_change_of_the_users_git_settings_has_its_own_advice() -> None:
+    text = import_workflow({"jobs": {"a": {"steps": [{"run": "git config --global user.name Robot"}]}}}, "ci").text()
+    assert ("GIT_CONFIG_GLOBAL" in text, "git clone" in text) == (True, False)
 
 
 def test_a_job_may_change_its_own_clone() -> None:
@@ -357,7 +371,7 @@ def test_string_condition_tests_for_non_empty() -> None:
           a:
             steps: [{ run: "true", if: github.head_ref }]
         """)
-    assert draft.document["nodes"]["a"]["when"] == "bool(params.github_head_ref)"
+    assert draft.document["nodes"]["a"]["when"] == "params.github_head_ref != ''"
 
 
 def test_dynamic_matrix_is_flagged() -> None:
@@ -457,7 +471,8 @@ def test_generated_workflows_compile(jobs: list[dict[str, Any]]) -> None:
 @pytest.mark.parametrize(
     ("theirs", "ours"),
     [
-        ("a && !b || c", "a and (not b) or c"),
+        ("b && !a || c", "b and (not a != '') or c"),
+        ("a && b", "(b if a != '' else a)"),
         ("a == 'it''s'", 'lower(a) == "it\'s"'),
         ("contains(a, 'x')", "('x' in lower(a))"),
         ("startsWith(a, 'v') && (b > 2.5)", "starts_with(lower(a), 'v') and (b > 2.5)"),

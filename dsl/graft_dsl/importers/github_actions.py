@@ -22,9 +22,10 @@ from graft_dsl.grammar.keys import keys_of
 from graft_dsl.grammar.names import flow_name, sanitize_name, unique_name
 from graft_dsl.importers.draft import MARK, Draft, Path, todo
 from graft_dsl.importers.github_expressions import Untranslatable, VariableResolver, parse_operand, translate_expression
-from graft_dsl.importers.github_operands import Operand, as_value, literal, one_of, printable
+from graft_dsl.importers.github_operands import Operand, as_value, literal, one_of, printable, truth
 from graft_dsl.importers.github_scripts import (
     changes_repository,
+    clone_directories,
     expansion_problem,
     git_calls,
     is_command_position,
@@ -82,6 +83,10 @@ _INCOMPLETE: Final = f"{MARK}: this step is not fully translated. Complete it, t
 _CLONE_HINT: Final = (
     'Replace this step with `git clone "$(git remote get-url origin)" "$GRAFT_SCRATCH/repo"`, start the later ones '
     'with `cd "$GRAFT_SCRATCH/repo"`, and remove any `--global` from `git config`'
+)
+_GLOBAL_CONFIG: Final = (
+    "`git config --global` would change your own Git settings. Delete this step, and start those that use Git with "
+    '`export GIT_CONFIG_GLOBAL="$GRAFT_SCRATCH/gitconfig"`'
 )
 _DEFAULT_RUNNER: Final = re.compile(r"ubuntu-[\w.-]+")
 
@@ -221,7 +226,7 @@ class _Scope:
     """The context of an expression.
 
     `steps` maps the ids of earlier steps to node names, `tolerated` holds those that may fail, and `items` the matrix
-    combinations, if known. With `allows_empty`, an empty string may stand for a value that only GitHub knows.
+    combinations, if known.
     """
 
     table: Path
@@ -229,7 +234,6 @@ class _Scope:
     steps: dict[str, str] = field(factory=dict)
     tolerated: set[str] = field(factory=set)
     items: list[dict[str, Any]] = field(factory=list)
-    allows_empty: bool = False
 
 
 class _Importer:
@@ -301,7 +305,6 @@ class _Importer:
         if value is None:
             return {}
         spec = _without_nulls(value) or {"group": value}
-        scope = evolve(scope, allows_empty=True)  # At worst, runs share a key.
         concurrency: dict[str, Any] = {"key": self._text(str(spec.get("group", "")), scope) or "all", "limit": 1}
         return concurrency | (
             {"when_full": "cancel_running"} if self._read_flag(spec, "cancel-in-progress", scope.table) else {}
@@ -436,9 +439,8 @@ class _Importer:
         env = self._env(job.get("env"), evolve(scope, env={}))
         self._flag_services(job.get("services"), scope)
         is_incomplete = self._is_top_incomplete or self._untranslated > before_job
-        if command := _changing_git_command(job):
+        if problem := _git_problem(job):
             # The node comes first and is unconditional, so that nothing of the job touches the user's own clone.
-            problem = f"on GitHub, `git {command}` changes a fresh clone; here it would change yours. {_CLONE_HINT}"
             self._draft.add_note((*scope.table, "nodes", "checkout"), problem)
             nodes["checkout"] = todo(problem)
         for number, step in enumerate(map(_without_nulls, job.get("steps", ())), 1):
@@ -615,7 +617,8 @@ class _Importer:
         if operand is None:
             node["when"] = False
         else:
-            node["when"] = operand.text if operand.kind == "bool" and " " in operand.text else f"bool({operand.text})"
+            test = truth(operand)
+            node["when"] = test if " " in test or test.startswith("bool(") else f"bool({test})"
 
     def _translated(self, translate: Callable[[str, VariableResolver], T], text: str, scope: _Scope) -> T | None:
         try:
@@ -630,17 +633,14 @@ class _Importer:
             return one_of(text, (True, False))
         return Operand(text, "string" if param["type"] == "string" else "number", tuple(param.get("values", ())))
 
-    def _github_param(self, name: str, scope: _Scope) -> Operand:
+    def _github_param(self, name: str) -> Operand:
         """Translate `github.…` to a param, which is required unless its value in a manual run is known."""
         param = sanitize_name(name.replace(".", "_"), "param")
         default = self._manual_value(name)
-        if default is None and scope.allows_empty:
-            self._params.setdefault(param, {"type": "string", "default": "", "doc": f"`{name}` on GitHub"})
-        else:
-            known = {} if default is None else {"default": default}
-            self._params[param] = {"type": "string", **known, "doc": f"`{name}` on GitHub"}
-            kind = "a required param" if default is None else f'a param that defaults to "{default}"'
-            self._draft.add_note(("params", param), f"GitHub sets `{name}`; here it is {kind}")
+        known = {} if default is None else {"default": default}
+        self._params[param] = {"type": "string", **known, "doc": f"`{name}` on GitHub"}
+        kind = "a required param" if default is None else f'a param that defaults to "{default}"'
+        self._draft.add_note(("params", param), f"GitHub sets `{name}`; here it is {kind}")
         return Operand(f"params.{param}", "string")
 
     def _manual_value(self, name: str) -> str | None:
@@ -655,6 +655,8 @@ class _Importer:
                 return events[0]
             case "github.event.schedule" if events:
                 return ""  # as on GitHub
+            case "github.head_ref" | "github.base_ref" if self._events and "pull_request" not in " ".join(events):
+                return ""  # GitHub sets them only for a pull request.
         return None
 
     def _variable(self, name: str, scope: _Scope) -> Operand:
@@ -669,12 +671,14 @@ class _Importer:
                 operand = self._variable(f"inputs.{rest.removeprefix('event.inputs.')}", scope)
                 values = tuple(map(_plain, operand.values))  # event inputs are always strings
                 return operand if operand.kind == "string" else Operand(f"str({printable(operand)})", "string", values)
+            case "github" if rest == "run_id":
+                return Operand("run.id", "string")
             case "github" if rest == "token":
                 return self._variable("secrets.GITHUB_TOKEN", scope)
             case "github" if rest == "workflow" and "name" in self._workflow:
                 return literal(_plain(self._workflow["name"]))
             case "github" if rest:
-                return self._github_param(name, scope)
+                return self._github_param(name)
             case "secrets" if rest:
                 self._secrets.setdefault(rest, {"env": rest})
                 return Operand(f"secrets.{rest}", "string")
@@ -694,14 +698,20 @@ class _Importer:
         raise Untranslatable(f"`{name}`")
 
 
-def _changing_git_command(job: dict[str, Any]) -> str:
-    """Return a git command with which a job would change the repository of the flow's directory, or ""."""
+def _git_problem(job: dict[str, Any]) -> str:
+    """Return how a job would change the repository of the flow's directory or the user's Git settings, or ""."""
     steps = [_without_nulls(step) for step in job.get("steps", ())]
     calls = [call for step in steps for call in git_calls(_plain(step.get("run")))]
     has_checkout = any(_action(step) == "actions/checkout" for step in steps)
-    if not has_checkout and any(command == "clone" for command, _ in calls):  # It works in a clone of its own.
-        calls = [(command, arguments) for command, arguments in calls if "--global" in arguments]
-    return next((command for command, arguments in calls if changes_repository(command, arguments)), "")
+    changes = [call for call in calls if changes_repository(call.command, call.arguments)]
+    if has_checkout or not any(call.command == "clone" for call in calls):  # Otherwise it works in a clone of its own.
+        clones = clone_directories(calls)
+        for call in changes:
+            if "--global" not in call.arguments and call.directory not in clones:
+                return (
+                    f"on GitHub, `git {call.command}` changes a fresh clone; here it would change yours. {_CLONE_HINT}"
+                )
+    return _GLOBAL_CONFIG if any("--global" in call.arguments for call in changes) else ""
 
 
 def _checkout_options(step: dict[str, Any]) -> str:

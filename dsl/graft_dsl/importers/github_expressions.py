@@ -23,6 +23,7 @@ from graft_dsl.importers.github_operands import (
     lowered,
     one_of,
     printable,
+    truth,
 )
 from graft_dsl.importers.github_operands import Untranslatable as Untranslatable
 
@@ -87,11 +88,11 @@ class _Parser:
 
     def _value(self) -> Operand:
         if self._accept("!"):
-            return _boolean(f"(not {self._value().text})")
+            return _boolean(f"(not {truth(self._value())})")
         if self._accept("("):
             operand = self._or()
             self._expect(")")
-            return evolve(operand, text=f"({operand.text})")
+            return evolve(operand, text=f"({operand.text})", test=operand.test and f"({operand.test})")
         if not self._tokens:
             raise Untranslatable("an incomplete expression")
         kind, token = self._tokens.pop(0)
@@ -147,9 +148,12 @@ def _logical(left: Operand, word: str, right: Operand) -> Operand:
     """Translate `&&` or `||`, which evaluate to one of their operands."""
     left, right = as_value(left), as_value(right)
     text = f"{left.text} {word} {right.text}"
+    if word == "and" and left.kind not in ("bool", "number"):  # `and` refuses text such as "false".
+        text = f"({right.text} if {truth(left)} else {left.text})"
+    operand = Operand(text, left.kind if left.kind == right.kind else "any")
     if left.values and right.values:
-        return one_of(text, (*(value for value in left.values if bool(value) == (word == "or")), *right.values))
-    return Operand(text, left.kind if left.kind == right.kind else "any")
+        operand = one_of(text, (*(value for value in left.values if bool(value) == (word == "or")), *right.values))
+    return evolve(operand, test=f"{truth(left)} {word} {truth(right)}")
 
 
 def _tokens(text: str) -> list[tuple[str, str]]:

@@ -43,6 +43,7 @@ class Operand:
     kind: Kind = "any"
     values: tuple[Any, ...] = ()
     is_literal: bool = False
+    test: str = ""  # its truth, if that is simpler than testing `text`
 
 
 def literal(value: Any) -> Operand:
@@ -60,6 +61,18 @@ def one_of(text: str, values: Iterable[Any]) -> Operand:
 def as_value(operand: Operand) -> Operand:
     """Replace a status by GitHub's name for it."""
     return one_of(f"{_RESULTS}[{operand.text}]", _RESULTS.values()) if operand.kind == "status" else operand
+
+
+def truth(operand: Operand) -> str:
+    """Return the condition for GitHub's truth of an operand, by which even the text "false" is true."""
+    operand = as_value(operand)
+    if operand.test or operand.kind == "bool":
+        return operand.test or operand.text
+    if operand.kind == "string":
+        return f"{operand.text} != ''"
+    if operand.kind == "number":
+        return f"bool({operand.text})"
+    return f"""json({operand.text}) not in ['""', '0', '0.0', 'false', 'null']"""
 
 
 def printable(operand: Operand) -> str:

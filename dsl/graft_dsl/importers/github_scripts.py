@@ -7,7 +7,7 @@ instead, which is equivalent only if the shell expands it there and the value ho
 from __future__ import annotations
 
 import re
-from typing import Final
+from typing import Final, NamedTuple
 
 _HERE_DOCUMENT: Final = re.compile(r"""<<-?[ \t]*(['"\\]?)([A-Za-z_][\w-]*)""")
 _COMMAND_START: Final = re.compile(r"(?:\A|(?<!\\)\n|[;&|(`]|\b(?:if|then|else|do))[ \t]*\Z")
@@ -18,6 +18,7 @@ _GIT_CALL: Final = re.compile(
     r"""(?<![\w.-])git["',]*(?:[ \t]+(?:-[cC][ \t]+(?:"[^"]*"|'[^']*'|[^\s"'])+|-\S+))*"""
     r"""[ \t]+["']?(?P<command>\$|[\w-]+)(?=(?P<arguments>[^\n;&|<>)`]*))"""
 )
+_DIRECTORY_CHANGE: Final = re.compile(r"(?<![\w./-])(?:cd|pushd|popd)\b[ \t]*(?P<path>[^\s;&|)]*)")
 _GIT_WRITES: Final = frozenset(
     {"add", "am", "apply", "bisect", "checkout", "cherry-pick", "clean", "commit", "filter-branch", "filter-repo"}
     | {"init", "merge", "mv", "pull", "push", "rebase", "reset", "restore", "revert", "rm", "sparse-checkout"}
@@ -26,7 +27,7 @@ _GIT_WRITES: Final = frozenset(
 """The commands that always change a repository. `$` starts a variable, which may be any of them."""
 _GIT_READS: Final = {
     "branch": r"( -[arv]+)*$|.* (-l|--list|--show-current|--(no-)?(contains|merged)|--points-at|--format|--sort)\b",
-    "config": r"( --(global|local))?( [\w.-]+$| (--)?(get|list)\b| -l$)",
+    "config": r"( --(global|local))?( [\w.-]+$| (--)?(get|list)\b| -l$| --add safe\.directory )",
     "fetch": r"(?!.*(--depth|--shallow|--prune-tags|\w:\w))",
     "notes": r"$| (list|show)\b",
     "remote": r"$| (-v|show|get-url)\b",
@@ -37,6 +38,12 @@ _GIT_READS: Final = {
 }
 """The commands that change a repository unless their arguments match."""
 _CLOSERS: Final = {"'": "'", '"': '"', "#": "\n", "(": ")"}
+
+
+class GitCall(NamedTuple):
+    command: str
+    arguments: str  # each after one space
+    directory: str  # empty if it may be the one in which the script starts
 
 
 def _contexts(script: str) -> list[str]:
@@ -104,13 +111,43 @@ def may_write_files(script: str) -> bool:
     return "`" in script or "$(" in script or not all(map(_HARMLESS.fullmatch, commands))
 
 
-def git_calls(script: str) -> list[tuple[str, str]]:
-    """Return the git commands of a script with their arguments. Quoted text counts, since `sh -c` may run it."""
+def git_calls(script: str) -> list[GitCall]:
+    """Return the git commands of a script. Quoted text counts, since `sh -c` may run it."""
     code = "".join(
         char for char, context in zip(script, _contexts(script), strict=False) if context != "#" or char == "\n"
     )
     code = _MESSAGE.sub("", code.replace("\\\n", " "))
-    return [(call["command"], " ".join(["", *call["arguments"].split()])) for call in _GIT_CALL.finditer(code)]
+    return [
+        GitCall(call["command"], " ".join(["", *call["arguments"].split()]), _directory_of(call))
+        for call in _GIT_CALL.finditer(code)
+    ]
+
+
+def _directory_of(call: re.Match[str]) -> str:
+    """Return the directory that `-C` or the last `cd` certainly selects for a git command, or ""."""
+    if option := re.search(r"\s-C\s+(\S+)", call[0]):
+        return _plain_path(option[1])
+    before = call.string[: call.start()]
+    changes = list(_DIRECTORY_CHANGE.finditer(before))
+    if not changes:
+        return ""
+    change = changes[-1]
+    between = before[change.end() :]
+    # A `cd` ends with its subshell. And `-e` does not stop a script whose `cd` is skipped or fails in a list with `&&`.
+    is_statement = re.search(r"(?:\A|[;\n])[ \t]*\Z", before[: change.start()]) and re.match(r"[ \t]*[;\n]", between)
+    is_chained = re.search(r"[;\n]|\|\|", between) is None
+    return _plain_path(change["path"]) if ")" not in between and (is_statement or is_chained) else ""
+
+
+def _plain_path(word: str) -> str:
+    return re.sub(r"""["']""", "", word).removeprefix("./").rstrip("/")
+
+
+def clone_directories(calls: list[GitCall]) -> set[str]:
+    """Return the directories that `git clone` creates: its last argument, or the name in that if it is the URL."""
+    targets = (_plain_path(call.arguments.rpartition(" ")[2]) for call in calls if call.command == "clone")
+    names = {target.rpartition("/")[2].removesuffix(".git") if ":" in target else target for target in targets}
+    return names - {"", "."}
 
 
 def changes_repository(command: str, arguments: str) -> bool:

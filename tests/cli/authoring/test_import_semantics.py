@@ -13,6 +13,8 @@ INPUTS = {
     "stage": {"type": "string", "default": "Prod"},
     "dry": {"type": "boolean", "default": True},
     "count": {"type": "number", "default": 3},
+    "word": {"type": "string", "default": "false"},
+    "blank": {"type": "string"},
 }
 MARK = {"run": "echo ran >> out"}
 
@@ -53,6 +55,14 @@ CONDITIONS = {
     "inputs.count == '3'": True,
     "github.event.inputs.count == '3'": True,
     "inputs.count > 2 && inputs.stage": True,
+    "inputs.word": True,
+    "inputs.blank": False,
+    "!inputs.word": False,
+    "inputs.word && !(inputs.blank || inputs.count < 0)": True,
+    "(inputs.word && inputs.stage || 'other') == 'prod'": True,
+    "(inputs.blank && inputs.stage || 'other') == 'other'": True,
+    "github.event.inputs.dry && fromJSON(toJSON(inputs.word))": True,
+    "fromJSON(inputs.word)": False,
     "env.MODE == 'step'": True,
     "steps.s1.outcome == 'Success'": True,
     "contains('success skipped', steps.s1.outcome)": True,
@@ -144,12 +154,20 @@ def test_a_schedule_supplies_its_event(graft, imported):
 
 @pytest.mark.parametrize("step", [MARK | {"if": "github.ref != 'main'"}, MARK | {"env": {"R": "${{ github.ref }}"}}])
 def test_a_value_that_only_github_knows_is_required(graft, imported, step):
-    imported({"j": job(step)}, concurrency="${{ github.ref }}-${{ github.sha }}")
+    imported({"j": job(step)}, concurrency="${{ github.ref }}")
     result = graft("run", "flow.toml")
     assert result.code == 2
     assert "github_ref" in result.err.replace("-", "_")
     assert graft("run", "flow.toml", "--github-ref", "topic").code == 0
     assert Path("out").read_text() == "ran\n"
+
+
+def test_a_concurrency_group_has_no_made_up_values(graft, imported):
+    mark = {"run": 'echo "$KEY" >> out', "env": {"KEY": "${{ github.head_ref || github.run_id }}"}}
+    imported({"j": job(mark)}, concurrency="${{ github.sha }}-${{ github.head_ref || github.run_id }}")
+    assert graft("run", "flow.toml").code == 2
+    assert graft("run", "flow.toml", "--github-sha", "abc", "--id", "mine").code == 0
+    assert Path("out").read_text() == "mine\n"
 
 
 def test_lookalikes_are_not_flagged(imported):
