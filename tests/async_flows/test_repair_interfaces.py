@@ -294,14 +294,13 @@ async def order():
 """
 
 
-def test_the_retry_of_a_cancelled_run_warns_of_its_cleanup(graft):
+def test_the_retry_of_a_cancelled_run_is_refused_after_its_cleanup(graft):
     Path("waiting.py").write_text(FLOWS + WAITING_FLOW)
     assert graft("run", "waiting.py:review", "--id", "r").code == 3
     graft("cancel", "r")
     for option in ("--plan", "-q"):
-        errors = graft("retry", "r", option).err
-        assert "warning: its cleanup (note-2) may have reversed a step that is kept (note)" in errors
-        assert "refused" not in errors
+        result = graft("retry", "r", option)
+        assert (result.code, REFUSAL in result.err) == (2, True)
 
 
 @pytest.mark.release

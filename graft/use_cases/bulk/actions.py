@@ -119,15 +119,26 @@ def dismiss_action(reason: str, *, live: bool) -> BulkAction:
     )
 
 
-def resolve_action(reason: str, *, had_effect: bool, flags: str = "") -> BulkAction:
-    """Return the action that resolves the steps of suspect runs that are not known to have started."""
+def resolve_action(reason: str, *, had_effect: bool, names_flow: bool = False, flags: str = "") -> BulkAction:
+    """Return the action that resolves the steps of suspect runs that are not known to have started.
+
+    `names_flow` means that the user has selected the runs by their flow.
+    """
 
     async def accepts(reader: RunReader, run: RunSummary) -> bool:
         return run.status not in FINAL
 
     async def apply(service: Service, run: RunSummary) -> RunResult:
-        await (confirm(service, run) if had_effect else submit(service, run, DID_NOT))
+        await (confirm(service, run) if had_effect else deny(service, run))
         return RunResult(run.run_id, DONE)
+
+    async def deny(service: Service, run: RunSummary) -> None:
+        # A --did for the same runs has refused the flows, so they may well have taken effect.
+        if not names_flow and not (await service.get(run.run_id, brief=True)).plan.root.is_task:
+            command = f"graft resolve --flow {quote(run.name)} --did-not{flags}"
+            hint = f"resolve the steps that took effect, and then use `{command}`"
+            raise RunConflict(f"run {run.run_id} is a flow, so --did-not must name that flow", hint=hint)
+        await submit(service, run, DID_NOT)
 
     async def confirm(service: Service, run: RunSummary) -> None:
         root = (await service.get(run.run_id, brief=True)).plan.root
@@ -150,12 +161,12 @@ def resolve_action(reason: str, *, had_effect: bool, flags: str = "") -> BulkAct
         await service.submit(Resolve(run.run_id, REMAINING_STEPS, answer, reason=reason))
 
     consequence = "their steps will run"
-    preview_note = ""
+    preview_note = "" if names_flow else "flows will be refused: select each with --flow"
     refusal_note = "the refused runs stay suspect"
     if had_effect:
         consequence = "their steps will count as succeeded without running"
         preview_note = "flows, and tasks that must return a value, will be refused: resolve those one at a time"
-        refusal_note += ", so a later `graft resolve --all --did-not` would run their steps; resolve each of them first"
+        refusal_note += ", so a later `graft resolve --all --did-not` would run their tasks; resolve those first"
     return BulkAction(
         verb="resolve",
         progressive="resolving",

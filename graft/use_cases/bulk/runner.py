@@ -179,6 +179,17 @@ def _can_progress(run: RunSummary) -> bool:
     return run.status not in FINAL and run.waiting is None and not run.paused
 
 
+async def awaits_key(reader: RunReader, result: RunResult) -> bool:
+    """Return whether a run was refused because of a key whose holder needs no user."""
+    if (held := _held_key(result)) is None:
+        return False
+    try:
+        holder = await reader.summary(held["holder"])
+    except UnknownRun:
+        return False
+    return holder.status in FINAL or _can_progress(holder)
+
+
 def _held_key(result: RunResult) -> re.Match[str] | None:
     """Return the `key` and its `holder`, if that is why a run was refused."""
     if not isinstance(result.error, RunConflict) or result.error.code != ErrorCode.KEY_HELD:
@@ -308,16 +319,6 @@ class BulkOperation:
                 else:
                     del self._lines[key]
 
-    async def _may_wait(self, service: Service, result: RunResult) -> bool:
-        """Return whether a run was refused because of a key whose holder needs no user."""
-        if self._on_wait is None or (held := _held_key(result)) is None:
-            return False
-        try:
-            holder = await service.summary(held["holder"])
-        except UnknownRun:
-            return False
-        return holder.status in FINAL or _can_progress(holder)
-
     async def _apply_in_rounds(
         self, service: Service, runs: Sequence[RunSummary], report: Callable[[RunResult], None]
     ) -> None:
@@ -343,7 +344,7 @@ class BulkOperation:
         async def apply_to(run: RunSummary) -> None:
             try:
                 results[run.run_id] = await self._apply_to(service, run)
-                if await self._may_wait(service, results[run.run_id]):
+                if self._on_wait is not None and await awaits_key(service, results[run.run_id]):
                     waiting.add(run.run_id)
             except Denied as error:
                 denials[run.run_id] = error

@@ -60,6 +60,7 @@ def resume(
 
     Finished steps are not repeated. Attempts that were lost with the process restart, and do not count against the
     retry limit. Stale steps are treated as in `graft retry`. Exit codes and Ctrl-C work as in `graft run`.
+    A run that is already running is only followed, so Ctrl-C does not cancel it.
 
     The interrupted runs that it has started or waits for are resumed too. If it has finished, the command waits for
     the runs that it started instead.
@@ -74,6 +75,7 @@ def resume(
         from graft.cli.session import attach_to_run, resume_other_runs, run_with_service, settle_stale_steps
 
         chosen: list[str] = []
+        watched: list[str] = []  # holds the run id if this command has found it running
 
         async def body(engine: Service) -> int:
             is_first = not chosen
@@ -97,13 +99,12 @@ def resume(
                 verbosity.announce(describe_resume(await engine.get(view.run_id)))
                 await engine.submit(Resume(view.run_id))
             elif view.status not in FINAL:
-                watch = f"graft events {view.run_id} -f{location.flags}"
-                note(
-                    f"run {view.run_id} is already running; "
-                    f"following it (Ctrl-C or SIGTERM cancels the run; `{watch}` only watches)"
-                )
+                if is_first:
+                    watched.append(view.run_id)
+                if watched:
+                    note(f"run {view.run_id} is already running; following it (Ctrl-C detaches)")
             await resume_other_runs(engine, view.run_id)
-            return await attach(engine, view.run_id, interrupts, since=since)
+            return await attach(engine, view.run_id, interrupts, since=since, only_watches=bool(watched))
 
         return run_with_service(location.accepting_environment(), interrupts, body)
 
@@ -379,7 +380,7 @@ def resolve(
 
     After a restore or a forced failover, select many suspect runs instead of RUN, as in `graft cancel`. That covers
     only the steps that are not known to have started, and takes no --result. --did then applies only to enqueued tasks
-    that need no result. The runs that it refuses stay suspect, so a later --did-not would run them.
+    that need no result, and --did-not applies to a flow only if --flow names it.
     """
     if not answers:
         raise UsageError("specify whether the step took effect", hint="--did or --did-not")
@@ -393,7 +394,7 @@ def resolve(
         from graft.use_cases.bulk.actions import resolve_action
 
         _reject_single_run_options({"--result": result, "--no-wait": no_wait})
-        action = resolve_action(reason, had_effect=did, flags=location.flags)
+        action = resolve_action(reason, had_effect=did, names_flow=bool(selector.filters.flow), flags=location.flags)
         if_empty = (
             f"no suspect runs to resolve; `graft inbox{location.flags}` lists steps that are known to have started"
         )

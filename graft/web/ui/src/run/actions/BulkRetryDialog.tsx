@@ -1,7 +1,8 @@
 import { useQuery } from "@tanstack/react-query";
-import { useEffect, useRef, useState } from "react";
+import { useState } from "react";
 import { api, describeProblem, type Schemas, unwrap, useIdempotencyKey } from "../../api/client";
 import { ActionDialog, Badge, Loading, Notice } from "../../components";
+import { useRepeatBlocked } from "../../lib/blocked";
 import { plural } from "../../lib/format";
 import { readReason, ReasonField } from "./forms";
 import {
@@ -16,16 +17,6 @@ import {
 
 type Item = { run_id: string; preview?: Preview; error?: Schemas["Problem"] };
 type Result = Schemas["BulkResult"];
-
-const MIN_DELAY_MS = 1000;
-const MAX_DELAY_MS = 30_000;
-
-function sleep(ms: number, signal: AbortSignal) {
-  return new Promise<unknown>((resolve) => {
-    setTimeout(resolve, signal.aborted ? 0 : ms);
-    signal.addEventListener("abort", resolve);
-  });
-}
 
 const reveal = (element: HTMLElement | null) => element?.scrollIntoView({ block: "nearest" });
 
@@ -85,13 +76,7 @@ interface Props {
 export function BulkRetryDialog({ ids, ...handlers }: Props) {
   const key = useIdempotencyKey()["Idempotency-Key"];
   const [choice, setChoice] = useState<boolean>();
-  const [waiting, setWaiting] = useState<Result["failed"]>([]);
-  const closed = useRef<AbortSignal>(null);
-  useEffect(() => {
-    const controller = new AbortController();
-    closed.current = controller.signal;
-    return () => controller.abort();
-  }, []);
+  const { waiting, repeat } = useRepeatBlocked();
   const own = usePreviews(ids);
   const outdated = own.data?.filter(({ preview }) => preview && canUpgrade(preview)) ?? [];
   const upgrade = outdated.length > 0 && (choice ?? outdated.every(({ preview }) => upgradesByDefault(preview!)));
@@ -117,27 +102,7 @@ export function BulkRetryDialog({ ids, ...handlers }: Props) {
     return result;
   }
 
-  /** The engine rejects a retry beyond a limit on concurrent runs, so those are repeated while the dialog is open. */
-  async function submit(form: FormData) {
-    const total: Result = { succeeded: [], failed: [] };
-    let [batch, delay] = [items!, MIN_DELAY_MS];
-    try {
-      for (let round = 0; ; round++) {
-        const { succeeded, failed } = await retry(batch, readReason(form), round);
-        const blocked = failed.filter((failure) => failure.is_blocked);
-        total.succeeded.push(...succeeded);
-        total.failed.push(...failed.filter((failure) => !failure.is_blocked));
-        setWaiting(blocked);
-        delay = succeeded.length ? MIN_DELAY_MS : Math.min(MAX_DELAY_MS, delay * 1.5);
-        if (blocked.length) await sleep(delay, closed.current!);
-        if (!blocked.length || closed.current!.aborted) return { ...total, failed: [...total.failed, ...blocked] };
-        batch = batch.filter((item) => blocked.some(({ run_id }) => run_id === item.run_id));
-      }
-    } finally {
-      setWaiting([]);
-    }
-  }
-
+  const submit = (form: FormData) => repeat(items!, (batch, round) => retry(batch, readReason(form), round));
   const label = `Retry ${plural(ids.length, "run")}`;
   const flows = new Set(outdated.map(({ preview }) => preview!.flow));
   const current = flows.size === 1 ? `v${outdated[0]!.preview!.current_version}` : undefined;

@@ -98,7 +98,7 @@ export function RetryDialog({ runId, path, rerun, since, onClose }: DialogProps 
           <Refusal text={preview.refusal} />
           <label className="row">
             <input type="checkbox" checked={force} onChange={(event) => setForce(event.target.checked)} />
-            Retry anyway: nothing that is kept was reversed
+            Retry anyway
           </label>
         </>
       )}

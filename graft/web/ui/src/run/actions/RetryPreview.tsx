@@ -121,8 +121,8 @@ export function StaleChoice({ stale, canRerun, value, onChange }: StaleProps) {
 export function Refusal({ text }: { text: string }) {
   return (
     <Notice tone="danger">
-      <strong>A plain retry is refused:</strong> <Message text={text} />. Open the step that has to be repeated, and
-      choose “Rerun from here”.
+      <strong>A plain retry is refused:</strong> <Message text={text} />. If a step was reversed, open it and choose
+      “Rerun from here”.
     </Notice>
   );
 }
