@@ -67,6 +67,23 @@ async def test_a_later_run_of_its_schedule_supersedes_a_failure(api, monkeypatch
     assert await failing(api) == ["f@2024-03-03T06:00:00Z"]
 
 
+@pytest.mark.parametrize("is_indexed", [False, True])
+async def test_only_a_success_with_the_same_params_supersedes_a_failure(api, monkeypatch, is_indexed):
+    monkeypatch.setattr(indexer, "MIN_RUNS", 0 if is_indexed else indexer.MIN_RUNS)
+    await api.schedule(
+        "params = { day = { type = 'date' }, region = { default = 'eu' } }\nnodes.a.wait = 'approval'\n"
+        "schedules = [{ cron = '0 6,18 * * *', params = { day = '${ schedule.date }' } }]"
+    )
+    for time, answer in (("01T06", "reject"), ("01T18", "approve"), ("02T18", "reject"), ("03T06", "approve")):
+        run_id = f"f@2024-03-{time}:00:00Z"
+        await api.post_ok("/schedules/f/backfill", start=f"2024-03-{time}:00", end=f"2024-03-{time}:00")
+        await api.post_ok(f"/runs/{run_id}/{answer}", path="a")
+        await api.engine.wait_end(run_id)
+    if is_indexed:
+        await until(lambda: api.engine.candidates.is_complete)
+    assert await failing(api) == ["f@2024-03-02T18:00:00Z"]
+
+
 async def test_a_flood_of_failures_does_not_hide_another_flow(api, monkeypatch):
     for module in ("graft.use_cases.analysis.health", "graft.web.routes.overview"):
         monkeypatch.setattr(f"{module}.MAX_COUNTED_FAILURES", 2)

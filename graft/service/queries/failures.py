@@ -3,8 +3,8 @@
 A failed run is failing until one of these holds:
 
 - A user has dismissed it.
-- It was scheduled, and a run of its schedule for the same or a later time has succeeded. So a backfill of earlier dates
-  clears nothing. Nor does any other success, even with equal params: two customers can order the same thing.
+- It was scheduled, and a run of its schedule with the same params has succeeded, for the same or a later time. So no
+  partition clears another. Nor does an unscheduled success clear anything: two customers can order the same thing.
 - The run that started it has received the failure, and has not failed itself.
 
 Only dismissals are stored. The rest is derived, so that it also holds for the runs of earlier releases.
@@ -14,13 +14,15 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
-from itertools import islice
+from itertools import islice, zip_longest
 from typing import Final, NamedTuple
+
+import msgspec
 
 from graft.engine.driver.state.view import RunHead, StateView
 from graft.engine.records import END_TOPIC, Run, Step, decode_record, run_key
 from graft.service.queries.candidates import FULL_SCAN, CandidateSource, Checkpoint
-from graft.service.queries.search import schedule_term
+from graft.service.queries.search import param_terms, public_params, schedule_term
 from graft.statuses import BAD
 
 MAX_STARTER_STEPS: Final = 10_000  # A failure that a later step has received stays listed.
@@ -28,18 +30,32 @@ CHECKPOINT_INTERVAL: Final = 200  # runs between checkpoints
 
 
 class _Work(NamedTuple):
-    """A scheduled run, the index term of its schedule, and its scheduled time."""
+    """A scheduled run. `terms` are the index terms of its schedule and its params."""
 
     run: int
-    term: str
+    terms: tuple[str, ...]
+    params: bytes
     time: int
 
     @classmethod
-    def of(cls, run: Run) -> _Work:
-        return cls(run.no, schedule_term(run), run.scheduled_time)
+    def of(cls, view: StateView, run: Run) -> _Work:
+        params = public_params(view, run)
+        terms = (schedule_term(run), *param_terms(params))
+        return cls(run.no, terms, msgspec.json.encode(params, order="sorted"), run.scheduled_time)
+
+    @property
+    def subject(self) -> tuple[str, bytes]:
+        """What it shares with the runs that do the same work."""
+        return self.terms[0], self.params
 
     def follows(self, other: _Work) -> bool:
         return self.run > other.run and self.time >= other.time
+
+
+def _search_terms(failures: Sequence[_Work]) -> list[str]:
+    """Return groups of alternative terms. A success that supersedes one of the failures has a term of each group."""
+    columns = zip_longest(*(failure.terms for failure in failures))
+    return [" ".join(set(column)) for column in columns if None not in column]
 
 
 class FailureFinder:
@@ -49,7 +65,7 @@ class FailureFinder:
         self._view = view
         self._candidates = candidates
         self._checkpoint = checkpoint
-        self._successes: dict[str, list[_Work]] = {}  # by term
+        self._successes: dict[tuple[str, bytes], list[_Work]] = {}  # by subject
         self._received: dict[str, dict[int, int]] = {}  # by starter: when it received the failure of each run
         # The runs that the index does not cover are scanned only once, down to this number.
         self._scanned_to: int | None = None
@@ -59,14 +75,14 @@ class FailureFinder:
         """Return the numbers of the failing runs. Only a scheduled one can be cleared by another run's success."""
         runs = (self._view.run(head.no) for head in heads if head.status in BAD)
         failed = [run for run in runs if run is not None and not run.dismissed and not self._is_handled(run)]
-        failures = self._not_superseded(_Work.of(run) for run in failed if run.scheduled_time)
+        failures = self._not_superseded(_Work.of(self._view, run) for run in failed if run.scheduled_time)
         oldest = min((failure.run for failure in failures), default=0)
         below = None
         # Successes are read newest first, until no failure is left or the pages have reached the oldest one.
         while failures and (below is None or below > oldest):
             page = FULL_SCAN
             if self._candidates is not None:
-                page = await self._candidates.lookup([" ".join({failure.term for failure in failures})], below)
+                page = await self._candidates.lookup(_search_terms(failures), below)
             if page.numbers is None:
                 numbers = await self._scan({run.name for run in failed if run.scheduled_time}, below, oldest)
             else:
@@ -80,7 +96,7 @@ class FailureFinder:
         return [failure for failure in failures if not self._is_superseded(failure)]
 
     def _is_superseded(self, work: _Work) -> bool:
-        return any(success.follows(work) for success in self._successes.get(work.term, ()))
+        return any(success.follows(work) for success in self._successes.get(work.subject, ()))
 
     async def _scan(self, flows: Iterable[str], below: int | None, oldest: int) -> list[int]:
         """Return the successes of these flows that are numbered from `oldest` up and have not been returned yet."""
@@ -97,12 +113,12 @@ class FailureFinder:
         for count, number in enumerate(numbers, 1):
             run = self._view.run(number)
             if run is not None and run.status == "succeeded" and run.scheduled_time:
-                self._remember(_Work.of(run))
+                self._remember(_Work.of(self._view, run))
             if count % CHECKPOINT_INTERVAL == 0:
                 await self._checkpoint()
 
     def _remember(self, success: _Work) -> None:
-        known = self._successes.setdefault(success.term, [])
+        known = self._successes.setdefault(success.subject, [])
         if success not in known and not self._is_superseded(success):
             known.append(success)
 

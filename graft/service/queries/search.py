@@ -70,7 +70,7 @@ def _scalars(value: Any) -> Iterator[str]:
                 yield str(one)
 
 
-def _public_params(view: StateView, run: Run) -> dict[str, Any]:
+def public_params(view: StateView, run: Run) -> dict[str, Any]:
     """Return the params that are not secret, in the order of their declaration."""
     stored = None if run.caller else view.params(run.no, 0)  # a hook's params describe its parent run
     values: Mapping[str, Any] = {} if stored is None else with_json_forms(decode_stored(stored))
@@ -81,7 +81,7 @@ def _public_params(view: StateView, run: Run) -> dict[str, Any]:
 def listed_params(view: StateView, run_id: str) -> dict[str, str]:
     """Return a run's params for `RunPage.params`. A run that has just been removed has none."""
     run = view.run_by_id(run_id)
-    params = {} if run is None else _public_params(view, run)
+    params = {} if run is None else public_params(view, run)
     # A Django task's arguments are at the end of its `call`, where the abbreviation would cut them off.
     if (arguments := format_django_arguments(params)) is not None:
         params["call.arguments"] = arguments
@@ -96,7 +96,7 @@ def _abbreviate(value: Any) -> str:
 
 def run_details(view: StateView, run: Run) -> RunDetails:
     plan = view.plan_of(run).plan
-    public = {name: value for name, value in _public_params(view, run).items() if not is_spilled(value)}
+    public = {name: value for name, value in public_params(view, run).items() if not is_spilled(value)}
     leaves = [] if run.error is None else list(run.error.leaves())
     text = "; ".join(f"{leaf.title} {leaf.detail}".strip() for leaf in leaves)
     # The queue has no index term, since the indexes of earlier releases would lack it.
@@ -155,6 +155,11 @@ def _hash_term(fact: str) -> str:
 def schedule_term(run: Run) -> str:
     """Return the term that is shared by the scheduled runs of a schedule."""
     return _hash_term(f"scheduled by {run.name}\0{run.schedule}")
+
+
+def param_terms(params: Mapping[str, Any]) -> list[str]:
+    """Return the terms that the runs with these params share."""
+    return [term for name, value in params.items() if (term := _equality_term(f"params.{name}", value)) is not None]
 
 
 def index_terms(view: StateView, run: Run) -> set[str]:
