@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import ctypes
+import dis
 import gc
 import sys
 import warnings
 from collections import OrderedDict
 from collections.abc import Callable, Collection
-from functools import cache
-from types import CoroutineType, FrameType
+from functools import cache, lru_cache
+from types import CodeType, CoroutineType, FrameType
 from typing import Any, Final
 
 # Driving an event loop. asyncio has no public interface for the loops of other libraries.
@@ -171,3 +172,22 @@ def frame_of_thread(thread_id: int) -> FrameType | None:
 def raise_in_thread(thread_id: int, error: type[BaseException]) -> None:
     """Raise an exception in a thread when it next runs bytecode. Nothing else stops an endless loop in Python."""
     ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread_id), ctypes.py_object(error))
+
+
+# Exception handlers. `dis` prints the exception table of a function, but does not document the attribute that has it.
+
+
+@lru_cache(maxsize=256)
+def handler_lines(code: CodeType, offset: int) -> frozenset[int]:
+    """Return the lines of the `except` and `finally` clauses and the `with` statements around an instruction."""
+    bytecode = dis.Bytecode(code)
+    entries = bytecode.exception_entries  # type: ignore[attr-defined]
+    instructions = {instruction.offset: instruction for instruction in bytecode}
+    lines: set[int | None] = set()
+    while entry := next((entry for entry in entries if entry.start <= offset < entry.end), None):
+        # The code of a clause extends to the handler that protects it in turn.
+        if offset in instructions and instructions[offset].opname == "PUSH_EXC_INFO":
+            clause = (instructions[at].positions for at in range(offset, entry.target) if at in instructions)
+            lines.update(position.lineno for position in clause if position)
+        offset = entry.target
+    return frozenset(filter(None, lines))

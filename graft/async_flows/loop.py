@@ -30,7 +30,7 @@ from graft.async_flows import interpreter
 from graft.async_flows.cancellation import CancelRequest, CancelStatus, Interruption, TaskCancellation, entered_scopes
 from graft.async_flows.rehearsal import Rehearsal
 from graft.async_flows.source_lines import calling_line, calling_project_line
-from graft.async_flows.unwinding import unwinding_position
+from graft.async_flows.unwinding import CleanupLines, unwinding_position
 
 if TYPE_CHECKING:
     # asyncio's stubs declare every method of a loop abstract, although a loop may leave out those for I/O.
@@ -113,15 +113,14 @@ class Task(asyncio.Task[Any]):
         # calls that its next call follows. It starts as `inherited`, its parent's. `nursery` is as in `Call.nursery`.
         self.inherited: tuple[int, ...] = ()
         self.nursery = ""
-        inherited_unwinding = 0
         if self.parent is not None:
             self.inherited = tuple(self.parent.frontier)
             self.nursery = self.parent.nursery
-            inherited_unwinding = self.parent.unwinds
         self.frontier: dict[int, None] = dict.fromkeys(self.inherited)
 
         # `Call.unwinds` of the code that has created it.
-        self.unwinds: int = unwinding_position(inherited_unwinding)
+        self.unwinds: int = unwinding_position(self.parent)
+        self.cleanup_lines: CleanupLines = {}
 
         options["name"] = options.get("name") or f"Task-{self.number}"
         super().__init__(coroutine, loop=loop.as_asyncio(), **options)

@@ -287,7 +287,7 @@ class StepLoop(FlowLoop):
             sleep_ms=sleep_ms,
             is_deadline=isinstance(call, LoopTimer),
             summary=truncate(summary, MAX_SUMMARY).encode(errors="replace").decode(),
-            unwinds=unwinding_position(0 if task is None else task.unwinds),
+            unwinds=unwinding_position(task),
             python=divergence.PYTHON_VERSION,
             drew_at=self.randomness.drew_at,
             names=self.converted_names.take_new(),

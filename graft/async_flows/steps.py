@@ -19,6 +19,7 @@ from graft.async_flows.pending import CallOutcome, Delay, Sleep, StepCall
 from graft.async_flows.signatures import split_call
 from graft.async_flows.specs import UNDO_PREFIX, StepSpec, Undo
 from graft.async_flows.step_loop import StepLoop, current_task
+from graft.async_flows.unwinding import note_failure
 from graft.plan.defaults import DEFAULTS_ARGUMENT, default_values, without_marks
 from graft.plan.durations import to_seconds
 from graft_dsl.python.options import without_using
@@ -198,6 +199,7 @@ async def await_call(loop: StepLoop, call: StepCall | Sleep) -> object:
             # The step has failed while it was being stopped. Its class may override `__setattr__`.
             vars(BaseException)["__context__"].__set__(outcome.error, cancelled)
         loop.has_failed_call = True
+        note_failure(task, outcome.error)
         raise outcome.error
     if cancelled is not None and not outcome.is_irrevocable:
         raise cancelled

@@ -1,11 +1,15 @@
 """Single retries, whose outcome is stricter than what the generated ones may assume."""
 
+import asyncio
+from contextlib import asynccontextmanager
+
 import pytest
 import trio
 
 import graft
 from graft import flow, task
 from graft.api.inspection import RetryQuery
+from graft.errors import RunConflict
 from graft.service.local import LocalService
 from tests.async_flows.sites import local, probe, steady_clock  # noqa: F401
 from tests.async_flows.tasks import Declined, echo, flaky
@@ -238,3 +242,74 @@ async def test_a_sub_flow_that_starts_again_gets_its_current_options(local, name
     await retry(local, crash=False)
     await local.end()
     assert local.statuses()[name] == "timed_out"
+
+
+@asynccontextmanager
+async def locked():
+    await echo("lock")
+    try:
+        yield
+    finally:
+        await release()
+
+
+async def collect_error(is_concurrent):
+    if is_concurrent:
+        return (await asyncio.gather(flaky("migrate"), return_exceptions=True))[0]
+    try:
+        return await flaky("migrate")
+    except Exception as error:
+        return error
+
+
+@flow
+async def migration(guard, is_concurrent):
+    if guard == "with":
+        async with locked():
+            outcome = await collect_error(is_concurrent)
+    elif guard == "finally":
+        await echo("lock")
+        try:
+            outcome = await collect_error(is_concurrent)
+        finally:
+            await release()
+    else:
+        await echo("lock")
+        outcome = await collect_error(is_concurrent)
+        async with locked():
+            await echo("report")
+    if isinstance(outcome, Exception):
+        raise outcome
+
+
+@pytest.mark.parametrize("is_concurrent", [False, True])
+@pytest.mark.parametrize("guard", ["with", "finally"])
+async def test_cleanup_around_a_caught_failure_refuses_a_retry(local, guard, is_concurrent):
+    await local.fail(migration, guard=guard, is_concurrent=is_concurrent)
+    with pytest.raises(RunConflict, match=r"cleanup \(release\) may have reversed a step that is kept \(echo\)"):
+        await retry(local)
+    await retry(local, "echo")
+    await local.result()
+    assert probe.calls == ["lock", "migrate", "release"]
+
+
+async def test_a_block_that_began_after_a_caught_failure_is_kept(local):
+    await local.fail(migration, guard="later", is_concurrent=False)
+    await retry(local)
+    await local.result()
+    assert probe.calls == ["migrate"]
+
+
+@flow
+async def waiting_migration():
+    async with locked():
+        await graft.signal("go")
+
+
+async def test_the_cleanup_of_a_cancelled_run_refuses_a_retry(local):
+    await local.start(waiting_migration)
+    await local.reach("go", "waiting")
+    await local.runs.cancel("r")
+    with pytest.raises(RunConflict, match=r"cleanup \(release\) may have reversed"):
+        await retry(local)
+    await retry(local, force=True)
