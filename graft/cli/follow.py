@@ -238,12 +238,14 @@ async def follow(
     verbosity: Verbosity = DEFAULT,
     printed_since: int | None = None,
     others: OtherRuns | None = None,
+    only_watches: bool = False,
 ) -> tuple[RunView, int]:
     """Display a run until it finishes, blocks or is interrupted. Return its last state and the exit code.
 
     Events after `after` are applied to `board`, and step output is shown from `printed_since` (Unix milliseconds). With
     `wait`, timers do not count as blocking; steps that need a user always do. With `show_finished`, events are shown
     even if the run has already finished. The run is not blocked while any of the `others` may let it continue.
+    With `only_watches`, Ctrl-C detaches from the run instead of cancelling it.
     """
     event_count = 0
     if as_json and after:  # JSON events are numbered from the start of the run, as in `graft events`.
@@ -260,7 +262,7 @@ async def follow(
     interrupted = False
     with shown:
         if run.status not in FINAL or show_finished:
-            interrupted = await follower.run(after, interrupts)
+            interrupted = await follower.run(after, interrupts, only_watches=only_watches)
     final = await engine.get(run.run_id, brief=True)
     return final, exit_codes.INTERRUPTED if interrupted else exit_code(final)
 
@@ -326,13 +328,14 @@ class _Follower:
         else:
             self._output = StepOutput(self._engine, self._run_id, since, lines)
 
-    async def run(self, after: int, interrupts: Interrupts) -> bool:
-        """Follow the run, and return whether a second Ctrl-C stopped it."""
+    async def run(self, after: int, interrupts: Interrupts, *, only_watches: bool) -> bool:
+        """Follow the run, and return whether Ctrl-C stopped following it."""
+        on_interrupt = self._stop.cancel if only_watches else self._cancel_requested.set
         # The listeners are called from a signal handler, where only `run_sync_soon` may touch Trio.
         later = trio.lowlevel.current_trio_token().run_sync_soon
-        interrupts.listen(lambda: later(self._cancel_requested.set), lambda: later(self._stop.cancel))
+        interrupts.listen(lambda: later(on_interrupt), lambda: later(self._stop.cancel))
         if interrupts.count:  # Ctrl-C came before the listeners were set.
-            self._cancel_requested.set()
+            on_interrupt()
         if self._board.paused == MANUAL:
             self._report_paused()
         try:

@@ -96,16 +96,18 @@ def test_sigterm_cancels_gracefully(write: Any, tmp_path: Path) -> None:
         assert program.end() == 4
 
 
-def test_resuming_a_running_run_says_that_ctrl_c_cancels_it(write: Any, tmp_path: Path) -> None:
-    write("flow.toml", STEPS)
+def test_ctrl_c_detaches_from_a_run_that_was_already_running(write: Any, tmp_path: Path) -> None:
+    write("flow.toml", 'nodes.long.run = "while :; do echo tick; sleep 0.1; done"')
     with Program("run", "flow.toml", "--id", "mine", cwd=tmp_path) as owner:
         owner.see("long")
-        with Program("resume", "mine", cwd=tmp_path) as follower:
-            follower.see("already running")
-            owner.send(CTRL_C)
-            assert owner.end() == 4
+        with Program("resume", "mine", "--logs", "all", cwd=tmp_path) as follower:
+            follower.see("tick")
+            follower.send(CTRL_C)
             follower.end()
-    assert "following it (Ctrl-C or SIGTERM cancels the run; `graft events mine -f` only watches)" in follower.err
+        assert "detached; the run continues" in follower.err
+        assert "running" in graft_process("runs", cwd=tmp_path)[1]
+        owner.send(CTRL_C)
+        assert owner.end() == 4
 
 
 def test_a_cancelled_run_suggests_a_preview_if_its_cleanup_ran(write: Any, tmp_path: Path) -> None:
