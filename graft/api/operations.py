@@ -18,6 +18,9 @@ from graft.statuses import REQUEST_PREFIX
 if TYPE_CHECKING:
     from graft.plan import Plan
 
+ALL_STEPS: Final = "*"
+"""The `path` of a retry or an upgrade that repeats every step, without the cache and with new idempotency keys."""
+
 DRY_RUN: Final = "dry-run"
 """The `data` of an upgrade that is only checked. It is always rejected, so that no layer takes it for a change."""
 

@@ -190,7 +190,7 @@ class Outcome(msgspec.Struct, frozen=True, eq=False, omit_defaults=True):
     is_permanent: bool = False  # another attempt cannot fix `error`
     heartbeat: bytes | None = None  # the JSON value of an unsuccessful attempt's last heartbeat
     is_in_doubt: bool = False  # the exception behind `error` shows a lost response
-    has_committed: bool = False  # it failed after `graft.database` had committed
+    has_committed: bool = False  # a transaction of `graft.database` has committed
     thread: int = 0  # see `AttemptSettled`; set only on the member
     reclaim_ms: int = 0  # how long the worker of a lost attempt has to reclaim it; set only on the member
     continuation: Continuation | None = None  # set if the call's flow has already read this result
@@ -214,7 +214,7 @@ class Outcome(msgspec.Struct, frozen=True, eq=False, omit_defaults=True):
     @property
     def is_only_a_value(self) -> bool:
         """True if only the status, the value and the footprint need to be recorded."""
-        if self.scratch_id:
+        if self.scratch_id or self.has_committed:
             return False
         return not (self.error or self.state or self.cache_key or self.source or self.artifacts or self.adds)
 

@@ -563,6 +563,8 @@ class RunningAttempt:
             outcome = replace(outcome, scratch_id=scratch_id)
         if self.missing_files:
             outcome = replace(outcome, missing_files=self.missing_files)
+        if self._has_committed and outcome.status == "succeeded":
+            outcome = replace(outcome, has_committed=True)
         artifacts = None if self._files is None else self._files.artifacts
         return outcome if artifacts is None else replace(outcome, artifacts=artifacts)
 

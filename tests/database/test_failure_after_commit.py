@@ -69,3 +69,20 @@ def test_play_undoes_it_too(run, tmp_path, monkeypatch):
     (tmp_path / "played_orders.py").write_text(FLOW % "thread")
     played = play(tmp_path / "played_orders.py", real=True)
     assert (played.steps["charge"], played.steps.get("charge.undo")) == ("failed", "succeeded")
+
+
+@pytest.mark.parametrize("executor", ["thread", pytest.param("process", marks=pytest.mark.release)])
+def test_a_rerun_from_a_committed_step_must_be_forced(run, tmp_path, capfd, executor):
+    (tmp_path / "orders.py").write_text(FLOW % executor)
+    (tmp_path / "receipt.template").touch()
+    assert run("run", "orders.py", "--id", "r") == (0, [30])
+    assert run("retry", "r", "--from", "charge") == (2, [30])
+    assert "the database transaction of charge has committed" in capfd.readouterr().err
+    assert run("retry", "r", "--from", "charge", "--force") == (0, [30])
+
+
+def test_a_rerun_from_a_committed_step_that_was_undone_needs_no_force(run, tmp_path):
+    (tmp_path / "orders.py").write_text(FLOW % "thread" + "    raise ValueError\n")
+    (tmp_path / "receipt.template").touch()
+    assert run("run", "orders.py", "--id", "r") == (1, [30, -30])
+    assert run("retry", "r", "--from", "charge") == (1, [30, -30, 30, -30])

@@ -217,7 +217,7 @@ class AppProcess:
     async def _connect(self) -> AsyncIterator[Self]:
         yield self
 
-    async def _with_channel(self, use: Callable[[Self], Awaitable[None]], *, since: int) -> None:
+    async def _with_channel(self, use: Callable[[Self], Awaitable[None]]) -> None:
         await use(self)
 
     @asynccontextmanager

@@ -15,6 +15,7 @@ from attrs import evolve
 from graft.api.deployed_flows import deployed_start
 from graft.api.inspection import RetryQuery
 from graft.api.json_records import walk_steps
+from graft.api.operations import ALL_STEPS
 from graft.engine import invariants
 from graft.errors import RunConflict
 from graft.statuses import FINAL
@@ -66,10 +67,39 @@ class Operator:
             view = await self._settle()
             self._check(view)
             if view.status == "succeeded" and (retries > 2 or rng.random() < 0.8):
+                await self._start_over()
                 return
             await self._replace_processes()
             await self._retry(view)
         raise Violation("no success", f"after {MAX_RETRIES} retries")
+
+    async def _start_over(self) -> None:
+        """Repeat the whole run, which must act as a new one would, and with none of its earlier keys."""
+        effects = self._effects
+        earlier_keys = set(effects.owners)
+        effects.by_key.clear()
+        effects.owners.clear()
+        effects.repaired.update(statement[1] for statement, _ in walk(self._program))
+        effects.note("started over")
+        unread = self._unread()
+        await self._server.runs.retry(RUN, ALL_STEPS, force=True)
+        self._declined = None
+        self._is_ordered = False
+        self._messages = [f"{kind}#{index}#again" for index, kind in enumerate(self._kinds) if kind in WAITS]
+        self._messages += unread
+        for id in [id for id in self._messages if id.endswith("again")]:
+            try:
+                await self._send(id)
+            except RunConflict:  # The run has ended, so the message is not acknowledged.
+                self._messages.remove(id)
+        self._check(await self._settle())
+        if reused := earlier_keys & effects.owners.keys():
+            raise Violation("reused key", str(reused))
+
+    def _unread(self) -> list[str]:
+        store = self._server.host.view
+        run = store.run_by_id(RUN)
+        return [json.loads(store.answer(run.no, answer.number)) for answer in run.buffered_answers]
 
     async def _send(self, id: str) -> None:
         name = id.partition("#")[0]
@@ -117,12 +147,9 @@ class Operator:
     def _check(self, view) -> None:
         self._effects.note(f"the run is {view.status}")
         if view.status == "succeeded":
-            store = self._server.host.view
-            run = store.run_by_id(RUN)
-            unread = [json.loads(store.answer(run.no, answer.number)) for answer in run.buffered_answers]
             held = view.outputs["result"]
             oracle.check_result(self._program, held, self._effects)
-            oracle.check_messages(self._program, held, self._messages, unread, is_ordered=self._is_ordered)
+            oracle.check_messages(self._program, held, self._messages, self._unread(), is_ordered=self._is_ordered)
         elif view.status != "cancelled":
             error = repr(view.error or [step.error for step in view.steps if step.path == "flow"])
             if not re.search("Outage|Declined", error):

@@ -1,5 +1,6 @@
 """Schedules and backfills over HTTP."""
 
+from graft.api.deployments import Deploy
 from graft.engine.invariants import check
 from tests.support.waiting import until
 from tests.support.web_api import open_api
@@ -35,6 +36,8 @@ async def test_a_backfill_is_a_durable_queue(tmp_path):
         assert (await api.post_ok("/schedules/f/backfill", **RANGE, parallel=2)).json() == {
             "started": RUNS[1:],
             "existing": 1,
+            "rerun": [],
+            "failed": [],
         }
         assert statuses() == ["running", "running", "queued", "queued"]
     async with open_api(tmp_path) as api:
@@ -63,3 +66,27 @@ async def test_invalid_ranges_start_nothing(api):
     ]:
         assert (await api.post("/schedules/f/backfill", json=body)).json()["detail"] == detail
     assert api.engine.run_ids() == []
+
+
+async def test_a_rerun_uses_the_current_version_and_respects_what_the_preview_saw(api):
+    async def deploy(node):
+        compiled = api.compile(DAILY.replace('nodes.a.wait = "approval"', node))
+        await api.service.deploy(Deploy(compiled.plan, str(api.base), schedules=compiled.schedules))
+
+    async def rerun(mode, generations):
+        result = (await api.post_ok("/schedules/f/backfill", **two_days, rerun=mode, generations=generations)).json()
+        return result["rerun"], [(failure["run_id"], failure["is_blocked"]) for failure in result["failed"]]
+
+    two_days = {"start": "2024-03-01", "end": "2024-03-02"}
+    await deploy("nodes.a.fail = 'no'")
+    await api.post_ok("/schedules/f/backfill", **two_days)
+    await api.engine.wait_end(RUNS[1])
+    await deploy("nodes.a.value = 1")
+    items = (await api.read("/schedules/f/backfill", **two_days, rerun="failed"))["items"]
+    assert [(item["is_rerun"], item["refusal"]) for item in items] == [(True, None)] * 2
+    seen = {item["run_id"]: item["generation"] for item in items}
+    assert await rerun("failed", seen) == ([RUNS[0]], [(RUNS[1], True)])
+    await api.engine.wait_end(RUNS[0])
+    assert await rerun("all", seen) == ([RUNS[1]], [(RUNS[0], False)])
+    await api.engine.wait_end(RUNS[1])
+    assert [api.engine.status(run_id) for run_id in RUNS[:2]] == ["succeeded"] * 2

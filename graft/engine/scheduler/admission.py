@@ -17,7 +17,7 @@ from graft.engine import batches, scopes, steps
 from graft.engine.commands import StartRun
 from graft.engine.graph import PlanGraph
 from graft.engine.operations import pause
-from graft.engine.records import NONE, Run, Step, coalesce_key, id_key, run_key, schedule_key
+from graft.engine.records import FROM_START, NONE, Run, Step, coalesce_key, id_key, run_key, schedule_key
 from graft.engine.registries import aliases, quotas
 from graft.engine.replay_rules import CALL_KEY_RULES
 from graft.engine.scheduler import coalescing, concurrency, fairness, shared_pools
@@ -192,7 +192,7 @@ def check_reopen(s: State, run: Run, from_step: tuple[int, int] | None = None) -
         return rejection
     owners = [(key, run_owner(run.no)) for key in run.keys]
     reopened = [step for step in s.steps_of_run(run.no) if step.status != "succeeded"]
-    if from_step is not None and s.meta.rules >= CALL_KEY_RULES:
+    if from_step is not None and from_step != FROM_START and s.meta.rules >= CALL_KEY_RULES:
         reopened += concurrency.ancestors(s, s.steps[run.no, *from_step])
     for step in reopened:
         if step.child != NONE and not step.earlier and not _precedes_restart(s, step):

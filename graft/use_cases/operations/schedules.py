@@ -2,28 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from datetime import date, datetime, timedelta
 from itertools import islice, takewhile
-from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 from zoneinfo import ZoneInfo
 
-from graft.api.operations import Resume
-from graft.errors import GraftError, UnknownRun, UsageError
+from graft.errors import UsageError
 from graft.platform.wall_clock import now_ms
-from graft.statuses import FINAL
 from graft.utilities.suggestions import closest
 
 if TYPE_CHECKING:
-    from graft.api.deployments import Deploy, ScheduleView
+    from graft.api.deployments import ScheduleView
     from graft.api.protocol import Service
-    from graft.api.runs import RunSummary
     from graft.plan.deployment import DeclaredSchedule
     from graft.use_cases.connections.location import Location
-    from graft_dsl import Compiled
 
-Report = Callable[["RunSummary", bool], None]  # a finished or blocked run, and whether it existed before the backfill
 MAX_BACKFILL_RUNS = 10_000
 TIME_HINT = "a date such as 2026-03-01, or a time such as 2026-03-01T06:00"
 
@@ -80,80 +74,6 @@ def parse_bound(text: str, zone: str, option: str, *, whole: bool = False) -> in
         folds = (time.replace(tzinfo=ZoneInfo(zone), fold=fold) for fold in (0, 1))
         time = max(folds, key=datetime.timestamp)  # the last hour of the day may repeat
     return max(0, int((time if time.tzinfo else time.replace(tzinfo=ZoneInfo(zone))).timestamp() * 1000))
-
-
-class Backfill:
-    """A backfill of one schedule."""
-
-    def __init__(self, engine: Service, compiled: Compiled | Deploy, schedule: DeclaredSchedule) -> None:
-        self._engine, self._compiled, self._schedule = engine, compiled, schedule
-        self._errors: list[GraftError] = []
-        self._failed = 0
-
-    async def run(self, times: Sequence[int], parallel: int, base: Path, report: Report) -> int:
-        """Start or resume a run for each scheduled time, wait for them, and return how many did not succeed."""
-        import trio
-
-        from graft.api.validation import scheduled_params
-
-        params = {at: scheduled_params(self._schedule, self._compiled.plan, at) for at in times}  # fail early
-        slots = trio.Semaphore(parallel)
-
-        async def run_one(time: int, started: trio.Event) -> None:
-            try:
-                run_id, existing = await self._start(time, params[time], base)
-                started.set()
-                await self._follow(run_id, existing, report)
-            except GraftError as error:
-                self._errors.append(error)
-                nursery.cancel_scope.cancel()
-            finally:
-                slots.release()
-
-        async with trio.open_nursery() as nursery:
-            for time in times:
-                await slots.acquire()
-                nursery.start_soon(run_one, time, started := trio.Event())
-                await started.wait()  # queued runs execute in submission order
-        if self._errors:
-            raise self._errors[0]
-        return self._failed
-
-    async def _start(self, time: int, params: dict[str, Any], base: Path) -> tuple[str, RunSummary | None]:
-        """Start or resume the run for a scheduled time. Return its id and its previous state, if it existed."""
-        from graft.api.starts import Start
-
-        run_id, existing = await self.find(time)
-        if existing is None:
-            plan = self._compiled.plan
-            name, retention = self._schedule.name, self._compiled.retention
-            await self._engine.start_run(
-                Start(plan, params, base, run_id, schedule=name, moment=time, retention=retention)
-            )
-        elif existing.status not in FINAL and existing.is_interrupted:
-            await self._engine.submit(Resume(run_id))
-        return run_id, existing
-
-    async def _follow(self, run_id: str, existing: RunSummary | None, report: Report) -> None:
-        if existing is None or existing.status not in FINAL:
-            is_reported = False
-            async for event in self._engine.watch(run_id):
-                if not is_reported and event.what in ("uncertain", "paused", "waiting"):
-                    summary = await self._engine.summary(run_id)
-                    if is_reported := summary.status not in FINAL and bool(summary.paused or summary.waiting):
-                        report(summary, existing is not None)
-        summary = await self._engine.summary(run_id)
-        self._failed += summary.status != "succeeded"
-        report(summary, existing is not None)
-
-    async def find(self, timestamp: int) -> tuple[str, RunSummary | None]:
-        from graft.plan.deployment import scheduled_run_id
-
-        run_id = scheduled_run_id(self._schedule.name, timestamp)
-        try:
-            return run_id, await self._engine.summary(run_id)
-        except UnknownRun:
-            return run_id, None
 
 
 async def unfired_schedules_warning(service: Service, location: Location, flow: str, declared: Sequence[str]) -> str:

@@ -2,26 +2,39 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
 from typing import Annotated, Final
 
-from attrs import frozen
+import trio
+from attrs import evolve, frozen
 from msgspec import Meta
 
 from graft.api.deployments import MAX_BACKFILL_BATCH, ScheduleView
 from graft.api.protocol import RunReader, Service
-from graft.errors import UnknownRun, UsageError
+from graft.api.repairs import OnStale
+from graft.api.runs import RunSummary
+from graft.errors import ErrorCode, RunConflict, UnknownFlow, UnknownRun, UsageError
 from graft.plan.deployment import scheduled_run_id
+from graft.statuses import FINAL
 from graft.use_cases.operations.schedules import backfill_times, find_schedule, to_declaration
-from graft.web.problems import not_found
+from graft.use_cases.repairs.reruns import Rerun, RerunMode
+from graft.web.problems import Problem, not_found, to_problem
 from graft.web.records import Cursor, Limit, ReasonRequest, StartedRun, paginate
-from graft.web.routing import Route
+from graft.web.routes.operations import BulkFailure, StalePolicy, bulk_failure, stale_check
+from graft.web.routing import Call, Route
+from graft.web.version_files import open_version_files
 
 READ: Final = "Workflows/Schedules"
 
 Bound = Annotated[
     str, Meta(max_length=64, description="An inclusive ISO 8601 date or time, in the schedule's time zone.")
 ]
+Mode = Annotated[
+    RerunMode,
+    Meta(description="Retry the existing runs that did not succeed, or repeat every step of all finished ones."),
+]
+Force = Annotated[bool, Meta(description="Let a rerun repeat `once` steps, and continue past cleanup.")]
 
 
 @frozen
@@ -34,22 +47,37 @@ class ScheduleList:
 
 @frozen
 class BackfillRequest:
-    """A range of scheduled times, which ends now by default. At most `parallel` of its runs execute at a time."""
+    """A range of scheduled times, which ends now by default. At most `parallel` of its runs execute at a time.
+
+    Attributes:
+        generations: If given, only these runs are rerun, and each only if it still has this generation.
+    """
 
     start: Bound
     end: Bound | None = None
     parallel: Annotated[int, Meta(ge=1, le=MAX_BACKFILL_BATCH)] = 1
+    rerun: Mode | None = None
+    force: Force = False
+    on_stale: StalePolicy | None = None
+    generations: dict[str, int] | None = None
 
 
 @frozen
 class BackfillTime:
-    """A scheduled time. `status` is that of its run, or null if a backfill would start one."""
+    """A scheduled time. `status` is that of its run, or null if a backfill would start one.
+
+    Attributes:
+        is_rerun: True if the run is selected for a rerun. It is then rerun unless it has a `refusal`.
+    """
 
     at: int
     run_id: str
     status: str | None
     is_parked: bool = False
     is_queued: bool = False
+    generation: int = 0
+    is_rerun: bool = False
+    refusal: Problem | None = None
 
 
 @frozen
@@ -61,10 +89,17 @@ class BackfillPreview:
 
 @frozen
 class BackfillResult:
-    """The ids of the runs that a backfill queued, and the number of scheduled times that already had a run."""
+    """The ids of the runs that a backfill queued, and the number of scheduled times that already had a run.
+
+    Attributes:
+        rerun: The existing runs that it has reopened.
+        failed: Those that it could not reopen. Repeat the request with the `generations` of the blocked ones.
+    """
 
     started: Sequence[str]
     existing: int
+    rerun: Sequence[str] = ()
+    failed: Sequence[BulkFailure] = ()
 
 
 async def list_schedules(reader: RunReader, flow: str = "", limit: Limit = 1000, cursor: Cursor = "") -> ScheduleList:
@@ -106,28 +141,99 @@ async def trigger_schedule(service: Service, name: str, request_id: str) -> Star
     return StartedRun(await service.trigger_schedule(name, f"{schedule.flow}-{request_id}" if request_id else None))
 
 
-async def preview_backfill(reader: RunReader, name: str, start: Bound, end: Bound | None = None) -> BackfillPreview:
+async def preview_backfill(
+    call: Call,
+    reader: RunReader,
+    name: str,
+    start: Bound,
+    end: Bound | None = None,
+    rerun: Mode | None = None,
+    force: Force = False,
+    on_stale: StalePolicy | None = None,
+) -> BackfillPreview:
     """List the past scheduled times in a range, and their existing runs."""
     items = []
-    for at in await _times(reader, name, start, end):
-        run_id = scheduled_run_id(name, at)
-        try:
-            run = await reader.summary(run_id)
-            items.append(BackfillTime(at, run_id, run.condition, run.is_parked, run.is_queued))
-        except UnknownRun:
-            items.append(BackfillTime(at, run_id, None))
+    async with _open_rerun(call, reader, name, rerun, on_stale, force=force) as reruns:
+        for at in await _times(reader, name, start, end):
+            run = await _find_run(reader, name, at)
+            if run is None:
+                items.append(BackfillTime(at, scheduled_run_id(name, at), None))
+                continue
+            item = BackfillTime(at, run.run_id, run.condition, run.is_parked, run.is_queued, run.generation)
+            if reruns is not None and reruns.selects(run):
+                item = evolve(item, is_rerun=True)
+                try:
+                    await reruns.plan(reader, run)
+                except UsageError as error:
+                    item = evolve(item, refusal=to_problem(error))
+            items.append(item)
     return BackfillPreview(items)
 
 
-async def backfill_schedule(service: Service, name: str, body: BackfillRequest) -> BackfillResult:
-    """Queue a run for each past scheduled time in a range that has none.
+async def backfill_schedule(call: Call, service: Service, name: str, body: BackfillRequest) -> BackfillResult:
+    """Queue a run for each past scheduled time in a range that has none, and optionally rerun the existing ones.
 
     The queue is durable, runs oldest first, and does not delay the schedule's regular runs. If the request fails part
-    way, repeat it to queue the remaining runs.
+    way, repeat it to queue the remaining runs. Reruns use the current deployed version, and are not queued: those for
+    which there is no room are reported as blocked.
     """
     times = await _times(service, name, body.start, body.end)
+    result = BackfillResult((), 0)
+    async with _open_rerun(call, service, name, body.rerun, body.on_stale, force=body.force) as reruns:
+        if reruns is not None:
+            runs = [run for at in times if (run := await _find_run(service, name, at)) is not None]
+            result = await _rerun(service, reruns, runs, body)
     started = await service.backfill_schedule(name, times, body.parallel)
-    return BackfillResult(started, len(times) - len(started))
+    return evolve(result, started=started, existing=len(times) - len(started))
+
+
+async def _rerun(service: Service, rerun: Rerun, runs: list[RunSummary], body: BackfillRequest) -> BackfillResult:
+    """Reopen the selected runs, oldest first, until one is blocked."""
+    selected = list(filter(rerun.selects, runs))
+    if (seen := body.generations) is not None:
+        # A run that has moved on since the preview is a conflict, whatever its status is now.
+        current = (run for run in runs if run.run_id in seen)
+        listed = (run for run in current if rerun.selects(run) or run.generation != seen[run.run_id])
+        selected = [evolve(run, generation=seen[run.run_id]) for run in listed]
+    active = sum(run.status not in FINAL and run.generation > 1 for run in runs)
+    reopened: list[str] = []
+    failed: list[BulkFailure] = []
+    for run in selected:
+        try:
+            if active + len(reopened) >= body.parallel or (failed and failed[-1].is_blocked):
+                raise RunConflict(f"run {run.run_id} waits for earlier reruns", code=ErrorCode.KEY_HELD)
+            await rerun.submit(service, run)
+            reopened.append(run.run_id)
+        except UsageError as error:
+            failed.append(bulk_failure(run.run_id, error))
+    return BackfillResult((), 0, reopened, failed)
+
+
+@asynccontextmanager
+async def _open_rerun(
+    call: Call, reader: RunReader, name: str, mode: RerunMode | None, policy: OnStale | None, *, force: bool
+) -> AsyncIterator[Rerun | None]:
+    """Yield the rerun on the current version of a schedule's flow, or None without a `mode`."""
+    if mode is None:
+        yield None
+        return
+    flow = (await get_schedule(reader, name)).flow
+    try:
+        version = (await reader.deployment(flow)).content
+    except UnknownFlow:
+        hint = f"deploy it, or use `graft backfill FILE --rerun {mode}`"
+        raise RunConflict(f"{flow} is not deployed, so it has no current version to rerun on", hint=hint) from None
+    check = stale_check(call, policy)
+    async with open_version_files(reader, check) as find_stale:
+        yield Rerun(mode, version, find_stale, check, force)
+
+
+async def _find_run(reader: RunReader, name: str, time: int) -> RunSummary | None:
+    await trio.lowlevel.checkpoint()  # a reader in this process never yields
+    try:
+        return await reader.summary(scheduled_run_id(name, time))
+    except UnknownRun:
+        return None
 
 
 async def _times(reader: RunReader, name: str, start: str, end: str | None) -> list[int]:

@@ -126,3 +126,15 @@ def test_the_preview_counts_the_delayed_runs_that_would_start_early(graft, tmp_p
     trio.run(cancel_runs)
     preview = graft("retry", "--flow", "job", "--unsuccessful", "--data", str(tmp_path / "data"))
     assert "2 delayed runs would start early" in preview.err
+
+
+def test_resolving_all_suspect_runs_leaves_out_flows_unless_they_are_named(graft):
+    Path("pay.toml").write_text(
+        'nodes.ask.wait = "approval"\nnodes.pay = { needs = ["ask"], run = "true", effect = "once" }'
+    )
+    graft("run", "pay.toml", "--id", "r")
+    graft("backup", "all.backup")
+    graft("restore", "all.backup", "new")
+    refused = graft("resolve", "--all", "--did-not", "--yes", "--data", "new")
+    assert (refused.code, "use `graft resolve --flow pay --did-not" in refused.err) == (1, True), refused.err
+    assert "resolved 1 of 1 run" in graft("resolve", "--flow", "pay", "--did-not", "--yes", "--data", "new").err

@@ -1,79 +1,110 @@
-"""A retry or an upgrade that gives the idempotency key of one map item to another leaves a notice."""
+"""A map item keeps its idempotency key when a retry or an upgrade changes the list."""
 
 import json
 from pathlib import Path
+from random import Random
 
 import pytest
 
-# Like a service, the command ignores a key that it has seen.
-SHIP = """run = 'test -e "key-$GRAFT_IDEMPOTENCY_KEY" || echo $X | tee "key-$GRAFT_IDEMPOTENCY_KEY" >> shipped'"""
+# Like a service, the command ignores a key that it has seen. It logs each effect with its key.
+EFFECT = 'grep -qF "<$GRAFT_IDEMPOTENCY_KEY>" ledger || echo "%s $X <$GRAFT_IDEMPOTENCY_KEY>" >> ledger'
+SHIP = f"""run = '{EFFECT % "ship"}', env.X = "${{ item }}" """
+UNDOABLE = SHIP + f""", undo = {{ run = '{EFFECT % "return"}', env.X = "${{ item }}" }}"""
+NESTED = f"""nodes.inner = {{ for_each = ["${{ item }}"], as = "part", {SHIP} }}"""
 FLOW = """[nodes]
 pick = { run = "cat items", output = "json" }
 ship = { for_each = "${ pick.out }", %s }
 verify = { needs = ["ship"], run = "test ! -e broken" }
 """
 PLAIN = 'run = "true"'
-UNDOABLE = 'run = "true", undo.run = "true"'
-NOTICE = "idempotency keys follow positions"
+NOTICE = "a changed record or a new one"
 
 
 @pytest.fixture
 def rerun(graft, write):
-    def run_generations(keys, *generations):
+    def run_generations(keys, *generations, broken=()):
         write("flow.toml", FLOW % keys)
+        write("ledger", "")
         for number, items in enumerate(generations):
             write("items", json.dumps(list(items)))
+            if number in broken:
+                Path("broken").touch()
             result = graft("retry", "r", "--from", "pick") if number else graft("run", "flow.toml", "--id", "r")
             Path("broken").unlink(missing_ok=True)
-        assert result.code == 0, result.err
+            assert result.code == (number in broken), result.err
         return result.err
 
     return run_generations
 
 
-def test_an_item_that_a_service_has_discarded_stays_in_the_inbox(graft, rerun):
-    summary = rerun(SHIP + ', env.X = "${ item }"', "ab", "ac")
-    assert sorted(Path("shipped").read_text().split()) == ["a", "b"]
+def effects(verb):
+    return sorted(line.split()[1] for line in Path("ledger").read_text().splitlines() if line.startswith(verb))
+
+
+@pytest.mark.parametrize("keys", [SHIP, UNDOABLE, NESTED], ids=["plain", "undoable", "nested"])
+def test_each_item_takes_effect_once_however_the_list_changes(rerun, keys):
+    rng = Random(keys.count("="))
+    generations = ["ab", "cba", "d", *("".join(rng.sample("abcdef", rng.randint(1, 4))) for _ in range(2))]
+    assert NOTICE not in rerun(keys, *generations)
+    assert effects("ship") == sorted(set("".join(generations)))
+
+
+def test_equal_items_keep_one_key_each(rerun):
+    rerun(SHIP, "aa", "baaa")
+    assert effects("ship") == ["a", "a", "a", "b"]
+
+
+def test_an_undone_item_gets_new_keys_wherever_it_moves(rerun):
+    rerun(UNDOABLE, "a", "ba", "ab", broken=(0, 1))
+    assert effects("ship") == ["a", "a", "a", "b", "b"]
+    assert effects("return") == ["a", "a", "b"]
+
+
+def test_a_moved_item_is_undone_once(rerun):
+    rerun(UNDOABLE, "ab", "cb", "b", "ab", broken=(2,))
+    assert effects("return") == ["a", "b", "c"]
+    assert effects("ship") == ["a", "a", "b", "b", "c"]
+
+
+def test_an_item_that_was_undone_at_its_old_position_gets_a_new_key(graft, rerun):
+    keys = UNDOABLE.replace("run = 'grep", "max_parallel = 1, run = 'test $X = b -a -e broken && exit 1; grep", 1)
+    rerun(keys, "a", "ba", broken=(1,))
+    assert graft("retry", "r").code == 0
+    assert (effects("ship"), effects("return")) == (["a", "a", "b"], ["a"])
+
+
+def test_a_record_that_may_have_changed_keeps_the_key_of_its_position(graft, rerun):
+    summary = rerun(SHIP.replace("item", "item.id"), [{"id": "a", "at": 1}], [{"id": "a", "at": 2}, {"id": "b"}])
+    assert effects("ship") == ["a", "b"]
     assert NOTICE in summary
-    assert "position 1 " in graft("inbox", "--json").out
+    assert "position 0 " in graft("inbox", "--json").out
     assert graft("dismiss", "r").code == 0
     assert NOTICE not in graft("inbox", "--json").out
 
 
 @pytest.mark.parametrize(
-    ("keys", "generations"),
+    ("keys", "ids"),
     [
-        (PLAIN, ["ab", "ba"]),
-        (PLAIN, ["ab", "a", "ac"]),
-        (UNDOABLE, ["ab", "ac"]),
-        ('nodes.inner.run = "true"', ["a", "b"]),
-        ('each_key = "${ index }", nodes.inner = { for_each = ["${ item }"], as = "part", run = "true" }', ["a", "b"]),
-    ],
-)
-def test_a_reassigned_key_is_reported(rerun, keys, generations):
-    assert NOTICE in rerun(keys, *generations)
-
-
-@pytest.mark.parametrize(
-    ("keys", "items"),
-    [
-        (PLAIN, "abc"),
-        (PLAIN, "a"),
-        (PLAIN + ', each_key = "${ item }"', "ca"),
+        (PLAIN, "cab"),
+        (PLAIN, "b"),
+        (PLAIN + ', each_key = "${ item.id }"', "ca"),
         (PLAIN + ', effect = "pure"', "ca"),
         ('value = "${ item }"', "ca"),
     ],
 )
-def test_a_harmless_change_is_not_reported(rerun, keys, items):
-    assert NOTICE not in rerun(keys, "ab", items)
+def test_a_harmless_change_of_records_is_not_reported(rerun, keys, ids):
+    assert NOTICE not in rerun(keys, [{"id": id} for id in "ab"], [{"id": id} for id in ids])
 
 
-def test_undone_items_are_not_reported_since_their_positions_get_new_keys(rerun):
-    Path("broken").touch()
-    assert NOTICE not in rerun(UNDOABLE, "ab", "ca")
-
-
-def test_an_upgrade_is_reported_too(graft, write):
-    flow = '[nodes]\nship = { for_each = ["a"], run = "true" }'
+def test_an_upgrade_keeps_the_keys_too(graft, write):
+    flow = f'[nodes]\nship = {{ for_each = ["a"], {SHIP} }}'
+    write("ledger", "")
     graft("run", str(write("flow.toml", flow)), "--id", "r")
-    assert NOTICE in graft("upgrade", "r", "--to", str(write("flow.toml", flow.replace('"a"', '"b"')))).err
+    assert graft("upgrade", "r", "--to", str(write("flow.toml", flow.replace('["a"]', '["b", "a"]')))).code == 0
+    assert effects("ship") == ["a", "b"]
+
+
+def test_an_older_run_keeps_the_keys_of_its_positions(rerun, monkeypatch):
+    monkeypatch.setattr("graft.engine.records.Meta.is_strict", lambda meta, run: False)
+    assert "follow positions" in rerun(SHIP, "a", "ba")
+    assert effects("ship") == ["a", "a"]

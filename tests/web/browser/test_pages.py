@@ -157,6 +157,13 @@ def test_schedule_actions(ui, page):
             check_accessibility(page)
         confirm(page, "Queue 1 run")
         wait_for_status(ui, f"sales-report@{end}", "succeeded")
+    click(page, "Backfill")
+    page.get_by_label("From").fill("2024-03-01")
+    page.get_by_label("To", exact=True).fill("2024-03-04")
+    page.get_by_label("Existing runs").select_option("all")
+    expect(page.get_by_role("dialog").locator(".badge")).to_have_text(["Will rerun"] * 2)
+    confirm(page, "Queue 2 runs")
+    assert [run["generation"] for run in ui.get("/runs", prefix="sales-report@2024-03")["items"]] == [2, 2]
     click(page, "Run now")
     confirm(page, "Start run")
     expect(page).to_have_url(re.compile("/run/sales-report"))

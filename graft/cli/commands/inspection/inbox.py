@@ -74,7 +74,7 @@ def _review_lines(items: Sequence[InboxItem], location: Location) -> Iterator[li
         commands["unpause --reviewed"] = "needs a server; first cancel the runs whose steps were undone"
     if uncertain:
         commands["resolve --flow FLOW --did"] = "tasks that took effect and need no result: they will not run"
-        commands["resolve --all --did-not"] = "last, if none of the others took effect: their steps will run"
+        commands["resolve --all --did-not"] = "last, if no other task took effect: they will run; flows need --flow"
     yield [(f"{count} runs await the review after a recovery. To decide for many at once:", "bold")]
     for text, purpose in commands.items():
         yield [(f"  graft {text}{location.flags}", ""), (f"    {purpose}", "dim")]

@@ -24,7 +24,7 @@ from graft.engine.driver.state.hooks import lookup_of
 from graft.engine.driver.state.map_items import encode_items
 from graft.engine.driver.state.paths import Paths
 from graft.engine.driver.state.reason_formatting import brief_value, reason_of
-from graft.engine.driver.state.reassigned_keys import describe_reassigned_key
+from graft.engine.driver.state.reassigned_keys import label_items
 from graft.engine.driver.state.secret_params import plaintext_secrets, redact_decision, redactor_of
 from graft.engine.driver.state.spilled_values import (
     DecisionBlobs,
@@ -412,7 +412,7 @@ class Decider:
         notice = ""
         if effect.generation > 1:
             self._check_rerun(effect, data)
-            notice = describe_reassigned_key(self._values, effect.key, data)
+            data, notice = label_items(self._values, effect.key, data)
         reused = tuple((i, _encode(reusable[key])) for i, key in enumerate(keys or ()) if key in reusable)
         return Decision(scope, ordinal, "items", data=data, number=count, reason=notice, reused=reused)
 

@@ -4,6 +4,9 @@ All attempts of a step share one key, even across retries of the run, because th
 undone, it and its undo get a new key, such as `order-1:charge~2`. Otherwise a service would return the refunded payment
 and ignore the next refund. The number of undos is read from the run's history.
 
+A map item's key has its label instead of its position (`reassigned_keys`). A run that has started over in its third
+generation adds `~g3` to all its keys.
+
 After a restore, an operator may choose new keys for the further calls of an async flow. They end like `~r5f3a9c01`
 (`graft.engine.operations.key_choice`).
 """
@@ -17,8 +20,7 @@ from collections.abc import Iterator
 from graft.engine.driver.state.paths import Paths
 from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
-from graft.engine.records import UNDO, Run
-from graft.errors import StoreCorrupt
+from graft.engine.records import Run
 from graft.ids import KEYED_METHODS, StepKey, header_key
 from graft.plan import Node
 from graft.plan.actions import HttpAction
@@ -33,32 +35,43 @@ class IdempotencyKeys:
         self._view, self._values, self._paths = view, values, paths
         self._undone = LruCache[tuple[int, int], Counter[str]](CACHED_RUNS)  # by run and generation
 
-    def for_step(self, run: Run, path: str, node: Node) -> str:
-        """Return a step's key, based on its path or on the key that it was added with."""
+    def for_step(self, run: Run, step: StepKey, path: str, node: Node) -> str:
+        """Return the key of the step at `path`, based on that or on the key that it was added with."""
+        labelled = self._labelled(run, step, path)
         key = node.key
-        if key and (item := re.search(r"\[[^/]*$", path)) is not None:
+        if key and (item := re.search(r"\[[^/]*$", labelled)) is not None:
             key += item[0]
-        key = (key or f"{run.id}:{path}") + self._suffix(run, path)
+        key = (key or f"{run.id}:{labelled}") + self._suffix(run, path) + self._undo_suffix(run, labelled)
         if isinstance(node.action, HttpAction) and node.action.method in KEYED_METHODS:
             return header_key(key)  # its check and undo must see the key that the server saw
         return key
 
     def for_subject(self, run: Run, step: StepKey) -> str:
         """Return the key of the step that `step` undoes or checks."""
-        _, scope, ordinal = self._paths.subject(*step)
-        node = self._paths.node(self._values.scope(run.no, scope), ordinal)
-        return self.for_step(run, self._paths.path(run.no, scope, ordinal), node)
+        subject = self._paths.subject(*step)
+        return self.for_step(run, subject, self._paths.path(*subject), self._paths.node_at(*subject))
 
-    def for_undo(self, run: Run, path: str) -> str:
-        """Return the key of the undo step at `path`."""
-        return f"{run.id}:{path}{self._suffix(run, undone_path(path) or path)}"
+    def for_undo(self, run: Run, step: StepKey, undoes_key: str) -> str:
+        """Return the key of an undo step that reverses the effect with `undoes_key`."""
+        path = self._paths.path(*step)
+        variants = self._paths.labelled_paths(*step) if run.generation > 1 and "[" in path else [path]
+        # A position may have to undo the effects of several items, and each undo has the label of its item.
+        matches = (variant for variant in variants if undoes_key.startswith(f"{run.id}:{undone_path(variant)}"))
+        labelled = next(matches, variants[0])
+        suffix = self._suffix(run, undone_path(path) or path)
+        return f"{run.id}:{labelled}{suffix}{self._undo_suffix(run, undone_path(labelled) or labelled)}"
 
-    def for_peer_call(self, run: Run, path: str) -> str:
+    def for_peer_call(self, run: Run, step: StepKey) -> str:
         """Return the key of a call to another run, which no undo reverses."""
-        return f"{run.id}:{path}{self._call_suffix(run, path)}"
+        path = self._paths.path(*step)
+        return f"{run.id}:{self._labelled(run, step, path)}{self._suffix(run, path)}"
+
+    def _labelled(self, run: Run, step: StepKey, path: str) -> str:
+        return self._paths.labelled_path(*step) if run.generation > 1 and "[" in path else path
 
     def _suffix(self, run: Run, path: str) -> str:
-        return self._call_suffix(run, path) + self._undo_suffix(run, path)
+        restart = f"~g{run.first_generation}" if run.first_generation > 1 else ""
+        return restart + self._call_suffix(run, path)
 
     def _call_suffix(self, run: Run, path: str) -> str:
         """Return the suffix of the innermost call of an async flow that is, or contains, the step at `path`."""
@@ -82,17 +95,12 @@ class IdempotencyKeys:
         return f"~{times + 1}" if times else ""
 
     def _count_undos(self, run: Run) -> Counter[str]:
-        """Count the completed undos by path. A sub-flow counts only if it was undone as a whole."""
+        """Count the completed undos by labelled path. A sub-flow counts only if it was undone as a whole."""
         succeeded, scopes = Counter[str](), set[str]()
-        for batch in self._view.history(run):
-            for event in batch.events:
-                try:
-                    path = undone_path(self._paths.path(run.no, event.scope, event.ordinal))
-                except StoreCorrupt:
-                    continue  # older releases kept no record of the scopes that a retry dropped
-                if path is not None and event.ordinal != UNDO:
-                    succeeded[path] += event.kind == "succeeded"
-                    scopes.update(ancestor for ancestor in _with_ancestors(path) if ancestor != path)
+        for undo, has_succeeded in self._values.undo_events(run):
+            for path in filter(None, map(undone_path, self._paths.labelled_paths(*undo))):
+                succeeded[path] += has_succeeded
+                scopes.update(ancestor for ancestor in _with_ancestors(path) if ancestor != path)
         return Counter({path: times for path, times in succeeded.items() if path not in scopes})
 
 

@@ -24,6 +24,7 @@ class _StoredItems(msgspec.Struct, array_like=True):
     """The stored form of map items. `names` is present only with `each_key`.
 
     If they are spilled, `items` has a reference to each page, and `starts` the index of each page's first item.
+    For the last three fields, see `graft.engine.driver.state.reassigned_keys`.
     """
 
     keys: list[str] | None
@@ -31,6 +32,9 @@ class _StoredItems(msgspec.Struct, array_like=True):
     names: list[str] | None = None
     starts: list[int] = []
     fingerprints: list[str] = []
+    labels: list[str] = []
+    absent: dict[str, str] = {}
+    former: dict[int, list[str]] = {}
 
 
 class MapItems:
@@ -43,6 +47,12 @@ class MapItems:
         self._stored = stored = msgspec.json.decode(data, type=_StoredItems)
         self.keys = stored.keys
         self.names = stored.keys if stored.names is None else stored.names
+        # What stands for each position in idempotency keys. Beyond the end of this list, the position itself does.
+        self.labels = stored.labels
+        # The fingerprints of the items that only earlier lists had, by their labels.
+        self.absent = stored.absent
+        # The other labels that each position has had in this scope. Its undo reverses their effects too.
+        self.former = stored.former
 
     @cached_property
     def _items(self) -> list[msgspec.Raw]:
@@ -82,6 +92,13 @@ class MapItems:
             return decode_stored(bytes(self._items[index]))
         page = bisect_right(starts, index) - 1
         return item_reference(bytes(self._items[page]), index - starts[page], self._fingerprint(index))
+
+    def label(self, index: int) -> str:
+        return self.labels[index] if index < len(self.labels) else str(index)
+
+    def with_labels(self, labels: list[str], absent: dict[str, str], former: dict[int, list[str]]) -> bytes:
+        """Return the stored form with other labels."""
+        return msgspec.json.encode(msgspec.structs.replace(self._stored, labels=labels, absent=absent, former=former))
 
     def index(self, index: int) -> int | str:
         return index if self.keys is None else self.keys[index]

@@ -7,7 +7,7 @@ unambiguous.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Protocol
 from urllib.parse import quote, unquote
 
@@ -32,6 +32,11 @@ _PART = re.compile(r"([^\[\]/]+)((?:\[[^\[\]]*\])*)")
 class NamedItems(Protocol):
     @property
     def names(self) -> Sequence[str] | None: ...
+
+    @property
+    def former(self) -> Mapping[int, Sequence[str]]: ...
+
+    def label(self, index: int, /) -> str: ...
 
 
 class PathSource(Protocol):
@@ -79,6 +84,27 @@ class Paths:
             self._prefixes.put((run, scope), (prefix, record))
             nodes = self._values.graph(record).nodes
         return prefix + nodes[ordinal].name
+
+    def labelled_path(self, run: int, scope: int, ordinal: int) -> str:
+        """Return a path in which labels replace the positions of map items (`MapItems.labels`)."""
+        return self.labelled_paths(run, scope, ordinal)[0]
+
+    def labelled_paths(self, run: int, scope: int, ordinal: int) -> list[str]:
+        """Return `labelled_path`, followed by its variants with the former labels of the same positions."""
+        paths = [self.path(run, scope, ordinal)]
+        while scope != NONE:
+            record = self._values.scope(run, scope)
+            mapped = record if record.of == NONE else self._values.scope(run, record.of)
+            if mapped.kind == "map" and ordinal not in (NONE, UNDO):
+                items = self._values.items(run, mapped.no)
+                if items.names is None:
+                    item = self.path(run, scope, ordinal)
+                    name = item.rpartition("[")[0]
+                    labels = (items.label(ordinal), *items.former.get(ordinal, ()))
+                    paths = [f"{name}[{label}]{path[len(item) :]}" for label in labels for path in paths]
+            scope = record.parent_scope
+            ordinal = record.parent_ordinal
+        return paths
 
     def item_paths(self, run: int, scope: int, ordinals: Iterable[int]) -> list[str]:
         """Return the paths of several items of one map."""

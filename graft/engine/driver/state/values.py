@@ -20,7 +20,7 @@ from graft.engine.driver.state.paths import Paths
 from graft.engine.driver.state.view import StateView, missing_error
 from graft.engine.graph import BlockGraph, PlanGraph, Role
 from graft.engine.journal import Journal
-from graft.engine.records import NONE, RAISED, UNDO_INPUTS, Run, Scope, Step, value_key
+from graft.engine.records import NONE, RAISED, UNDO, UNDO_INPUTS, Run, Scope, Step, value_key
 from graft.engine.replay_rules import STRICT_RULES
 from graft.errors import AbsentValue, StoreCorrupt
 from graft.expressions.budget import Strictness
@@ -31,6 +31,7 @@ from graft.plan.calls import ARGUMENTS
 from graft.plan.spilled import decode_stored
 from graft.plan.state import initial
 from graft.plan.tags import escape_input, wrap
+from graft.plan.undo_blocks import undone_path
 from graft.plan.validators import validated_params, validator_name
 from graft.security.encryption import SecretCipher
 from graft.utilities.caches import LruCache
@@ -149,19 +150,31 @@ class Values:
         return items
 
     def dropped_maps(self, run: int, path: str) -> list[Scope]:
-        """Return the scopes that the map at `path` had in earlier generations, and that a retry has dropped."""
+        """Return the scopes that the map with the labelled `path` had in earlier generations, and a retry dropped."""
         record = self.run(run)
         by_path = self._dropped_maps.get((run, record.generation))
         if by_path is None:
             by_path = {}
-            for no in range(record.next_scope):
+            for no in range(record.first_scope, record.next_scope):
                 scope = self._view.dropped_scope(run, no)
                 if scope is not None and scope.kind == "map" and scope.of == NONE and self._view.items(run, no):
                     # The restart of an async flow may have deleted the scopes around it.
                     with suppress(StoreCorrupt):
-                        by_path.setdefault(self.paths.path(run, no, NONE), []).append(scope)
+                        by_path.setdefault(self.paths.labelled_path(run, no, NONE), []).append(scope)
             self._dropped_maps.put((run, record.generation), by_path)
         return by_path.get(path, [])
+
+    def undo_events(self, run: Run) -> Iterator[tuple[StepKey, bool]]:
+        """Yield the step of each event of an undo in a run's history, and whether the event is a success."""
+        for batch in self._view.history(run):
+            for event in batch.events:
+                key = (run.no, event.scope, event.ordinal)
+                try:
+                    path = self.paths.path(*key)
+                except StoreCorrupt:
+                    continue  # older releases kept no record of the scopes that a retry dropped
+                if event.ordinal != UNDO and undone_path(path) is not None:
+                    yield key, event.kind == "succeeded"
 
     def reused_items(self, run: int, ordinal: int) -> dict[str, Any]:
         """Return a root node's reused item results by key. They apply only to the first generation."""

@@ -1,7 +1,8 @@
 import { useQuery } from "@tanstack/react-query";
 import { useState } from "react";
-import { api, type Schemas, unwrap } from "../api/client";
+import { api, describeProblem, type Schemas, unwrap } from "../api/client";
 import { ActionDialog, Badge, Field, Loading, Notice, shownStatus, StatusBadge, Table, toast } from "../components";
+import { useRepeatBlocked } from "../lib/blocked";
 import { plural } from "../lib/format";
 
 function Preview({ items }: Schemas["BackfillPreview"]) {
@@ -17,8 +18,10 @@ function Preview({ items }: Schemas["BackfillPreview"]) {
           {
             title: "Status",
             className: "end",
-            cell: ({ status, is_parked, is_queued }) =>
-              status ? (
+            cell: ({ status, is_parked, is_queued, is_rerun, refusal }) =>
+              is_rerun ? (
+                <Badge tone={refusal ? "danger" : "active"}>{refusal ? "Refused" : "Will rerun"}</Badge>
+              ) : status ? (
                 <StatusBadge status={shownStatus({ status, is_parked, is_queued })} />
               ) : (
                 <Badge tone="active">Will run</Badge>
@@ -38,21 +41,37 @@ export function BackfillDialog({
   onClose: () => void;
 }) {
   const [range, setRange] = useState({ start: "", end: "" });
+  const [rerun, setRerun] = useState<"failed" | "all">();
+  const [force, setForce] = useState(false);
+  const { waiting, repeat } = useRepeatBlocked();
+  const query = { ...range, rerun, force };
   const preview = useQuery({
-    queryKey: ["backfill", name, range],
+    queryKey: ["backfill", name, query],
+    staleTime: Infinity,
     gcTime: 0,
     enabled: !!range.start && !!range.end,
     queryFn: ({ signal }) =>
-      unwrap(api.GET("/api/v1/schedules/{name}/backfill", { params: { path: { name }, query: range }, signal })),
+      unwrap(api.GET("/api/v1/schedules/{name}/backfill", { params: { path: { name }, query }, signal })),
   });
-  const count = preview.data?.items.filter(({ status }) => !status).length;
-  const submit = (form: FormData) =>
-    unwrap(
-      api.POST("/api/v1/schedules/{name}/backfill", {
-        params: { path: { name } },
-        body: { ...range, parallel: Number(form.get("parallel")) },
-      }),
-    );
+  const items = preview.data?.items ?? [];
+  const reruns = items.filter(({ is_rerun, refusal }) => is_rerun && !refusal);
+  const refusals = items.flatMap(({ refusal }) => refusal ?? []);
+  const count = items.filter(({ status }) => !status).length + reruns.length;
+  async function submit(form: FormData) {
+    let started = 0;
+    const { succeeded, failed } = await repeat(reruns, async (batch) => {
+      const generations = Object.fromEntries(batch.map(({ run_id, generation }) => [run_id, generation ?? 0]));
+      const body = { ...query, generations, parallel: Number(form.get("parallel")) };
+      const result = await unwrap(api.POST("/api/v1/schedules/{name}/backfill", { params: { path: { name } }, body }));
+      started += result.started.length;
+      return { succeeded: result.rerun ?? [], failed: result.failed ?? [] };
+    });
+    const total = started + succeeded.length;
+    if (!failed[0]) return total;
+    await preview.refetch();
+    const counts = `Queued ${plural(total, "run")}, and did not rerun ${failed.length}`;
+    throw new Error(`${counts}: ${describeProblem(failed[0].error)}`);
+  }
   const dateInput = (bound: keyof typeof range) => (
     <input
       type="date"
@@ -68,12 +87,11 @@ export function BackfillDialog({
       confirm={count ? `Queue ${plural(count, "run")}` : "Queue runs"}
       disabled={!count}
       action={submit}
-      onDone={({ started }) => toast(`Queued ${plural(started.length, "run")}`)}
+      onDone={(total) => toast(`Queued ${plural(total, "run")}`)}
       onClose={onClose}
     >
       <p className="muted">
-        Runs each scheduled time in the range that has no run yet. Dates are inclusive, in {tz || "UTC"}. To repeat one
-        that failed, retry its run.
+        Runs each scheduled time in the range that has no run yet. Dates are inclusive, in {tz || "UTC"}.
       </p>
       <div className="backfill-range">
         <Field label="From">{dateInput("start")}</Field>
@@ -82,6 +100,33 @@ export function BackfillDialog({
           <input name="parallel" type="number" required min={1} defaultValue={1} />
         </Field>
       </div>
+      <Field label="Existing runs">
+        <select value={rerun ?? ""} onChange={(event) => setRerun((event.target.value || undefined) as typeof rerun)}>
+          <option value="">Leave them</option>
+          <option value="failed">Retry the failed ones on the current version</option>
+          <option value="all">Repeat every step on the current version</option>
+        </select>
+      </Field>
+      {rerun === "all" && (
+        <Notice>Steps ignore the cache and get new idempotency keys, so their effects repeat.</Notice>
+      )}
+      {refusals[0] && (
+        <Notice tone="danger">
+          <strong>{plural(refusals.length, "run")} will be skipped.</strong> {describeProblem(refusals[0])}
+        </Notice>
+      )}
+      {rerun && (force || refusals[0]) && (
+        <label className="row">
+          <input type="checkbox" checked={force} onChange={(event) => setForce(event.target.checked)} />
+          Force: repeat steps that may run only once, and retry past cleanup
+        </label>
+      )}
+      {waiting.length > 0 && (
+        <Notice tone="active">
+          <strong>Waiting to rerun {plural(waiting.length, "more run")}.</strong> Keep this dialog open, and each starts
+          in turn.
+        </Notice>
+      )}
       {preview.isLoading && <Loading rows={2} />}
       {preview.error && <Notice tone="danger">{preview.error.message}</Notice>}
       {preview.data && <Preview {...preview.data} />}
