@@ -40,9 +40,8 @@ async def main(scratch):
             clients.append(await stack.enter_async_context(fleet.client()))
         rounds = [[await seconds_of(client, flow) for client in clients] for _ in range(1 + ROUNDS)][1:]
     seconds = statistics.median(new for new, _ in rounds)
-    print(
-        f"1,000 items: {seconds:.2f} s, {statistics.median(new / old for new, old in rounds):.2f} times as long as before"
-    )
+    ratio = statistics.median(new / old for new, old in rounds)
+    print(f"1,000 items: {seconds:.2f} s, {ratio:.2f} times the previous release's")
 
 
 if __name__ == "__main__":
