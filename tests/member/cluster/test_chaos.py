@@ -389,7 +389,8 @@ async def test_nothing_acknowledged_is_lost_or_done_twice(tmp_path: Path, eviden
             cluster.nursery.start_soon(chaos.pulse.run)
             for node in cluster.nodes.values():
                 await chaos.start(node, cluster.founders)
-            await cluster.leader()
+            for node in cluster.nodes.values():
+                await node.member.wait_bootstrapped()
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(chaos.load)
                 await chaos.rage()

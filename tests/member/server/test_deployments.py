@@ -8,10 +8,9 @@ import trio
 from attrs import evolve
 
 from graft.api.deployed_flows import deployed_start, package_flow
-from graft.errors import Rejected, UsageError
+from graft.errors import UsageError
 from graft.member.server.restore import restore
 from graft.plan.deployment import DeclaredSchedule
-from graft.raft.driver.driver import RaftDriver
 from graft.service.local import LocalService
 from graft.service.maintenance.blob_collector import filter_referenced
 from graft.service.queries.history import open_history
@@ -63,10 +62,6 @@ async def test_rejected_deploys_store_nothing(tmp_path, monkeypatch):
         for message, fields in cases.items():
             with pytest.raises(UsageError, match=message):
                 await service.deploy(evolve(request, **fields))
-        with monkeypatch.context() as patch:
-            patch.setattr(RaftDriver, "version", 10, raising=False)
-            with pytest.raises(Rejected, match="requires cluster version 11"):
-                await service.deploy(request)
         assert not engine.host.view.scan("plans")
 
 

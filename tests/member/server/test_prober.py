@@ -37,7 +37,7 @@ class Configured:
         self.configuration = raft.Configuration(tuple(raft.RaftMember(id, 1) for id in ids))
         self.changes = SimpleNamespace(is_committed=True)
         self.host = SimpleNamespace(
-            engine=SimpleNamespace(state=SimpleNamespace(members={})), driver=SimpleNamespace(leader=None)
+            engine=SimpleNamespace(state=SimpleNamespace(members={})), driver=SimpleNamespace(leader=None, version=1)
         )
 
 

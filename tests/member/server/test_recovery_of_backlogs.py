@@ -101,9 +101,7 @@ async def test_recovery_has_no_deadline_and_its_memory_does_not_grow_with_the_ba
     assert large - small < 500 * 1000, "a woken run takes about 10 KiB"
 
 
-async def test_recovery_spares_delayed_runs_only_if_the_stop_time_is_stated(field, tmp_path, monkeypatch):
-    """The store is one of cluster version 14, whose members could not read the result."""
-    monkeypatch.setattr(configuration, "VERSION", 14)
+async def test_recovery_spares_delayed_runs_only_if_the_stop_time_is_stated(field, tmp_path):
     await found_cluster(field)
     add_backlog(tmp_path / "a", ONCE, 2, delay_ms=MONTH)
     shutil.copytree(tmp_path / "a", tmp_path / "copy", ignore=shutil.ignore_patterns("socket"))
@@ -112,8 +110,6 @@ async def test_recovery_spares_delayed_runs_only_if_the_stop_time_is_stated(fiel
     assert (await recover(tmp_path / "a", stopped_at=now_ms())).protection.delayed_runs == 2
     assert (await recover(tmp_path / "copy")).protection.delayed_runs == 0
     assert count_shelved(tmp_path / "copy") == 2
-    with closing(open_reader(tmp_path / "copy")) as store:
-        assert version_at(store, store.applied()) == 15
 
 
 def test_a_restored_backlog_is_listed_before_any_run_wakes(graft, tmp_path, monkeypatch):

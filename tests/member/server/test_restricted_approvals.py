@@ -8,7 +8,6 @@ import trio
 from graft.errors import Denied, RunConflict
 from graft_dsl import compile_text
 from tests.member.server.harness import Field
-from tests.member.server.test_lifecycle import raised_to
 from tests.support.waiting import until
 
 FLOW = '[nodes.ok]\nwait = "approval"\nask = "Ship?"\n'
@@ -30,13 +29,11 @@ async def test_only_an_approver_lifts_a_restriction(tmp_path):
 
 
 @pytest.mark.slow
-async def test_expired_approval_is_rejected_before_the_upgrade_is_finalized(tmp_path, monkeypatch):
-    monkeypatch.setattr("graft.member.server.configuration.VERSION", 10)
+async def test_expired_approval_is_rejected_while_its_run_is_paused(tmp_path, monkeypatch):
     field = Field(tmp_path, "ab")
     plan = compile_text(FLOW + 'timeout = "1h"', filename="flow.toml", base=tmp_path).plan
     with trio.fail_after(90):
         async with field.together("ab") as members, field.client() as client:
-            await raised_to(client, 10)
             run_id = await client.start(plan, {}, base=tmp_path)
             host = members["a"].member.host
             await until(lambda: any(step.awaits_answer for step in host.engine.state.steps.values()))
