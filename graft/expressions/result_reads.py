@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 
 from graft.errors import ExpressionError
-from graft.expressions.trees import Tree, children, free_vars
+from graft.expressions.trees import Tree, children, free_vars, walk
 from graft.plan import Node, Plan
 from graft.plan.actions import GroupAction, evaluated_fields
 from graft.plan.python_types import ValuePath
@@ -54,7 +54,13 @@ def find_result_reads(plan: Plan) -> dict[int, tuple[ValuePath, ...]]:
         for tree in (tree for tree in trees if isinstance(tree, tuple)):
             for variable in sorted(free_vars(tree)):
                 if variable.endswith(".out") and (source := resolve(variable.removesuffix(".out"), block)):
-                    for keys, _ in variable_uses(tree, variable, False):
+                    uses = [keys for keys, _ in variable_uses(tree, variable, False)]
+                    if source.for_each is not None and source is not reader:
+                        # The length of a map's result is the number of its items, whatever they return.
+                        for subtree in walk(tree):
+                            if subtree == ("call", "len", (("var", variable),), ()):
+                                uses.remove(())
+                    for keys in uses:
                         path = tuple(takewhile(lambda key: type(key) in (str, int), keys))
                         record(source, path, is_one_item=source is reader)
 

@@ -33,7 +33,8 @@ JSON_HINT = "use numbers, strings, lists, dicts, dates, attrs classes or datacla
 BOM = "\ufeff"
 ALTERED_TEXT = re.compile(f'\ufffd|^\\[?"{BOM}'.encode())  # in JSON: a replaced byte, or a BOM that was kept
 ENCODING_HINT = (
-    'convert it to UTF-8, as with `iconv -f WINDOWS-1252 -t UTF-8`, or keep its bytes with `output = "file"`'
+    'convert it to UTF-8, as with `iconv -f WINDOWS-1252 -t UTF-8`, keep its bytes with `output = "file"`, '
+    'or discard it with `output = "none"`'
 )
 LARGE_BYTES = 64 * 1024
 """Larger results are copied before they are queued, because msgspec over-allocates its buffer by up to 50%."""

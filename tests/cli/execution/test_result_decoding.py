@@ -42,3 +42,11 @@ def test_an_async_flow_declares_that_it_reads_the_output(graft, write, options, 
     source = f"import graft\n@graft.flow\nasync def main():\n    await graft.shell('cat names.csv', {options})"
     result = graft("run", str(write(f"decoding_{code}.py", source)))
     assert (result.code, ERROR in result.err) == (code, True), result.err
+
+
+@pytest.mark.parametrize(("reader", "code"), [("len(names.out)", 0), ("len(names.out) + len(names.out[0])", 1)])
+def test_counting_the_items_of_a_map_does_not_read_them(graft, write, reader, code):
+    Path("names.csv").write_bytes(LATIN_1)
+    write("flow.toml", f"{PRINT}for_each = [1]\n[outputs]\ncount = '${{ {reader} }}'")
+    result = graft("run", "flow.toml")
+    assert (result.code, 'output = "none"' in result.err) == (code, bool(code)), result.err
