@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from graft.errors import ExpressionError
 from graft.expressions.budget import Strictness
-from graft.expressions.trees import Tree, brief
+from graft.expressions.trees import Tree, brief, free_vars
 from graft.expressions.typed_operands import is_true
 
 TESTING_FUNCTIONS: Final = frozenset({"bool", "bit_and", "bit_not", "any", "all", "count"})
@@ -21,10 +21,6 @@ TESTING_FUNCTIONS: Final = frozenset({"bool", "bit_and", "bit_not", "any", "all"
 FALSE_IN_FILTERS: Final = frozenset({"false"})  # a filter that drops empty lines must keep "0" and "NO"
 FALSE_WORDS: Final = FALSE_IN_FILTERS | {"no", "off", "0", "null", "none"}
 _MAX_LENGTH: Final = 16  # of a word with its padding, so that long text is not copied
-_HINT: Final = (
-    "compare the text with `==` or `!=`, convert it with `int()` or `from_json()`, "
-    'or let its step print `true` or `false` and set `returns = "bool"` there'
-)
 
 
 def holds(strictness: Strictness, value: Any, tree: Tree, refused: frozenset[str] = FALSE_WORDS) -> bool:
@@ -50,4 +46,16 @@ def check_arguments(
 def _check_text(strictness: Strictness, text: str, tree: Tree, refused: frozenset[str], verb: str) -> None:
     if len(text) <= _MAX_LENGTH and text.strip().lower() in refused and strictness != "lenient":
         message = f'`{brief(tree)}` {verb} the text "{text.strip()}", which would count as true'
-        raise ExpressionError(message, where=brief(tree), hint=_HINT)
+        raise ExpressionError(message, where=brief(tree), hint=_hint(tree, is_list=verb == "contains"))
+
+
+def _hint(tree: Tree, *, is_list: bool) -> str:
+    name = brief(tree) if tree[0] in ("var", "local", "attr", "index", "call") else f"({brief(tree)})"
+    if is_list:
+        return f"compare each item, as in `[x != '' for x in {name}]`"
+    hint = (
+        f"write `{name} != ''` to test for any text, compare it with `==`, or convert it with `int()` or `from_json()`"
+    )
+    if any(variable.endswith(".out") for variable in free_vars(tree)):
+        return f'{hint}; or let its step print `true` or `false`, and set `returns = "bool"` there'
+    return f"{hint}; or give the param the type `bool`" if "params" in free_vars(tree) else hint

@@ -115,6 +115,8 @@ def test_keys_of_other_tools(key: str, suggestion: str) -> None:
         ("http = 'http://x'\nretry = { on = ['exit.503'] }", "GR027", '"http.503"'),
         ("run = 'true'\nretry = { on = [3] }", "GR012", '"exit.3"'),
         ("run = 'echo {{ params.x }}'", "GR229", 'env = { VALUE = "${ params.x }" }'),
+        ("run = 'echo {{ params.x }}'", "GR229", """env = { TEXT = "${ '{{' } params.x }}" }"""),
+        ("value = '{{ params.x }}'", "GR229", "`${ '{{' } params.x }}`"),
         ("exec = ['echo', '{{ item }}']", "GR211", "`${ item }`"),
         ("value = \"${ split(params.x, '\\n') }\"", "GR101", r"write `\\n`"),
         ("value = \"${ f'{params.x}\\n' }\"", "GR101", r"write `\\n`"),

@@ -137,6 +137,7 @@ def test_the_concurrency_of_a_sub_flow_must_be_repeated(tmp_path, keys, codes):
     [
         ('run = "#!/usr/bin/env python3\\nprint(1)"', ["GR228"]),
         ('run = "#!/bin/bash\\necho 1"', []),
+        ('run = "#!/bin/ash\\necho 1"', []),
         ("run = \"#!/usr/bin/env python3\\nprint(1)\"\nshell = ['python3', '-c']", []),
         ("value = 'on {{ params.day }}'", ["GR229"]),
         ("value = ['{{ run.id }} {{fetch.out.id}}']", ["GR229"]),

@@ -27,6 +27,11 @@ def check_foreign_template(flow: FlowDecl, text: str, at: At, *, is_script: bool
         if match["param"] in flow.params or any(node.name == match["node"] for node in flow.nodes()):
             value = f"params.{match['param']}" if match["param"] else f"{match['node']}.out"
             hint = _hint(value + match["rest"], is_script=is_script)
+            escaped = "${ '{{' }" + match[0].removeprefix("{{")
+            if is_script:  # A script is not a template, so the escape works only in a variable.
+                hint += f'\nfor literal braces, use one too: env = {{ TEXT = "{escaped}" }}'
+            else:
+                hint += f" For literal braces, write `{escaped}`"
             flow.report.error("GR229", f"{quoted(match[0])} is not evaluated", at, span=match.span(), suggestion=hint)
             return
     if foreign := re.search(FOREIGN_TEMPLATE, text):

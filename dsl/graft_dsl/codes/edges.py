@@ -516,7 +516,7 @@ CODES: tuple[Code, ...] = (
         """
         Graft evaluates only `${ … }`, so the braces would reach the step. Pass a value to a script through `env`. If
         the template is meant for another program, keep it in a file, or write its first braces as `${ '{{' }` in a
-        value.
+        value. A `run` script has no such escape: put that value in `env`.
         """,
         """
         [params.who]

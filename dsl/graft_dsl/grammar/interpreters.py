@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-SHELLS = frozenset({"sh", "bash", "dash", "zsh", "ksh"})
+SHELLS = frozenset({"sh", "ash", "bash", "dash", "zsh", "ksh", "mksh"})
 OPTIONS: dict[str, str] = {**dict.fromkeys(sorted(SHELLS), "-c"), "python": "-c", "python3": "-c"} | dict.fromkeys(
     ("perl", "ruby", "node"), "-e"
 )

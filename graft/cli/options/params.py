@@ -96,8 +96,20 @@ def pop_flow_params(ctx: click.Context, flags: Flags) -> dict[str, Any]:
         assert option.name is not None
         value = ctx.params.pop(option.name, None)
         if ctx.get_parameter_source(option.name) is ParameterSource.COMMANDLINE:
+            if option.is_list:
+                _check_repeated(option, value)
             values[option.param.name] = _joined(option.opts[0], value) if option.is_list else value
     return values
+
+
+def _check_repeated(option: FlowOption, values: Sequence[str]) -> None:
+    """Raise UsageError for a comma in a repeated option whose items cannot contain one."""
+    if len(values) < 2 or base_type(option.base[1]) not in ("int", "float", "bool", "date", "datetime", "duration"):
+        return
+    for value in values:
+        if "," in value and not value.lstrip().startswith("["):
+            message = f"{option.opts[0]}: a repeated option is not split at commas, so {value!r} is one item"
+            raise UsageError(message, hint="give each item its own option, or put all of them in one")
 
 
 def shadowed_params(ctx: click.Context, flags: Flags) -> list[Param]:

@@ -125,3 +125,17 @@ def test_a_python_dag_refuses_it(graft, write, condition):
     )
     result = graft("run", "dag.py:ship")
     assert (result.code, 'the text "false", which would count as true' in result.err) == (1, True), result.err
+
+
+@pytest.mark.parametrize(
+    ("condition", "advice"),
+    [
+        ("not params.country", "`params.country != ''`"),
+        ("count(names.out)", "`[x != '' for x in names.out]`"),
+    ],
+)
+def test_the_help_fits_the_source_of_the_text(graft, write, condition, advice):
+    flow = "params.country.default = 'no'\nnodes.names.value = ['no']\noutputs.x = '${ %s }'"
+    write("flow.toml", flow % condition)
+    result = graft("run", "flow.toml")
+    assert (result.code, advice in result.err, "its step" in result.err) == (1, True, False), result.err

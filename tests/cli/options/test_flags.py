@@ -49,7 +49,8 @@ PARAMS = [
         (["--force"], {"force": True}),
         (["--no-force"], {"force": False}),
         (["--regions", "ams", "--regions", "fra"], {"regions": ["ams", "fra"]}),
-        (["--regions", "ams, fra", "--regions", "lon"], {"regions": ["ams", "fra", "lon"]}),
+        (["--regions", "ams, fra", "--regions", "lon"], {"regions": ["ams, fra", "lon"]}),
+        (["--regions", "ams, fra"], {"regions": ["ams", "fra"]}),
         (["--regions", '["a,b", "c"]', "--regions", "d"], {"regions": ["a,b", "c", "d"]}),
         (["--regions", '{"a": 1, "b": 2}'], {"regions": [{"a": 1, "b": 2}]}),
         (["--regions", ""], {"regions": []}),
@@ -58,6 +59,13 @@ PARAMS = [
 )
 def test_parsing_defers_type_conversion(args: list[str], expected: dict[str, Any]) -> None:
     assert parse(build_flags(PARAMS, OWN), *args) == expected
+
+
+def test_a_repeated_option_of_numbers_explains_its_comma() -> None:
+    flags = build_flags([Param("ns", ("list", "int"))], OWN)
+    with pytest.raises(UsageError, match="--ns: a repeated option is not split at commas"):
+        parse(flags, "--ns", "1,2", "--ns", "3")
+    assert parse(flags, "--ns", "[1,2]", "--ns", "3") == {"ns": [1, 2, "3"]}
 
 
 def test_malformed_json_list_is_rejected() -> None:
