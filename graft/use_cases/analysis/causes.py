@@ -13,6 +13,7 @@ from attrs import evolve, frozen
 
 from graft import formatting
 from graft.api.runs import is_in_step
+from graft.engine.driver.state.reason_formatting import lacks_only_result
 from graft.engine.jobs import UNCONFIRMED
 from graft.plan.apps import FIX_RELEASE_HINT, start_worker_hint
 from graft.plan.calls import MAX_CAUSES, choose_keys_hint, parked_by_exception_hint, sending_command
@@ -253,7 +254,9 @@ def _awaiting_response(tree: RunTree, step: StepView) -> Iterator[Cause]:
 
 def _uncertain(tree: RunTree, step: StepView) -> Iterator[Cause]:
     error = "" if step.error is None else f": {error_title(step.error)}"
-    yield Cause("doubt", f"it may or may not have taken effect{error}")
+    took_effect = lacks_only_result(step.reason)
+    verdict = "it took effect, but its result cannot be used" if took_effect else "it may or may not have taken effect"
+    yield Cause("doubt", verdict + error)
     if step.error is not None and step.error.type == UNCONFIRMED:
         remedy = f"`graft resume {tree.view.run_id}` checks it again" if tree.view.paused else "Graft keeps checking it"
         yield Cause("job", f"its job may still be running; {remedy}")
@@ -262,7 +265,10 @@ def _uncertain(tree: RunTree, step: StepView) -> Iterator[Cause]:
         yield Cause("doubt", "its `check` is running", (checks[0].path,))
         return
     target = quote(f"{tree.view.run_id}/{step.path}")
-    yield Cause("person", f"use `graft resolve {target} --did` if it took effect, or `--did-not` to rerun it")
+    if took_effect:
+        yield Cause("person", f"supply its result with `graft resolve {target} --did --result JSON`")
+    else:
+        yield Cause("person", f"use `graft resolve {target} --did` if it took effect, or `--did-not` to rerun it")
 
 
 def upstream_causes(tree: RunTree, step: StepView) -> Iterator[Cause]:

@@ -170,3 +170,12 @@ def test_a_redacted_log_does_not_warn(graft, write):
     result = graft("run", "flow.toml")
     assert result.code == 0
     assert "value of a secret" not in result.err
+
+
+def test_a_once_step_with_a_refused_result_is_known_to_have_taken_effect(graft, write):
+    write("flow.toml", FLOW % "run = 'echo postgres'\neffect = 'once'\n[outputs]\nimage = '${ find.out }'")
+    summary = graft("run", "flow.toml", "--id", "r").err
+    assert "change it if it also occurs in ordinary data" in summary
+    for text in (summary, graft("explain", "r/find").out):
+        assert ("it took effect, but" in text, "--did" in text, "--did-not" in text) == (True, True, False), text
+    assert graft("resolve", "r/find", "--did", "--result", '"db"').code == 0

@@ -131,3 +131,9 @@ def test_a_merge_after_a_caught_failure_can_run_alone(graft, write):
     assert graft("run", "flow.toml").code == 0
     assert graft("run", "flow.toml", "--only", "publish").code == 0
     assert Path("ran").read_text().split() == ["publish", "publish"]
+
+
+def test_a_step_behind_an_expired_wait_says_how_to_run_it(graft, write):
+    flow = "nodes.hurry = { wait = 'signal', timeout = '1ms', on_timeout = 'skip' }\nnodes.keep.sleep = '50ms'\n"
+    write("flow.toml", flow + "nodes.go = { value = 1, needs = ['hurry', 'keep'] }")
+    assert 'join = "all_done"' in graft("run", "flow.toml").err

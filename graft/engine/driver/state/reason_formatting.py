@@ -9,15 +9,17 @@ from typing import Any, Final
 import msgspec
 
 from graft.plan import ErrorRecord
-from graft.plan.error_types import PLAIN
+from graft.plan.error_types import PLAIN, UNUSABLE_RESULT
 from graft.plan.spilled import summarize
 from graft.plan.tags import displayed
 from graft.statuses import (
     APPROVAL,
     CHECK_INCONCLUSIVE,
     EXCEPTION_GAVE_UP,
+    NEED_UNANSWERED,
     NO_APP_WORKER,
     RELEASE_GAVE_UP,
+    UNCERTAIN_PREFIX,
     UNPLACEABLE,
     WHEN_FALSE,
 )
@@ -28,8 +30,19 @@ _NESTED_FAILURE: Final = re.compile(r"^(a step failed: )(?:a step failed: )+")
 _REPEATED_CLASS: Final = re.compile(r"\bpython\.(\w+): \1\b")
 _UNUSABLE: Final = re.compile(rf"^{CHECK_INCONCLUSIVE}: (?:output_schema|too_large): ")
 UNUSABLE: Final = "its check says that it happened, but the result cannot be used: "
+_TOOK_EFFECT: Final = "it took effect, but its result cannot be used: "
+_LACKS_ONLY_RESULT: Final = {
+    f"{UNCERTAIN_PREFIX}{UNUSABLE_RESULT}: ": _TOOK_EFFECT,
+    # Other errors of this type, such as those about a declared path, do not prove that the step has run.
+    **{
+        f"{UNCERTAIN_PREFIX}output_schema: {subject}": _TOOK_EFFECT + subject
+        for subject in ("the result", "the command's output", "the response")
+    },
+}
 
 DISPLAY_PHRASES: Final = {
+    **_LACKS_ONLY_RESULT,
+    NEED_UNANSWERED: 'an earlier wait timed out; to run it regardless, set `join = "all_done"`',
     UNPLACEABLE + NO_APP_WORKER: NO_APP_WORKER,
     RELEASE_GAVE_UP: "parked by its release: ",
     EXCEPTION_GAVE_UP: "parked by an exception: ",
@@ -114,6 +127,11 @@ def display_reason(text: str) -> str:
         text = text.removesuffix(_LEFT_OUT) + "left out of the run"
     end = prefix.end() if (prefix := _USER_TEXT.search(text)) else len(text)
     return _phrase_pattern().sub(lambda match: DISPLAY_PHRASES[match[0]], text[:end]) + text[end:]
+
+
+def lacks_only_result(reason: str) -> bool:
+    """Return whether an uncertain step is known to have taken effect, so that running it again would repeat that."""
+    return reason.startswith(tuple(_LACKS_ONLY_RESULT))
 
 
 def display_title(error_type: str, title: str) -> str:
