@@ -183,6 +183,14 @@ def test_a_dry_run_does_not_restore_a_file_or_guess_what_its_readers_do(project,
     assert project.run() == set()
 
 
+def test_a_missing_output_leaves_nothing_undecided_if_no_step_follows(project):
+    project.write("flow.toml", ALIGN + 'output = "file"\n    output_path = "${ item }.bam"')
+    project.run()
+    Path("b.bam").unlink()
+    assert project.fates() == {"align[a]": "reused", "align[b]": "reused", "align[c]": "reused"}
+    assert not Path("b.bam").exists()
+
+
 def test_a_missing_output_is_not_blamed_on_an_older_edit(project):
     project.write("flow.toml", ALIGN)
     project.run()
