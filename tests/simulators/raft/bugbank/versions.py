@@ -26,7 +26,7 @@ BUGS: Final[tuple[Bug, ...]] = (
         "an unsupported version is proposed",
         edit(
             "raft.membership.versions:rejection_reason",
-            'return "" if min(supported) >= version else "unsupported"',
+            'return "" if version <= max(min(supported), s.config.floor_version) else "unsupported"',
             'return ""',
         ),
     ),
