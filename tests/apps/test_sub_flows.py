@@ -89,8 +89,8 @@ def test_a_flow_file_does_not_compile(tmp_path):
         compile_flow(str(tmp_path / "flow.toml"), allow_outside=True)
 
 
-def test_an_async_flow_of_another_app_fails_at_the_call():
-    with other.testing(), pytest.raises(graft.RunFailed, match=REFUSAL):
+def test_an_async_flow_of_another_app_parks_at_the_call():
+    with other.testing(), pytest.raises(graft.RunBlocked, match=REFUSAL):
         graft.run(intruder)
 
 
@@ -107,7 +107,10 @@ def test_the_flow_of_an_app_is_not_sent_by_value(tmp_path):
 
 
 def test_play_refuses_it_too():
-    assert REFUSAL in str(play(plain, real=True).story)
+    run = play(plain, real=True)
+    assert REFUSAL in run.story[-1]
+    with pytest.raises(GraftError, match=REFUSAL):
+        run.result()
 
 
 def test_runs_and_calls_of_an_apps_flow_share_its_concurrency_key():

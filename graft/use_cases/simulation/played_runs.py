@@ -54,6 +54,7 @@ from graft.sim.flow.steps import MockAttempt, failed, is_call, known_name, task_
 from graft.sim.flow.world import FlowTrial, Scenario
 from graft.sim.heap import MICRO
 from graft.sim.in_process.attempts import InlineAttempt
+from graft.sim.in_process.histories import Problem
 from graft.sim.in_process.program import Program, function_of
 from graft.statuses import REQUEST_PREFIX
 from graft.use_cases.flows.flow_objects import base_of, compile_in_process
@@ -223,6 +224,12 @@ class PlayedWorld(CaseWorld):
     def _stop_waiting(self, *, is_limit: bool = False) -> None:
         description, _ = self._describe_waits()
         self._abandon(description)
+
+    def report(self, problem: Problem) -> None:
+        if not self.is_abandoned:
+            super().report(problem)
+            # A test sees no findings. It has the trace, whose last line `PlayedRun.result` repeats.
+            self.log(f"{problem.text}; {problem.hint}" if problem.hint else problem.text)
 
     # Calls
 
