@@ -19,6 +19,7 @@ from graft.plan import ErrorRecord, Tree
 from graft.plan.artifacts import files_in, is_stored
 from graft.plan.calls import is_function
 from graft.plan.error_types import UNUSABLE_RESULT
+from graft.plan.records import SECRET_NAME_PREFIX
 from graft.plan.state import MAX_STATE_BYTES, StateField, validate_update
 from graft.plan.tags import TAG, escape, exported, may_hold_tags, view
 from graft.statuses import WARNING_PREFIX, OutcomeStatus
@@ -46,7 +47,7 @@ from graft.worker.logs.store import StepLog
 from graft.worker.logs.tracebacks import user_traceback
 from graft.worker.python.current_step import INIT_LOCK
 from graft.worker.results import ALTERED_TEXT, BOM, decode_strictly, encode_result
-from graft.worker.secrets import MASKED, PREFIX, SECRET_HINT
+from graft.worker.secrets import MASKED, SECRET_HINT
 from graft.worker.spilled_inputs import InputLoader
 from graft.worker.workspace import scratch_to_report
 
@@ -436,11 +437,13 @@ class RunningAttempt:
         return value if self.payloads is None else InputLoader(self.payloads.read).load(value)
 
     def _stored_variable(self, name: str) -> Any:
-        if not (self.assignment.secrets and name.startswith(PREFIX)):
+        if not (self.assignment.secrets and name.startswith(SECRET_NAME_PREFIX)):
             return self.assignment.lookup(name)
-        secret = self.assignment.secrets.get(name.removeprefix(PREFIX))
+        secret = self.assignment.secrets.get(name.removeprefix(SECRET_NAME_PREFIX))
         if secret is None:
-            raise StepFailure("expression", f"the secret {name.removeprefix(PREFIX)} is not declared in [secrets]")
+            raise StepFailure(
+                "expression", f"the secret {name.removeprefix(SECRET_NAME_PREFIX)} is not declared in [secrets]"
+            )
         return self.resources.secrets.resolve(secret, self.assignment.base)
 
     def update_state(self, update: Any) -> None:

@@ -16,7 +16,6 @@ from graft.utilities.file_stamps import WriteStamp, write_stamp
 from graft.worker.failures import StepFailure
 from graft.worker.logs.redaction import Redactor, is_too_short, unredacted_warning
 
-PREFIX = "secrets."
 MAX_SECRET_BYTES = 1024 * 1024
 MAX_CACHED = 64  # files, of which each copy of a bundle has its own
 MASKED = "contains the value of a secret, which was replaced with `***`"

@@ -240,7 +240,7 @@ async def test_a_secret_key_is_the_same_digest_as_for_a_run(local):
 async def test_a_key_must_not_reveal_a_secret_of_the_caller(local):
     local.node.member.host.values.cipher = SecretCipher("key")
     error = await local.fail(secret_caller, token="hunter2-hunter2", is_declared=False)
-    assert "would reveal a secret of its caller" in error.title
+    assert "the param `account` of `deposit` contains a secret" in error.title
 
 
 # Operations

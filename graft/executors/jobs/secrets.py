@@ -13,13 +13,14 @@ from msgspec.structs import replace
 from graft.executors.interface import JobRejected
 from graft.expressions.result_reads import variable_uses
 from graft.plan import Node
+from graft.plan.records import SECRET_NAME_PREFIX
 from graft.plan.spilled import decode_stored
 from graft.worker.assignment import Assignment
 from graft.worker.failures import StepFailure
 from graft.worker.hosts.wire import Start
 from graft.worker.inputs import trees_of
 from graft.worker.logs.redaction import is_too_short
-from graft.worker.secrets import PREFIX, SecretResolver
+from graft.worker.secrets import SecretResolver
 
 VARIABLE: Final = "GRAFT_JOB_SECRETS"
 MAX_BYTES: Final = 120 << 10  # Linux limits a variable to 128 KiB
@@ -65,7 +66,7 @@ def split_secrets(start: Start, node: str, declared: Mapping[str, str]) -> tuple
     """Return an attempt without secrets, and the secrets that its encoded `node` names or its inputs contain."""
     secrets = JobSecrets()
     for name, value in declared.items():
-        if f'"{PREFIX}{name}"' in node or re.search(rf"\b{re.escape(start.secrets[name].ref)}\b", node):
+        if f'"{SECRET_NAME_PREFIX}{name}"' in node or re.search(rf"\b{re.escape(start.secrets[name].ref)}\b", node):
             secrets.declared[name] = value
     if not start.hidden:
         return start, secrets

@@ -18,10 +18,10 @@ from graft.errors import GraftError
 from graft.expressions import Tree, compile_tree
 from graft.plan import Node
 from graft.plan.actions import FlowAction, evaluated_fields
+from graft.plan.records import SECRET_NAME_PREFIX
 from graft.plan.spilled import MARK, summarize
 from graft.plan.tags import displayed
 from graft.worker.logs.redaction import MASK_TEXT
-from graft.worker.secrets import PREFIX
 from graft.worker.spilled_inputs import InputLoader
 
 MAX_BYTES: Final = 256 * 1024  # per input
@@ -60,6 +60,6 @@ def _reject_read(sha256: str, size: int) -> bytes:
 
 
 def _masked_lookup(name: str, lookup: Lookup) -> Any:
-    if name.startswith(PREFIX):
+    if name.startswith(SECRET_NAME_PREFIX):
         return MASK_TEXT
     return lookup.masked_params() if name == "params" else lookup(name)

@@ -25,6 +25,7 @@ import trio
 from graft.expressions import free_vars
 from graft.ids import KEYED_METHODS, header_key
 from graft.plan.actions import HttpAction
+from graft.plan.records import SECRET_NAME_PREFIX
 from graft.platform.files import SHORTAGE_ERRNOS
 from graft.worker.attempt import RunningAttempt
 from graft.worker.failures import StepFailure
@@ -35,7 +36,6 @@ from graft.worker.kinds.http_client import LOCATION, HttpClient
 from graft.worker.kinds.urls import Url, confidential_parts, escape_values, parse_url
 from graft.worker.processes.shortage import Shortage, retry_shortage
 from graft.worker.results import check_size, decode_json, split_lines
-from graft.worker.secrets import PREFIX
 
 MAX_REDIRECTS = 10
 EXCERPT_BYTES = 2048  # quoted from an error response
@@ -173,14 +173,14 @@ def _secret_headers(action: HttpAction) -> frozenset[str]:
 
 
 def _url_secrets(action: HttpAction) -> list[str]:
-    return sorted(name for name in free_vars(action.url) if name.startswith(PREFIX))
+    return sorted(name for name in free_vars(action.url) if name.startswith(SECRET_NAME_PREFIX))
 
 
 def _reads_secret(tree: Any) -> bool:
     if not isinstance(tree, tuple):
         return False
     if len(tree) == 2 and tree[0] == "var":
-        return str(tree[1]).startswith(PREFIX)
+        return str(tree[1]).startswith(SECRET_NAME_PREFIX)
     return any(map(_reads_secret, tree))
 
 
