@@ -176,6 +176,6 @@ def test_a_once_step_with_a_refused_result_is_known_to_have_taken_effect(graft, 
     write("flow.toml", FLOW % "run = 'echo postgres'\neffect = 'once'\n[outputs]\nimage = '${ find.out }'")
     summary = graft("run", "flow.toml", "--id", "r").err
     assert "change it if it also occurs in ordinary data" in summary
-    for text in (summary, graft("explain", "r/find").out):
+    for text in (summary, graft("inbox").out, graft("explain", "r/find").out):
         assert ("it took effect, but" in text, "--did" in text, "--did-not" in text) == (True, True, False), text
     assert graft("resolve", "r/find", "--did", "--result", '"db"').code == 0

@@ -19,7 +19,7 @@ from graft.cli.render.activity import inbox_label, inbox_subject
 from graft.cli.render.styles import Span, print_lines
 from graft.cli.render.summary import parked_commands
 from graft.cli.render.terminal import note, out_json
-from graft.engine.driver.state.reason_formatting import display_reason
+from graft.engine.driver.state.reason_formatting import display_reason, lacks_only_result
 from graft.engine.suspects import MAY_HAVE_RUN
 from graft.plan.app_problems import BLOCKED_SLOTS, REFUSED_ROWS
 from graft.plan.calls import KEY_CHOICES
@@ -152,7 +152,8 @@ def _remedy_lines(item: InboxItem, location: Location) -> Iterator[list[Span]]:
 def _doubt_lines(item: InboxItem, target: str, flags: str) -> Iterator[list[Span]]:
     """Render the command that resolves an uncertain step, with a result if the step returns one."""
     result = " --result JSON" if item.returns else ""
-    yield [(f"  graft resolve {target} --did{result}{flags}", ""), ("    or --did-not", "dim")]
+    alternative = [] if lacks_only_result(item.ask) else [("    or --did-not", "dim")]
+    yield [(f"  graft resolve {target} --did{result}{flags}", ""), *alternative]
     if item.returns:
         expected = "null if it had none" if item.returns == "any" else f"of type {item.returns}"
         yield [(f"  JSON is the step's result, {expected}", "dim")]
