@@ -27,7 +27,6 @@ class Patches:
 
     def update(self, page: JournalPage) -> None:
         """Take over the header of the latest page."""
-        self.is_supported = page.supports_patches
         self._recorded = page.patches
         self._handled = max(page.seen, page.handled)
         # The steps that a retry keeps are no reason to interrupt a shield.
