@@ -50,9 +50,6 @@ class OutputPath(msgspec.Struct, frozen=True):
         roots = tuple(os.path.join(os.path.realpath(Path(self.directory, name)), "") for name in ("", self.prefix))
         return lambda path: os.path.join(os.path.realpath(path), "").startswith(roots)
 
-    def leads_outside(self) -> bool:
-        return not Path(os.path.realpath(self.root())).is_relative_to(os.path.realpath(self.directory))
-
     def skipped_links(self) -> list[str]:
         """Return the names of the links that the pattern does not follow, because they lead outside."""
         paths = self._entries()
