@@ -59,10 +59,10 @@ def is_guarded(value: Tree, expr: Expr, block: BlockDecl | None, node: NodeDecl 
     return any(_has_filter(source.tree) for source in sources)
 
 
-def _nodes_before(block: BlockDecl, node: NodeDecl | None) -> set[NodeDecl]:
+def _nodes_before(block: BlockDecl, node: NodeDecl | None) -> list[NodeDecl]:
     """Return a node, the groups around it, and all that those depend on. Outputs (None) follow the whole block."""
     stack = list(block.nodes.values()) if node is None else [node.step]
-    nodes = set[NodeDecl]()
+    nodes: dict[NodeDecl, None] = {}
     outer: BlockDecl | None = block
     while outer is not None and outer.owner is not None:
         stack.append(outer.owner)
@@ -70,9 +70,9 @@ def _nodes_before(block: BlockDecl, node: NodeDecl | None) -> set[NodeDecl]:
     while stack:
         current = stack.pop()
         if current not in nodes:
-            nodes.add(current)
+            nodes[current] = None
             stack += current.needed
-    return nodes
+    return list(nodes)
 
 
 def _paths(tree: Tree) -> Iterator[tuple[Any, ...]]:

@@ -300,14 +300,6 @@ class RaftDriver:
         """Register a callback for when `index` is applied, and one for if the member stops first."""
         self._replica.when_applied(index, reached, refused)
 
-    async def wait_applied(self, index: int) -> None:
-        """Wait until the log is applied up to `index`. Raises Rejected if the member stops."""
-        if self._replica.applied >= index:  # a checkpoint here would cost every command an event loop iteration
-            return
-        future = _Future[None]()
-        self._replica.when_applied(index, partial(future.set_result, None), future.set_error)
-        await future.wait()
-
     def object_with(self, objection: Callable[[Any], Exception | None]) -> None:
         """Install a check that can reject a client's command, by returning an error, before it is proposed."""
         self._replica.admission_check = objection
