@@ -576,6 +576,22 @@ async def test_finalizing_an_upgrade_requires_support_from_all_members(
                     await trio.sleep_forever()
 
 
+@pytest.mark.parametrize("is_upgraded", [False, True])
+async def test_the_first_run_at_a_new_version_has_its_rules(field, monkeypatch, is_upgraded):
+    """A registration brings the rules, and the lease would repeat it only after a while."""
+    if is_upgraded:
+        with monkeypatch.context() as patch:
+            patch.setattr(configuration, "VERSION", FLOOR_VERSION)
+            async with field.open("a", "a"):
+                pass
+    async with field.open("a", "a", **{"engine.lease": "120s"}) as serving, field.client("a") as client:
+        state = serving.member.host.engine.state
+        if is_upgraded:
+            assert not state.meta.is_strict(state.meta.next_run)
+            await client.raise_version()
+        assert state.meta.is_strict(state.meta.next_run)
+
+
 async def raised_to(client: Client, version: int) -> None:
     """Wait until the cluster reaches `version`."""
 
