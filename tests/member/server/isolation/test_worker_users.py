@@ -102,7 +102,14 @@ async def test_steps_have_their_user_and_no_capabilities(run, namespace, uid):
 async def test_a_pattern_follows_no_link_out_of_the_working_directory(run):
     script = "touch $GRAFT_SCRATCH/f; ln -s $GRAFT_SCRATCH results"
     node = f"nodes.a = {{ run = '{script}', output = 'files', output_path = 'results/*' }}"
-    assert await run("team", f"outputs.o = '${{ a.out }}'\n{node}") == []
+
+    async def inspect(client, run_id):
+        [step] = (await client.wait(run_id)).steps
+        assert (step.status, step.has_out) == ("waiting", False)
+        assert "skips links that lead outside: results" in str(step.error)
+        await client.cancel(run_id)
+
+    await run("team", node, meanwhile=inspect, status="cancelled")
 
 
 async def test_a_step_can_access_nothing_of_the_member_or_another_namespace(run, home):
@@ -145,7 +152,10 @@ async def test_files_and_large_values_pass_between_steps_and_through_the_cache(r
     """
     first = await run("team", flow)
     blobs = list(home.glob(f"data/files-{TEAM}/{'?' * 64}"))
-    assert {(blob.stat().st_uid, blob.stat().st_nlink) for blob in blobs} == {(MEMBER, 2)}
+    assert {blob.stat().st_uid for blob in blobs} == {MEMBER}
+    # The snapshot of the run's files has the content of `f`, so it replaces the store's link to that blob.
+    *_, large = sorted(blobs, key=os.path.getsize)
+    assert large.samefile(home / "data/files" / large.name)
     for blob in blobs:  # as a restart does
         blob.unlink()
     assert await run("team", flow) == first
