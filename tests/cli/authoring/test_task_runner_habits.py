@@ -1,10 +1,12 @@
 """Habits that users bring from Make, just and Task."""
 
 import json
+import re
 from pathlib import Path
 
 import pytest
 
+from graft.errors import InvalidFlow
 from graft_dsl import compile_text
 
 NODES = """
@@ -72,9 +74,13 @@ def test_help_lists_no_nodes_of_an_async_flow(graft, write):
         ("cat > script <<END\n#!/usr/bin/env python3\nEND", "", None),
     ],
 )
-def test_a_shebang_that_names_no_shell_gets_a_warning(line, keys, advice):
-    warnings = compile_text(f"[nodes.a]\n{keys}\nrun = '''\n{line}\nprint(1)'''").warnings
-    assert [advice in warning.suggestion for warning in warnings] == ([True] if advice else [])
+def test_a_shebang_that_names_no_shell_is_refused(line, keys, advice):
+    text = f"[nodes.a]\n{keys}\nrun = '''\n{line}\nprint(1)'''"
+    if advice is None:
+        assert not compile_text(text).warnings
+    else:
+        with pytest.raises(InvalidFlow, match=f"(?s)GR228.*{re.escape(advice)}"):
+            compile_text(text)
 
 
 @pytest.mark.parametrize("option", ["-q", "--json"])
