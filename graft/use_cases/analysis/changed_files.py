@@ -111,8 +111,13 @@ class _Comparison:
             if not self._reruns(step):
                 found = [*self._changes_of(step, record), *filter(None, [changes.get(step)])]
                 if found:
-                    changes[step] = min(found, key=_precedence)
+                    changes[step] = min(found, key=self._precedence)
         return list(changes.values())
+
+    def _precedence(self, change: FileChange) -> tuple[bool, bool, str, bool, str]:
+        """Return the key by which the most telling of a step's changes sorts first."""
+        is_directory = os.path.isdir(self._base / change.file)
+        return change.is_inconclusive, not change.is_code, change.verb, is_directory, change.file
 
     def _directory(self, record: Record) -> Path:
         return step_directory(self._directories, record, self._base)
@@ -375,11 +380,6 @@ class _Comparison:
             return str(max(modules, key=lambda module: module.stat().st_ctime_ns, default=use.path(directory)))
         except OSError:
             return use.path(directory)
-
-
-def _precedence(change: FileChange) -> tuple[bool, bool, str, str]:
-    """Return the key by which the most telling of a step's changes sorts first."""
-    return change.is_inconclusive, not change.is_code, change.verb, change.file
 
 
 def _with_parents(path: str) -> list[str]:
