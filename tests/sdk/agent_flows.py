@@ -43,10 +43,10 @@ async def retract(port: int, history: list[Message]) -> None:
 def agent(port: int, abort: bool = False):
     with scope("turn", carry={"history": [Message(text="hi")], "day": date(2026, 2, 27)}) as turn:
         reply, calls, done = think(port, turn.history, turn.day).undo(retract, port, turn.history)
-        approval("review", "Continue?").after(reply).when((index < 2) & ~abort)
         turn.history += [reply]
         turn.history += tool.map(calls, port)
         turn.day += timedelta(days=1)
+        approval("review", "Continue?").after(reply).when((index < 2) & ~abort)
     turn.repeat(until=done, max=5)
     fail("aborted").after(turn).when(abort)
     return turn.history, reply.day.month

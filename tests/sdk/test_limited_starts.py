@@ -60,7 +60,7 @@ async def test_each_start_counts_once_and_a_long_delay_is_a_rejection(serve):
 async def test_a_long_delay_in_the_stream_of_a_client_is_a_rejection(serve):
     start = Start(plan_of("graft = 1\nname = 'f'\nnodes.a.value = 1"))
     async with serve((3, DAY_MS)) as address, Client(address) as client:
-        for _ in range(3):
+        for _ in range(2):  # The check of the server is a request too.
             await client.start_run(start)
         with pytest.raises(Rejected, match="exceeded its rate limit"):
             await client.start_run(start)

@@ -46,5 +46,6 @@ def test_the_hint_warns_of_a_repeated_effect(has_check):
     assert ("may have had its effect" in hint_of("once", has_check=has_check)) != has_check
 
 
-def test_the_hint_suggests_resolving_a_lost_response_first():
-    assert hint_of("once", is_lost=True).split("`")[1].startswith("graft resolve r/fail --did")
+def test_a_lost_response_blocks_the_run_instead_of_suggesting_a_retry():
+    with pytest.raises(graft.RunBlocked, match="it may have happened"):
+        hint_of("once", is_lost=True)

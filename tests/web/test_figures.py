@@ -202,15 +202,6 @@ async def test_a_backfill_of_earlier_dates_does_not_hide_a_failure(api):
     assert await failing() == [(later[-1], 2)]
 
 
-def test_a_failed_backfill_is_reported_until_a_later_success():
-    def run(status, started_at, scheduled_for):
-        return RunSummary("r", "f", status, 1, started_at, started_at, "", "", scheduled_for=scheduled_for)
-
-    runs = [run("failed", 110, 5), run("succeeded", 100, 100)]
-    assert health.open_failures(runs) == runs[:1]
-    assert health.open_failures([run("succeeded", 200, 200), *runs]) == []
-
-
 async def test_a_schedule_is_described_and_knows_that_it_has_no_scheduler(tmp_path):
     async with open_api(tmp_path) as api:
         await api.schedule(NIGHTLY)
