@@ -1,4 +1,4 @@
-"""The runs of earlier releases and the cache entries of the previous one are reused, and give no stale result."""
+"""The runs of earlier releases are reused and give no stale result, and their cache entries miss."""
 
 import json
 import subprocess
@@ -52,7 +52,7 @@ nodes.unobserved = { run = "true || gdb", cache = "1d" }
 
 
 @pytest.mark.slow
-def test_entries_of_the_previous_release_hit(previous, tmp_path):
+def test_entries_of_the_previous_release_miss(previous, tmp_path):
     (tmp_path / "flow.toml").write_text(CACHED)
     (tmp_path / "steps.py").write_text("import pathlib\ndef read(): return pathlib.Path('data/a').read_text()")
     (tmp_path / "data").mkdir()
@@ -61,5 +61,5 @@ def test_entries_of_the_previous_release_hit(previous, tmp_path):
         result = subprocess.run(
             [*program, "run", "flow.toml"], cwd=tmp_path, capture_output=True, text=True, check=True
         )
-    assert result.stderr.count("taken from") == 4
-    assert "warning: unobserved: the cache has not seen all the files" in result.stderr
+    assert result.stderr.count("succeeded in") == 5
+    assert "taken from" not in result.stderr

@@ -14,6 +14,7 @@ from graft.transport.rate_limits import RateLimiter, RatePolicy
 from graft.transport.server import open_server
 from graft.transport.server_call import parse_max_delay
 from tests.support.servers import plan_of
+from tests.support.services import status
 from tests.support.teams import open_teams
 
 
@@ -45,7 +46,8 @@ async def test_a_stream_of_starts_is_slowed_down():
         return pb.StartReply(run_id=request.run_id)
 
     limits, plan = Limits(rates=RatePolicy((2, 100))), plan_of("graft = 1\nname = 'f'\nnodes.a.value = 1")
-    serving = open_server({"Workflows": {"StartMany": start}}, listen=["127.0.0.1:0"], limits=limits)
+    services = {"Cluster": {"Status": status}, "Workflows": {"StartMany": start}}
+    serving = open_server(services, listen=["127.0.0.1:0"], limits=limits)
     async with serving as server, Client(*server.addresses) as client:
         started_at = trio.current_time()
         assert [result.error async for result in client.start_many([Start(plan, {})] * 10)] == [None] * 10
