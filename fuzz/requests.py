@@ -153,14 +153,8 @@ def valid_requests() -> Iterator[tuple[str, Any]]:
     yield "Act", pb.ActRequest(act="signal", run_id="live", name="go", data=b'{"a":[1]}', id="1")
     yield "Act", pb.ActRequest(act="cancel", run_id="live", path="work")
     yield "Act", pb.ActRequest(act="pause", run_id="live")
+    yield "Act", pb.ActRequest(act="resume", run_id="live")
     yield "List", pb.ListRequest(where=b'["compare",["var","status"],[["==",["const","failed"]]]]', search="no")
-    for name, run_id, path in (
-        ("GetStep", "live", "each[1]"),
-        ("Cancel", "live", "work"),
-        ("Retry", "failed", ""),
-        ("Resume", "live", ""),
-    ):
-        yield name, REQUEST_METHODS[name].request(run_id=run_id, path=path)
     yield "ResolveAlias", pb.AliasRequest(alias="cart", answer_id="1")
     yield "WaitMany", pb.WaitManyRequest(run_ids=["failed", "live"], log_run_ids=["live"])
     yield "Step", pb.StepRequest(run_id="live", path="each[1]")
@@ -197,7 +191,7 @@ async def _send(method: str, request: Any) -> GraftError | None:
         nursery.start_soon(host.lead)
         runs = Runs(host)
         await _start_runs(runs)
-        if method == "Resume":
+        if method == "Act" and request.act == "resume":
             await runs.pause("live")
         if method in ("NamedQueues", "PauseQueue", "ResumeQueue"):
             await host.submitter.request(PauseQueue("shop", "mail", paused=True, **host.stamp()))
