@@ -15,7 +15,7 @@ from opentelemetry.sdk.trace import TracerProvider
 import graft
 from graft.apps import relay
 from graft.database import TransactionError, create_outbox
-from graft.errors import InvalidParams, UnknownRun, UsageError
+from graft.errors import GraftError, InvalidParams, RunConflict, UnknownRun, UsageError
 from graft.sdk import handles
 from graft.sdk.database_drivers import adapt
 from graft.sdk.outbox import table
@@ -227,6 +227,11 @@ def test_refused_rows_block_no_other_and_are_reported_once(db, caplog, monkeypat
     db.execute("DELETE FROM graft_outbox WHERE id != 2")
     db.execute("UPDATE graft_outbox SET flow = 'post'")
     assert app.relay_outbox(db) == 1
+    with pytest.raises(UsageError, match="cannot read the payload"):
+        app.settle()
+    for _ in range(table.BATCH_SIZE - 1):
+        with pytest.raises(GraftError, match="has no task or flow `upcoming`"):
+            app.settle()
 
 
 def test_a_conflicting_id_is_not_retried_and_gets_no_other_result(bank, db, monkeypatch):
@@ -245,6 +250,8 @@ def test_a_conflicting_id_is_not_retried_and_gets_no_other_result(bank, db, monk
     monkeypatch.setattr(handles, "RELAY_SECONDS", 0.01)
     with pytest.raises(UnknownRun, match=r"graft_outbox\.error"):
         conflict.result()
+    with pytest.raises(RunConflict, match="different params"):
+        app.settle()
 
 
 @on_sqlite
