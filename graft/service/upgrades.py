@@ -1,4 +1,4 @@
-"""Planning of a run's migration to a new version of its flow, and the checks on approvals and reused results.
+"""Planning of a run's migration to a new version of its flow, and the checks on approvals.
 
 An upgrade must not bypass an approval whose `by` excludes the caller. The approval is a gate in its block, and so is
 each group or sub-flow around it. Every gate has to stay, open under the same conditions, and hold back the same nodes.
@@ -13,18 +13,14 @@ only if they may answer every restricted approval that the run has met so far.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import aclosing, suppress
 from graphlib import TopologicalSorter
 from typing import Any, Final
 
 import msgspec
-import trio
 from msgspec.structs import replace
 
 from graft.api.operations import INVALID_UPGRADE_DATA, SAME_PLAN
-from graft.api.run_query import RunQuery
 from graft.api.runs import RunView
-from graft.api.undone_results import ReuseCheck
 from graft.api.validation import validate_values
 from graft.engine import Engine
 from graft.engine.commands import UpgradeRun
@@ -34,11 +30,11 @@ from graft.engine.driver.state.loader import Loader
 from graft.engine.driver.state.secret_params import decrypt
 from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
-from graft.engine.graph import BlockGraph, plan_graph
+from graft.engine.graph import plan_graph
 from graft.engine.operations.upgrade import KEEP_OR_WAIT, check_upgrade
 from graft.engine.records import Run, Scope
 from graft.engine.retries import find_catch
-from graft.errors import Denied, ErrorCode, InvalidParams, RunConflict, UnknownRun, UsageError
+from graft.errors import Denied, ErrorCode, InvalidParams, RunConflict, UsageError
 from graft.expressions.trees import free_vars
 from graft.plan import Block, Node, Plan, Tree, plan_hash
 from graft.plan.actions import FlowAction, WaitAction
@@ -51,8 +47,7 @@ from graft.plan.partial_runs import isolate_like
 from graft.plan.records import ErrorRecord
 from graft.plan.spilled import is_spilled, with_json_forms
 from graft.plan.targets import with_same_targets
-from graft.service.queries.history import RunReader
-from graft.statuses import FINAL, NOT_SELECTED, REUSED, UPGRADE_PREFIX
+from graft.statuses import NOT_SELECTED, REUSED, UPGRADE_PREFIX
 from graft.usercode.environments.flow_base import is_same_base
 
 _CONTROL_KEYS: Final = ("for_each", "repeat", "join", "on_failure", "catch")
@@ -431,29 +426,3 @@ def _check_dependents(old: _Graph, new: _Graph, gate: str) -> None:
         when = old.nodes[name].when
         if gate in _names_in(when) and when != new.nodes[name].when:
             raise _Bypass(f"change `when` of {name}, which reads the answer")
-
-
-async def check_reused_results(runs: RunReader, run_id: str, root: BlockGraph, rerun: Iterable[str]) -> None:
-    """Raise RunConflict if the run would keep an undone result. `rerun` has the paths that run again anyway."""
-    if not root.undoable:
-        return
-    view, paths = runs.run_view(run_id), set(rerun)
-    if view.status in FINAL:
-        paths.update(step.path for step in view.steps if step.status != "succeeded" and not step.children)
-    followers = root.descendants({root.ordinals[path] for path in paths if path in root.ordinals})
-    paths.update(root.nodes[ordinal].name for ordinal in followers)
-    retained = (step for top in view.steps if top.path not in paths for step in (top, *top.children))
-    check = ReuseCheck(view.plan, (step for step in retained if step.reason == REUSED and step.path not in paths))
-    if not check.is_needed:
-        return
-    async with aclosing(runs.search(RunQuery(name=view.name), now=0)) as candidates:
-        async for _, other in candidates:
-            await trio.lowlevel.checkpoint()
-            with suppress(UnknownRun):  # removed meanwhile
-                if other and check.concerns(other) and runs.run_view(other.run_id, brief=True).params == view.params:
-                    check.read(runs.events(other.run_id))
-    for path, undoer in check.undone():
-        raise RunConflict(
-            f"run {run_id} reuses the result of {path}, but {path} was undone in run {undoer}",
-            hint=f"run it again with `graft retry {run_id} --from {path.partition('[')[0]}`, or start a new run",
-        )

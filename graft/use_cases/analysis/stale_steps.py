@@ -78,6 +78,13 @@ class StaleSteps:
     remedy: str = ""
     is_checked: bool = True
 
+    def check_retry(self, run_id: str, *, force: bool) -> None:
+        """Raise the RunConflict with which a retry would be refused, by the service or by `check`."""
+        effect = self.effect
+        if effect.refusal and not force:
+            raise RunConflict(f"run {run_id} cannot be retried as it is: {effect.refusal}", hint=effect.remedy)
+        self.check(run_id)
+
     def check(self, run_id: str) -> None:
         """Raise RunConflict if the repair has to stop."""
         if not self.unsettled:

@@ -17,13 +17,12 @@ from graft.use_cases.analysis.retry_preview import check_retry, read_for_retry
 from graft.use_cases.analysis.rewind_warnings import read_rewind_warnings
 from graft.use_cases.analysis.stale_steps import retry_warnings
 from graft.use_cases.bulk.runner import DONE, LEFT_TO_STARTER, BulkAction, RunResult
-from graft.use_cases.repairs.retries import plan_on_version, retry_on_version
+from graft.use_cases.repairs.retries import FindStale, plan_on_version, retry_on_version
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader, Service
     from graft.api.repairs import StaleCheck
     from graft.api.runs import RunSummary
-    from graft.use_cases.repairs.retries import FindStale
 
 UNSUCCESSFUL: Final = sorted({*BAD, "cancelled"})
 

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from graft.client import Client
     from graft.security.tls import ClientSecurity
 
+ACCEPT_VARIABLE: Final = "GRAFT_ACCEPT_ENVIRONMENT"
 DEFAULT_DATA_DIRECTORY: Final = ".graft"
 RETRY_SECONDS: Final = 10.0  # outlasts an election, yet reports a mistyped address reasonably soon
 
@@ -72,6 +73,11 @@ class Location:
     def accepting_environment(self) -> Location:
         """Return this location for a command that explicitly continues a run in the current environment."""
         return evolve(self, accepts_environment=True)
+
+    @property
+    def may_change_environment(self) -> bool:
+        """True if the user has agreed that runs continue in another environment."""
+        return self.accepts_environment or os.environ.get(ACCEPT_VARIABLE) == "1"
 
     @property
     def is_remote(self) -> bool:

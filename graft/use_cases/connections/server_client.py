@@ -6,8 +6,8 @@ from graft.api.operations import CONTINUING, Operation, operation_name
 from graft.api.protocol import Service
 from graft.client import Client
 from graft.errors import RunConflict
-from graft.use_cases.connections.location import Location
-from graft.use_cases.run_environment.changes import ACCEPT_VARIABLE, is_accepted, tasks_after
+from graft.use_cases.connections.location import ACCEPT_VARIABLE, Location
+from graft.use_cases.run_environment.changes import tasks_after
 
 
 class ServerClient(Client):
@@ -24,7 +24,7 @@ class ServerClient(Client):
 
 async def check_move_to_server(service: Service, location: Location, operation: Operation) -> None:
     """Raise RunConflict if a remote operation would continue an interrupted local run as a side effect."""
-    if operation_name(operation) not in CONTINUING or is_accepted(location):
+    if operation_name(operation) not in CONTINUING or location.may_change_environment:
         return
     run_id = operation.run_id
     if (await service.summary(run_id)).is_interrupted and tasks_after(operation, await service.get(run_id)):

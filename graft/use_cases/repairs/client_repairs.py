@@ -31,7 +31,7 @@ async def retry(service: Service, request: Retry, policy: OnStale | None) -> Non
     if may_be_stale(run) and request.path != "":  # `submit` explains an empty path.
         from graft.use_cases.analysis.retry_preview import read_for_retry
         from graft.use_cases.analysis.stale_steps import stale_in_retry
-        from graft.use_cases.repairs.retries import submit_retry
+        from graft.use_cases.repairs.submission import submit_retry
 
         run = await read_for_retry(service, run.run_id, request.path)
         stale = await stale_in_retry(service, run, request.path, StaleCheck(policy), request.stale)
@@ -44,7 +44,7 @@ async def resume(service: Service, run_id: str, policy: OnStale | None) -> None:
     run = await service.get(await run_id_of(service, run_id), brief=True)
     if not has_local_files(run):
         return await service.submit(Resume(run.run_id))
-    from graft.use_cases.repairs.retries import resume_run
+    from graft.use_cases.repairs.submission import resume_run
 
     await resume_run(service, run.run_id, StaleCheck(policy))
 

@@ -1,27 +1,23 @@
 """The rerun of a backfill's existing runs on the current version of their flow."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Literal
+from typing import Literal
 
 from attrs import evolve, frozen
 
+from graft.api.deployments import Deploy
 from graft.api.inspection import RetryQuery
 from graft.api.operations import ALL_STEPS, Retry
+from graft.api.protocol import RunReader, Service
+from graft.api.repairs import StaleCheck
+from graft.api.runs import RunSummary
 from graft.api.validation import check_generation, check_upgrade_base
-from graft.errors import RunConflict
 from graft.plan import encode
 from graft.statuses import FINAL
 from graft.use_cases.analysis.retry_preview import read_for_retry, read_plan
 from graft.use_cases.analysis.stale_steps import StaleSteps, stale_in_retry
 from graft.use_cases.operations.run_versions import uses_version
-from graft.use_cases.repairs.retries import FindStale, Target, submit_retry
-
-if TYPE_CHECKING:
-    from graft.api.deployments import Deploy
-    from graft.api.protocol import RunReader, Service
-    from graft.api.repairs import StaleCheck
-    from graft.api.runs import RunSummary
+from graft.use_cases.repairs.retries import FindStale
+from graft.use_cases.repairs.submission import submit_retry
 
 RerunMode = Literal["failed", "all"]
 
@@ -44,7 +40,7 @@ class Rerun:
     def selects(self, run: RunSummary) -> bool:
         return run.status in FINAL and (self.mode == "all" or run.status != "succeeded")
 
-    async def plan(self, reader: RunReader, summary: RunSummary) -> tuple[StaleSteps, Target | None]:
+    async def plan(self, reader: RunReader, summary: RunSummary) -> tuple[StaleSteps, Deploy | None]:
         """Return the plan for a run, and its upgrade if it needs one. Raises the UsageError that would refuse it."""
         run = await read_for_retry(reader, summary.run_id, None)
         check_generation(run.run_id, run.generation, summary.generation)
@@ -60,16 +56,13 @@ class Rerun:
         else:
             stale = await stale_in_retry(reader, run, None, self.check)
 
-        effect = stale.effect
-        if effect.refusal and not self.force:
-            raise RunConflict(f"run {run.run_id} cannot be retried as it is: {effect.refusal}", hint=effect.remedy)
-        stale.check(run.run_id)
-        return stale, Target(0, self.version, stale) if is_upgrade else None
+        stale.check_retry(run.run_id, force=self.force)
+        return stale, self.version if is_upgrade else None
 
     async def submit(self, service: Service, run: RunSummary) -> StaleSteps:
         """Rerun a run unless it has moved on from the generation of `run`, and return the plan. Raises UsageError."""
-        stale, target = await self.plan(service, run)
+        stale, version = await self.plan(service, run)
         path = ALL_STEPS if self.mode == "all" else None
         retry = Retry(run.run_id, path, "backfill", self.force, generation=run.generation)
-        await submit_retry(service, retry, stale, target)
+        await submit_retry(service, retry, stale, version)
         return stale

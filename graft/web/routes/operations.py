@@ -16,7 +16,7 @@ from graft.api.protocol import Service, run_id_of, with_run_id
 from graft.api.repairs import OnStale, StaleCheck, check_question
 from graft.errors import ErrorCode, GraftError, RunConflict
 from graft.use_cases.operations.messages import refuse_misspelled_keys
-from graft.use_cases.repairs import retries
+from graft.use_cases.repairs import submission
 from graft.use_cases.repairs.client_repairs import check_outputs
 from graft.web.problems import Problem, to_problem
 from graft.web.records import CheckKeys, ReasonRequest, StartIfAbsent
@@ -173,7 +173,7 @@ async def unpause_run(service: Service, run_id: str, body: ReasonRequest) -> Non
 
 async def resume_run(call: Call, service: Service, run_id: str, body: ResumeRequest) -> None:
     """Continue an interrupted or paused run."""
-    await retries.resume_run(service, run_id, stale_check(call, body.on_stale))
+    await submission.resume_run(service, run_id, stale_check(call, body.on_stale))
 
 
 async def choose_keys(service: Service, run_id: str, body: KeysRequest) -> None:

@@ -28,17 +28,13 @@ from graft.use_cases.connections.interrupts import Interrupts
 from graft.use_cases.connections.location import Location
 from graft.use_cases.cooperation.related_runs import RelatedRuns
 from graft.use_cases.operations.runs import choose_run_to_resume, describe_resume
-from graft.use_cases.repairs.recovery import (
-    conversion_warning,
-    preview_resolution,
-    resolve_step,
-)
-from graft.use_cases.repairs.retries import FindStale, PreparedRetry, VersionFiles, prepare_retry, submit_retry
+from graft.use_cases.repairs.recovery import conversion_warning, preview_resolution, resolve_step
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader, Service
     from graft.api.repairs import OnStale
     from graft.api.runs import RunSummary
+    from graft.use_cases.repairs.retries import PreparedRetry
 
 
 @click.command("resume")
@@ -233,6 +229,8 @@ def retry(
         if from_node is not None or failed:
             raise UsageError(f"the step is already given as {step}", hint="omit --from and --failed")
         from_node = step
+    from graft.use_cases.repairs.retries import prepare_retry
+    from graft.use_cases.repairs.submission import submit_retry
     from graft.use_cases.run_environment.checks import preview_warnings, stale_check
 
     check = stale_check(location, stale)
@@ -245,7 +243,7 @@ def retry(
             _print_warnings(preview, location.flags)
             for text in read(location, lambda source: preview_warnings(source, location, preview.run_id, "retry")):
                 warn(text)
-            preview.check(force=force)
+            preview.stale.check_retry(preview.run_id, force=force)
             return exit_codes.SUCCEEDED
         from graft.cli.approval_prompt import ask_about_stale_steps
         from graft.cli.session import attach_to_run, resume_if_interrupted, run_with_service
@@ -262,7 +260,7 @@ def retry(
                 prepared.stale.check(prepared.run_id)
                 verbosity.announce(prepared.description)
                 since = await last_event(engine, prepared.run_id)
-                await submit_retry(engine, request, prepared.stale, prepared.target)
+                await submit_retry(engine, request, prepared.stale, prepared.version)
                 _print_warnings(prepared, location.flags)
                 opened.append(prepared)
             else:
@@ -302,6 +300,7 @@ def _retry_matching(
 ) -> int:
     from graft.cli.bulk import act_on_matching
     from graft.use_cases.bulk.actions import retry_action
+    from graft.use_cases.repairs.retries import FindStale, VersionFiles
     from graft.use_cases.run_environment.checks import stale_check
 
     check = stale_check(location, policy)
