@@ -5,11 +5,11 @@ from __future__ import annotations
 import itertools
 
 import pytest
-from graft.sim.__main__ import main
-from graft.sim.sweeps import limit_seeds
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.simulators.__main__ import main
+from tests.simulators.sweeps import limit_seeds
 from tests.support.matrices import BudgetedSeeds, sampled
 
 

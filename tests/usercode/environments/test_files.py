@@ -81,7 +81,7 @@ def test_env_file(tmp_path, monkeypatch):
 )
 def test_yaml_values_follow_the_declared_type(type_, text, expected):
     params = compile_text(f'graft = 1\nparams.p.type = "{type_}"\nnodes.a.run = "true"').plan.root.params
-    assert coerce_params(params, parse_yaml_params(f"p: {text}", params)) == {"p": expected}
+    assert coerce_params(params, parse_yaml_params(f"p: {text}", params), from_text=False) == {"p": expected}
 
 
 @pytest.mark.parametrize("text", ["a: 2", "b: !custom 1", "---\nb: 1", "b: ]"])
