@@ -131,7 +131,7 @@ def test_an_unobserved_rebuilt_output_is_cached_once_it_is_declared(graft, write
     Path("results/a").mkdir(parents=True)
     Path("results/a/log").touch()
     assert run(graft, node).code == 0
-    assert '`output = "file"` or `"files"`, and `output_path`' in graft("logs", "last").out
+    assert "depends on the whole project" in graft("logs", "last").out
     for _ in range(2):
         assert run(graft, f"{node}output = 'files'\noutput_path = 'results/a'").code == 0
     assert "taken from" in graft("events", "last").out

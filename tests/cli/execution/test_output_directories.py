@@ -114,8 +114,7 @@ output_path = "dist"
 run = '%s'
 [nodes.gate]
 needs = ["build"]
-wait = "approval"
-ask = "Deploy?"
+wait = "signal"
 [nodes.deploy]
 needs = ["gate"]
 %s
@@ -125,15 +124,18 @@ OVERWRITE = "mkdir -p dist/bin; echo $B > dist/bin/app"
 
 @pytest.fixture
 def overlap(graft, write):
-    """Return a function that lets a second run build, and then returns the result of approving the first."""
+    """Return a function that lets a second run build, and then returns the result of signalling the first.
 
-    def approve_first(build, deploy, second="experiment"):
+    An approval would be refused before the step's own check.
+    """
+
+    def continue_first(build, deploy, second="experiment"):
         write("flow.toml", DEPLOY % (build, deploy))
         for run_id, branch in (("first", "main"), ("second", second)):
             assert graft("run", "flow.toml", "--id", run_id, "--branch", branch).code == 3
-        return graft("approve", "first")
+        return graft("signal", "first", "gate")
 
-    return approve_first
+    return continue_first
 
 
 @pytest.mark.parametrize(
@@ -157,7 +159,7 @@ def test_a_step_does_not_read_the_directory_of_another_run(overlap, write, build
 @pytest.mark.parametrize(
     ("build", "deploy", "problem"),
     [
-        (OVERWRITE, "run = 'grep -rl --include=flow.toml Deploy .'", "overwritten dist/bin/app"),
+        (OVERWRITE, "run = 'grep -rl --include=flow.toml deploy .'", "overwritten dist/bin/app"),
         (OVERWRITE, "run = 'du -s dist; find dist -delete'", "overwritten dist/bin/app"),
         ("mkdir -p dist; touch dist/$B.js", "run = 'ls dist'", "added dist/experiment.js"),
     ],
@@ -192,7 +194,7 @@ def test_a_directory_that_a_function_returns_gets_a_warning(graft, write):
     write("flow.toml", head + "\n[nodes.gate]" + DEPLOY.partition("[nodes.gate]")[2] % "run = 'cp -r dist live'")
     for branch in ("main", "experiment"):
         assert graft("run", "flow.toml", "--id", branch, "--branch", branch).code == 3
-    assert "another run has overwritten dist/app" in graft("approve", "main").err
+    assert "another run has overwritten dist/app" in graft("signal", "main", "gate").err
 
 
 TOTAL = '[nodes.total]\nrun = "%s"\ncache = "1d"'

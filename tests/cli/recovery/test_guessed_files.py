@@ -96,16 +96,16 @@ def test_a_shared_directory_does_not_count_for_a_function(graft, monkeypatch, la
 
 
 @pytest.mark.parametrize("limit", ["MAX_HASHED_FILES", "MAX_HASHED_BYTES"])
-def test_an_outside_directory_beyond_the_limits_is_left_out_with_a_warning(graft, write, tmp_path, monkeypatch, limit):
+def test_an_outside_directory_beyond_the_limits_prevents_caching(graft, write, tmp_path, monkeypatch, limit):
     monkeypatch.setattr(file_references, limit, 1)
     write("lake/1", "1")
     write("lake/2", "2")
     write("ci/flow.toml", f"nodes.a = {{ run = 'ls {tmp_path}/lake; echo >> calls', {CACHED} }}" + GATE)
     for run in ("first", "second"):
         write("ci/open", "")
-        assert f"changes in {tmp_path}/lake" in graft("run", "ci/flow.toml", "--id", run).err
+        assert f"not cached: {tmp_path}/lake" in graft("run", "ci/flow.toml", "--id", run).err
         write(f"lake/{run}", "")
-    assert Path("ci/calls").read_text() == "\n"
+    assert Path("ci/calls").read_text() == "\n\n"
     assert graft("retry", "first", "--from", "gate", "--stale", "fail").code == 0
 
 
