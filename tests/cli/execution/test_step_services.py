@@ -55,8 +55,14 @@ def test_exited_service_shows_its_output(graft, write, effect, code):
     assert "chatter" in (result.err if code == FAILED else graft("show", "r", "test").out)
 
 
-@pytest.mark.parametrize(("define", "wait"), [("def", ""), ("async def", "await ")])
-def test_tasks_keep_their_own_argument(graft, write, define, wait):
+@pytest.mark.parametrize(
+    ("define", "wait", "parameters"),
+    [("def", "", "services, service"), ("async def", "await ", "**options")],
+    ids=["def", "async"],
+)
+def test_tasks_keep_their_own_argument(graft, write, define, wait, parameters):
+    """A `def` flow takes a keyword for a step option unless the signature declares it."""
+    total = 'options["services"] + options["service"]' if wait else "services + service"
     source = f"""
 from graft import flow, shell, task
 
@@ -65,8 +71,8 @@ def named(services: int) -> int:
     return services
 
 @task
-def keywords(**options) -> int:
-    return options["services"] + options["service"]
+def keywords({parameters}) -> int:
+    return {total}
 
 @flow
 {define} main():

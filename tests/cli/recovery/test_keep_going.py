@@ -59,12 +59,13 @@ def test_a_task_receives_its_own_argument(graft: Graft, write: Any) -> None:
 
         @task
         def collected(n, **options):
-            assert options == {"fail_fast": "own"}
+            assert not options
 
         @flow
         def checks():
             named(1, fail_fast="own")
-            collected.using(fail_fast=False).map([1], fail_fast="own")
+            named.using(fail_fast=False).map([1], fail_fast="own")
+            collected.map([1], fail_fast=False)
     """
     write("own_fail_fast.py", source)
     result = graft("run", "own_fail_fast.py")
