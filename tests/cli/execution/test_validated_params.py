@@ -93,7 +93,8 @@ def test_a_param_keeps_its_value_through_retry_upgrade_and_partial_runs(graft, d
         LOAD.replace("batch: Batch", "batch: Batch, price: Price = Price(1)").replace("{", '{"cents": cents(price), ')
     )
     Path("ready").write_text("yes")
-    assert outputs(graft("upgrade", "a", "--to", "batches.py")) == {
+    # The new default runs code on import, which counts as a change to the module's tasks.
+    assert outputs(graft("upgrade", "a", "--to", "batches.py", "--stale", "keep")) == {
         "cents": 100,
         "flow": "eu",
         "task": "eu",
