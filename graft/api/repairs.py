@@ -33,11 +33,13 @@ class StaleCheck:
         changed_variables: Returns the names of the variables that differ if this process continues a run. By
             default, the server reports them.
         reads_files: False if steps run as another user, whose directories this process must not read.
+        compares_runs: True if a step is also stale once another run may have overwritten files that it wrote unseen.
     """
 
     policy: OnStale | None = None
     changed_variables: Callable[[str], Sequence[str]] | None = None
     reads_files: bool = True
+    compares_runs: bool = False
 
 
 def stale_policy(on_stale: str | None = None) -> OnStale | None:

@@ -41,6 +41,7 @@ from graft.use_cases.analysis.outline import has_async_flow, plan_path, run_node
 from graft.use_cases.analysis.retry_preview import read_for_retry, read_plan, read_retry_effect
 from graft.use_cases.analysis.reused_types import check_reused_types
 from graft.use_cases.analysis.run_records import RunRecords, read_records
+from graft.use_cases.analysis.shared_directory import overwritten_steps
 from graft.use_cases.analysis.upgrade_preview import check_same_flow, upgrade_effects
 from graft.use_cases.run_environment.changes import task_variables
 from graft.worker.cache.inherited_variables import counts
@@ -94,9 +95,14 @@ class StaleSteps:
         rerun = "`--stale rerun` runs them again with what followed"
         if self.remedy:
             rerun = f"they cannot be repeated automatically: use {self.remedy}"
+        keep = "`--stale keep` continues with their results"
+        edits = (change for change in self.unsettled if (change.verb, change.event) == ("writes", "has changed"))
+        if (edit := next(edits, None)) is not None:
+            rerun += f", which overwrites {edit.file}" if self.remedy else f", and overwrites {edit.file}"
+            keep += " and your edit"
         raise RunConflict(
             f"run {run_id} has stale steps: {'; '.join(problems[:MAX_LISTED])}{more}",
-            hint=f"{rerun}; `--stale keep` continues with their results (or set `on_stale` or GRAFT_STALE)",
+            hint=f"{rerun}; {keep} (or set `on_stale` or GRAFT_STALE)",
             code=ErrorCode.STALE_STEPS,
         )
 
@@ -242,12 +248,15 @@ class _Decision:
         self._check = check
         self._nodes = run_nodes(run)
         self._steps = {step.path: step for step in walk_steps(run.steps)}
+        self._overwritten: Sequence[FileChange] = ()
 
     async def decide(self, effect: RetryEffect, base: Path | None) -> StaleSteps:
         """Settle the changes to the files in `base`, if there is one. `effect` is the plan of `query`."""
         policy = self._check.policy
         records = None if base is None else await read_records(self._source, self._run)
         stale = StaleSteps(effect, is_checked=base is not None or not has_local_files(self._run))
+        if self._check.compares_runs and has_local_files(self._run):
+            self._overwritten = await overwritten_steps(self._source, self._run, _Paths(effect.rerun).__contains__)
         # A step that reruns no longer accounts for its changes to files, which can make further steps stale.
         while True:
             changes = await self._find_changes(stale.effect, records, base)
@@ -303,8 +312,8 @@ class _Decision:
         """Return a change for each stale step that `effect` keeps."""
         event = "was deleted when the run succeeded"
         changes = [FileChange(plan_path(path), path, _SCRATCH, "writes", event) for path in effect.lost_scratch]
+        reruns = _Paths((*effect.rerun, *effect.unstarted))
         if records is not None and base is not None:
-            reruns = _Paths((*effect.rerun, *effect.unstarted))
             files = await changed_files(self._source, records, base, reruns.__contains__)
             if not split_base(self._run.flow_base) and Path(self._run.flow_base).resolve() != base.resolve():  # noqa: ASYNC240
                 # In a fresh copy of the directory, every timestamp is new.
@@ -313,6 +322,8 @@ class _Decision:
             changes += files
             changes += (FileChange.of_definition(name) for name in edited if name not in reruns)
             changes += self._variable_changes(reruns, records, base)
+        known = {change.step for change in changes if not (change.is_suspicion or change.is_inconclusive)}
+        changes += (change for change in self._overwritten if change.step not in reruns and change.step not in known)
         unchecked = _Paths(self._query.keep)
         return [change for change in changes if change.step not in unchecked]
 

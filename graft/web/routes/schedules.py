@@ -223,7 +223,7 @@ async def _open_rerun(
     except UnknownFlow:
         hint = f"deploy it, or use `graft backfill FILE --rerun {mode}`"
         raise RunConflict(f"{flow} is not deployed, so it has no current version to rerun on", hint=hint) from None
-    check = stale_check(call, policy)
+    check = evolve(stale_check(call, policy), compares_runs=True)
     async with open_version_files(reader, check) as find_stale:
         yield Rerun(mode, version, find_stale, check, force)
 

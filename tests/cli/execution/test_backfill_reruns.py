@@ -60,6 +60,29 @@ def test_the_suggested_command_retries_the_failed_runs_on_the_current_version(gr
     assert take_ledger()[0] == ["load 2"]
 
 
+@pytest.mark.parametrize("edit", ["", "outputs.day = '${ params.day }'"])
+def test_a_step_is_stale_if_a_later_run_may_have_overwritten_its_files(graft, write, edit):
+    flow = """
+        name = "orders"
+        params.day.type = "date"
+        schedules = [{ cron = "@daily", params = { day = "${ schedule.date }" } }]
+        nodes.extract = { run = 'eval "$(cat extract)"', env.DAY = "${ params.day }" }
+        nodes.load = { needs = ["extract"], run = 'eval "$(cat load)"', env.DAY = "${ params.day }" }
+    """
+    write("flow.toml", flow)
+    write("extract", "echo $DAY > raw")
+    write("load", "test -e ok && cat raw >> loaded")
+    backfill = ("backfill", "flow.toml", *BACKFILL[2:])
+    assert graft(*backfill).code == 1
+    write("ok", "")
+    write("flow.toml", flow + edit)
+    result = graft(*backfill, "--rerun", "failed")
+    assert (result.code, Path("loaded").read_text()) == (1, "2026-03-02\n")
+    assert "which extract uses, may have been changed by run orders@2026-03-02" in result.err
+    assert graft(*backfill, "--rerun", "failed", "--stale", "rerun").code == 0
+    assert Path("loaded").read_text().split() == ["2026-03-02", "2026-03-01"]
+
+
 @pytest.mark.parametrize("options", ["", 'cache = "1d"', 'undo.run = "true"'])
 def test_all_repeats_every_step_with_new_keys(graft, options):
     write_flow(options, is_fixed=False)
