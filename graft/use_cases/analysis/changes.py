@@ -40,6 +40,7 @@ class FileChange:
         is_recorded: True if a footprint shows the change, and not a timestamp or a bundle.
         is_inconclusive: True if the result may well be right: an output is merely missing, a listed directory has
             other names, or a later step may have made the change.
+        is_in_directory: True if the task names a directory that holds the file, and so may never have opened it.
     """
 
     node: str
@@ -50,6 +51,7 @@ class FileChange:
     is_suspicion: bool = False
     is_recorded: bool = False
     is_inconclusive: bool = False
+    is_in_directory: bool = False
 
     @classmethod
     def of_definition(cls, node: str) -> FileChange:

@@ -8,11 +8,9 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import aclosing
 from typing import TYPE_CHECKING
 
 from graft.api.json_records import walk_steps
-from graft.api.run_query import RunQuery
 from graft.errors import UnknownRun
 from graft.plan.actions import ExecAction, PythonAction, RunAction
 from graft.platform import file_tracing
@@ -30,29 +28,29 @@ async def overwritten_steps(source: RunReader, run: RunView, reruns: Callable[[s
     """Return a change for each kept step with unobserved files that another run has executed since."""
     steps = list(_unobserved_steps(run.steps, run_nodes(run), reruns))
     changes: list[FileChange] = []
-    async with aclosing(source.find(RunQuery(name=run.name))) as summaries:
-        async for summary in summaries:
-            if not steps:
-                break
-            since = min(step.started_at or 0 for step in steps)
-            if summary.run_id == run.run_id or (summary.ended_at is not None and summary.ended_at < since):
-                continue
-            try:
-                other = await source.get(summary.run_id, summarize=True)
-            except UnknownRun:  # It has just been pruned.
-                continue
-            if other.flow_base != run.flow_base:
-                continue
-            latest = _latest_activity(other)
-            event = f"may have been changed by run {other.run_id}"
-            remaining = []
-            for step in steps:
-                node = plan_path(step.path)
-                if latest.get(node, 0) > (step.started_at or 0):
-                    changes.append(FileChange(node, step.path, "the directory", "uses", event, is_recorded=True))
-                else:
-                    remaining.append(step)
-            steps = remaining
+    summaries = await source.list(name=run.name) if steps else ()
+    for summary in summaries:
+        if not steps:
+            break
+        since = min(step.started_at or 0 for step in steps)
+        if summary.run_id == run.run_id or (summary.ended_at is not None and summary.ended_at < since):
+            continue
+        try:
+            other = await source.get(summary.run_id, summarize=True)
+        except UnknownRun:  # It has just been pruned.
+            continue
+        if other.flow_base != run.flow_base:
+            continue
+        latest = _latest_activity(other)
+        event = f"may have been changed by run {other.run_id}"
+        remaining = []
+        for step in steps:
+            node = plan_path(step.path)
+            if latest.get(node, 0) > (step.started_at or 0):
+                changes.append(FileChange(node, step.path, "the directory", "uses", event, is_recorded=True))
+            else:
+                remaining.append(step)
+        steps = remaining
     return changes
 
 

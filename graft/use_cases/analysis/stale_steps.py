@@ -100,6 +100,8 @@ class StaleSteps:
         if (edit := next(edits, None)) is not None:
             rerun += f", which overwrites {edit.file}" if self.remedy else f", and overwrites {edit.file}"
             keep += " and your edit"
+        if all(change.is_in_directory for change in self.unsettled):
+            keep += ", which is right for a step that only lists the names"
         raise RunConflict(
             f"run {run_id} has stale steps: {'; '.join(problems[:MAX_LISTED])}{more}",
             hint=f"{rerun}; {keep} (or set `on_stale` or GRAFT_STALE)",
@@ -200,7 +202,8 @@ def describe_changes(changes: Iterable[FileChange]) -> Iterator[str]:
     """Yield one sentence for each node."""
     for first, count in _by_node(changes):
         others = f" (likewise for {counted(count - 1, 'other item')})" if count > 1 else ""
-        yield f"{first.text} {first.event}{others}"
+        subject = f"{first.file}, in a directory that {first.step} names," if first.is_in_directory else first.text
+        yield f"{subject} {first.event}{others}"
 
 
 def _by_node(changes: Iterable[FileChange]) -> Iterator[tuple[FileChange, int]]:
