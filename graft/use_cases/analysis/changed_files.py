@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import trio
+from attrs import evolve
 
 from graft.api.bundles import is_directory_base
 from graft.api.json_records import walk_steps
@@ -218,7 +219,12 @@ class _Comparison:
         elif later is not None:
             # Steps share logs and databases on purpose, and a failed step may always have left partial work.
             is_inconclusive |= path.endswith(SHARED_BY_DESIGN) or later.path in self._unsuccessful
-        return self._change(step, record, use, path, event, is_inconclusive=is_inconclusive)
+        change = self._change(step, record, use, path, event, is_inconclusive=is_inconclusive)
+        if (use.kind, event) == ("read", "has changed"):
+            listings = (item for item in self._decode(record.footprint) if item.kind == "listing" and not item.pattern)
+            directories = (item.path(self._directory(record)) for item in listings)
+            return evolve(change, is_in_directory=any(path.startswith(f"{name}/") for name in directories))
+        return change
 
     def _read_digest(self, path: str) -> bytes:
         try:
