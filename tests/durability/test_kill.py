@@ -162,7 +162,8 @@ def torment(tmp_path: Path, flow: str, expected: object, longest: float) -> None
         while status not in ("succeeded", "failed", "cancelled", "timed_out"):
             # After the last kill, let the run finish.
             try:
-                process.communicate(timeout=rng.uniform(0.05, longest) if kills < KILLS else 120)
+                output, _ = process.communicate(timeout=rng.uniform(0.05, longest) if kills < KILLS else 120)
+                assert process.returncode == 0, output.decode()  # A refused resume would be repeated for ever.
             except subprocess.TimeoutExpired:
                 os.kill(process.pid, signal.SIGKILL)
                 process.communicate()
