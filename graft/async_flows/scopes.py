@@ -324,7 +324,7 @@ class Nursery:
         while self._children:
             self._waiter = loop.create_future()
             try:
-                await self._waiter
+                await self._waiter  # noqa: ASYNC102 - it waits for the branches even if cancelled
             except asyncio.CancelledError as interruption:  # noqa: ASYNC103 - raised once the branches have stopped
                 # A cancellation from outside must not be lost to the nursery's own, which its scope would catch.
                 if cancelled is None or cancelled.args == (self.cancel_scope._status,):
