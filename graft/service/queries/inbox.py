@@ -26,6 +26,7 @@ from graft.namespaces import belongs_to, namespace_of, unqualified
 from graft.plan.actions import WaitAction
 from graft.plan.apps import FIX_RELEASE_HINT, is_worker_loss, release_of, start_worker_hint
 from graft.plan.calls import is_function, parked_by_exception_hint
+from graft.plan.error_types import MISSING_FILES
 from graft.plan.types import render_type
 from graft.reasons import parse_reason
 from graft.service.queries.deferred_failures import failure_warning
@@ -171,6 +172,8 @@ def _parked_items(
         reason = step_reason(view, step)
         if parks_run and step.error is not None and (whole := f"{GAVE_UP}: {step.error.title}").startswith(step.reason):
             reason = whole
+        if step.error is not None and step.error.type == MISSING_FILES:
+            reason = "; ".join(filter(None, (f"{GAVE_UP}: {step.error.title}", step.error.detail)))
         return InboxItem(run.id, run.name, path, "parked", reason, since, parks_run=parks_run)
 
     for step, since in _date_steps(view, run, steps):

@@ -92,8 +92,13 @@ class FileWatch:
             raise StepDeferred(MISSING_FILES, problem, UNOBSERVED_HINT)
 
     def _note(self, kind: str, path: str, *, exists: bool) -> str:
-        if missing := self._paths.note(kind, path, exists=exists):
-            self.problem = self.problem or f"the step uses {_describe([self._files[missing]])}"
+        missing = self._paths.note(kind, path, exists=exists)
+        if missing and not self.problem:
+            file = _describe([self._files[missing]])
+            self.problem = f"the step uses {file}"
+            if kind == "list" and os.path.dirname(missing) == path:
+                self.problem = f"the step lists the directory that holds {file}"
+                self._hint = UNOBSERVED_HINT
         return missing
 
     def _note_gap(self, obstacle: str) -> None:

@@ -90,6 +90,27 @@ def test_a_deleted_output_counts_only_if_a_remaining_step_names_it(graft, write,
     assert graft("retry", "r").code == code
 
 
+@pytest.mark.parametrize(("command", "names_directory"), [("ls data", True), ("cat data/*", False)])
+def test_the_refusal_says_if_a_step_names_only_the_directory(graft, write, command, names_directory):
+    write("flow.toml", f"nodes.a.run = '{command}'\nnodes.b = {{ needs = ['a'], run = 'grep fixed data/b' }}")
+    os.mkdir("data")
+    write("data/b", "malformed")
+    assert graft("run", "flow.toml", "--id", "r").code == 1
+    write("data/b", "fixed")
+    result = graft("retry", "r")
+    assert result.code == 2
+    for text in ("data/b, in a directory that a names, has changed", "right for a step that only lists the names"):
+        assert (text in result.err) == names_directory
+
+
+def test_the_refusal_says_what_happens_to_an_edited_output(graft, write):
+    write("flow.toml", "nodes.a.run = 'echo 1 > rows'\nnodes.b = { needs = ['a'], run = 'grep 2 rows' }")
+    assert graft("run", "flow.toml", "--id", "r").code == 1
+    write("rows", "2")
+    errors = graft("retry", "r").err
+    assert "and overwrites rows; `--stale keep` continues with their results and your edit" in errors
+
+
 def test_the_partial_work_of_the_failed_step_stops_no_retry(graft, write):
     second = "cat rows; sed -i s/1/2/ rows; test -e ok"
     write("flow.toml", f"nodes.a.run = 'echo 1 > rows'\nnodes.b = {{ needs = ['a'], run = '{second}' }}")

@@ -238,7 +238,7 @@ async def test_a_run_stays_where_its_files_are(cluster, tmp_path):
         # A stamp follows without its environment, unless each member builds its own.
         build = "test -e stamp || { mkdir env; touch env/pyvenv.cfg stamp; }; ls -d e?v || true"
         view = await flows.exchange(build, build)
-        assert parked(view).startswith("the step uses env, which is an environment")
+        assert parked(view).startswith("the step lists the directory that holds env, which is an environment")
         assert read_by(await flows.exchange(build, build, "carry_files = false")) == "env"
         view = await flows.exchange("mkdir -p empty data/sub; touch data/a", "echo */", "carry_files = false")
         assert (read_by(view), view.stays) == ("empty/", ())

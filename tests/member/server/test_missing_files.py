@@ -47,6 +47,7 @@ ITEMS = """
     nodes.count = { needs = ["extend"], run = "%s" }
     outputs.read = "${ count.out }"
 """
+LISTS = "the step lists the directory that holds out/large, which"
 
 
 async def test_a_command_is_stopped_at_the_access_and_no_undo_starts(cluster, tmp_path, monkeypatch):
@@ -61,8 +62,12 @@ async def test_a_command_is_stopped_at_the_access_and_no_undo_starts(cluster, tm
                 outputs.read = "${{ read.out }}"
             """)
 
-        for use in ("cat out/large || true", "echo out/*", "echo more >> out/large"):
+        for use in ("cat out/large || true", "echo more >> out/large"):
             assert parked(await run(f"{use}; touch {tmp_path}/sent")).startswith("the step uses out/large, which")
+        view = await run(f"echo out/*; touch {tmp_path}/sent")
+        assert parked(view).startswith(LISTS)
+        (item,) = await flows.client.inbox(view.run_id)
+        assert all(text in item.ask for text in (LISTS, '`affinity = "write"`', '`missing_files = "warn"`'))
         assert not (tmp_path / "sent").exists()
         for use in ("test -e out/large || true", "test -e out/large"):
             assert parked(await run(use)).startswith("the step uses out/large, which")
@@ -84,9 +89,10 @@ async def test_a_function_is_stopped_at_the_access(cluster, tmp_path):
                 outputs.read = "${{ read.out }}"
             """)
 
-        for name in ("opens", "lists", "probes", "forks"):
+        for name in ("opens", "probes"):
             assert parked(await run(name)).startswith("the step uses out/large, which"), name
-        assert parked(await run("lists", ', executor = "process"')).startswith("the step uses out/large, which")
+        for name, keys in (("lists", ""), ("forks", ""), ("lists", ', executor = "process"')):
+            assert parked(await run(name, keys)).startswith(LISTS), name
         assert not (tmp_path / "continued").exists()
         assert "cannot be observed, because it starts a program" in parked(await run("starts"))
         assert read_by(await run("overwrites")) == "1\n"
