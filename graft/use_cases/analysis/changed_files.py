@@ -58,6 +58,9 @@ Reruns = Callable[[str], bool]
 _Steps = list[tuple[str, Record]]
 """Records, each with the path of the step that holds its result."""
 
+LAST_ALIVE_MARGIN_MS: Final = 3000
+"""For how long a process may have outlived its last heartbeat, which is every second."""
+
 _VERBS: Final = {"script": "runs", "function": "runs", "write": "writes"}
 
 
@@ -219,6 +222,8 @@ class _Comparison:
         elif later is not None:
             # Steps share logs and databases on purpose, and a failed step may always have left partial work.
             is_inconclusive |= path.endswith(SHARED_BY_DESIGN) or later.path in self._unsuccessful
+        elif use.kind == "write":
+            is_inconclusive |= self._changed_during_killed_attempt(path)
         change = self._change(step, record, use, path, event, is_inconclusive=is_inconclusive)
         if (use.kind, event) == ("read", "has changed"):
             listings = (item for item in self._decode(record.footprint) if item.kind == "listing" and not item.pattern)
@@ -267,6 +272,19 @@ class _Comparison:
             return False
         later = (other for _, other in self._all if other.path != record.path and other.ended_at >= record.ended_at)
         return any(other.started_at - CLOCK_TICK_MS <= changed_at <= other.ended_at for other in later)
+
+    def _changed_during_killed_attempt(self, path: str) -> bool:
+        """Return whether an attempt that died with its process, and so left no record, may have changed a file."""
+        run = self._records.run
+        if not (run.is_interrupted and run.idle):
+            return False
+        steps = walk_steps(run.steps)
+        if all(step.status in (*FINAL, "pending") or step.kind in ("wait", "sleep", "until") for step in steps):
+            return False
+        try:
+            return os.lstat(path).st_ctime_ns // 1_000_000 <= run.idle[-1][0] + LAST_ALIVE_MARGIN_MS
+        except OSError:
+            return False
 
     def _has_written(self, record: Record, path: str) -> bool:
         directory = self._directory(record)

@@ -18,7 +18,7 @@ from attrs import frozen
 from graft.api.inspection import FootprintQuery, StepFootprint
 from graft.api.runs import is_in_step
 from graft.api.starts import MAX_INHERITED_BYTES
-from graft.errors import Denied, GraftError, UsageError
+from graft.errors import UsageError
 from graft.plan.migration import definition
 from graft.plan.state import validate_update
 from graft.statuses import NOT_SELECTED, REUSED
@@ -54,7 +54,7 @@ class RunRecords:
     Attributes:
         footprints: Those of its finished steps and the inherited ones, each with the step that holds its result.
         unfinished: Those of attempts whose steps have not finished. They only account for changes.
-        updates: The steps that have updated the flow's state, in order, or None if the member cannot report them.
+        updates: The steps that have updated the flow's state, in order.
         inherited_definitions: For the reused and excluded root nodes. None if the run has inherited nothing.
         changed_variables: As in `FootprintSlice`.
     """
@@ -62,7 +62,7 @@ class RunRecords:
     run: RunView
     footprints: list[tuple[str, Record]]
     unfinished: list[Record]
-    updates: list[StepFootprint] | None
+    updates: list[StepFootprint]
     inherited_definitions: dict[str, bytes] | None
     changed_variables: tuple[str, ...] = ()
 
@@ -91,12 +91,7 @@ class RunRecords:
 
 async def read_records(source: RunReader, run: RunView) -> RunRecords:
     """Read the records of a run. One from before cluster version 15 has no footprints."""
-    try:
-        pages = [await source.inspect(FootprintQuery(run.run_id))]
-    except GraftError as error:
-        if type(error) not in (GraftError, Denied, UsageError):  # This is how the releases report an unknown query.
-            raise
-        return RunRecords(run, [], [], None, None)
+    pages = [await source.inspect(FootprintQuery(run.run_id))]
     while pages[-1].next is not None:
         pages.append(await source.inspect(FootprintQuery(run.run_id, pages[-1].next)))
     steps = [step for page in pages for step in page.steps]
@@ -152,7 +147,7 @@ def state_updates(records: RunRecords, plan: Plan, roots: Collection[str], items
     if not run.plan.root.state:
         return {}
     inherits = any(step.reason == REUSED and root_name(step.path) in roots for step in run.steps)
-    if records.updates is None or (inherits and records.inherited_definitions is None):
+    if inherits and records.inherited_definitions is None:
         raise _lost_state(run, "it has no record of the updates that the reused steps made")
     by_node: dict[str, list[Any]] = {}
     for step in records.updates:
