@@ -41,7 +41,6 @@ from graft.use_cases.analysis.outline import has_async_flow, plan_path, run_node
 from graft.use_cases.analysis.retry_preview import read_for_retry, read_plan, read_retry_effect
 from graft.use_cases.analysis.reused_types import check_reused_types
 from graft.use_cases.analysis.run_records import RunRecords, read_records
-from graft.use_cases.analysis.shared_directory import overwritten_steps
 from graft.use_cases.analysis.upgrade_preview import check_same_flow, upgrade_effects
 from graft.use_cases.run_environment.changes import task_variables
 from graft.worker.cache.inherited_variables import counts
@@ -259,6 +258,8 @@ class _Decision:
         records = None if base is None else await read_records(self._source, self._run)
         stale = StaleSteps(effect, is_checked=base is not None or not has_local_files(self._run))
         if self._check.compares_runs and has_local_files(self._run):
+            from graft.use_cases.analysis.shared_directory import overwritten_steps  # lazy: it loads the worker
+
             self._overwritten = await overwritten_steps(self._source, self._run, _Paths(effect.rerun).__contains__)
         # A step that reruns no longer accounts for its changes to files, which can make further steps stale.
         while True:
