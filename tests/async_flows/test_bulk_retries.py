@@ -6,6 +6,7 @@ import trio
 import graft
 from graft import flow, signal, task
 from graft.api.operations import Dismiss, Retry
+from graft.api.repairs import StaleCheck
 from graft.api.run_query import RunQuery
 from graft.errors import Denied, RunConflict, Unreachable
 from graft.service.local import LocalService
@@ -47,7 +48,7 @@ async def entity():
 
 
 def retry(**options):
-    return retry_action("", lambda service: None, **options)
+    return retry_action("", lambda service: None, StaleCheck(), **options)
 
 
 async def outcomes(service, selection):
