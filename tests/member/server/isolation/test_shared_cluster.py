@@ -147,7 +147,7 @@ async def test_undo_hooks_retry_and_upgrade_run_as_the_teams_user(cluster, tmp_p
         await client.retry("saga")
         assert await outputs(client, "saga") == {"paid": f"1 {uid}"}
         assert (home / "tries").read_text() == "try\n" * 2
-        await client.upgrade("saga", changed)
+        await client.upgrade("saga", changed, on_stale="keep")  # The success has deleted its scratch files.
         assert await outputs(client, "saga") == {"paid": f"1-{uid}"}
         assert f"from plan {short_hash(plan)} to {short_hash(changed)}" in str(await client.events("saga"))
 
