@@ -89,3 +89,21 @@ def test_a_server_compares_a_local_run_with_its_configured_environment(graft, wr
     # The server has both variables, but does not pass STAGE to its steps.
     assert "STAGE" in names
     assert "PATH" not in names
+
+
+@pytest.mark.release
+def test_a_server_does_not_continue_a_local_run_whose_kept_step_names_a_changed_variable(
+    graft, write, tmp_path, monkeypatch
+):
+    write("flow.toml", FLOW + """[nodes.check]\nneeds = ["ship"]\nrun = "test -e ok"\n""")
+    write("ready", "")
+    monkeypatch.setenv("STAGE", "test")
+    assert graft("run", "flow.toml", "--id", "r", "--data", "local").code == 1
+    write("ok", "")
+    # This command still has the variable, so only the server can know that its steps do not.
+    with web_cluster(tmp_path, ["local"]) as cluster:
+        refused = graft("retry", "r", "--server", cluster.servers)
+        assert refused.code == 2, refused.err
+        assert "STAGE" in refused.err
+        assert graft("retry", "r", "--server", cluster.servers, "--stale", "rerun").code == 0
+    assert (tmp_path / "shipped").read_text() == "live\n"

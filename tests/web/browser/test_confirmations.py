@@ -14,6 +14,23 @@ BUILD = """
 nodes.build.run = "cp app.src app.bin"
 nodes.test = { needs = ["build"], run = "echo x >> tested; grep -q fixed app.src" }
 """
+ASYNC_FLOW = """
+from pathlib import Path
+import graft
+
+@graft.task
+def acquire() -> None: ...
+
+@graft.task
+def check() -> None:
+    assert Path("app.src").read_text() == "fixed"
+
+@graft.task
+def release() -> None: ...
+
+@graft.flow
+async def main():
+"""
 
 
 def start(directory, flow, code):
@@ -108,3 +125,60 @@ def test_a_resolution_of_an_earlier_attempt_is_a_conflict(browser, page, tmp_pat
         button(dialog, "Resolve").click()
         expect(dialog).to_contain_text("no longer waits with the prompt that you saw")
     assert (tmp_path / "paid").read_text().split() == ["x", "x"]
+
+
+def start_async(directory, body, code):
+    (directory / "flow.py").write_text(ASYNC_FLOW + body)
+    (directory / "app.src").write_text("buggy")
+    assert graft_process("run", "flow.py", "--id", "r", cwd=directory)[0] == code
+
+
+def test_an_upgrade_asks_about_a_stale_step(browser, page, tmp_path):
+    source = ASYNC_FLOW + "    await graft.signal('go')\n"
+    (tmp_path / "waits.py").write_text(source)
+    sub_flow = 'nodes.sub = { needs = ["build"], flow = "waits:main" }'
+    start(tmp_path, f'nodes.build.run = "cat app.src"\n{sub_flow}\noutputs.built = "${{ build.out }}"', 3)
+    (tmp_path / "waits.py").write_text(source + "    return 1\n")
+    (tmp_path / "app.src").write_text("fixed")
+    assert graft_process("deploy", "flow.toml", cwd=tmp_path)[0] == 0
+    with serve_ui(tmp_path / ".graft", browser, cwd=tmp_path) as ui:
+        ui.open(page, "/run/r")
+        button(page, "Upgrade").click()
+        dialog = page.get_by_role("dialog")
+        expect(dialog).to_contain_text("app.src, which build reads, has changed")
+        expect(button(dialog, "Upgrade to v1")).to_be_disabled()
+        dialog.get_by_role("radio", name="Run them again").check()
+        confirm(page, "Upgrade to v1")
+        ui.post("/runs/r/signal", name="go")
+        wait_for_status(ui, "r", "succeeded")
+        assert ui.get("/runs/r")["outputs"] == {"built": "fixed"}
+
+
+def test_a_retry_past_cleanup_must_be_forced(browser, page, tmp_path):
+    body = "    await acquire()\n    try:\n        await check()\n    finally:\n        await release()\n"
+    start_async(tmp_path, body, 1)
+    (tmp_path / "app.src").write_text("fixed")
+    with serve_ui(tmp_path / ".graft", browser, cwd=tmp_path) as ui:
+        ui.open(page, "/run/r")
+        button(page, "Retry").click()
+        dialog = page.get_by_role("dialog")
+        expect(dialog).to_contain_text("is refused")
+        expect(button(dialog, "Retry")).to_be_disabled()
+        expect(dialog).to_contain_text("Rerun from here")
+        dialog.get_by_role("checkbox", name="Retry anyway").check()
+        confirm(page, "Retry")
+        wait_for_status(ui, "r", "succeeded")
+
+
+def test_the_panel_of_a_call_says_that_a_rerun_has_not_reached_it(browser, page, tmp_path):
+    start_async(tmp_path, "    if await graft.signal('go'):\n        await release()\n", 3)
+    assert graft_process("signal", "r", "go", "true", cwd=tmp_path)[0] == 0
+    with serve_ui(tmp_path / ".graft", browser, cwd=tmp_path) as ui:
+        ui.open(page, "/run/r")
+        tab(page, "Graph").click()
+        node(page, "release", "Succeeded").click()
+        expect(button(page, "Rerun from here")).to_be_visible()
+        ui.send("POST", "/runs/r/retry", {"path": "go"})
+        expect(page.locator("body")).to_contain_text("Pending: the rerun has not reached this step")
+        ui.post("/runs/r/signal", name="go", data=False)
+        expect(page.locator("body")).to_contain_text("The rerun did not reach a step of this name")
