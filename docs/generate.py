@@ -13,15 +13,16 @@ readable in the repository, and a test checks that it is up to date.
 from __future__ import annotations
 
 import ast
+import difflib
 import inspect
 import pkgutil
 import re
 import sys
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from copy import copy
 from functools import partial
 from importlib import import_module
-from itertools import pairwise
 from pathlib import Path
 from textwrap import dedent
 from typing import Any
@@ -40,8 +41,7 @@ from graft.config.executors import ExecutorSettings
 from graft.config.loader import LEAVES
 from graft.config.rendering import format_value
 from graft.config.units import format_size
-from graft.engine import lifecycle, replay_rules
-from graft.engine.commands import COMMANDS
+from graft.engine import lifecycle
 from graft.engine.driver.host import MAX_WAITING_BYTES
 from graft.engine.scopes import FINALLY_MS
 from graft.expressions.budget import DEFAULT_BUDGET, MAX_VALUE_DEPTH
@@ -137,22 +137,6 @@ def rejection_reasons() -> str:
     return table(("reason", "meaning", "retryable"), rows)
 
 
-def commands() -> str:
-    rows = [(str(cls.tag), f"`{cls.__name__}`", (cls.__doc__ or "").strip().partition("\n")[0]) for cls in COMMANDS]
-    return table(("tag", "command", "description"), rows)
-
-
-def replay_rule_table() -> str:
-    """Tabulate the replay rules. Their docstrings exist only in the source, because they are integers."""
-    rows = []
-    for pair in pairwise(ast.parse(inspect.getsource(replay_rules)).body):
-        match pair:
-            case ast.AnnAssign(target=ast.Name(id=name)), ast.Expr(value=ast.Constant(value=str(sentence))):
-                version = getattr(replay_rules, name)
-                rows.append((code(name), str(version), " ".join(sentence.split())))
-    return table(("rule", "version", "change"), rows)
-
-
 def join_rules() -> str:
     """Evaluate every join rule for each combination of two dependency outcomes."""
     ends = ("succeeded", "failed", "skipped")
@@ -184,6 +168,10 @@ def budgets() -> str:
 def code(text: str) -> str:
     """Format `text`, which may contain backticks, as inline code."""
     return f"`` {text} ``" if "`" in text else f"`{text}`"
+
+
+def code_list(names: Iterable[str]) -> str:
+    return ", ".join(map(code, names))
 
 
 def fields(keys: dict[str, KeySpec]) -> str:
@@ -224,11 +212,23 @@ def modifiers() -> str:
 
 
 def kinds_and_modifiers() -> str:
-    rows = [
-        (f"`{modifier.name}`", *("●" if kind in modifier.kinds else "" for kind in KINDS), DEFAULTS[modifier.default])
-        for modifier in keys.MODIFIERS.values()
-    ]
-    return table(("", *(f"`{kind}`" for kind in KINDS), "in defaults"), rows)
+    """Tabulate the modifiers in groups that apply to the same kinds, and list those that defaults can set."""
+    by_kinds: dict[str, list[str]] = defaultdict(list)
+    by_default: dict[str, list[str]] = defaultdict(list)
+    for modifier in keys.MODIFIERS.values():
+        excluded = [kind for kind in KINDS if kind not in modifier.kinds]
+        if len(excluded) <= 1:
+            accepted = " but ".join(["all", *map(code, excluded)])
+        else:
+            accepted = code_list(kind for kind in KINDS if kind in modifier.kinds)
+        by_kinds[accepted].append(modifier.name)
+        by_default[modifier.default].append(modifier.name)
+    rows = [(code_list(names), accepted) for accepted, names in by_kinds.items()]
+    defaults = (
+        f"Defaults can set {code_list(by_default['every'])}. "
+        f"Those of one kind can also set {code_list(by_default['kind'])}."
+    )
+    return f"{table(('modifiers', 'kinds'), rows)}\n\n{defaults}"
 
 
 def limits() -> str:
@@ -270,41 +270,56 @@ def space_thresholds() -> str:
     return table(("quota used", "or free disk space below", "effect"), rows)
 
 
+# Options that are listed once: the name of each group, the command that defines them, and their flags.
+OPTION_GROUPS = (
+    ("location", "run", LOCATION_FLAGS),
+    ("output", "run", ("--json", "--logs", "-q", "-v")),
+    ("filter", "cancel", ("--queue", "--error-type", "--where", "--search", "--since", "--until")),
+    ("selection", "cancel", ("--flow", "--waiting", "--hooks", "--yes")),
+    ("read", "inbox", ("--stale", "--json")),
+)
+
+
 def command_line() -> str:
     """Render the `--help` output of every command."""
     graft = click.Context(app.cli, info_name="graft", **app.cli.context_settings)
-    run = app.cli.get_command(graft, "run")
-    assert run is not None
-    records = (param.get_help_record(graft) for param in run.params if param.opts[0] in LOCATION_FLAGS)
-    common = [record for record in records if record is not None]
-    formatter = click.HelpFormatter(width=88)
-    formatter.write_dl(common)
-    parts = ["## Common options", "A command's entry says whether it takes these.", f"```\n{formatter.getvalue()}```"]
+    parts = ["## Common options", "A command's entry says which of these groups it takes."]
+    groups = {}
+    for name, owner, flags in OPTION_GROUPS:
+        command = app.cli.get_command(graft, owner)
+        assert command is not None
+        records = (param.get_help_record(graft) for param in command.params if param.opts[0] in flags)
+        groups[name] = [record for record in records if record is not None]
+        formatter = click.HelpFormatter(width=88)
+        formatter.write_dl(groups[name])
+        parts.append(f"### {name.capitalize()} options\n\n```\n{formatter.getvalue()}```")
     for title, commands in overview.SECTIONS.items():
         parts.append(f"## {title}")
         for name in commands:
             command = app.cli.get_command(graft, name)
             assert command is not None
-            parts += _render_help(command, graft, name, common)
+            parts += _render_help(command, graft, name, groups)
     return "\n\n".join(parts)
 
 
 def _render_help(
-    command: click.Command, parent: click.Context, name: str, common: list[tuple[str, str]]
+    command: click.Command, parent: click.Context, name: str, groups: dict[str, list[tuple[str, str]]]
 ) -> Iterator[str]:
-    """Yield the help of a command and its subcommands, without `--help` and the `common` options."""
-    shared = [param for param in command.params if param.get_help_record(parent) in common]
+    """Yield the help of a command and its subcommands, without `--help` and the groups that it has in full."""
+    records = [param.get_help_record(parent) for param in command.params]
+    taken = [group for group, members in groups.items() if all(member in records for member in members)]
+    shared = [record for group in taken for record in groups[group]]
+    subcommands = command.commands if isinstance(command, click.Group) else {}
     command = copy(command)
     command.add_help_option = False
-    command.params = [param for param in command.params if param not in shared]
+    command.params = [param for param in command.params if param.get_help_record(parent) not in shared]
     context = click.Context(command, parent=parent, info_name=name, terminal_width=88, **command.context_settings)
-    yield f"### {context.command_path}\n\n```\n{command.get_help(context)}\n```"
-    if shared:
-        flags = "all" if len(shared) == len(common) else ", ".join(code(param.opts[0]) for param in shared)
-        yield f"[Common options](#common-options): {flags}."
-    if isinstance(command, click.Group):
-        for inner, subcommand in command.commands.items():
-            yield from _render_help(subcommand, context, inner, common)
+    text = command.get_help(context).partition("\n\nCommands:\n")[0]  # Each subcommand has its own entry.
+    yield f"### {context.command_path}\n\n```\n{text}\n```"
+    if taken:
+        yield "Common options: " + ", ".join(f"[{group}](#{group}-options)" for group in taken) + "."
+    for inner, subcommand in subcommands.items():
+        yield from _render_help(subcommand, context, inner, groups)
 
 
 def option_variables() -> str:
@@ -362,10 +377,17 @@ def executor_settings() -> str:
 
 
 def diagnostics() -> str:
-    return "\n".join(explain(name).replace("# ", "## ", 1) for name in CODES)
-
-
-DEFAULTS = {"every": "yes", "kind": "per kind", "never": ""}
+    """Render `graft explain` for every code, with an example and its correction as one diff."""
+    parts = []
+    for entry in CODES.values():
+        if entry.bad is None or entry.good is None:
+            parts.append(explain(entry.code).replace("# ", "## ", 1))
+            continue
+        bad = entry.bad.splitlines()
+        lines = difflib.unified_diff(bad, entry.good.splitlines(), n=len(bad), lineterm="")
+        diff = "\n".join(line.rstrip() for line in list(lines)[3:])  # The first three are headers.
+        parts.append(f"## {entry.code}: {entry.title}\n\n{entry.text.strip()}\n\n```diff\n{diff}\n```\n")
+    return "\n".join(parts)
 
 
 EXITS = {
@@ -431,15 +453,13 @@ def roles() -> str:
 
 
 def method_roles() -> str:
-    rows = [
-        (
-            f"`{name}`",
-            "●" if name in METHODS and METHODS[name].mutates else "",
-            *("●" if role in allowed_roles(name) else "" for role in ROLE_DESCRIPTIONS),
-        )
-        for name in (*METHODS, *STANDARD_METHODS)
-    ]
-    return table(("method", "writes", *(f"`{role}`" for role in ROLE_DESCRIPTIONS)), rows)
+    """Tabulate the methods in groups that the same roles may call."""
+    groups: dict[str, tuple[list[str], list[str]]] = defaultdict(lambda: ([], []))
+    for name in (*METHODS, *STANDARD_METHODS):
+        reads, writes = groups[code_list(role for role in ROLE_DESCRIPTIONS if role in allowed_roles(name))]
+        (writes if name in METHODS and METHODS[name].mutates else reads).append(name)
+    rows = [(allowed, code_list(reads), code_list(writes)) for allowed, (reads, writes) in groups.items()]
+    return table(("roles", "methods that read", "methods that write"), rows)
 
 
 def error_types() -> str:
@@ -619,14 +639,21 @@ def python_api(page: str) -> str:
     parts = []
     for title, module, names in PYTHON_API[page]:
         parts.append(f"## {title}")
+        first_with_params: dict[str, str] = {}
         for name in names.split():
             value = getattr(import_module(module), name)
             function = value.__init__ if inspect.isclass(value) else value
             parts.append(f"### `{module}.{name}`")
             if inspect.isfunction(function) and not {name, f"{module}.{name}"} & set(NOT_CONSTRUCTED):
-                parts.append(code(format_signature(name, function)))
+                signature = format_signature(name, function)
+                params = signature[signature.index("(") + 1 : signature.rindex(")")]
+                first = first_with_params.setdefault(params, name)
+                if first != name and params.count(",") > 3:
+                    parts.append(f"{code(signature.replace(params, '…'))}, with the parameters of `{first}`.")
+                else:
+                    parts.append(code(signature))
             parts.append(VARIABLES.get(f"{module}.{name}") or format_docstring(value))
-            if inspect.isclass(value):
+            if inspect.isclass(value) and name != "AsyncRun":  # Its methods are those of `Run`.
                 parts += document_members(value)
     return "\n\n".join(parts)
 
@@ -640,7 +667,7 @@ def python_names() -> str:
         rows = []
         for title, module, names in sections:
             anchor = title.lower().replace(",", "").replace(" ", "-")
-            rows.append((f"[{title}]({file}#{anchor})", code(module), ", ".join(map(code, names.split()))))
+            rows.append((f"[{title}]({file}#{anchor})", code(module), code_list(names.split())))
         parts.append(f"## {heading.removeprefix('# Python API: ')}")
         parts.append(table(("topic", "module", "names"), rows))
     return "\n\n".join(parts)
@@ -660,7 +687,6 @@ PARTS: dict[str, Callable[[], str]] = {
     "causes": lambda: table(("value", "meaning"), [(f"`{name}`", text) for name, text in CAUSES.items()]),
     "command-line": command_line,
     "cluster-rules": cluster_rules,
-    "commands": commands,
     "deploy-systemd": systemd_unit,
     "diagnostics": diagnostics,
     "discovery-kinds": discovery_kinds,
@@ -684,7 +710,7 @@ PARTS: dict[str, Callable[[], str]] = {
     "fields-of-sim-run": lambda: fields_of(keys.SIM_RUN),
     "fields-of-state": lambda: fields_of(keys.STATE_FIELD),
     "functions": functions,
-    "inherited-variables": lambda: ", ".join(map(code, INHERITED_VARIABLES)),
+    "inherited-variables": lambda: code_list(INHERITED_VARIABLES),
     "join-rules": join_rules,
     "limits": limits,
     "kinds": kinds,
@@ -698,7 +724,6 @@ PARTS: dict[str, Callable[[], str]] = {
     **{f"python-api-{page}": partial(python_api, page) for page in PYTHON_API},
     "python-names": python_names,
     "refusals": rejection_reasons,
-    "replay-rules": replay_rule_table,
     "http-routes": http_routes,
     "roles": roles,
     "room": space_thresholds,
