@@ -125,6 +125,17 @@ def _stop_client_threads():
         module.client_threads.shutdown()
 
 
+@pytest.fixture(autouse=True, scope="module")
+def _check_simulated_engines():
+    """Check the engine's invariants after each simulated run, without importing the simulator for other tests."""
+    with pytest.MonkeyPatch.context() as patch:
+        if "graft.sim.flow.world" in sys.modules:
+            from tests.simulators.flows.engine_checks import check_engines
+
+            check_engines(patch)
+        yield
+
+
 @pytest.fixture
 def public_path():
     """A directory that other users can enter. Each pytest that starts makes the root of `tmp_path` private again."""

@@ -13,7 +13,6 @@ if TYPE_CHECKING:
     from graft_dsl.compiler import Compiled, compile_documents, compile_file, compile_text
     from graft_dsl.diagnostics import Diagnostic, render
     from graft_dsl.editor.key_tables import complete
-    from graft_dsl.grammar.reference import reference_page
     from graft_dsl.grammar.schema import json_schema
     from graft_dsl.graphs import render_graph
     from graft_dsl.params import coerce_params
@@ -33,7 +32,6 @@ _MODULES = {
     "format_text": "toml.formatter",
     "json_schema": "grammar.schema",
     "render_graph": "graphs",
-    "reference_page": "grammar.reference",
     "codes_page": "codes",
     "explain": "codes",
     "Diagnostic": "diagnostics",
@@ -55,7 +53,6 @@ __all__ = [
     "explain",
     "format_text",
     "json_schema",
-    "reference_page",
     "render",
     "render_graph",
     "to_toml",

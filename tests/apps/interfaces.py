@@ -13,8 +13,8 @@ import trio
 
 import graft
 from graft.apps.replay_check import check_app_runs
-from graft.engine import invariants
 from tests.apps.attached import Workers, open_standalone, result_of
+from tests.simulators.engine import invariants
 
 MODULE = "mail_release"
 

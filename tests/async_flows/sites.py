@@ -13,7 +13,6 @@ import trio
 from graft.api.json_records import walk_steps
 from graft.api.starts import Start
 from graft.api.validation import validate_values
-from graft.engine import invariants
 from graft.engine.commands import CLUSTER_VERSION
 from graft.engine.driver.orchestrator import Orchestrator
 from graft.programs.dag_builder import inspection
@@ -24,6 +23,7 @@ from graft_dsl.compiler import compile_documents
 from graft_dsl.python.builder import build_object
 from tests.member.cluster.members import open_cluster
 from tests.raft.driver.members import Clock
+from tests.simulators.engine import invariants
 from tests.support.steady_clock import steady_clock  # noqa: F401
 from tests.support.waiting import until
 

@@ -22,8 +22,8 @@ from graft.raft.messages import AppendEntries, HeartbeatReply
 from graft.raft.records import Entry
 from graft.security.certs import DevCertificates, generate_dev_certificates
 from graft.security.tls import ClientSecurity, ServerSecurity
-from graft.transport import Limits
 from graft.transport.channel import open_channel
+from graft.transport.limits import Limits
 from graft.transport.peers import Hello, PeerHub
 from graft.transport.proto import graft_pb2
 from graft.transport.server import open_server

@@ -16,9 +16,9 @@ from msgspec.structs import replace
 from graft.raft.messages import Heartbeat, InstallSnapshot, TimeoutNow
 from graft.raft.records import Configuration, SnapshotMeta
 from graft.security.certs import generate_dev_certificates
-from graft.transport.memory import MemoryNetwork
 from graft.transport.rpc_endpoint import RpcReply, RpcRequest
 from tests.chaos.fleet import free_port
+from tests.support.memory_network import MemoryNetwork
 from tests.support.messages import KINDS, example
 from tests.support.network import make_node, serving
 from tests.support.steady_clock import steady_clock  # noqa: F401

@@ -13,7 +13,7 @@ import pytest
 import tomli
 
 from graft.utilities.toml_parser import READS_TOML_1_1
-from graft_dsl import TEMPLATES, json_schema, reference_page
+from graft_dsl import TEMPLATES, json_schema
 from graft_dsl.editor.key_tables import complete
 from graft_dsl.grammar.keys import MODIFIERS, keys_of
 from graft_dsl.kinds import KINDS
@@ -172,12 +172,6 @@ def test_key_examples_are_valid_toml() -> None:
     rows: list[Any] = [*KINDS.values(), *MODIFIERS.values()]
     for row in rows:
         assert row.name in str(tomli.loads(row.example)), row.name
-
-
-def test_the_reference_names_every_key() -> None:
-    page = reference_page()
-    for key in (*KINDS, *MODIFIERS, "attempts", "pattern"):
-        assert f"`{key}`" in page
 
 
 def test_completion() -> None:

@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 from attrs import evolve
 
-from graft.engine import StartAttempt, batches, invariants
+from graft.engine import StartAttempt, batches
 from graft.engine.backlog import moves, policy, rows
 from graft.engine.commands import (
     RULES,
@@ -33,6 +33,7 @@ from graft.plan.actions import PeerAction, SleepAction, UntilAction, WaitAction
 from graft.plan.apps import app_base, slot_kind
 from graft.plan.calls import encode_activation, is_function
 from graft.statuses import INTERNAL
+from tests.simulators.engine import invariants
 from tests.simulators.engine.apps.scripts import Stage, activate, as_async
 from tests.simulators.engine.harness import StoredRows
 from tests.support.engines import EngineHarness, flow, task

@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from graft.engine import batches, invariants
+from graft.engine import batches
 from graft.engine.commands import ClearRun, ForceFailover, SetClockOffset, WakeRuns
 from graft.engine.failover import protection_for
 from graft.engine.suspects import FAILOVER_SHIFT, is_suspect
@@ -12,6 +12,7 @@ from graft.plan import Concurrency, Node
 from graft.plan.actions import PythonAction, WaitAction
 from graft.statuses import MAY_BE_UNDONE
 from tests.engine.test_backlog import ASYNC, HOUR, WINDOW, Shop
+from tests.simulators.engine import invariants
 from tests.support.engines import flow, task
 from tests.support.operation_counts import assert_bounded, count_operations
 

@@ -7,7 +7,7 @@ import pytest
 from attrs import evolve
 from msgspec.structs import replace
 
-from graft.engine import batches, invariants
+from graft.engine import batches
 from graft.engine import commands as c
 from graft.engine.backlog import moves, policy
 from graft.engine.driver import scheduler
@@ -25,6 +25,7 @@ from graft.platform.system import SystemEntropy
 from graft.raft.driver import Founding
 from graft.raft.driver.overlay import Overlay
 from graft.storage import MemoryStore
+from tests.simulators.engine import invariants
 from tests.support.engines import flow, task
 from tests.support.operation_counts import assert_bounded, count_operations
 

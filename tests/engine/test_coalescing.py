@@ -5,7 +5,7 @@ import random
 import pytest
 from attrs import evolve
 
-from graft.engine import StartAttempt, invariants, threads
+from graft.engine import StartAttempt, threads
 from graft.engine.commands import AttemptId, ConfirmEnded, MoveRun, RenewHolds, ShelveRuns, StartRun
 from graft.engine.records import NONE, attempt_marker
 from graft.engine.registries import start_tokens
@@ -13,6 +13,7 @@ from graft.engine.scheduler import coalescing
 from graft.engine.scheduler.admission import EXISTS, KEY_HELD
 from graft.plan import Concurrency, Retry
 from tests.engine.test_backlog import ASYNC, BASE, HOUR, Shop
+from tests.simulators.engine import invariants
 from tests.support.engines import flow, task
 
 KEYS = ("a", "b")

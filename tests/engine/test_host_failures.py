@@ -3,8 +3,8 @@
 import pytest
 
 from graft.engine.commands import RULES, RegisterMember
-from graft.engine.invariants import check
 from graft.plan import Retry
+from tests.simulators.engine.invariants import check
 from tests.support.engines import EngineHarness, flow, task
 
 KEY = (1, 0, 0)

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from graft.engine import StartAttempt, invariants
+from graft.engine import StartAttempt
 from graft.engine.commands import (
     AttemptSettled,
     CancelRun,
@@ -29,6 +29,7 @@ from graft.raft.driver import Founding
 from graft.raft.driver.overlay import Overlay
 from graft.storage import MemoryStore
 from graft.worker import Outcome
+from tests.simulators.engine import invariants
 from tests.simulators.engine.harness import load, load_and_apply
 from tests.support.engines import EngineHarness, GroupAction, flow, group
 

@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 from graft.engine.commands import RegisterPlan, RemoveRuns, StartRun, SweepRun
-from graft.engine.invariants import check
 from graft.engine.replay_rules import FAIR_RULES
 from graft.engine.scheduler.fair_queue import AGING_INTERVAL, STARVATION_THRESHOLD, is_aging_start
 from graft.plan import Block, Concurrency, DeclaredPool, Node, Plan, Retry, encode
 from graft.plan.actions import GroupAction
+from tests.simulators.engine.invariants import check
 from tests.support.engines import EngineHarness, ForEach, flow, group, task
 from tests.support.matrices import sizes
 

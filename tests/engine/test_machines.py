@@ -7,10 +7,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from graft.engine.commands import PauseRun, RegisterMember, UnpauseRun
-from graft.engine.invariants import check
 from graft.engine.scheduler import machines
 from graft.engine.scheduler.fair_queue import STARVATION_THRESHOLD
 from graft.plan.quantities import CPU, MEMORY, ONE_CPU, parse_amount, render_amount
+from tests.simulators.engine.invariants import check
 from tests.simulators.engine.runner import run_trial
 from tests.simulators.engine.trial import draw
 from tests.support.engines import EngineHarness, flow, task

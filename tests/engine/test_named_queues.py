@@ -4,12 +4,12 @@ from collections import Counter
 
 import pytest
 
-from graft.engine import invariants
 from graft.engine.commands import RULES, RegisterMember
 from graft.plan.apps import abandoned_kind, missing_flow_slot, slot_kind
 from graft.plan.named_queues import group_kind
 from graft.service.queries.apps import app_views
 from tests.engine.test_backlog import ASYNC, JOB, Shop
+from tests.simulators.engine import invariants
 from tests.support.engines import flow, task
 
 SEND = task("send", queue="mail")

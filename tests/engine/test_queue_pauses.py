@@ -3,7 +3,7 @@
 import pytest
 from attrs import evolve
 
-from graft.engine import invariants, steps
+from graft.engine import steps
 from graft.engine.backlog import moves
 from graft.engine.backlog.policy import STALL_MS
 from graft.engine.commands import PauseQueue, PauseRun, UnpauseRun
@@ -15,6 +15,7 @@ from graft.service.queries.queues import queue_views
 from graft.statuses import MANUAL
 from tests.engine.test_backlog import ASYNC, JOB, Shop
 from tests.engine.test_run_counts import Rows
+from tests.simulators.engine import invariants
 from tests.support.engines import flow, task
 from tests.support.operation_counts import assert_bounded, count_operations
 

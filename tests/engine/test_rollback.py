@@ -8,7 +8,7 @@ import pytest
 from hypothesis import settings
 from msgspec.structs import replace
 
-from graft.engine import Engine, dispatch, invariants
+from graft.engine import Engine, dispatch
 from graft.engine.commands import (
     Command,
     Decided,
@@ -24,6 +24,7 @@ from graft.engine.records import NONE, Run, decode_record
 from graft.engine.run_counts import queue_prefix
 from graft.plan import DeclaredPool, ErrorRecord
 from tests.engine.test_properties import Random
+from tests.simulators.engine import invariants
 from tests.support.engines import EngineHarness, check_stored, flow, load, load_and_apply, store, task
 from tests.support.matrices import run_short_sample
 

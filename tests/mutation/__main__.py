@@ -27,7 +27,6 @@ from tests.mutation.mutants import Mutant, find_mutants
 
 ROOT = Path(__file__).resolve().parents[2]
 EQUIVALENTS = Path(__file__).with_name("equivalents.toml")
-NOT_MUTATED = {"invariants.py"}  # read-only state checks
 NOT_RUN = ["test_planted_bugs.py"]  # these tests expect failures
 MEMORY = 4 << 30
 SURVIVED, KILLED = 0, 1
@@ -157,7 +156,7 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--jobs", type=int, default=1)
     parser.add_argument("--only", default="", help="mutants whose name contains this text")
     options = parser.parse_args(arguments)
-    files = [file for file in sorted((ROOT / "graft" / options.room).glob("*.py")) if file.name not in NOT_MUTATED]
+    files = sorted((ROOT / "graft" / options.room).glob("*.py"))
     every = [mutant for file in files for mutant in find_mutants(file, ROOT)]
     equivalents: dict[str, str] = tomllib.loads(EQUIVALENTS.read_text())
     package = f"graft/{options.room}/"

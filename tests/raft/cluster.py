@@ -25,8 +25,8 @@ from graft.raft import (
 )
 from graft.raft import effects as fx
 from graft.raft import events as ev
-from graft.raft.invariants import check_deeply
 from graft.raft.messages import Message
+from tests.raft.invariants import check_deeply
 from tests.raft.timing import quick
 
 

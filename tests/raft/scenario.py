@@ -22,9 +22,9 @@ from graft.raft import Config, Configuration, RaftMember
 from graft.raft import effects as fx
 from graft.raft import events as ev
 from graft.raft.messages import Message
-from graft.raft.trace import format_configuration, format_record
 from tests.raft.cluster import Cluster
 from tests.raft.timing import quick
+from tests.raft.trace import format_configuration, format_record
 
 DIRECTORY = Path(__file__).parent / "scenarios"
 ALWAYS = (

@@ -17,9 +17,9 @@ from graft.raft.events import MembershipChange
 from graft.raft.membership import changes, configurations
 from graft.raft.replication.progress import TRANSITIONS, Progress
 from graft.raft.roles import TRANSITIONS as ROLES
-from graft.raft.trace import FORMATTERS
 from tests.raft.cluster import Cluster, founding, make_rng
 from tests.raft.timing import quick
+from tests.raft.trace import FORMATTERS
 from tests.support.matrices import sampled
 
 IDS = ("a", "b", "c", "d", "e", "f", "g")

@@ -16,7 +16,6 @@ from graft.api.deployed_flows import deployed_start
 from graft.api.inspection import RetryQuery
 from graft.api.json_records import walk_steps
 from graft.api.operations import ALL_STEPS
-from graft.engine import invariants
 from graft.errors import RunConflict
 from graft.statuses import FINAL
 from tests.promises.ledger import Violation
@@ -24,6 +23,7 @@ from tests.promises.virtual_time import run_in_virtual_time
 from tests.promises.world import World, open_world
 from tests.retries import flows, oracle
 from tests.retries.programs import WAITS, Generator, walk
+from tests.simulators.engine import invariants
 
 RUN = "r"
 POLL_SECONDS = 3

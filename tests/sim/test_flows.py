@@ -11,7 +11,6 @@ from pathlib import Path
 
 import pytest
 
-from graft.engine import invariants
 from graft.errors import UsageError
 from graft.plan.sim_settings import (
     FAULT_CLASSES,
@@ -33,6 +32,7 @@ from graft.testing import simulate
 from graft.testing.simulation import TestedFlow
 from graft_dsl import compile_file
 from tests.sim.real_flows import small_working_directory  # noqa: F401
+from tests.simulators.engine import invariants
 from tests.support.matrices import release_unless, sizes
 
 GALLERY = Path(__file__).resolve().parents[2] / "examples" / "sim-gallery"

@@ -15,7 +15,6 @@ from queue import Queue
 import pytest
 import trio
 
-from graft.engine import invariants
 from graft.errors import UsageError
 from graft.interfaces import LogEntry, WriteBatch
 from graft.plan.sim_settings import FULL_TIER_FAULTS
@@ -34,6 +33,7 @@ from graft.testing.simulation import TestedFlow
 from graft_dsl import compile_file, compile_text
 from tests.sim.bug_search import hunt_members, simulator
 from tests.sim.real_flows import small_working_directory  # noqa: F401
+from tests.simulators.engine import invariants
 from tests.simulators.raft.bugbank import planted
 from tests.simulators.raft.bugbank.full_tier import HUNTS, MemberHunt
 from tests.simulators.raft.bugbank.mutation import Bug, edit, synthetic

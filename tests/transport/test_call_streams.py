@@ -9,10 +9,10 @@ from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
 from graft.errors import GraftError
-from graft.transport import Limits
 from graft.transport.channel import open_channel
 from graft.transport.framing import frame
 from graft.transport.http2 import _Processor
+from graft.transport.limits import Limits
 from graft.transport.proto import graft_pb2 as pb
 from graft.transport.server import open_server
 from graft.transport.sockets import SocketTransport

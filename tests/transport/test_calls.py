@@ -18,9 +18,10 @@ import trio.testing
 
 from graft import errors
 from graft.errors import GraftError, Rejected, UnknownRun, Unreachable, UsageError
-from graft.transport import Limits, framing
+from graft.transport import framing
 from graft.transport.channel import Channel, open_channel
 from graft.transport.health import Health
+from graft.transport.limits import Limits
 from graft.transport.proto import graft_pb2
 from graft.transport.server import Server, open_server
 from graft.transport.statuses import decode_error, encode_error

@@ -13,9 +13,9 @@ from graft.observability.audit import AuditRecord
 from graft.security.certs import DevCertificates
 from graft.security.tls import FILES, ClientSecurity, ServerSecurity, TlsFiles
 from graft.storage.blobs import MemoryBlobs
-from graft.transport import Limits
 from graft.transport.connections import parse_address
 from graft.transport.file_stream import open_file
+from graft.transport.limits import Limits
 from graft.transport.server import open_server
 from graft.transport.sockets import Tls, dial
 from tests.support.network import QUICK

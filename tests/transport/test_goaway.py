@@ -7,7 +7,7 @@ from hyperframe.frame import GoAwayFrame
 
 from graft.client.starts import StartStream
 from graft.errors import Rejected, Unreachable
-from graft.transport import Limits
+from graft.transport.limits import Limits
 from graft.transport.proto import graft_pb2 as pb
 from tests.support.waiting import until
 from tests.transport.test_calls import get, pair

@@ -9,11 +9,11 @@ from h2.errors import ErrorCodes
 from hyperframe.frame import DataFrame, Frame, GoAwayFrame, HeadersFrame, RstStreamFrame, SettingsFrame
 
 from graft.errors import Unreachable
-from graft.transport import Limits
 from graft.transport.channel import open_channel
 from graft.transport.framing import frame as framed
 from graft.transport.headers import request_headers
 from graft.transport.http2 import response_headers
+from graft.transport.limits import Limits
 from graft.transport.proto import graft_pb2 as pb
 from graft.transport.server import open_server
 from tests.support.services import make_services

@@ -27,8 +27,8 @@ from graft.observability.audit import AuditRecord
 from graft.security.certs import DevCertificates, generate_dev_certificates
 from graft.security.roles import ROLES
 from graft.security.tls import ClientSecurity, ServerSecurity, TlsFiles
-from graft.transport import Limits
 from graft.transport.channel import Channel, open_channel
+from graft.transport.limits import Limits
 from graft.transport.methods import METHODS, STANDARD_METHODS, allowed_roles, may_call
 from graft.transport.proto import graft_pb2
 from graft.transport.server import Server, open_server

@@ -1,7 +1,7 @@
 """Schedules and backfills over HTTP."""
 
 from graft.api.deployments import Deploy
-from graft.engine.invariants import check
+from tests.simulators.engine.invariants import check
 from tests.support.waiting import until
 from tests.support.web_api import open_api
 

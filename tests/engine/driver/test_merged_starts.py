@@ -8,7 +8,7 @@ import trio
 from attrs import evolve
 from msgspec.structs import replace
 
-from graft.engine import Applied, Happened, invariants
+from graft.engine import Applied, Happened
 from graft.engine.commands import SetQuota, StartRun, StartRuns, TimersDue, encode_command
 from graft.engine.driver.start_batches import MAX_STARTS, merge_starts
 from graft.engine.scheduler import admission
@@ -18,6 +18,7 @@ from graft.raft.driver.proposals import Proposal
 from graft.statuses import INTERNAL
 from tests.engine.test_backlog import BASE, JOB, KEYED, POOL, POOLED, Shop
 from tests.member.cluster.members import open_cluster
+from tests.simulators.engine import invariants
 from tests.support.engines import flow, task
 from tests.support.operation_counts import count_operations
 from tests.support.steady_clock import steady_clock  # noqa: F401

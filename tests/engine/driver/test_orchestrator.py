@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from graft.engine import invariants
 from graft.service.queries.history import RunReader
 from graft.sim.faults import Fault
 from graft.sim.flow.runs import FIRST
 from graft.sim.flow.sweep import FlowSimulator
 from graft.sim.flow.world import FlowTrial, FlowWorld
 from graft_dsl import compile_file
+from tests.simulators.engine import invariants
 
 FLOW = """
 graft = 1

@@ -32,10 +32,10 @@ from graft.statuses import FINAL
 from graft.storage import MemorySnapshots, MemoryStore, SnapshotDirectory, open_store
 from graft.storage.blobs import BlobDirectory
 from graft.storage.blobs.objects import ObjectBlobs
-from graft.transport.memory import MemoryNetwork
 from graft.worker import WorkerSettings, open_worker
 from graft_dsl import compile_text
 from tests.raft.driver.members import HASTY, Clock, SplitMix64
+from tests.support.memory_network import MemoryNetwork
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until
 
 # Without `steady_clock`, a stalled machine can expire these leases and change the leader at any time.

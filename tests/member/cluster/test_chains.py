@@ -12,8 +12,8 @@ from graft.api.runs import END_CURSOR
 from graft.engine.driver.host import Watchers
 from graft.raft.driver import driver
 from graft.raft.messages import Heartbeat
-from graft.transport.memory import MemoryTransport
 from tests.member.cluster.members import led_by_c
+from tests.support.memory_network import MemoryTransport
 from tests.support.waiting import until
 
 LENGTH = 40

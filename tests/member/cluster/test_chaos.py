@@ -19,7 +19,7 @@ import pytest
 import trio
 from attrs import evolve
 
-from graft.engine import Applied, invariants
+from graft.engine import Applied
 from graft.engine.commands import AttemptSettled
 from graft.engine.driver.host import Host
 from graft.errors import GraftError, NoQuorum, Rejected, UnknownRun, UsageError
@@ -29,6 +29,7 @@ from graft.statuses import FINAL
 from tests.member.cluster.dump import describe
 from tests.member.cluster.members import CONFIG, Cluster, Node, open_cluster
 from tests.member.cluster.pulse import Pulse
+from tests.simulators.engine import invariants
 from tests.support.waiting import pause, until
 
 MODULE = "chaoticsteps"

@@ -17,7 +17,7 @@ from graft.errors import GraftError
 from graft.interfaces import Snapshots, Store, WriteBatch
 from graft.raft.driver import Founding, RaftDriver
 from graft.storage import MemorySnapshots, MemoryStore, SnapshotDirectory, open_store
-from graft.transport.memory import MemoryNetwork
+from tests.support.memory_network import MemoryNetwork
 from tests.support.waiting import until
 
 TABLE = "values"

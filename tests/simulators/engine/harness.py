@@ -14,7 +14,7 @@ import msgspec
 from attrs import frozen
 from msgspec.structs import replace
 
-from graft.engine import Applied, CancelAttempt, Decide, Engine, Happened, RunEnded, invariants, reclaims
+from graft.engine import Applied, CancelAttempt, Decide, Engine, Happened, RunEnded, reclaims
 from graft.engine.commands import (
     RULES,
     AnswerWait,
@@ -85,6 +85,7 @@ from graft.plan.records import AffinityRule
 from graft.plan.state import apply_reducers
 from graft.reasons import parse_reason
 from graft.statuses import FINAL, ORPHAN_STOPPED, RECLAIMED
+from tests.simulators.engine import invariants
 from tests.simulators.engine.effects import EffectModel
 
 Stored = dict[tuple[str, bytes], bytes]

@@ -12,9 +12,10 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from graft.engine import Applied, Engine, Happened, invariants
+from graft.engine import Applied, Engine, Happened
 from graft.engine.commands import Command, StartRun, StartRuns, encode_command
 from graft.sim.rng import SplitMix
+from tests.simulators.engine import invariants
 from tests.simulators.engine.harness import Stored, load, load_and_apply
 
 MAX_STARTS: Final = 6

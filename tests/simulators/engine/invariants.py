@@ -1,7 +1,4 @@
-"""Invariants that hold between commands. Tests and simulations check them after every command.
-
-Each check scans all live records, so none runs in production.
-"""
+"""Invariants that hold between commands. Each check scans all live records."""
 
 from __future__ import annotations
 
