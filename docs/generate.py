@@ -19,7 +19,7 @@ import pkgutil
 import re
 import sys
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from copy import copy
 from functools import partial
 from importlib import import_module
@@ -71,7 +71,7 @@ from graft.worker.heartbeat import MAX_VALUE_BYTES
 from graft.worker.hosts.environment import ALLOWED as INHERITED_VARIABLES
 from graft.worker.kinds.commands import TAIL_LINES
 from graft.worker.logs import store
-from graft_dsl import CODES, explain
+from graft_dsl import CODES
 from graft_dsl.grammar import keys
 from graft_dsl.grammar.modifiers import LAYERS
 from graft_dsl.grammar.schema import SCHEMA_FILE, schema_text
@@ -278,21 +278,23 @@ OPTION_GROUPS = (
     ("selection", "cancel", ("--flow", "--waiting", "--hooks", "--yes")),
     ("read", "inbox", ("--stale", "--json")),
 )
+# Single options that are listed once, by the command that defines them.
+SHARED_OPTIONS = {"run": ("--allow-outside", "--no-bundle", "--no-wait"), "retry": ("--reason", "--plan")}
+RUN_ARGUMENT = "RUN is an id, an id prefix, `@ALIAS` or `last`."
 
 
 def command_line() -> str:
     """Render the `--help` output of every command."""
     graft = click.Context(app.cli, info_name="graft", **app.cli.context_settings)
-    parts = ["## Common options", "A command's entry says which of these groups it takes."]
+    parts = [RUN_ARGUMENT, "## Common options", "A command's entry says which of these it takes."]
     groups = {}
     for name, owner, flags in OPTION_GROUPS:
-        command = app.cli.get_command(graft, owner)
-        assert command is not None
-        records = (param.get_help_record(graft) for param in command.params if param.opts[0] in flags)
-        groups[name] = [record for record in records if record is not None]
-        formatter = click.HelpFormatter(width=88)
-        formatter.write_dl(groups[name])
-        parts.append(f"### {name.capitalize()} options\n\n```\n{formatter.getvalue()}```")
+        records = _help_records(graft, owner, flags)
+        groups[f"[{name}](#{name}-options)"] = records
+        parts.append(_render_options(name, records))
+    singles = [record for owner, flags in SHARED_OPTIONS.items() for record in _help_records(graft, owner, flags)]
+    groups |= {code(record[0].split()[0]): [record] for record in singles}
+    parts.append(_render_options("other", singles))
     for title, commands in overview.SECTIONS.items():
         parts.append(f"## {title}")
         for name in commands:
@@ -300,6 +302,19 @@ def command_line() -> str:
             assert command is not None
             parts += _render_help(command, graft, name, groups)
     return "\n\n".join(parts)
+
+
+def _help_records(graft: click.Context, name: str, flags: Collection[str]) -> list[tuple[str, str]]:
+    command = app.cli.get_command(graft, name)
+    assert command is not None
+    records = (param.get_help_record(graft) for param in command.params if param.opts[0] in flags)
+    return [record for record in records if record is not None]
+
+
+def _render_options(name: str, records: list[tuple[str, str]]) -> str:
+    formatter = click.HelpFormatter(width=88)
+    formatter.write_dl(records)
+    return f"### {name.capitalize()} options\n\n```\n{formatter.getvalue()}```"
 
 
 def _render_help(
@@ -312,12 +327,14 @@ def _render_help(
     subcommands = command.commands if isinstance(command, click.Group) else {}
     command = copy(command)
     command.add_help_option = False
+    command.help = re.sub(r"\s+".join(map(re.escape, RUN_ARGUMENT.split())) + " ?", "", command.help or "")
     command.params = [param for param in command.params if param.get_help_record(parent) not in shared]
     context = click.Context(command, parent=parent, info_name=name, terminal_width=88, **command.context_settings)
     text = command.get_help(context).partition("\n\nCommands:\n")[0]  # Each subcommand has its own entry.
+    text = re.sub(r"\AUsage: [a-z -]+ \[OPTIONS]( COMMAND \[ARGS]\.\.\.)?\n\n", "", text)  # It repeats the heading.
     yield f"### {context.command_path}\n\n```\n{text}\n```"
     if taken:
-        yield "Common options: " + ", ".join(f"[{group}](#{group}-options)" for group in taken) + "."
+        yield f"Common options: {', '.join(taken)}."
     for inner, subcommand in subcommands.items():
         yield from _render_help(subcommand, context, inner, groups)
 
@@ -348,16 +365,15 @@ def settings() -> str:
         rows = [
             (
                 f"`{leaf.path[-1]}`",
-                type_name(leaf.type),
+                type_name(leaf.type).partition(", `")[0],  # without its example
                 leaf.meaning.shown_default or code(format_value(leaf.type, leaf.default)),
-                "yes" if leaf.meaning.reload else "",
-                leaf.meaning.about,
+                leaf.meaning.about + " *Reload*." * leaf.meaning.reload,
             )
             for leaf in LEAVES.values()
             if leaf.path[:-1] == section
         ]
         title = f"## `{'.'.join(section)}`" if section else "## Top level"
-        parts.append(f"{title}\n\n{table(('key', 'type', 'default', 'reload', 'description'), rows)}")
+        parts.append(f"{title}\n\n{table(('key', 'type', 'default', 'description'), rows)}")
     aliases = [(code(key), code(alias.target) + ", negated" * alias.is_negated) for key, alias in ALIASES.items()]
     parts.append(f"## Aliases\n\n{table(('alias', 'setting'), aliases)}")
     return "\n\n".join(parts)
@@ -367,7 +383,7 @@ def executor_settings() -> str:
     rows = [
         (
             f"`{leaf.key}`",
-            type_name(leaf.type),
+            type_name(leaf.type).partition(", `")[0],  # without its example
             leaf.meaning.shown_default or code(format_value(leaf.type, leaf.default)),
             leaf.meaning.about,
         )
@@ -377,16 +393,19 @@ def executor_settings() -> str:
 
 
 def diagnostics() -> str:
-    """Render `graft explain` for every code, with an example and its correction as one diff."""
-    parts = []
+    """Render `graft explain` for every code, with an example and its correction as one diff.
+
+    Only mistakes in a flow's structure (GR2xx) and in Python (GR6xx) get theirs. The others are plain from the text.
+    """
+    parts = ["That command also shows an example. In those below, `-` marks the mistake and `+` its correction.\n"]
     for entry in CODES.values():
-        if entry.bad is None or entry.good is None:
-            parts.append(explain(entry.code).replace("# ", "## ", 1))
+        parts.append(f"## {entry.code}: {entry.title}\n\n{entry.text.strip()}\n")
+        if entry.bad is None or entry.good is None or not entry.code.startswith(("GR2", "GR6")):
             continue
         bad = entry.bad.splitlines()
         lines = difflib.unified_diff(bad, entry.good.splitlines(), n=len(bad), lineterm="")
         diff = "\n".join(line.rstrip() for line in list(lines)[3:])  # The first three are headers.
-        parts.append(f"## {entry.code}: {entry.title}\n\n{entry.text.strip()}\n\n```diff\n{diff}\n```\n")
+        parts.append(f"```diff\n{diff}\n```\n")
     return "\n".join(parts)
 
 
@@ -561,6 +580,9 @@ NOT_CONSTRUCTED = (
     "RunBlocked",
     "Cluster",
     "Context",
+    "Executor",
+    "JobStore",
+    "StreamTransport",
     "FaultPlan",
     "FlowInfo",
     "FlowResult",
@@ -577,7 +599,7 @@ NOT_CONSTRUCTED = (
     "StepFailed",
     "StepTimedOut",
     "Task",
-)  # created only by Graft
+)  # protocols, and classes that only Graft instantiates
 
 
 def format_signature(name: str, function: Any) -> str:
@@ -585,7 +607,7 @@ def format_signature(name: str, function: Any) -> str:
     signature = inspect.signature(function)
     parts: list[str] = []
     for parameter in signature.parameters.values():
-        if parameter.name in ("self", "cls") or parameter.name.startswith("_"):
+        if parameter.name == "self" or parameter.name.startswith("_"):
             continue
         if parameter.kind is parameter.KEYWORD_ONLY and not any(part.startswith("*") for part in parts):
             parts.append("*")
@@ -664,12 +686,12 @@ def python_names() -> str:
     for page, sections in PYTHON_API.items():
         file = f"python-api-{page}.md"
         heading = (DOCS / "reference" / file).read_text(encoding="utf-8").partition("\n")[0]
-        rows = []
+        items = []
         for title, module, names in sections:
             anchor = title.lower().replace(",", "").replace(" ", "-")
-            rows.append((f"[{title}]({file}#{anchor})", code(module), code_list(names.split())))
+            items.append(f"- [{title}]({file}#{anchor}), in `{module}`: {code_list(names.split())}")
         parts.append(f"## {heading.removeprefix('# Python API: ')}")
-        parts.append(table(("topic", "module", "names"), rows))
+        parts.append("\n".join(items))
     return "\n\n".join(parts)
 
 
