@@ -14,6 +14,8 @@ from graft.api.starts import Start
 from graft.api.validation import scheduled_params
 from graft.errors import GraftError, UnknownRun, UsageError
 from graft.plan.deployment import scheduled_run_id
+from graft.platform.wall_clock import now_ms
+from graft.service.backfill_limits import limit_parallel
 from graft.statuses import BAD, FINAL
 from graft.use_cases.analysis.failures import error_title, fatal_errors
 from graft.use_cases.bulk.runner import POLL_SECONDS, REFUSED, RunResult, awaits_key
@@ -73,7 +75,8 @@ class Backfill:
         Returns the id of each run that did not succeed or was refused, and whether it was refused.
         """
         params = {at: scheduled_params(self._schedule, self._compiled.plan, at) for at in times}  # fail early
-        slots = trio.Semaphore(parallel)
+        runs = ((scheduled_run_id(self._schedule.name, at), params[at]) for at in times)
+        slots = trio.Semaphore(limit_parallel(self._compiled.plan, runs, parallel, now_ms()))
 
         async def run_one(time: int, started: trio.Event) -> None:
             try:
