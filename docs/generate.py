@@ -327,7 +327,7 @@ def _render_help(
     subcommands = command.commands if isinstance(command, click.Group) else {}
     command = copy(command)
     command.add_help_option = False
-    command.help = re.sub(r"\s+".join(map(re.escape, RUN_ARGUMENT.split())) + " ?", "", command.help or "")
+    command.help = re.sub(r"\s+".join(map(re.escape, RUN_ARGUMENT.split())) + r"\s*", "", command.help or "")
     command.params = [param for param in command.params if param.get_help_record(parent) not in shared]
     context = click.Context(command, parent=parent, info_name=name, terminal_width=88, **command.context_settings)
     text = command.get_help(context).partition("\n\nCommands:\n")[0]  # Each subcommand has its own entry.
