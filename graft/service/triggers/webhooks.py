@@ -5,7 +5,8 @@ from __future__ import annotations
 import codecs
 import os
 import zlib
-from collections.abc import Mapping
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from email.message import Message
 from hashlib import sha256
@@ -102,7 +103,15 @@ def _parse(body: bytes, media_type: str, charset: str) -> Any:
         return text
     if text.count("&") >= MAX_FORM_FIELDS:
         raise UsageError(f"the form has more than {MAX_FORM_FIELDS} fields")
-    return dict(parse_qsl(text, keep_blank_values=True, encoding=charset, errors="strict"))
+    return _group_fields(parse_qsl(text, keep_blank_values=True, encoding=charset, errors="strict"))
+
+
+def _group_fields(fields: Iterable[tuple[str, str]]) -> dict[str, str | list[str]]:
+    """Return the fields of a form or a query by name. One that is repeated has a list of its values."""
+    groups = defaultdict(list)
+    for name, value in fields:
+        groups[name].append(value)
+    return {name: values if len(values) > 1 else values[0] for name, values in groups.items()}
 
 
 def _with_payload(form: Any) -> Any:
@@ -125,7 +134,7 @@ class Delivery:
     trigger: str
     body: bytes
     headers: Mapping[str, str]
-    query: Mapping[str, str] = Factory(dict)
+    query: Sequence[tuple[str, str]] = ()
     max_bytes: int = 1 << 20
 
 
@@ -265,7 +274,7 @@ def _event_data(trigger: ActiveTrigger, delivery: Delivery) -> dict[str, Any]:
     scheme = trigger.declared.source
     body = decode_body(delivery.body, BODY_HEADERS.get(scheme, delivery.headers), delivery.max_bytes)
     body = _with_payload(body) if scheme == "slack" else body
-    data: dict[str, Any] = escape_input({"body": body, "headers": headers, "query": dict(delivery.query)})
+    data: dict[str, Any] = escape_input({"body": body, "headers": headers, "query": _group_fields(delivery.query)})
     return data
 
 

@@ -28,7 +28,7 @@ async def deliver_webhook(call: Call, name: str, trigger: str, body: bytes) -> R
     gets the response that its protocol prescribes instead.
     """
     request, max_bytes = call.request, call.shared(WebhookLimit).body_bytes
-    delivery = Delivery(name, trigger, body, dict(request.headers), dict(request.query_params), max_bytes)
+    delivery = Delivery(name, trigger, body, dict(request.headers), request.query_params.multi_items(), max_bytes)
     async with call.backend.reading(ANONYMOUS) as service:
         deliver = getattr(service, "deliver_webhook", None)  # only a member's own service has it
         if deliver is None:

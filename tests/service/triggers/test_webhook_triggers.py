@@ -140,6 +140,15 @@ async def test_expressions_see_data_but_no_credentials(triggers):
     assert '"query":{"a":"b"}' in text
 
 
+async def test_a_repeated_field_is_a_list(triggers):
+    await triggers.deploy(
+        "webhook = 'token'\nsecret = 'HOOK'\nparams.text = '${ json([trigger.body, trigger.query]) }'", FLOW
+    )
+    form = {"content-type": "application/x-www-form-urlencoded"}
+    await outcome(triggers, "1", b"item=tea&to=ann&item=&item=tea", form, "f/triggers/webhook?id=41&id=42&page=1")
+    assert await triggers.texts() == ['[{"item":["tea","","tea"],"to":"ann"},{"id":["41","42"],"page":"1"}]']
+
+
 async def test_body_formats(triggers):
     await triggers.deploy(TOKEN, FLOW)
     form, document = "application/x-www-form-urlencoded", '{"text": "é +"}'.encode()
