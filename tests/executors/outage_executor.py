@@ -1,6 +1,7 @@
 """The example executor, which is unreachable while the file `outage` exists next to its directory.
 
-With `outage-connect` it cannot be opened, and with `outage-store` its default store is unreachable.
+With `outage-connect` it cannot be opened, and with `outage-store` its default store is unreachable. With
+`unconditional-store`, Graft wins every claim.
 """
 
 from contextlib import asynccontextmanager
@@ -9,6 +10,7 @@ from pathlib import Path
 from graft_detached import DetachedExecutor, Settings
 
 from graft.executors.interface import Unavailable
+from graft.executors.jobs.directory_store import DirectoryStore
 
 __all__ = ["Settings", "open_executor"]
 
@@ -21,6 +23,8 @@ async def open_executor(settings, context):
     executor = OutageExecutor(directory, context.stop_grace_seconds)
     if directory.with_name("outage-store").exists():
         executor.default_store = UnreachableStore()
+    if directory.with_name("unconditional-store").exists():
+        executor.default_store = UnconditionalStore(directory.with_name("store"))
     yield executor
 
 
@@ -33,6 +37,12 @@ class UnreachableStore:
 
     def __getattr__(self, name):
         return refuse
+
+
+class UnconditionalStore(DirectoryStore):
+    def claim(self, name, content):
+        self.put(name, content)
+        return content
 
 
 class OutageExecutor(DetachedExecutor):

@@ -284,3 +284,16 @@ def test_services_run_inside_the_job(project):
     """)
     assert not Path(json.loads(project.graft("run", "flow.toml"))["directory"]).exists()
     assert [is_alive(pid) for pid in project.calls()] == [False]
+
+
+def test_store_without_conditional_writes_is_refused_only_for_once_steps(project):
+    project.configure(store=None)
+    (project.root / "unconditional-store").touch()
+    project.write("""
+    [nodes]
+    build = { executor = "remote", run = "echo build >> @HERE/calls" }
+    work = { executor = "remote", run = "echo work >> @HERE/calls", effect = "once", needs = ["build"] }
+    """)
+    project.graft("run", "flow.toml", "--id", "r", code=FAILED)
+    assert project.calls() == ["build"]
+    assert "ignores conditional writes" in json.dumps(work(project))

@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 import trio
 
-from graft.executors.interface import Job, JobStatus, Unavailable
+from graft.executors.interface import Job, JobRejected, JobStatus, Unavailable
 from graft.executors.layout import outcome_name, request_name
 from graft.executors.tracking.driver import open_tracker
 from graft.executors.tracking.records import TrackerConfig
@@ -209,4 +209,33 @@ async def test_winning_the_claim_confirms_a_cancellation_without_the_engine(auto
         rig.conditions.down_until["engine"] = 500
         verdict = await tracker.cancel(KEY)
         assert (verdict.kind, verdict.started) == ("cancelled", False)
+        await rig.assert_cleans_up()
+
+
+@pytest.mark.parametrize(
+    ("reported", "expected"),
+    [("unschedulable", "preempted"), ("rejected", "failed"), ("image_pull", "failed"), ("time_limit", "time_limit")],
+)
+async def test_a_job_with_a_claim_has_started_whatever_the_engine_reports(autojump_clock, rig, reported, expected):
+    async def watch(*_):
+        await pause(1)
+        return {KEY: JobStatus("finished", "1", "the Pod was rejected", f"executor.{reported}")}
+
+    async with rig.open():
+        await rig.start()
+        rig.engine.watch = watch
+        verdict = await rig.run()
+    assert (verdict.kind, verdict.error_type, verdict.started) == ("failed", f"executor.{expected}", True)
+
+
+async def test_a_store_is_probed_until_it_has_passed(autojump_clock, rig):
+    async with rig.open() as tracker:
+        rig.store.claim = lambda name, content: content
+        for _ in range(2):
+            with pytest.raises(JobRejected, match="ignores conditional writes"):
+                await tracker.require_exclusive_claims(KEY)
+        del rig.store.claim
+        for key in (KEY, "o-2"):
+            await tracker.require_exclusive_claims(key)
+        await rig.run()
         await rig.assert_cleans_up()

@@ -446,6 +446,7 @@ class ExternalRunner:
         job = evolve(job, command=(python or os.fsdecode(task.context.environment.interpreter), *job.command[1:]))
         if is_once and not self._host.engine.state.jobs[key].is_staged:
             await stage()
+            await session.tracker.require_exclusive_claims(key)
             await self._commit_staged(task)
 
         async def stage_if_safe() -> None:

@@ -48,7 +48,7 @@ from graft.executors.tracking.records import (
     Watched,
 )
 from graft.formatting import duration
-from graft.plan.error_types import JOB_FAILED, PREEMPTED, UNSCHEDULABLE
+from graft.plan.error_types import JOB_FAILED, PREEMPTED, UNSCHEDULABLE, is_definite
 
 _NEW: Final = JobStatus("pending")
 NEVER: Final = math.inf
@@ -398,6 +398,9 @@ class TrackerCore:
             return
         if verdict.kind == "cancelled" and tracked.cancelled_at == NEVER:  # by an earlier worker
             verdict = evolve(verdict, kind="failed", error_type=JOB_FAILED)
+        if verdict.kind == "failed" and verdict.started and is_definite(verdict.error_type):
+            # The claim outweighs the engine's "never ran". A restarted kubelet refuses Pods that it was running.
+            verdict = evolve(verdict, error_type=PREEMPTED if verdict.error_type == UNSCHEDULABLE else JOB_FAILED)
         tracked.verdict = evolve(verdict, job_id=tracked.status.job_id, exit_code=tracked.status.exit_code)
         tracked.has_outcome = verdict.kind == "outcome"
         self._dequeue(tracked.key)

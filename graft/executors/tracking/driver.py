@@ -50,6 +50,12 @@ class Ledger:
     async def is_staged(self, key: str) -> bool:
         return await self.call(self.store.get, request_name(self.owner, key)) is not None
 
+    async def are_claims_exclusive(self, key: str) -> bool:
+        """Return whether the second claim of a name loses. The probe is removed with the job."""
+        name = f"{job_directory(self.owner, key)}/probe"
+        await self.call(self.store.claim, name, b"first")
+        return await self.call(self.store.claim, name, b"second") == b"first"
+
     async def finished_keys(self) -> list[str]:
         """Return the keys that have an outcome, using one listing."""
         names = await self.call(self.store.names, outcomes_directory(self.owner))
@@ -143,6 +149,16 @@ class Tracker:
         self._watch_scope = trio.CancelScope()
         self._statuses: Mapping[str, JobStatus] = {}
         self._is_ticking = False
+        self._are_claims_exclusive = False  # until a probe has shown it
+
+    async def require_exclusive_claims(self, key: str) -> None:
+        """Raise JobRejected if Graft and a runner could both win a claim, which then proves nothing."""
+        self._are_claims_exclusive = self._are_claims_exclusive or await self._ledger.are_claims_exclusive(key)
+        if not self._are_claims_exclusive:
+            raise JobRejected(
+                f"the job store {self._ledger.store.url} ignores conditional writes, so a `once` step could run "
+                "twice; set the executor's `store` to a service that supports them, or to a directory"
+            )
 
     async def run(
         self,
