@@ -103,3 +103,31 @@ def test_service_errors_omit_credentials() -> None:
         blobs.claim("a")
         with pytest.raises(StorageError, match="the cluster a"):
             blobs.claim("b")
+
+
+@pytest.mark.parametrize("fault", ["failed", "pending"])
+def test_an_unfinished_copy_replaces_nothing(monkeypatch: pytest.MonkeyPatch, fault: str) -> None:
+    """S3 can report a failed copy with status 200, and Azure lists a pending one as an empty object."""
+    members = Members()
+    members.one.put([b"one"])
+    members.ahead = DAY
+
+    def copy(store: MemoryStore, source: str, target: str) -> None:
+        if fault == "pending":
+            store.put(target, b"")
+        assert b"".join(members.two.read(HASH)) == b"one"
+
+    monkeypatch.setattr("obstore.copy", copy)
+    for _ in range(2):
+        assert members.one.hold([HASH], time.time() + DAY) == [HASH]
+    assert b"".join(members.two.read(HASH)) == b"one"
+    assert [copy.size for copy in members.one._copies()[HASH]] == [3]
+
+
+def test_an_abandoned_pending_copy_is_not_renewed() -> None:
+    members = Members()
+    members.one.put([b"one"])
+    members.one._store.put(f"{HASH}/pending", b"")
+    members.ahead = DAY
+    assert members.one.hold([HASH], time.time() + DAY) == []
+    assert b"".join(members.two.read(HASH)) == b"one"

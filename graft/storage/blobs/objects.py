@@ -323,6 +323,9 @@ class ObjectBlobs:
         if self.keyring is not None and self._get(KEY) is not None:
             wrapped, name = self.keyring.envelopes.encrypt(self._key()), f"{KEY}.{token_hex(8)}"
             with translate_errors(self.location):
+                if self._directory is None:  # A bucket's put is atomic, whereas its rename is a copy that may fail.
+                    self._store.put(KEY, wrapped)
+                    return
                 self._store.put(name, wrapped)
                 self._sync(name)
                 self._store.rename(name, KEY)
@@ -405,7 +408,7 @@ class ObjectBlobs:
         copies = self._copies([sha256]) if HASH.fullmatch(sha256) else {}
         if not copies:
             raise StoreCorrupt(f"the stored file {sha256[:80]} is missing from {self.location}", hint=RECOVERY_HINT)
-        return copies[sha256][-1]
+        return _newest_complete(copies[sha256])
 
     def read(self, sha256: str, offset: int = 0) -> Iterator[bytes]:
         while True:
@@ -456,14 +459,18 @@ class ObjectBlobs:
         import obstore
         from obstore.exceptions import BaseError
 
-        newest = copies[-1]
+        newest = _newest_complete(copies)
         try:
             name = _new_name(newest.name.partition("/")[0], newest.is_encrypted)
             obstore.copy(self._store, newest.name, name)
             self._sync(name)
+            # S3 may report a failed copy with status 200, and Azure may only have started it.
+            if self._store.head(name)["size"] != newest.size:
+                self._store.delete(name)
+                return False
             obstore.delete(self._store, [copy.name for copy in copies])
         except (BaseError, FileNotFoundError):
-            return False  # already removed, or too large to copy; the caller uploads it again
+            return False  # already removed, or not copied; the caller uploads it again
         return True
 
     def untouched(self, since: float) -> frozenset[str]:
@@ -536,6 +543,11 @@ def _upload_body(chunks: Iterator[bytes]) -> bytes | Iterator[bytes]:
         if len(head) > PART_BYTES:
             return chain([bytes(head)], chunks)
     return bytes(head)
+
+
+def _newest_complete(copies: list[_Copy]) -> _Copy:
+    """Return the newest of a file's objects, skipping copies in progress, which Azure lists as empty."""
+    return next((copy for copy in reversed(copies) if copy.size), copies[-1])
 
 
 def _new_name(sha256: str, is_encrypted: bool) -> str:

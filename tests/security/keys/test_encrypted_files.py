@@ -8,6 +8,7 @@ from contextlib import closing
 from random import Random
 
 import pytest
+from obstore.store import MemoryStore
 
 from graft.config.encryption import EncryptionSettings
 from graft.config.fields import SecretText
@@ -19,7 +20,7 @@ from graft.service.maintenance import file_encryption
 from graft.service.queries.run_index import IndexedRun, RunIndex
 from graft.storage.blobs import BlobDirectory
 from graft.storage.blobs.directory import FIXED_MTIME_NS
-from graft.storage.blobs.objects import open_objects
+from graft.storage.blobs.objects import ObjectBlobs, open_objects
 from graft.worker.logs.store import LogStore
 from graft.worker.spill_file import SpillFile
 from tests.security.keys.markers import KEY, MARKER, files_with_marker
@@ -112,6 +113,22 @@ def test_a_bucket_is_rewritten_and_outlives_its_first_master_key(tmp_path):
             list(stranger.read(sha256))
     bucket(tmp_path, "b", f"{new_key} {KEY}").rewrap_key()
     assert list(bucket(tmp_path, "c", new_key).read(sha256)) == list(first.read(sha256)) == [TEXT]
+
+
+def test_rewrapping_a_bucket_does_not_rely_on_a_copy(tmp_path):
+    class FailingCopies(MemoryStore):
+        def rename(self, source, target):
+            self.delete(source)  # S3 has reported the failure of the copy with status 200
+
+    def member(name, key):
+        objects = ObjectBlobs(store, "bucket")
+        objects.keyring = enable(tmp_path / name, key)
+        return objects
+
+    store, new_key = FailingCopies(), "n" * 32
+    sha256 = member("a", KEY).put([TEXT]).sha256
+    member("b", f"{new_key} {KEY}").rewrap_key()
+    assert list(member("c", new_key).read(sha256)) == [TEXT]
 
 
 def test_concurrent_writers_share_a_log(tmp_path):
