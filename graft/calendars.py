@@ -75,9 +75,9 @@ def check_zone(name: str) -> None:
 
 
 def _zone(name: str) -> ZoneInfo:
-    from zoneinfo import ZoneInfo
+    from graft.utilities.time_zones import load_zone
 
-    return ZoneInfo(name)
+    return load_zone(name)
 
 
 def scheduled_times(schedule: DeclaredSchedule, after: int) -> Iterator[int]:

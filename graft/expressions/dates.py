@@ -78,11 +78,11 @@ def _timedelta(value: Any) -> timedelta:
 
 
 def _zone(name: Any) -> tzinfo:
-    from zoneinfo import ZoneInfo  # lazy: most flows name no zone
+    from graft.utilities.time_zones import load_zone  # lazy: most flows name no zone
 
     try:
         offset = datetime.strptime(name, "%z").tzinfo if name[0] in "+-" else None
-        return offset or ZoneInfo(name)
+        return offset or load_zone(name)
     except (LookupError, ValueError, TypeError, OSError):
         raise ExpressionError(f"unknown time zone {name!r:.60}: expected one like 'Asia/Tokyo' or '+09:00'") from None
 
