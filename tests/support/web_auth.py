@@ -76,5 +76,5 @@ class FakeProvider:
         if login.get("code_challenge") != challenge:
             return httpx2.Response(400, json={"error": "invalid_grant"})
         claims = {name: value for name, value in {"nonce": login["nonce"], **self.claims}.items() if value is not None}
-        id_token = jwt.encode({"alg": self.algorithm}, claims, self.signing_key)
+        id_token = jwt.encode({"alg": self.algorithm}, claims, self.signing_key, [self.algorithm])
         return httpx2.Response(200, json={"id_token": id_token, "access_token": "opaque"})

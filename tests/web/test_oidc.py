@@ -72,6 +72,14 @@ async def test_an_id_token_for_another_login_is_rejected(provider, claims):
         await log_in(provider)
 
 
+@pytest.mark.parametrize(("algorithm", "curve"), [("EdDSA", "Ed25519"), ("Ed25519", "Ed25519"), ("Ed448", "Ed448")])
+@pytest.mark.filterwarnings("ignore:EdDSA is deprecated")  # when the provider signs
+async def test_an_edwards_curve_may_sign(provider, algorithm, curve):
+    provider.key = provider.signing_key = jwk.OKPKey.generate_key(curve)
+    provider.algorithm = algorithm
+    assert (await log_in(provider)).user == "u1"
+
+
 async def test_only_a_published_asymmetric_key_may_sign(provider):
     for key, algorithm in ((jwk.ECKey.generate_key("P-256"), "ES256"), (jwk.OctKey.generate_key(), "HS256")):
         provider.signing_key, provider.algorithm = key, algorithm

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import json
 import logging
+import warnings
 from base64 import urlsafe_b64encode
 from collections.abc import Mapping
 from contextlib import aclosing
@@ -42,6 +43,7 @@ CLOCK_SKEW_SECONDS: Final = 60
 MAX_RESPONSE_BYTES: Final = 1 << 20
 MAX_USER_LENGTH: Final = 255
 ALGORITHMS: Final = [f"{family}{bits}" for family in ("RS", "PS", "ES") for bits in (256, 384, 512)]
+ALGORITHMS.extend(("EdDSA", "Ed25519", "Ed448"))
 WITH_GROUPS, WITHOUT_GROUPS = "~with-groups", "~without-groups"  # suffixes for the verifier of a repeated login
 
 
@@ -204,7 +206,9 @@ class OidcProvider:
         )
         registry = jws.JWSRegistry(algorithms=ALGORITHMS, strict_check_header=False)  # providers add their own headers
         try:
-            claims = jwt.decode(id_token, jwk.KeySet.import_key_set(keys), registry=registry).claims
+            with warnings.catch_warnings():
+                warnings.filterwarnings("ignore", "EdDSA is deprecated")  # only its name, which the provider chooses
+                claims = jwt.decode(id_token, jwk.KeySet.import_key_set(keys), registry=registry).claims
             expected.validate(claims)
         except (JoseError, KeyError, TypeError, ValueError) as error:
             raise _provider_error(f"invalid ID token: {error}") from None
