@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import stat
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -106,6 +107,21 @@ def prepare_layout(root: Path) -> Layout:
     with suppress(OSError):  # a read-only directory is reported when the lock is taken
         _ignore_in_git(root)
     return layout
+
+
+def make_private(directory: Path) -> None:
+    """Close a data directory that everyone can read, as after `mkdir`. Raises OSError.
+
+    Any other mode was chosen: 750 by an operator, or 711 by a member with a worker user.
+    """
+    if directory.stat().st_mode & stat.S_IROTH:
+        try:
+            directory.chmod(0o700)
+        except PermissionError:  # A volume may belong to root. Its other entries are private anyway.
+            for name in (LOGS, FILES, BUNDLES, "scratch"):
+                (directory / name).mkdir(0o700, exist_ok=True)
+                if (directory / name).stat().st_mode & stat.S_IROTH:
+                    (directory / name).chmod(0o700)
 
 
 def _ignore_in_git(root: Path) -> None:

@@ -298,3 +298,25 @@ def test_owner_description_includes_host_and_date() -> None:
     assert re.fullmatch(
         r"process 7 on host elsewhere \(graft run, since 19\d\d-\d\d-\d\d \d\d:\d\d\)", owner.describe()
     )
+
+
+@pytest.mark.parametrize(("before", "after"), [(0o755, 0o700), (0o777, 0o700), (0o750, 0o750), (0o711, 0o711)])
+def test_a_directory_that_everyone_can_read_becomes_private(tmp_path: Path, before: int, after: int) -> None:
+    for _ in ("empty", "with data"):
+        tmp_path.chmod(before)
+        open_store(tmp_path).close()
+        assert tmp_path.stat().st_mode & 0o777 == after
+
+
+def test_a_volume_of_another_owner_gets_private_subdirectories(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def chmod(path: Path, mode: int) -> None:
+        if path == tmp_path:
+            raise PermissionError
+        os.chmod(path, mode)
+
+    open_store(tmp_path).close()
+    (tmp_path / "logs").mkdir(0o755)
+    tmp_path.chmod(0o777)
+    monkeypatch.setattr(Path, "chmod", chmod)
+    open_store(tmp_path).close()
+    assert {(tmp_path / name).stat().st_mode & 0o777 for name in ("logs", "files", "bundles", "scratch")} == {0o700}
