@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import pty
+import re
 import signal
 import subprocess
 import sys
@@ -17,6 +18,8 @@ from graft.cli.commands.inspection.top import lines
 from graft.cli.read_session import stored_runs
 from graft.cli.render.activity import sections
 from tests.support.commands import Graft
+from tests.support.terminals import Program
+from tests.support.waiting import until_sync
 
 FLOW = """
 name = "shop"
@@ -77,3 +80,19 @@ def test_ctrl_c_exits_cleanly(command: str, data: str, tmp_path: Path) -> None:
                     shown += page.read()
         child.send_signal(signal.SIGINT)
         assert child.wait(60) == 0
+
+
+def test_open_keeps_the_sign_in_link_out_of_the_command_line(data: str, tmp_path: Path) -> None:
+    browser = tmp_path / "browser"
+    browser.write_text('#!/bin/sh\necho "$@" > partial; mv partial arguments\n')
+    browser.chmod(0o755)
+    with Program("ui", "--open", cwd=tmp_path, env={"BROWSER": str(browser)}) as ui:
+        ui.see("Ctrl-C")
+        until_sync((tmp_path / "arguments").exists)
+        page = Path((tmp_path / "arguments").read_text().strip().removeprefix("file://"))
+        assert page.stat().st_mode & 0o777 == 0o600
+        link = re.search(r"sign in once with (\S+)", ui.err)[1]
+        assert f'content="0; url={link}"' in page.read_text()
+        ui.send(signal.SIGINT)
+        assert ui.end() == 0
+    assert not page.exists()

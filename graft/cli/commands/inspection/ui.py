@@ -56,12 +56,25 @@ def command(listen: str | None, hosts: tuple[str, ...], in_browser: bool, locati
                 note(NO_SCHEDULER.format(data=location.data, flags=location.flags))
             note("serving the web UI; press Ctrl-C to stop")
             if in_browser:
-                import webbrowser
-
-                await trio.to_thread.run_sync(webbrowser.open, links.owner, abandon_on_cancel=True)
+                await _show_in_browser(links.owner)
             await trio.sleep_forever()
 
     run_until_interrupted(main)
+
+
+async def _show_in_browser(link: str) -> None:
+    """Open a link through a private file, since other users can read a command line. It lasts until cancellation."""
+    import html
+    import tempfile
+    import webbrowser
+    from pathlib import Path
+
+    import trio
+
+    with tempfile.NamedTemporaryFile(prefix="graft-ui-", suffix=".html", buffering=0) as page:
+        page.write(f'<!doctype html><meta http-equiv="refresh" content="0; url={html.escape(link)}">'.encode())
+        await trio.to_thread.run_sync(webbrowser.open, Path(page.name).as_uri(), abandon_on_cancel=True)
+        await trio.sleep_forever()
 
 
 async def _lacks_scheduler(backend: Backend, location: Location) -> bool:
