@@ -5,12 +5,15 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
 from graft.errors import UsageError
 from graft.plan.calls import MAX_ATTEMPT_CHUNK_BYTES, MAX_CHUNK_BYTES
+
+if TYPE_CHECKING:
+    from graft.worker.logs.redaction import RedactedChunks, Redactor
 
 FLUSH_SECONDS: Final = 0.05
 MAX_DELIVERY_BYTES: Final = 1 << 20  # which has to fit in a message of a worker host
@@ -60,10 +63,11 @@ class Emitter:
         self._timer, self._deliver = timer, deliver
         self._lock = threading.Lock()
         self._chunks: list[bytes] = []
+        self._redacted: RedactedChunks | None = None
         self._total_bytes = 0
         self.is_closed = False
 
-    def add(self, chunk: bytes) -> None:
+    def add(self, chunk: bytes, redactor: Redactor | None = None) -> None:
         """Queue a JSON chunk, unless the attempt has settled. Raises UsageError beyond the limits."""
         if len(chunk) > MAX_CHUNK_BYTES:
             raise UsageError(f"the chunk has {len(chunk)} bytes; the limit is {MAX_CHUNK_BYTES}", hint="split it")
@@ -74,8 +78,13 @@ class Emitter:
                 problem = f"an attempt can emit at most {MAX_ATTEMPT_CHUNK_BYTES >> 20} MiB"
                 raise UsageError(problem, hint="store bulk data with `ctx.keep`, or spread the work over more steps")
             self._total_bytes += len(chunk) + OVERHEAD_BYTES
-            self._chunks.append(chunk)
-            is_first = len(self._chunks) == 1
+            if redactor and self._redacted is None:
+                from graft.worker.logs.redaction import RedactedChunks  # lazy: most flows have no secrets
+
+                self._redacted = RedactedChunks(redactor)
+            released = [chunk] if self._redacted is None else self._redacted.feed(chunk)
+            is_first = bool(released) and not self._chunks
+            self._chunks += released
         if is_first:
             self._timer.schedule(self)
 
@@ -89,6 +98,8 @@ class Emitter:
         """Deliver the remaining chunks, ahead of the attempt's outcome."""
         with self._lock:
             self.is_closed = True
+            if self._redacted is not None:
+                self._chunks += self._redacted.finish()
         self.flush()
 
 

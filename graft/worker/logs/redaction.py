@@ -234,3 +234,42 @@ class RedactedStream:
     def finish(self) -> bytes:
         rest, self._held = self._redactor.redact(self._held), b""
         return rest
+
+
+class RedactedChunks:
+    """A redactor for secrets that span the string chunks of a stream. Each chunk is JSON, and already redacted.
+
+    Unlike `RedactedStream`, it keeps the boundaries of chunks, and holds them back only once they end with several
+    bytes of a secret: nearly every text ends with the first byte of some pattern, and a reader may be waiting for it.
+    """
+
+    def __init__(self, redactor: Redactor) -> None:
+        self._redactor = redactor
+        self._min_held_bytes = min(MIN_PART, len(redactor.patterns[-1]) // 2)
+        self._tail = b""  # the end of the text so far, if a secret starts like that
+        self._held: list[bytes] = []
+
+    def feed(self, chunk: bytes) -> list[bytes]:
+        """Add a chunk, and return those that can be released."""
+        if chunk.startswith(b'"'):
+            text = self._tail + _json(chunk).encode()
+            match = self._redactor.expression.search(text) if self._redactor.matches(text) else None
+            if match and match.start() < len(self._tail):
+                self._drop_held_text(len(self._tail) - match.start())
+                text = MASK + text[match.end() :]
+                chunk = _encode(text.decode())
+            self._tail = text[self._redactor.partial_match_start(text) :]
+        self._held.append(chunk)
+        return self.finish() if len(self._tail) < self._min_held_bytes else []
+
+    def _drop_held_text(self, size: int) -> None:
+        """Remove up to `size` bytes from the end of the withheld text."""
+        for index, chunk in reversed(list(enumerate(self._held))):
+            if size > 0 and chunk.startswith(b'"'):
+                text = _json(chunk).encode()
+                self._held[index : index + 1] = [_encode(text[:-size].decode())] if len(text) > size else []
+                size -= len(text)
+
+    def finish(self) -> list[bytes]:
+        held, self._held = self._held, []
+        return held
