@@ -27,7 +27,7 @@ MAX_SHOWN = 100  # diagnostics shown per file
 MAX_STORED = 10 * MAX_SHOWN  # diagnostics stored per file
 MAX_SUGGESTIONS = 2 * MAX_SHOWN  # stop computing suggestions after this many errors
 OVERFLOW_CODE = "GR008"
-STRICT_CODES = frozenset({"GR126", "GR218", "GR226", "GR227", "GR228", "GR229", "GR310"})
+STRICT_CODES = frozenset({"GR126", "GR218", "GR226", "GR227", "GR228", "GR229", "GR310", "GR509"})
 """The errors about a flow that could run, but not as it says.
 
 They are warnings in what a run that is not strict (`Meta.is_strict`) compiles, since that run has to finish.

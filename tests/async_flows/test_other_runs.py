@@ -484,7 +484,7 @@ async def test_locations_and_the_operations_of_operators_are_refused(local):
 
 
 @flow
-async def errs(mistake: str, runs: list = [], token: Annotated[str, Param(secret=True)] = "confidential"):  # noqa: B006
+async def errs(mistake: str, runs: list = [], token: Annotated[str, Param(secret=True)] = ""):  # noqa: B006
     run = await graft.astart(waiter)
     match mistake:
         case "unawaited start":

@@ -23,7 +23,7 @@ day = { type = "date", default = 2026-03-01 }
 level = { type = "enum", values = ["low", "high"], default = "low" }
 tags = { type = "list[string]", default = ["a"], min = 1 }
 any = { type = "any", default = 1 }
-token = { type = "string", secret = true, default = "x", pattern = "^x.*" }
+token = { type = "string", secret = true, default = "", pattern = "^(x.*)?" }
 maybe = { type = "int?", default = 1 }
 [nodes.a]
 value = 1
@@ -51,7 +51,7 @@ def test_defaults(plan: Plan) -> None:
         "level": "low",
         "tags": ["a"],
         "any": 1,
-        "token": "x",
+        "token": "",
         "maybe": 1,
     }
 

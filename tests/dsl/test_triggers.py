@@ -13,7 +13,7 @@ graft = 1
 name = "load"
 secrets.HOOK = { env = "HOOK" }
 params.text = { default = "" }
-params.key = { type = "string", secret = true, default = "none" }
+params.key = { type = "string", secret = true, default = "" }
 nodes.echo.value = "${ params.text + params.key }"
 """
 TRIGGERS = """

@@ -224,3 +224,17 @@ def test_null_must_not_get_into_a_string(tmp_path, text, is_refused):
     (tmp_path / "inner.toml").write_text(f"{OPTIONAL}nodes.a = {{ {USE} }}")
     (tmp_path / "returning.toml").write_text(f"{OPTIONAL}nodes.a.value = 1\noutputs.path = 'a/${{ params.id }}'")
     assert errors_of(OPTIONAL + text, base=tmp_path) == ["GR126"] * is_refused
+
+
+@pytest.mark.parametrize(
+    ("keys", "codes"),
+    [
+        ("secret = true, default = 'hunter2'", ["GR509"]),
+        ("secret = true, default = ['hunter2']", ["GR509"]),
+        ("secret = true, default = ''", []),
+        ("secret = true, type = 'string?', default = '${ null }'", []),
+        ("secret = false, default = 'hunter2'", []),
+    ],
+)
+def test_a_secret_param_has_at_most_an_empty_default(keys, codes):
+    assert errors_of(f"params.key = {{ {keys} }}\nnodes.a.value = 1") == codes

@@ -307,6 +307,19 @@ CODES: tuple[Code, ...] = (
         """,
     ),
     code(
+        "GR509",
+        "default of a secret param",
+        "A default is part of the plan, which is stored unencrypted. A secret param can have only an empty one.",
+        """
+        [params]
+        token = { type = 'string', secret = true, default = 'hunter2' }
+        [nodes.a]
+        run = 'true'
+        env.TOKEN = '${ params.token }'
+        """,
+        fix=(", default = 'hunter2' }", " }"),
+    ),
+    code(
         "GR310",
         "`Decimal` passed to a parameter without an annotation",
         """

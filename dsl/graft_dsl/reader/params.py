@@ -196,6 +196,10 @@ def _values(values: ValueReader, param: ParamDecl, allowed: list[Any]) -> tuple[
 
 def _read_default(values: ValueReader, param: ParamDecl, value: Any) -> None:
     at = (*param.at, "default")
+    if param.secret and value:
+        message = f"the secret param {quoted(param.name)} has a default, which would be stored unencrypted"
+        suggestion = "pass the value with --params-file, or read it with `secret(…)` or `[secrets]`"
+        values.report.error("GR509", message, (*param.at, "secret"), suggestion=suggestion)
     try:
         param.default = convert(param.type, value)
     except ValueError as error:

@@ -26,7 +26,7 @@ type = "int"
 default = 3
 [params.token]
 type = "string"
-default = "hush-hush-1"
+default = ""
 secret = true
 [nodes.check]
 when = "params.env == 'prod'"
@@ -47,7 +47,7 @@ def at(request: Any, graft: Graft, write: Any, tmp_path: Path) -> Iterator[tuple
 
 
 def _runs(graft: Graft, at: tuple[str, ...]) -> Iterator[tuple[str, ...]]:
-    graft("run", "deploy.toml", "--env", "prod", "--id", "d-prod", *at)
+    graft("run", "deploy.toml", "--env", "prod", "--token", "hush-hush-1", "--id", "d-prod", *at)
     graft("run", "deploy.toml", "--env", "test", "--tries", "5", "--id", "d-test", *at)
     graft("run", "other.toml", "--id", "o-1", *at)
     yield at

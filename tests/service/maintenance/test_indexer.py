@@ -26,7 +26,7 @@ from tests.support.waiting import until
 FLOW = """
 name = "%s"
 labels = { team = "shop" }
-params = { env = { type = "string" }, size = { default = 1 }, key = { default = "sesame-42", secret = true } }
+params = { env = { type = "string" }, size = { default = 1 }, key = { default = "", secret = true } }
 [nodes.a]
 when = "params.env == 'prod'"
 run = "test -e ready && until test -e go; do sleep 0.01; done"

@@ -40,7 +40,7 @@ name = "expense"
 nodes.pay.value = 1
 [params]
 employee = { type = "string", doc = "who claims" }
-card = { type = "string", secret = true, default = "unknown-card" }
+card = { type = "string", secret = true, default = "" }
 category = { type = "string", values = ["travel", "meals"], default = "travel" }
 spent_on = { type = "date", default = 2026-12-01 }
 urgent = { type = "bool", default = false }
