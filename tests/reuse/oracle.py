@@ -65,6 +65,11 @@ class Message:
             return cls(text, paths, files, names_all_files=False)
         return cls(text, paths, files, names_all_files=True)
 
+    @property
+    def is_doubt(self) -> bool:
+        """Whether it is about a step with a gap, and so names only one of the files that the step may have read."""
+        return " may read," in self.text
+
     def names(self, task: Task) -> bool:
         return bool(self.paths & _names(task))
 
@@ -75,6 +80,11 @@ class Message:
 
 def _names(task: Task) -> set[str]:
     return {task.path, task.step.path, task.step.node}
+
+
+def _is_unseen(task: Task) -> bool:
+    """Return whether Graft can know of a task's inputs only that they are somewhere in the project."""
+    return task.step.has_gap and task.step.has_unnamed_inputs
 
 
 class Oracle:
@@ -249,8 +259,11 @@ class Oracle:
             # A warning may name only one of several changed files. For a whole map, that may be another item's.
             items = task.step.tasks if task.step.path in warning.paths else [task]
             candidates = files.union(*map(staleness.changed_files, items))
-            return warning.names(task) and (not files or warning.covers(candidates))
+            return warning.names(task) and (not files or warning.is_doubt or warning.covers(candidates))
 
+        # Without a trace, an edit during a step looks like the work of that step.
+        if _is_unseen(task) and self._edit_style == "during a run":
+            return
         if not any(map(excuses, warnings)):
             raise Violation("silently stale", cause)
         if not files & changed:
@@ -260,7 +273,8 @@ class Oracle:
         if staleness.must_rerun(task):
             raise Violation("missing rerun", cause)
         # A change to an output may be harmless: it is merely missing, or the run's own work.
-        if command.stale == "fail" or (files - {task.output_file} and self._edit_style == "in place"):
+        is_certain = files - {task.output_file} and self._edit_style == "in place" and not _is_unseen(task)
+        if command.stale == "fail" or is_certain:
             raise Violation("missing refusal", cause)
         is_needed = command.verb == "run" and any(task in self._flow.parents(other) for other in run.selected)
         if is_needed and task.step.declares_output and task.output_file in files:
@@ -327,7 +341,7 @@ class Oracle:
             return {task for task in staleness.stale_tasks if staleness.changed_files(task) & foreign}
         if command.stale != "fail" and all(map(staleness.must_rerun, staleness.stale_tasks)):
             return set()
-        return staleness.stale_tasks
+        return staleness.stale_tasks | (staleness.doubtful_tasks if command.stale == "fail" else set())
 
     def _was_undone(self, tasks: set[Task], mode: str) -> bool:
         return any(run.undone & tasks for run in self._runs.values() if run.mode == mode)
@@ -358,6 +372,8 @@ def _check_warning(warning: Message, staleness: Staleness, finished: set[Task]) 
             tasks = {task for task in staleness.stale_tasks if warning.covers(staleness.changed_files(task))}
         else:
             tasks = staleness.stale_tasks | staleness.redefined
+        if warning.is_doubt:
+            tasks = staleness.doubtful_tasks
         if not any(path in _names(task) for task in tasks - finished):
             raise Violation("needless warning", f"about {path}: {warning.text}")
 

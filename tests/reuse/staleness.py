@@ -18,6 +18,8 @@ class Staleness:
         self._files = files
         self._results = dict(run.results)
         self._reused = set(run.reused)
+        # A held run has passed its gate by now. That is an ordinary command, which follows all steps but the last.
+        self._has_passed_gate = flow.theme == "overlap" and run.steps.get("gate", {}).get("status") == "succeeded"
         self._is_unfinished = run.status == "interrupted"
         removed = {file for result in run.results.values() for file, text in result.left.items() if text is None}
         # A retry discards the record of the `finally` step, so Graft may warn until that step has run again.
@@ -58,6 +60,11 @@ class Staleness:
     def stale_tasks(self) -> set[Task]:
         return {task for task in self._results.keys() - self.due if self.changed_files(task)}
 
+    @property
+    def doubtful_tasks(self) -> set[Task]:
+        """The tasks that may have read any file. Graft cannot tell an edit from a touch, or from another run's work."""
+        return {task for task in self._results.keys() - self.due if task.step.has_gap}
+
     def changed_files(self, task: Task) -> set[str]:
         """Return the files that make the earlier result of `task` stale."""
         result = self._results.get(task)
@@ -85,7 +92,8 @@ class Staleness:
 
     def _may_rerun(self, task: Task) -> bool:
         is_chosen = self._is_rerun_chosen(task, ignored=self.may_run) or self._has_new_script(task)
-        return is_chosen and bool(self.changed_files(task)) and not self._is_protected(task, ignored=self.may_run)
+        may_be_stale = bool(self.changed_files(task)) or task.step.has_gap
+        return is_chosen and may_be_stale and not self._is_protected(task, ignored=self.may_run)
 
     def _is_rerun_chosen(self, task: Task, ignored: set[Task]) -> bool:
         if self._command.verb not in ("retry", "upgrade", "resume"):
@@ -104,4 +112,8 @@ class Staleness:
 
     def _repeated_effects(self, task: Task, ignored: set[Task]) -> set[str]:
         finished = {other for other, result in self._results.items() if result.value is not None}
-        return {other.step.effect for other in self._flow.with_dependents([task]) & finished - ignored}
+        effects = {other.step.effect for other in self._flow.with_dependents([task]) & finished - ignored}
+        gated = {other for other in self._flow.tasks if other.step.node != self._flow.nodes[-1]}
+        if self._has_passed_gate and task in gated and not gated & ignored:
+            effects.add("ordinary")
+        return effects

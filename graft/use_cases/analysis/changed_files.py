@@ -21,6 +21,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cache, cached_property
 from pathlib import Path
+from time import time_ns
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import trio
@@ -61,7 +62,7 @@ _Steps = list[tuple[str, Record]]
 LAST_ALIVE_MARGIN_MS: Final = 3000
 """For how long a process may have outlived its last heartbeat, which is every second."""
 
-_VERBS: Final = {"script": "runs", "function": "runs", "write": "writes"}
+_VERBS: Final = {"script": "runs", "function": "runs", "write": "writes", "project": "may read"}
 
 
 async def changed_files(source: RunReader, records: RunRecords, base: Path, reruns: Reruns) -> list[FileChange]:
@@ -90,6 +91,7 @@ class _Comparison:
         # The items of a map mostly name the same files.
         self._digest = cache(self._read_digest)
         self._files = cache(lambda reference: list(reference.files()))
+        self._edits = cache(self._find_edits)
         self._changed_module = cache(self._find_changed_module)
         # The steps that have left a digest in a file, by the file and the digest.
         self._writers = defaultdict[tuple[str, bytes], _Steps](list)
@@ -152,6 +154,10 @@ class _Comparison:
                     yield self._change(step, record, use, _name_of(reference), is_inconclusive=is_inconclusive)
             elif use.kind == "function" and (module := self._changed_module(use, directory)):
                 yield self._change(step, record, use, module)
+            elif use.kind == "project":
+                edits = (file for file, time in self._edits(directory) if time > record.started_at)
+                if (file := next((file for file in edits if file not in listed or file == path), None)) is not None:
+                    yield self._change(step, record, use, file, is_inconclusive=True)
 
         if any(use.kind == "observed" for use in footprint):
             yield from self._observed_changes(step, record)
@@ -186,6 +192,29 @@ class _Comparison:
         """Return a match of an `output_path` that something other than the run has changed since the step."""
         others = (file for file in self._files(reference) if file not in self._written)
         return next((file for file in others if self._is_foreign_change(record, file)), None)
+
+    def _find_edits(self, directory: Path) -> list[tuple[str, int]]:
+        """Return the files and then the directories of a project that the run has not written, with their times."""
+        from graft.worker.cache.keys import Uncacheable
+        from graft.worker.cache.project import Snapshot
+        from graft.worker.cache.retained_reads import project_roots
+
+        roots = project_roots(directory, str(directory), is_bundled=False)
+        try:
+            files = Snapshot(roots, b"", self._abandoned).files
+        except Uncacheable:  # It has become too large to search.
+            return [(str(directory), time_ns() // 1_000_000)]
+        busy = [(record.started_at, record.ended_at) for _, record in self._all]
+        first_start = min(start for start, _ in busy)
+        names = sorted(files, key=lambda name: (name.endswith(b"/"), name))
+        times = ((normalize(directory / os.fsdecode(name)), files[name].ctime_ns // 1_000_000) for name in names)
+        return [
+            (file, time)
+            for file, time in times
+            if time >= first_start
+            and file not in self._written
+            and not any(start - CLOCK_TICK_MS <= time <= end for start, end in busy)
+        ]
 
     def _observed_changes(self, step: str, record: Record) -> Iterator[FileChange]:
         """Yield the changes to the `observed` entries, which the cache's own check compares all at once."""

@@ -35,7 +35,8 @@ class FileChange:
 
     Attributes:
         step: The step that holds the task's result. That is a step around the task if the result was reused.
-        verb: What the task does with the file: `reads`, `runs`, `writes` or `uses`. Empty for a changed definition.
+        verb: What the task does with the file: `reads`, `may read`, `runs`, `writes` or `uses`. Empty for a
+            changed definition.
         is_suspicion: True if timestamps suggest the change, but cannot prove it.
         is_recorded: True if a footprint shows the change, and not a timestamp or a bundle.
         is_inconclusive: True if the result may well be right: an output is merely missing, a listed directory has

@@ -46,7 +46,7 @@ from graft.worker.cache.file_references import FileReference, normalize, with_wr
 from graft.worker.cache.folding import FOLDED
 from graft.worker.cache.footprints import FileUse, Footprint, content_digest
 from graft.worker.cache.rules import State
-from graft.worker.cache.values import digest_of
+from graft.worker.cache.values import PROJECT, digest_of
 from graft.worker.files.access import AbandonFlag
 
 SCRATCH_PREFIX: Final = "scratch-"
@@ -75,7 +75,9 @@ def as_file_uses(dependencies: KeyParts) -> Iterator[FileUse]:
     """Yield the entries of a footprint for the dependencies of a cached result. Both use the same digests."""
     for name, digest in dependencies:
         kind, _, quoted = name.partition(":")
-        if digest and kind in ("file", "output"):
+        if name == PROJECT:
+            yield FileUse("project", os.fsencode(os.curdir))
+        elif digest and kind in ("file", "output"):
             yield FileUse("read" if kind == "file" else "write", unquote_to_bytes(quoted), digest)
         elif kind in ("own", "appended") or (digest and kind.removesuffix(FOLDED) in _INPUT_KINDS):
             yield FileUse("observed", name.encode(), digest)

@@ -14,6 +14,7 @@ kind        meaning
 `outputs`   The `output_path` matched the step's own files, and any that were there before.
 `tree`      One digest for a name or pattern with too many files to list. It is empty if they are too large to hash.
 `function`  The code of a Python task: the module `name`, the target `pattern`, and the project modules it imports.
+`project`   A cached step had a gap in its observation, so it may have read any file of the project.
 `observed`  Any other dependency of a cached function. For its name, see `graft.worker.cache.dependencies`.
 ==========  =====================================================================================================
 """

@@ -106,7 +106,7 @@ def test_an_outside_directory_beyond_the_limits_prevents_caching(graft, write, t
         assert f"not cached: {tmp_path}/lake" in graft("run", "ci/flow.toml", "--id", run).err
         write(f"lake/{run}", "")
     assert Path("ci/calls").read_text() == "\n\n"
-    assert graft("retry", "first", "--from", "gate", "--stale", "fail").code == 0
+    assert graft("retry", "first", "--from", "gate").code == 0
 
 
 @pytest.mark.parametrize("kind", [PURE, CACHED])
@@ -194,3 +194,24 @@ def test_a_write_through_a_mapping_is_noticed(graft, write, monkeypatch, command
         array[:2] = b"v2"
     write("open", "")
     assert json.loads(graft(*command).out) == {"a": "v2"}
+
+
+UNNAMED_INPUT = """nodes.a = { run = 'perl -e "open F, join q(.), qw(in txt); print <F>"', cache = '1d' }"""
+
+
+def test_a_retry_reruns_a_cached_step_that_may_have_read_a_changed_file(graft, write):
+    write("flow.toml", UNNAMED_INPUT + GATE)
+    write("in.txt", "old")
+    assert result_after_edit(graft, "flow.toml", lambda: write("in.txt", "new")) == "new"
+
+
+def test_a_retry_repeats_no_effect_over_a_file_that_a_step_may_have_read(graft, write):
+    mail = "\nnodes.mail = { needs = ['a'], run = 'echo sent >> outbox' }"
+    write("flow.toml", UNNAMED_INPUT + mail + GATE.replace("['a']", "['mail']"))
+    write("in.txt", "old")
+    assert graft("run", "flow.toml", "--id", "r").code == 1
+    write("open", "")
+    retry = graft("retry", "r")
+    assert retry.code == 0
+    assert "open, which a may read, has changed" in retry.err
+    assert Path("outbox").read_text() == "sent\n"
