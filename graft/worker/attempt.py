@@ -269,7 +269,7 @@ class RunningAttempt:
     def _emit(self, chunk: Any) -> None:
         data = encode_json(chunk, "the chunk")
         if self._emitter is not None:
-            self._emitter.add(self.redact_result(data))
+            self._emitter.add(self.redact_result(data), self.redactor)
         elif not self._has_discarded_chunks:
             self._has_discarded_chunks = True
             self.log.note(f"warning: {NO_STREAM}")

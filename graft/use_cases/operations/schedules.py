@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from datetime import date, datetime, timedelta
 from itertools import islice, takewhile
 from typing import TYPE_CHECKING
-from zoneinfo import ZoneInfo
 
 from graft.errors import UsageError
 from graft.platform.wall_clock import now_ms
@@ -65,15 +64,16 @@ def choose_schedule(schedules: Sequence[DeclaredSchedule], name: str | None, flo
 def parse_bound(text: str, zone: str, option: str, *, whole: bool = False) -> int:
     """Parse a range bound to Unix milliseconds, clamped to 0. With `whole`, a date means the end of that day."""
     from graft.plan.types import parse_timestamp
+    from graft.utilities.time_zones import load_zone
 
     day, time = parse_timestamp("date", text), parse_timestamp("datetime", text)
     if not isinstance(time, datetime):
         raise UsageError(f"{option}: {text} is not a time", hint=TIME_HINT)
     if day is not None and whole:
         time += timedelta(days=1, microseconds=-1)
-        folds = (time.replace(tzinfo=ZoneInfo(zone), fold=fold) for fold in (0, 1))
+        folds = (time.replace(tzinfo=load_zone(zone), fold=fold) for fold in (0, 1))
         time = max(folds, key=datetime.timestamp)  # the last hour of the day may repeat
-    return max(0, int((time if time.tzinfo else time.replace(tzinfo=ZoneInfo(zone))).timestamp() * 1000))
+    return max(0, int((time if time.tzinfo else time.replace(tzinfo=load_zone(zone))).timestamp() * 1000))
 
 
 async def unfired_schedules_warning(service: Service, location: Location, flow: str, declared: Sequence[str]) -> str:

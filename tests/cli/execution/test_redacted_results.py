@@ -179,3 +179,21 @@ def test_a_once_step_with_a_refused_result_is_known_to_have_taken_effect(graft, 
     for text in (summary, graft("inbox").out, graft("explain", "r/find").out):
         assert ("it took effect, but" in text, "--did" in text, "--did-not" in text) == (True, True, False), text
     assert graft("resolve", "r/find", "--did", "--result", '"db"').code == 0
+
+
+def test_a_secret_is_redacted_across_the_chunks_of_a_stream(graft, tmp_path, monkeypatch):
+    (tmp_path / "answer.py").write_text("""
+from graft import flow, secret, task
+
+@task
+def reply(ctx, key) -> None:
+    for chunk in ("the key ", key.reveal()[:8], key.reveal()[8:], " is no dummy-"):
+        ctx.emit(chunk)
+
+@flow
+async def answer() -> None:
+    await reply(secret("API_KEY"))
+""")
+    monkeypatch.setenv("API_KEY", "dummy-key-99887766")
+    assert graft("run", "answer.py", "--id", "r").code == 0
+    assert "the key *** is no dummy-" in graft("stream", "r").out
