@@ -22,15 +22,15 @@ from graft.sdk.outbox import table
 from graft.sdk.waiters import Waiter
 from graft.use_cases.connections.location import Location, LocationArguments
 
-FindToken = Callable[[Waiter, str, Location], Awaitable[str]]
+FindRow = Callable[[Waiter, str, Location], Awaitable[table.Row | None]]
 
 _SYNC_HINT: Final = "`outbox` must return a synchronous connection"
 
 
 async def handle_by_id(
-    waiter: Waiter, id: object, location: Location, declared: LocationArguments, find_token: FindToken
+    waiter: Waiter, id: object, location: Location, declared: LocationArguments, find_row: FindRow
 ) -> AsyncRun:
-    """Return a handle for an id, which waits for the relay if `find_token` finds its start in the outbox."""
+    """Return a handle for an id, which waits for the relay if `find_row` finds its start in the outbox."""
     check_caller()
     check_id_type(id, (str, int, UUID))
     location = await confine(waiter, location, LocationArguments(None, None, None), declared)
@@ -39,17 +39,13 @@ async def handle_by_id(
         handle.id = (await session_at(location, waiter, is_app=True).summary(handle.id)).run_id
     except UnknownRun:
         # If the relay has taken the row in between, the handle finds the run.
-        handle._outbox_token = await find_token(waiter, handle.id, location)
+        if (row := await find_row(waiter, handle.id, location)) is not None:
+            handle._outbox_token = row.token
     return handle
 
 
-def read_token(connection: object, recipient: table.Recipient, run_id: str) -> str:
-    """Return the token of the outbox row that has a run's id, or an empty string."""
-    driver = adapt(connection, is_async=False, async_hint=_SYNC_HINT)
-    return table.find_token(driver, recipient, run_id)
-
-
-def read_committed_token(connect: Callable[[], object], recipient: table.Recipient, run_id: str) -> str:
-    """Return the result of `read_token` on a new connection."""
-    with closing(adapt(connect(), is_async=False, async_hint=_SYNC_HINT).connection) as connection:
-        return read_token(connection, recipient, run_id)
+def read_committed_row(connect: Callable[[], object], recipient: table.Recipient, address: str) -> table.Row | None:
+    """Return the result of `table.find_row` on a new connection."""
+    driver = adapt(connect(), is_async=False, async_hint=_SYNC_HINT)
+    with closing(driver.connection):
+        return table.find_row(driver, recipient, address)

@@ -30,6 +30,7 @@ def run_worker(app: App, lifespan: Lifespan | None, interrupts: StopRequests, no
             # Outside the event loop, where frameworks such as Django allow blocking calls.
             stack.enter_context(lifespan)
             lifespan = None
+        app._check_set_up()
         with suppress(asyncio.CancelledError):
             asyncio.run(_work(app, lifespan, interrupts, notify))
 

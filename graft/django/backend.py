@@ -37,7 +37,7 @@ from graft.sdk.arguments import GeneratedId
 from graft.sdk.calls import session_at
 from graft.sdk.database_drivers import adapt
 from graft.sdk.outbox.payloads import decode_payload
-from graft.sdk.outbox.table import find_payload, recipient_at
+from graft.sdk.outbox.table import find_row, recipient_at
 from graft.sdk.simulations import is_simulated
 from graft.sdk.waiters import BLOCKING, complete
 from graft.statuses import FINAL
@@ -197,10 +197,10 @@ class Backend(FRAMEWORKS[0].base_backend):  # type: ignore[misc]
         if not self.app._may_have_outbox_rows:
             return None
         driver = adapt(connections[self.app.outbox_database], is_async=False, async_hint="")
-        found = find_payload(driver, recipient_at(self.app.name, self.app.location), run_id)
-        if found is None or found[0] not in map(self._task_name, self.queues):
+        row = find_row(driver, recipient_at(self.app.name, self.app.location), run_id)
+        if row is None or row.flow not in map(self._task_name, self.queues):
             return None
-        return decode_payload(found[1]).params
+        return decode_payload(row.payload).params
 
 
 @forwarder(check_call, describe_call)

@@ -1,13 +1,14 @@
-"""The system check of the setting that the outbox's relay needs on SQLite.
+"""Checks of the set-up that the outbox needs.
 
-The relay deletes rows while the project's transactions run. By default, one of those takes the write lock only when it
-first writes, and if it has read by then, SQLite fails it at once instead of letting it wait.
+On SQLite, the relay deletes rows while the project's transactions run. By default, one of those takes the write lock
+only when it first writes, and if it has read by then, SQLite fails it at once instead of letting it wait.
 """
 
 from __future__ import annotations
 
 from typing import Any, Final
 
+from django.apps import apps
 from django.conf import settings
 from django.core import checks
 from django.db import DEFAULT_DB_ALIAS, connections
@@ -16,6 +17,18 @@ from django.urls import get_resolver
 _LOCKING_MODES: Final = ("IMMEDIATE", "EXCLUSIVE")
 
 _declared_outboxes: Final[set[str | None]] = set()  # the alias of each imported app's outbox, if it has one
+
+
+def missing_set_up() -> list[str]:
+    """Return what the settings lack for an outbox in the default database, as instructions. This does not connect."""
+    steps = []
+    if connections[DEFAULT_DB_ALIAS].vendor not in ("postgresql", "sqlite"):
+        steps.append("name a PostgreSQL or SQLite database with `outbox=ALIAS`")
+    if sqlite_warning(DEFAULT_DB_ALIAS) is not None:
+        steps.append('add "OPTIONS": {"transaction_mode": "IMMEDIATE"} to DATABASES["default"]')
+    if not apps.is_installed("graft.django"):
+        steps.append('add "graft.django" to INSTALLED_APPS')
+    return steps
 
 
 def declare_outbox(alias: str | None) -> None:

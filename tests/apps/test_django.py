@@ -51,7 +51,7 @@ FLOWS = """
 
     from .models import Customer
 
-    app = graft.django.App("shop", release=os.environ.get("RELEASE"), drain=600)
+    app = graft.django.App("shop", release=os.environ.get("RELEASE"), drain=600, outbox=False)
 
     @task
     def create(name: str) -> int:

@@ -1,4 +1,4 @@
-"""The outbox of a Django project that has several databases, and the setting that its relay needs on SQLite."""
+"""The outbox of a Django project: the default, several databases, and the setting that its relay needs on SQLite."""
 
 import json
 
@@ -21,7 +21,7 @@ JOBS = """
     import graft.django
     from django.conf import settings
 
-    app = graft.django.App("site", outbox=getattr(settings, "OUTBOX", True))
+    app = graft.django.App("site", **({"outbox": settings.OUTBOX} if hasattr(settings, "OUTBOX") else {}))
 
     @app.task
     def echo(value):
@@ -253,6 +253,15 @@ SIMULATED = """
             with atomic("orders"):
                 echo.using(id="confirmed").enqueue(1)
 """
+COMMIT_AND_DIE = """
+    import os
+    from jobs import echo
+
+    call_command("migrate", verbosity=0)
+    with atomic():
+        transaction.on_commit(lambda: os._exit(0))
+        echo.using(alias="first").enqueue("a\\0")
+"""
 PLAIN = {"ENGINE": "django.db.backends.sqlite3", "NAME": "plain.db"}
 EXCLUSIVE = PLAIN | {"OPTIONS": {"transaction_mode": "exclusive"}}
 
@@ -275,6 +284,55 @@ def test_a_row_commits_unless_a_block_around_it_has_rolled_back(site, vendor, re
         database = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": "graft", "PORT": 5432}
         databases["default"] = database | {"HOST": request.getfixturevalue("postgresql")}
     site.python(SET_UP + NESTINGS, **variables(DATABASES=databases))
+
+
+@pytest.mark.parametrize("vendor", ["sqlite", "postgresql"])
+def test_by_default_a_start_survives_its_process(site, vendor, request):
+    database = EXCLUSIVE
+    if vendor == "postgresql":
+        database = {"ENGINE": "django.db.backends.postgresql", "NAME": "template1", "USER": "graft", "PORT": 5432}
+        database["HOST"] = request.getfixturevalue("postgresql")
+    settings = variables(DATABASES={"default": database})
+    site.python(SET_UP + COMMIT_AND_DIE, **settings)
+    site.worker("jobs:app", **settings)
+    program = "    import graft, jobs\n    assert graft.get_run(alias='first').result() == 'a\\0'"
+    site.python(SET_UP + program, **settings)
+
+
+@pytest.mark.parametrize(
+    ("settings", "remedy"),
+    [
+        ({"INSTALLED_APPS": []}, "INSTALLED_APPS"),
+        ({}, "manage.py migrate"),
+        ({"DATABASES": {"default": PLAIN}}, "transaction_mode"),
+        ({"DATABASES": {"default": {}, "orders": PLAIN}}, "PostgreSQL or SQLite"),
+    ],
+)
+def test_without_the_default_outbox_commands_stop_and_requests_do_not(site, settings, remedy):
+    for command in ("check", "worker"):
+        code, _, err = site.graft(command, "jobs:app", **variables(**settings))
+        assert (code, remedy in err, "outbox=False" in err, "Traceback" in err) == (2, True, True, False)
+    program = """
+    from jobs import echo, graft
+
+    with atomic("default" if connection.vendor == "sqlite" else "orders"):
+        run = echo.enqueue(1)
+    assert graft.get_run(run.id).id == run.id
+    """
+    site.python(SET_UP + program, **variables(**settings))
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"INSTALLED_APPS": [], "OUTBOX": False},
+        {"INSTALLED_APPS": [], "DATABASES": {}},
+        {"DATABASES": {"default": EXCLUSIVE | {"NAME": "unreachable/site.db"}}},
+    ],
+)
+def test_a_check_needs_no_outbox_that_is_declined_useless_or_unreachable(site, settings):
+    code, _, err = site.graft("check", "jobs:app", **variables(**settings))
+    assert code == 0, err
 
 
 def test_other_ways_to_end_a_transaction(site):
@@ -368,6 +426,7 @@ def test_a_system_check_names_the_setting_for_sqlite(site, settings, alias):
 
 @pytest.mark.release
 def test_a_worker_names_that_setting_too(site):
-    assert site.worker("jobs:app", **variables(DATABASES={"default": PLAIN})).err.count("transaction_mode") == 1
-    silenced = variables(DATABASES={"default": PLAIN}, SILENCED_SYSTEM_CHECKS=["graft.W001"])
+    settings = {"DATABASES": {"default": PLAIN}, "OUTBOX": True}
+    assert site.worker("jobs:app", **variables(**settings)).err.count("transaction_mode") == 1
+    silenced = variables(**settings, SILENCED_SYSTEM_CHECKS=["graft.W001"])
     assert "transaction_mode" not in site.graft("check", "jobs:app", **silenced)[2]

@@ -1,4 +1,4 @@
-"""Finding a run by its id while its start is still a row of the outbox."""
+"""Finding a run by its id or alias while its start is still a row of the outbox."""
 
 import sqlite3
 from contextlib import closing
@@ -28,6 +28,10 @@ async def order(item: str = "default") -> str:
 def other() -> None: ...
 
 
+@app.task
+def tag(fields: dict) -> None: ...
+
+
 @pytest.fixture
 def database(tmp_path):
     databases.append(tmp_path / "site.db")
@@ -47,9 +51,9 @@ def without_worker(tmp_path, monkeypatch):
     release_directory(tmp_path / "data")
 
 
-def enqueue(database, **options):
+def enqueue(database, item="tea", **options):
     with database:
-        return order.using(connection=database, **options).enqueue("tea").id
+        return order.using(connection=database, **options).enqueue(item).id
 
 
 def test_each_lookup_finds_a_start_in_the_outbox(database):
@@ -67,6 +71,49 @@ def test_each_lookup_finds_a_start_in_the_outbox(database):
                 assert (run.result(), run.created) == ("tea 799", False)
         with pytest.raises(RunConflict, match="belongs to the flow order"):
             graft.get_run(enqueue(database), other)
+
+
+def test_an_alias_names_the_start_in_the_outbox_and_never_the_previous_run(database):
+    with app.testing():
+        for item, flow in (("tea", None), ("rice", order), ("salt", "order")):
+            enqueue(database, item, alias="latest")
+            run = graft.get_run(alias="latest", flow=flow)
+            run.signal("paid", 1)
+            assert run.result() == f"{item} 1"
+        enqueue(database, alias="latest")
+        assert graft.signal_with_start(order, "paid", 2, alias="latest").result() == "tea 2"
+
+
+def test_only_an_alias_in_the_outbox_is_waited_for(database, without_worker):
+    previous = order.using(alias="a_1").enqueue()
+    enqueue(database, alias="a-1")
+    with database:
+        tag.using(connection=database).enqueue({"alias": "a_1"})
+    assert graft.get_run(alias="a_1").id == previous.id
+    enqueue(database, alias="a_1")
+    with pytest.raises(UnknownRun, match="has not arrived from the outbox"):
+        graft.get_run(alias="a_1")
+
+
+def test_a_refused_start_does_not_hide_the_unfinished_run_that_has_its_alias(database, without_worker):
+    holder = order.using(alias="latest", delay="1h").enqueue("rice")
+    enqueue(database, alias="latest")
+    assert app.relay_outbox(database) == 0
+    database.commit()
+    run = graft.get_run(alias="latest")
+    assert run.id == holder.id
+    run.cancel()
+    with pytest.raises(UnknownRun, match=r"(?s)has not arrived from the outbox.*different params"):
+        graft.get_run(alias="latest")
+
+
+def test_an_unreadable_outbox_hides_only_a_finished_run_of_an_alias(database, without_worker, tmp_path):
+    order.using(alias="unfinished").enqueue()
+    order.using(alias="finished", delay="1h").enqueue().cancel()
+    databases.append(tmp_path / "missing" / "site.db")
+    assert graft.get_run(alias="unfinished")
+    with pytest.raises(UnknownRun, match="unable to open"):
+        graft.get_run(alias="finished")
 
 
 def test_a_message_with_a_start_goes_to_the_run_in_the_outbox(database):

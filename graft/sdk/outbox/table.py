@@ -19,6 +19,7 @@ import msgspec
 from graft.api.starts import TOKEN_PREFIX
 from graft.ids import OUTBOX_TABLE
 from graft.plan.app_problems import MAX_REFUSED_ROWS
+from graft.plan.peers import ALIAS_PREFIX
 from graft.sdk.database_drivers import LOCK_CREATION, Driver, TransactionError, is_error, resolve
 from graft.utilities.coroutines import run_sync
 
@@ -206,22 +207,25 @@ def count_refused(driver: Driver, recipient: Recipient) -> tuple[int, int]:
     return count, 1000 * (created_at or 0)
 
 
-def find_payload(driver: Driver, recipient: Recipient, run_id: str) -> tuple[str, str] | None:
-    """Return the flow and the payload of a start that has yet to be relayed."""
-    select = f"SELECT flow, payload FROM {TABLE} WHERE run_id = :run_id AND app = :app AND namespace = :namespace"
-    rows = _execute(driver, select, **recipient._asdict(), run_id=run_id).fetchall()
-    return tuple(rows[0]) if rows else None
-
-
-def find_token(driver: Driver, recipient: Recipient, run_id: str) -> str:
-    """Return the token of a start that has yet to be relayed, given the `id` of its handle, or an empty string."""
+def find_row(driver: Driver, recipient: Recipient, address: str) -> Row | None:
+    """Return a start that has yet to be relayed: the first with an id or a token, or the last with an alias."""
     # The transaction of `has_table` could wait for SQLite's write lock.
     if not run_sync(_has_table(driver)):
-        return ""
-    column = "token" if run_id.startswith(TOKEN_PREFIX) else "run_id"
-    select = f"SELECT token FROM {TABLE} WHERE {column} = :value AND app = :app AND namespace = :namespace ORDER BY id"
-    rows = _execute(driver, select, **recipient._asdict(), value=run_id.removeprefix(TOKEN_PREFIX)).fetchall()
-    return str(rows[0][0]) if rows else ""
+        return None
+
+    def select(clauses: str, value: str) -> list[Row]:
+        return _read_rows(_execute(driver, f"{_SELECT_ROWS} AND {clauses}", **recipient._asdict(), value=value))
+
+    if address.startswith(TOKEN_PREFIX):
+        rows = select("token = :value", address.removeprefix(TOKEN_PREFIX))
+    elif address.startswith(ALIAS_PREFIX):
+        # PostgreSQL's JSON operators reject a payload that contains a NUL, so the database only preselects.
+        alias = address.removeprefix(ALIAS_PREFIX)
+        rows = select("payload LIKE :value ORDER BY id DESC", f'%"alias":"{alias}"%')
+        return next((row for row in rows if msgspec.json.decode(row.payload).get("alias") == alias), None)
+    else:
+        rows = select("run_id = :value ORDER BY id", address)
+    return rows[0] if rows else None
 
 
 def delete(driver: Driver, rows: Sequence[Row]) -> None:
