@@ -53,6 +53,7 @@ class TriggerView:
             deliveries that it has received since it started.
         rejected: The number of rejected deliveries.
         deliveries: The latest rejected deliveries, duplicates and URL checks, newest first. They are not in `firings`.
+        waiting: For a file trigger, why the newest files have not started a run, such as a missing marker.
     """
 
     name: str
@@ -65,6 +66,7 @@ class TriggerView:
     member: str = ""
     rejected: int = 0
     deliveries: tuple[FiringView, ...] = ()
+    waiting: str = ""
 
 
 @frozen

@@ -78,6 +78,7 @@ class ScheduleOperations:
     async def backfill(self, name: str, times: Sequence[int], parallel: int, *, by: str = "") -> list[str]:
         """Queue a run for each of `times` that has none, oldest first, and return their ids."""
         from graft.api.deployments import MAX_BACKFILL_BATCH
+        from graft.service.backfill_limits import limit_parallel
 
         if len(times) > MAX_BACKFILL_BATCH or not 1 <= parallel <= MAX_BACKFILL_BATCH:
             raise UsageError(f"a backfill takes up to {MAX_BACKFILL_BATCH} times, and `parallel` from 1 to that number")
@@ -91,6 +92,7 @@ class ScheduleOperations:
                 params = scheduled_params(rule, graph.plan, at)
                 starts.append(Start(graph.plan, params, schedule.base, run_id, schedule=name, moment=at))
             await trio.lowlevel.checkpoint()
+        parallel = limit_parallel(graph.plan, ((str(start.run_id), start.params) for start in starts), parallel, now)
         return [await self._start(start, graph.hash, parallel, by) for start in starts]
 
     def _schedule(self, name: str) -> Schedule:

@@ -25,6 +25,7 @@ from graft.plan import Plan
 from graft.plan.apps import split_app_base
 from graft.plan.deployment import RunRetention, decode_schedule, decode_trigger
 from graft.plan.flow_paths import flow_path
+from graft.statuses import TRIGGER_WAIT
 from graft.utilities.suggestions import most_similar
 
 
@@ -46,12 +47,14 @@ def _pending_counts(view: StateView) -> Counter[str]:
 def _describe(trigger: Trigger, pending: int) -> TriggerView:
     declared = decode_trigger(trigger.rule)
     path = f"/api/v1/flows/{quote(trigger.flow, safe='')}/triggers/{declared.name}"
+    is_waiting = trigger.problem.startswith(TRIGGER_WAIT)
     return TriggerView(
         name=declared.name,
         kind=declared.kind,
         description=declared.describe(),
         url_path=path if declared.kind == "webhook" else "",
-        problem=trigger.problem,
+        problem="" if is_waiting else trigger.problem,
+        waiting=trigger.problem.removeprefix(TRIGGER_WAIT) if is_waiting else "",
         pending=pending,
         firings=tuple(FiringView(*firing) for firing in reversed(trigger.past)),
     )
