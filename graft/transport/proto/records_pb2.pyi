@@ -1350,7 +1350,7 @@ class RunRetention(_message.Message):
     def __init__(self, keep: _Optional[int] = ..., age_ms: _Optional[int] = ...) -> None: ...
 
 class TriggerView(_message.Message):
-    __slots__ = ("name", "kind", "description", "url_path", "problem", "pending", "firings", "member", "rejected", "deliveries")
+    __slots__ = ("name", "kind", "description", "url_path", "problem", "pending", "firings", "member", "rejected", "deliveries", "waiting")
     NAME_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
     DESCRIPTION_FIELD_NUMBER: _ClassVar[int]
@@ -1361,6 +1361,7 @@ class TriggerView(_message.Message):
     MEMBER_FIELD_NUMBER: _ClassVar[int]
     REJECTED_FIELD_NUMBER: _ClassVar[int]
     DELIVERIES_FIELD_NUMBER: _ClassVar[int]
+    WAITING_FIELD_NUMBER: _ClassVar[int]
     name: str
     kind: str
     description: str
@@ -1371,7 +1372,8 @@ class TriggerView(_message.Message):
     member: str
     rejected: int
     deliveries: _containers.RepeatedCompositeFieldContainer[FiringView]
-    def __init__(self, name: _Optional[str] = ..., kind: _Optional[str] = ..., description: _Optional[str] = ..., url_path: _Optional[str] = ..., problem: _Optional[str] = ..., pending: _Optional[int] = ..., firings: _Optional[_Iterable[_Union[FiringView, _Mapping]]] = ..., member: _Optional[str] = ..., rejected: _Optional[int] = ..., deliveries: _Optional[_Iterable[_Union[FiringView, _Mapping]]] = ...) -> None: ...
+    waiting: str
+    def __init__(self, name: _Optional[str] = ..., kind: _Optional[str] = ..., description: _Optional[str] = ..., url_path: _Optional[str] = ..., problem: _Optional[str] = ..., pending: _Optional[int] = ..., firings: _Optional[_Iterable[_Union[FiringView, _Mapping]]] = ..., member: _Optional[str] = ..., rejected: _Optional[int] = ..., deliveries: _Optional[_Iterable[_Union[FiringView, _Mapping]]] = ..., waiting: _Optional[str] = ...) -> None: ...
 
 class FiringView(_message.Message):
     __slots__ = ("at", "event", "outcome", "run_id", "reason", "repeats")
