@@ -72,7 +72,7 @@ def _record_failover(s: State, command: ForceFailover, shelved: list[int]) -> No
         members.down(s, MemberDown(member.id, member.incarnation))
     meta.unconfirmed = ()
     for name, schedule in sorted(s.schedules.items()):
-        schedules.pause(s, PauseSchedule(name, True, schedule.paused or suspects.PAUSED))
+        schedules.pause(s, PauseSchedule(name, True, schedules.held_pause(schedule) or suspects.PAUSED))
     for _, trigger in sorted(s.triggers.items()):
         s.edit(trigger)
         trigger.problem = suspects.PAUSED

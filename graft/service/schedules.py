@@ -39,6 +39,7 @@ class ScheduleOperations:
     ) -> None:
         """Replace all schedules of a flow."""
         refuse_app_base(base)
+        self._plans.check_replacement(plan)
         await self._plans.register(plan, retention)
         rules = tuple(map(encode_schedule, schedules))
         command = SetSchedules(plan_hash(plan), absolute_base(base), rules, **self._host.stamp())
@@ -60,7 +61,7 @@ class ScheduleOperations:
         await self._host.submitter.request(command)
 
     async def trigger(self, name: str, run_id: str | None = None, *, by: str = "") -> str:
-        """Start a schedule's run now, regardless of its overlap policy. Repeating a `run_id` returns that run."""
+        """Start a schedule's run now, unless it would overlap another. Repeating a `run_id` returns that run."""
         schedule, view = self._schedule(name), self._host.view
         plan = view.plan(schedule.plan)
         assert plan is not None, "the plan of a schedule is never dropped"

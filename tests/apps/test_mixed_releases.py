@@ -124,21 +124,23 @@ async def test_a_run_that_waits_for_the_first_worker_of_its_starters_release_kee
         assert (await client.get(await client.start_run(start))).plan == start.plan
 
 
-async def test_a_worker_with_fewer_imports_removes_no_schedule_and_gets_only_its_flows(tmp_path, caplog):
+async def test_a_worker_with_fewer_imports_removes_no_schedule_and_gets_only_its_flows(tmp_path):
     complete = shop("v1", has_backup=True)
     async with open_shop(tmp_path) as (client, state, work):
         worker = await work(complete, max_steps=1)
         await work(shop("v1"))
         assert list(state.schedules) == ["backup"]
-        assert "keeps what this worker does not declare: the schedule backup" in caplog.text
+        assert not state.schedules["backup"].paused
         run_ids = [await client.start_run(start_of(complete, flow=1)) for _ in range(5)]
         assert [await result_of(client, run_id) for run_id in run_ids] == ["saved"] * 5
 
         await worker.leave(0)
         run_id = await client.start_run(start_of(complete, flow=1))
         await until(partial(has_reason, client, run_id, "has imported the flow backup"))
+        assert "no connected worker declares it" in state.schedules["backup"].paused
         await work(complete)
         assert await result_of(client, run_id) == "saved"
+        assert not state.schedules["backup"].paused
 
 
 async def has_reason(client, run_id, text):

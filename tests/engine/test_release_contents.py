@@ -1,10 +1,19 @@
 """The contents of a release whose workers differ, and the return of an unnamed release."""
 
 from attrs import evolve
+from msgspec.structs import replace
 
-from graft.engine.commands import PauseSchedule, RegisterMember, RegisterPlan, RegisterRelease, RemoveDeployment
+from graft.engine.commands import (
+    ForceFailover,
+    PauseSchedule,
+    RegisterMember,
+    RegisterPlan,
+    RegisterRelease,
+    RemoveDeployment,
+)
 from graft.engine.effects import ReleaseReduced
 from graft.engine.records import ReleaseFlow
+from graft.engine.registries.schedules import UNDECLARED
 from graft.engine.replay_rules import WHOLE_RELEASE_RULES
 from graft.plan import encode
 from graft.plan.apps import REPLAY, VACANCY_MS, missing_flow_slot, slot_kind
@@ -32,10 +41,37 @@ def with_backup():
 
 def test_no_worker_removes_a_schedule_or_a_trigger_of_its_release():
     shop = with_backup()
-    assert "does not declare: the schedule backup, the trigger backup:after" in register(shop, "A").result
+    assert "does not declare: the trigger backup:after" in register(shop, "A").result
     shop.connect("A", (ReleaseFlow(backup_flow(shop).plan),))
     assert (list(shop.state.schedules), list(shop.state.triggers)) == (["backup"], ["backup:after"])
     assert set(shop.state.deployments) == {shop.name, "backup"}
+
+
+def test_a_schedule_is_paused_while_the_connected_workers_do_not_declare_it():
+    shop = with_backup()
+    shop.leave("A")
+    assert shop.state.schedules["backup"].paused == ""
+    shop.connect("A")
+    assert shop.state.schedules["backup"].paused == UNDECLARED
+    shop.leave("A")
+    shop.apply(PauseSchedule("backup", True, "by ann", **shop.stamp()))
+    shop.connect("A")
+    shop.apply(PauseSchedule("backup", False, **shop.stamp()))
+    assert shop.state.schedules["backup"].paused == UNDECLARED
+    shop.leave("A")
+    assert shop.state.schedules["backup"].paused == UNDECLARED
+    shop.connect("A", (backup_flow(shop),))
+    assert shop.state.schedules["backup"].paused == ""
+
+
+def test_a_worker_ends_neither_the_pause_of_a_user_nor_that_of_a_failover():
+    for command in (PauseSchedule("backup", True, "by ann"), ForceFailover()):
+        shop = with_backup()
+        shop.connect("A")
+        shop.apply(replace(command, **shop.stamp()))
+        shop.register("a", origin="1:tag")
+        shop.connect("A", (backup_flow(shop),))
+        assert shop.state.schedules["backup"].paused not in ("", UNDECLARED)
 
 
 def test_another_release_reports_what_it_removes_and_a_pause_survives():

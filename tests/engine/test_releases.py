@@ -23,8 +23,8 @@ from graft.engine.records import NONE, ReleaseFlow
 from graft.engine.registries.apps import MAX_RELEASES
 from graft.plan import ErrorRecord, Node, encode
 from graft.plan.actions import PythonAction
-from graft.plan.apps import NO_WORKER, REPLAY, VACANCY_MS, WORKER_LEFT, app_base, slot_kind
-from graft.plan.deployment import DeclaredSchedule, encode_schedule
+from graft.plan.apps import NO_WORKER, REPLAY, VACANCY_MS, WORKER_LEFT, app_base, schedules_slot, slot_kind
+from graft.plan.deployment import DeclaredSchedule, decode_schedule, encode_schedule
 from graft.statuses import LOST_MEMBER, MAY_BE_UNDONE, NO_APP_WORKER, WORKER_MAY_STILL_RUN
 from tests.engine.test_uncertainty import CHECK, once, status
 from tests.engine.test_undo import finish, names, out
@@ -47,6 +47,7 @@ class Shop(EngineHarness):
         self.plan = self.apply(RegisterPlan(encode(plan), **self.stamp())).result
         self.name = plan.name
         self.workers = set()
+        self.declared = {}
 
     @property
     def state(self):
@@ -60,6 +61,7 @@ class Shop(EngineHarness):
         flows = (ReleaseFlow(self.plan),) if flows is None else flows
         refused = self.apply(RegisterRelease("shop", release, flows, **self.stamp())).refused
         if refused is None:
+            self.declared[release] = [decode_schedule(rule).name for flow in flows for rule in flow.schedules]
             self._advertise(self.workers | {release})
         return refused
 
@@ -69,6 +71,7 @@ class Shop(EngineHarness):
     def _advertise(self, workers):
         self.workers = workers
         slots = [(slot_kind("shop", release, is_function=False), 8) for release in sorted(workers)]
+        slots += [schedules_slot("shop", release, self.declared.get(release, ())) for release in sorted(workers)]
         self.apply(RegisterMember("a", self.incarnations["a"], (*self.slots, *slots), origin="1:tag", **self.stamp()))
         self.reload()
 

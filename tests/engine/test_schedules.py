@@ -15,6 +15,7 @@ from graft.engine.commands import (
     RemoveSchedules,
     SetClockOffset,
     SetSchedules,
+    StartRun,
 )
 from graft.engine.records import NONE, ScheduleFiring
 from graft.engine.registries.schedules import (
@@ -27,6 +28,7 @@ from graft.engine.registries.schedules import (
     SKIPPED,
     UNKNOWN_SCHEDULE,
 )
+from graft.engine.replay_rules import STRICT_RULES
 from graft.plan import Concurrency, encode
 from graft.plan.deployment import DeclaredSchedule, encode_schedule, scheduled_run_id
 from tests.support.engines import EngineHarness, flow, task
@@ -113,6 +115,49 @@ def test_cancel_running_replaces_previous_run(driven: EngineHarness) -> None:
     driven.settle(next(iter(driven.attempts)), "cancelled")
     assert statuses(driven) == ["running"]
     assert driven.engine.state.live_runs()[0].scheduled_time == scheduled_time + 2000
+
+
+def trigger(driven: EngineHarness, run_id: str) -> str | None:
+    plan = driven.engine.state.schedules["flow"].plan
+    return driven.apply(StartRun(run_id, plan, b"{}", schedule="flow", scheduled_time=5, **driven.stamp())).refused
+
+
+@pytest.mark.parametrize("overlap", ["skip", "cancel_running"])
+def test_trigger_is_refused_while_a_run_is_active(driven: EngineHarness, overlap: str) -> None:
+    driven.fire("flow", schedule(driven, overlap=overlap))
+    assert "is still active" in trigger(driven, "extra")
+    assert statuses(driven) == ["running"]
+    driven.settle(driven.key("a"))
+    assert trigger(driven, "extra") is None
+    assert "extra is still active" in trigger(driven, "another")
+
+
+def test_triggered_run_waits_in_a_queue(driven: EngineHarness) -> None:
+    driven.fire("flow", schedule(driven, overlap="queue"))
+    assert trigger(driven, "extra") is None
+    assert statuses(driven) == ["running", "queued"]
+    driven.settle(driven.key("a"))
+    assert statuses(driven) == ["running"]
+
+
+def test_scheduled_times_wait_for_a_triggered_run(driven: EngineHarness) -> None:
+    scheduled_time = schedule(driven)
+    trigger(driven, "extra")
+    driven.reload()
+    for at in range(2):
+        driven.fire("flow", scheduled_time + at * 1000)
+    assert statuses(driven) == ["running", "queued", "queued"]
+    driven.settle(next(iter(driven.attempts)))
+    driven.fire("flow", scheduled_time + 2000)
+    assert past(driven).why == SKIPPED
+
+
+def test_triggered_run_overlaps_in_an_older_log(driven: EngineHarness) -> None:
+    driven.fire("flow", schedule(driven))
+    driven.engine.state.meta.rules = STRICT_RULES - 1
+    driven.check = False
+    assert trigger(driven, "extra") is None
+    assert statuses(driven) == ["running", "running"]
 
 
 def test_schedule_key_is_acquired_before_flow_key(driven: EngineHarness) -> None:

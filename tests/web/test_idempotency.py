@@ -11,7 +11,7 @@ from tests.support.web_api import as_user, open_api
 
 KEY = {"Idempotency-Key": "k"}
 FAILING = "[nodes.a]\nfail = 'no'\n"
-SCHEDULED = "[[schedules]]\nevery = '1d'\n[nodes.a]\nvalue = 1\n"
+SCHEDULED = "[[schedules]]\nevery = '1d'\noverlap = 'queue'\n[nodes.a]\nvalue = 1\n"
 
 
 @pytest.fixture

@@ -35,7 +35,7 @@ from graft.engine.records import (
 )
 from graft.engine.registries import aliases
 from graft.engine.registries.deployments import NO_PLAN
-from graft.engine.replay_rules import START_OUTCOME_RULES
+from graft.engine.replay_rules import START_OUTCOME_RULES, STRICT_RULES
 from graft.engine.scheduler import admission, coalescing, pools
 from graft.engine.state import State
 from graft.errors import ErrorCode
@@ -271,7 +271,8 @@ def _register(s: State, action: PeerAction, start: PeerStart) -> None:
     graph = s.plans.setdefault(start.plan, embedded_graph(action.plan))
     s.write("plans", bytes.fromhex(graph.hash), action.plan.encode())
     pools.declare(s, pools.declared(graph).items())
-    if action.retention is not None:
+    is_owned = s.meta.rules >= STRICT_RULES and graph.plan.stored_name in s.deployments
+    if action.retention is not None and not is_owned:
         removal.set_retention(s, graph.plan, action.retention)
 
 

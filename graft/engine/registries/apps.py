@@ -9,6 +9,7 @@ displaced release can reclaim its place for the rest of `VACANCY_MS`, so the eve
 
 The workers of a release may have imported different modules, so a release is the union of what they have registered.
 Refusing an incomplete worker was rejected: it would stop a web server, and the first to connect could not be judged.
+A schedule fires only while a connected worker declares it, if there is any (`schedules.follow_workers`).
 
 `graft.engine.operations.releases` moves runs between releases.
 """
@@ -22,7 +23,7 @@ from graft.engine.commands import DeployFlow, RegisterRelease, RemoveDeployment
 from graft.engine.effects import PlansReleased, ReleaseReduced
 from graft.engine.records import App, DeployedVersion, Deployment, Release, ReleaseFlow
 from graft.engine.registries import deployments, schedules
-from graft.engine.replay_rules import WHOLE_RELEASE_RULES
+from graft.engine.replay_rules import STRICT_RULES, WHOLE_RELEASE_RULES
 from graft.engine.scheduler import fairness, pools
 from graft.engine.state import State
 from graft.errors import PlanError
@@ -143,11 +144,13 @@ def _describe_undeclared(s: State, command: RegisterRelease) -> str | None:
     undeclared = _deployed_rules(s, command.app)
     for name, flow in _by_name(s, command.flows).items():
         undeclared -= _rule_names(name, flow)
+    if s.meta.rules >= STRICT_RULES:
+        undeclared = {rule for rule in undeclared if not rule.startswith("the schedule")}
     if not undeclared:
         return None
     return (
         f"the release {command.release} of {command.app} keeps what this worker does not declare: "
-        f"{', '.join(sorted(undeclared))}; only a release with another id removes schedules and triggers"
+        f"{', '.join(sorted(undeclared))}; only a release with another id removes that"
     )
 
 
@@ -195,6 +198,7 @@ def _make_current(s: State, app: App, release: Release) -> str | None:
     release.offered = fairness.next_number(s)
     rules = _deployed_rules(s, app.name)
     _deploy_flows(s, release, release.flows)
+    schedules.follow_workers(s)
     s.set_vacancy_timer(app)
 
     removed = rules - _deployed_rules(s, app.name)
@@ -283,6 +287,7 @@ def update_workers(s: State) -> bool:
             app.is_connecting = False
             app.vacant_since = 0 if release.has_workers else s.meta.wall
         s.set_vacancy_timer(app)
+    schedules.follow_workers(s)
     return has_gained
 
 

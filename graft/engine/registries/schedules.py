@@ -3,6 +3,9 @@
 The leader computes scheduled times (`graft.engine.driver.scheduler`) and may report one repeatedly. A schedule accepts
 only times after the last one it handled, so none fires twice despite clock jumps or failovers. Its runs share a
 concurrency key, and `overlap` decides what happens when that key is held.
+
+A run that a user triggers takes the key too, but never costs a scheduled run: it cancels none, and the times that fall
+due while it has the key queue instead of being skipped.
 """
 
 from __future__ import annotations
@@ -12,18 +15,20 @@ from typing import Final
 
 from attrs import evolve
 
+from graft.calendars import LATE_MS
 from graft.engine import suspects
 from graft.engine.commands import FireSchedule, PauseSchedule, RemoveSchedules, SetSchedules, StartRun
-from graft.engine.records import Schedule, ScheduleFiring, schedule_key
-from graft.engine.replay_rules import INHERITED_PAUSE_RULES
+from graft.engine.records import Run, Schedule, ScheduleFiring, schedule_key
+from graft.engine.replay_rules import INHERITED_PAUSE_RULES, STRICT_RULES
 from graft.engine.scheduler import concurrency
 from graft.engine.scheduler.admission import EXISTS
 from graft.engine.scheduler.concurrency import PROCEED, WAIT
 from graft.engine.state import State
 from graft.errors import PlanError
-from graft.namespaces import qualify
+from graft.namespaces import namespace_of, qualify, unqualified
 from graft.plan import Concurrency
-from graft.plan.deployment import DeclaredSchedule, check_names, decode_schedule
+from graft.plan.apps import declared_schedules, release_key, release_of
+from graft.plan.deployment import DeclaredSchedule, check_names, decode_schedule, scheduled_run_id
 
 MAX_WAITING: Final = 100  # queued runs per schedule
 MAX_PAST: Final = 20  # firings remembered per schedule
@@ -33,6 +38,7 @@ CHANGED: Final = "the schedule was changed in the meantime"
 ALREADY_FIRED: Final = "this moment is over"
 PAUSED: Final = "the schedule is paused"
 BY_FILE: Final = "by its flow"  # `paused = true`
+UNDECLARED: Final = "because no connected worker declares it"
 SKIPPED: Final = "the run before it goes on"
 FULL: Final = f"{MAX_WAITING} runs of it wait already"
 
@@ -70,13 +76,42 @@ def declare(s: State, command: SetSchedules) -> str | None:
         schedule.plan, schedule.base, schedule.rule = command.plan, command.base, rule
         schedule.overlap = declared.overlap
         if declared.paused:
-            schedule.paused = (_lasting_pause(schedule) if recovery_pause else schedule.paused) or BY_FILE
+            schedule.paused = (_lasting_pause(schedule) if recovery_pause else held_pause(schedule)) or BY_FILE
     return None
 
 
+def held_pause(schedule: Schedule) -> str:
+    """Return a schedule's pause, unless a worker would end it."""
+    return "" if schedule.paused == UNDECLARED else schedule.paused
+
+
 def _lasting_pause(schedule: Schedule) -> str:
-    """Return a schedule's pause, unless `ResumeFirings` would end it."""
-    return "" if schedule.paused == suspects.PAUSED else schedule.paused
+    """Return a schedule's pause, unless a worker or `ResumeFirings` would end it."""
+    return "" if schedule.paused == suspects.PAUSED else held_pause(schedule)
+
+
+def follow_workers(s: State) -> None:
+    """Pause the schedules of apps that no connected worker declares, and resume those that one declares again.
+
+    They are not deleted, because the worker may only be restarting. Without any worker, nothing changes.
+    """
+    if s.meta.rules < STRICT_RULES:
+        return
+    members = (member for member in s.members.values() if member.live and not member.standby)
+    declared = declared_schedules(entry for member in members for entry in member.slots)
+    for flow, deployment in sorted(s.deployments.items()):
+        release = release_of(flow, deployment.current.base)
+        if release is None or not s.releases[release_key(*release)].has_workers:
+            continue
+        for rule in map(decode_schedule, deployment.current.schedules):
+            schedule = s.schedules.get(qualify(namespace_of(flow), rule.name))
+            note = "" if (release, rule.name) in declared else UNDECLARED
+            if schedule is None or held_pause(schedule) or schedule.paused == note:
+                continue
+            s.edit(schedule)
+            schedule.paused = note
+            if not note and rule.catch_up == "none":  # For `catch_up`, this pause counts as downtime.
+                schedule.last_time = max(schedule.last_time, s.meta.clock - LATE_MS - rule.jitter_ms)
 
 
 def pauses_of(s: State, flow: str) -> dict[str, str]:
@@ -129,17 +164,46 @@ def pause(s: State, command: PauseSchedule) -> str | None:
     if schedule.paused and not command.paused:
         schedule.last_time = max(schedule.last_time, s.meta.clock)
     schedule.paused = (command.note or "by a person") if command.paused else ""
+    if not command.paused:
+        follow_workers(s)
     return None
 
 
-def overlap_of(schedule: Schedule, *, is_backfill: bool) -> Concurrency:
-    return QUEUE if is_backfill else OVERLAPS[schedule.overlap]
+def is_triggered(s: State, command: StartRun) -> bool:
+    """Return whether a start is an extra run of a schedule, as opposed to the backfill of one of its times."""
+    if s.meta.rules < STRICT_RULES or command.schedule not in s.schedules:
+        return False
+    return command.run_id != scheduled_run_id(command.schedule, command.scheduled_time)
+
+
+def check_trigger(s: State, name: str) -> str | None:
+    """Return a rejection reason if an extra run of a schedule can neither start nor wait."""
+    key = schedule_key(name)
+    verdict = concurrency.check_key(s, key, QUEUE)
+    if verdict == PROCEED or (verdict == WAIT and s.schedules[name].overlap == "queue"):
+        return None
+    if verdict != WAIT:
+        return FULL
+    holder = _holder(s, name)
+    active = "another run" if holder is None else unqualified(holder.id)
+    return f"{active} is still active, and the runs of {unqualified(name)} must not overlap; wait for it, or cancel it"
+
+
+def _holder(s: State, name: str) -> Run | None:
+    """Return the run that has a schedule's key."""
+    return next((s.unfinished_run(owner[0]) for owner in s.keys.all_holders(schedule_key(name))), None)
+
+
+def _overlap_of(s: State, schedule: Schedule, *, is_backfill: bool) -> Concurrency:
+    holder = _holder(s, schedule.name) if schedule.overlap == "skip" and s.meta.rules >= STRICT_RULES else None
+    follows_trigger = holder is not None and holder.id != scheduled_run_id(schedule.name, holder.scheduled_time)
+    return QUEUE if is_backfill or follows_trigger else OVERLAPS[schedule.overlap]
 
 
 def is_full(s: State, schedule: Schedule, *, is_backfill: bool) -> bool:
     """Return whether the schedule's queue is full, in which case the leader retries later."""
     waiting = s.keys.count_waiting(schedule_key(schedule.name))
-    return overlap_of(schedule, is_backfill=is_backfill) == QUEUE and waiting >= MAX_WAITING
+    return waiting >= MAX_WAITING and _overlap_of(s, schedule, is_backfill=is_backfill) == QUEUE
 
 
 def fire(s: State, command: FireSchedule, start: Callable[[StartRun, Concurrency], str | None]) -> str | None:
@@ -170,7 +234,7 @@ def fire(s: State, command: FireSchedule, start: Callable[[StartRun, Concurrency
 def _start(
     s: State, schedule: Schedule, command: FireSchedule, start: Callable[[StartRun, Concurrency], str | None]
 ) -> str | None:
-    policy = overlap_of(schedule, is_backfill=command.is_backfill)
+    policy = _overlap_of(s, schedule, is_backfill=command.is_backfill)
     if concurrency.check_key(s, schedule_key(schedule.name), policy) not in (PROCEED, WAIT):
         return SKIPPED
     run = StartRun(

@@ -136,7 +136,7 @@ async def unpause_schedule(service: Service, name: str, body: ReasonRequest) -> 
 
 
 async def trigger_schedule(service: Service, name: str, request_id: str) -> StartedRun:
-    """Start a schedule's run now, regardless of its overlap policy."""
+    """Start a schedule's run now. If another is active, this is a conflict, unless its `overlap` is `queue`."""
     schedule = await get_schedule(service, name)
     return StartedRun(await service.trigger_schedule(name, f"{schedule.flow}-{request_id}" if request_id else None))
 

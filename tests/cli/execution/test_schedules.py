@@ -67,7 +67,6 @@ def test_local_schedule_lifecycle(graft: Graft) -> None:
     assert (schedule["paused"], schedule["next_at"] is None) == (None, False)
     triggered = graft("schedule", "trigger", "report")
     assert (triggered.code, json.loads(triggered.out)["day"][:2]) == (0, "20")
-    assert "warning: this run may overlap others of report" in triggered.err
     assert "schedule report, scheduled for 20" in graft("show").out
     assert json.loads(graft("runs", "--json", "--where", "schedule == 'report'").out)["schedule"] == "report"
     assert "overlap skip, catch up none" in graft("schedule", "show", "report").out

@@ -132,13 +132,22 @@ def test_the_library_tells_directories_apart(services):
 @pytest.mark.parametrize(
     ("first", "second"), [("schedule add", "schedule add"), ("schedule add", "deploy"), ("deploy", "deploy")]
 )
-def test_replacing_the_flow_of_another_directory_warns(graft, services, first, second):
+def test_the_flow_of_another_directory_is_not_replaced(graft, services, first, second):
     for _ in range(2):
-        assert "replaces" not in graft(*first.split(), "api").err
+        assert graft(*first.split(), "api").code == 0
     result = graft(*second.split(), "web")
-    assert result.code == 0
-    assert "web/flow.toml replaces api/flow.toml" in result.err
-    assert "`name`" in result.err
+    assert result.code == 2
+    assert "web/flow.toml would replace api/flow.toml" in result.err
+    assert json.loads(graft("schedule", "ls", "--json").out)["flow_path"] == "api/flow.toml"
+
+    moved = Path("web/flow.toml")
+    moved.write_text('name = "flow"\n' + moved.read_text())
+    assert graft(*second.split(), "web").code == 0
+
+
+def test_a_dry_run_reports_that_another_flow_would_be_replaced(graft, services):
+    assert graft("deploy", "api").code == 0
+    assert "would replace api/flow.toml" in graft("deploy", "web", "--dry-run").err
 
 
 @pytest.mark.parametrize("call", ["graft.flow(file)()", "graft.arun(file)"])

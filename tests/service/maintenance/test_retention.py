@@ -8,9 +8,10 @@ from pathlib import Path
 import pytest
 import trio
 
+from graft.api.deployments import Deploy
 from graft.api.starts import Start
 from graft.engine.commands import CLUSTER_VERSION
-from graft.errors import UnknownRun
+from graft.errors import UnknownRun, UsageError
 from graft.member.embedded.engine import Embedded, open_embedded
 from graft.observability.audit import AUDIT_FILE
 from graft.plan import Plan
@@ -53,6 +54,22 @@ async def test_newest_runs_are_kept_and_failures_counted_separately(tmp_path: Pa
             await pruner.prune()
             assert engine.run_ids() == ["live", "good3", "good2", "bad"]
             await engine.cancel("live")
+
+
+@pytest.mark.parametrize("deployed", [RunRetention(age_ms=DAY_MS), RunRetention()])
+async def test_only_a_version_changes_the_policy_of_a_deployed_flow(tmp_path, deployed):
+    live, trial = plan(tmp_path), plan(tmp_path, step="value = 2")
+    async with open_embedded(tmp_path / "data") as engine:
+        await engine.deployment_operations.deploy(Deploy(live, "/", retention=deployed), "")
+        await end(engine, live, "january")
+        await end(engine, trial, "trial", RunRetention(keep=1))
+        with pytest.raises(UsageError, match="the flow is deployed"):
+            await engine.schedule_operations.declare(trial, [], base="/", retention=RunRetention(keep=1))
+        await Pruner(engine.host).prune()
+        assert engine.run_ids() == ["trial", "january"]
+        await engine.deployment_operations.deploy(Deploy(trial, "/", retention=RunRetention(keep=1)), "")
+        await Pruner(engine.host).prune()
+        assert engine.run_ids() == ["trial"]
 
 
 async def test_a_batch_of_finished_runs_is_pruned_without_waiting_for_the_timer(

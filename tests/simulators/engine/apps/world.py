@@ -29,7 +29,7 @@ from graft.engine.commands import (
 from graft.engine.records import ReleaseFlow, Step, decode_record, step_key
 from graft.ids import KeyParts, StepKey
 from graft.plan import ErrorRecord, encode
-from graft.plan.apps import NO_WORKER, REPLAY, VACANCY_MS, WORKER_LEFT, app_base, slot_kind
+from graft.plan.apps import NO_WORKER, REPLAY, VACANCY_MS, WORKER_LEFT, app_base, schedules_slot, slot_kind
 from graft.plan.calls import encode_activation, is_async, is_function
 from graft.plan.deployment import DeclaredSchedule, encode_schedule
 from graft.reasons import parse_reason
@@ -170,6 +170,7 @@ class AppWorld(EngineWorld):
             if worker.incarnation == incarnation and not worker.is_leaving:
                 slots[slot_kind(APP, worker.release, is_function=False)] += worker.max_steps
                 slots[slot_kind(APP, worker.release, is_function=True)] += FUNCTION_SLOTS
+                slots[schedules_slot(APP, worker.release, [self.trial.plan.name])[0]] = 0
         return tuple(sorted(slots.items()))
 
     def _advertise_later(self, worker: AppWorker) -> None:
