@@ -29,6 +29,7 @@ from graft.engine.commands import (
     ReportAnomalies,
     ResolveStep,
     RetryRun,
+    ReuseResults,
     RewriteFiles,
     SetSchedules,
     StartRun,
@@ -124,7 +125,7 @@ def required_loads(s: State, command: Command) -> list[Want]:
     # Most entries are of these kinds, and `match` would try its cases one by one.
     if isinstance(command, AttemptSettled):
         return _outcome_loads(s, command)
-    if isinstance(command, (Decided, SucceedAttempts)):
+    if isinstance(command, (Decided, SucceedAttempts, ReuseResults)):
         return []
 
     loads: list[Want] = []

@@ -451,6 +451,13 @@ class FairQueue:
                 break
         return [item for _, item in sorted(entries)]
 
+    def first_of_run(self, run: int, count: int) -> list[StepKey]:
+        """Return the first steps of a run, in the order in which they would start if no line were blocked."""
+        self.index_only()
+        keys = (key for key in self._steps.lines() if key[2] == run)
+        entries = sorted((-key[1], *entry) for key in keys for entry in self._steps.waiting(key, count))
+        return [item for _, _, item in entries[:count]]
+
     def _runs_in(self, line: int) -> Iterator[tuple[int, int]]:
         """Yield the priorities and runs of a line, in an order that is the same on every member."""
         for priority in sorted(self._levels, reverse=True):
