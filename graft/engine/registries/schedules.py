@@ -15,7 +15,6 @@ from typing import Final
 
 from attrs import evolve
 
-from graft.calendars import LATE_MS
 from graft.engine import suspects
 from graft.engine.commands import FireSchedule, PauseSchedule, RemoveSchedules, SetSchedules, StartRun
 from graft.engine.records import Run, Schedule, ScheduleFiring, schedule_key
@@ -28,7 +27,7 @@ from graft.errors import PlanError
 from graft.namespaces import namespace_of, qualify, unqualified
 from graft.plan import Concurrency
 from graft.plan.apps import declared_schedules, release_key, release_of
-from graft.plan.deployment import DeclaredSchedule, check_names, decode_schedule, scheduled_run_id
+from graft.plan.deployment import LATE_MS, DeclaredSchedule, check_names, decode_schedule, scheduled_run_id
 
 MAX_WAITING: Final = 100  # queued runs per schedule
 MAX_PAST: Final = 20  # firings remembered per schedule
