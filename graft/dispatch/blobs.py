@@ -22,7 +22,7 @@ from graft.plan.spilled import value_blobs
 from graft.service.maintenance.blob_claims import release_claims_periodically
 from graft.worker import Assignment, Outcome
 from graft.worker.assignment import CacheHit, CacheLookup, without_files
-from graft.worker.inputs import names_read
+from graft.worker.inputs import names_read, selected_inputs
 
 STOP_SECONDS: Final = 5.0  # grace period for a cancelled attempt to replicate its files
 
@@ -113,7 +113,8 @@ class Replication(Stage):
 def input_hashes(assignment: Assignment, find: Callable[[bytes], Iterable[str]]) -> set[str]:
     """Return the hashes that `find` reports in the JSON of the values that an attempt may read."""
     hashes = set[str]()
+    lookup = selected_inputs(assignment)
     for name in names_read(assignment.node, has_state=bool(assignment.state)):
         with suppress(GraftError):
-            hashes.update(find(msgspec.json.encode(assignment.lookup(name))))
+            hashes.update(find(msgspec.json.encode(lookup(name))))
     return hashes

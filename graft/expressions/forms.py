@@ -39,7 +39,7 @@ def _var(compiler: Compiler, tree: Tree) -> Run:
                 value = meter.slots[slot] = meter.lookup(name)
             except ExpressionError as error:
                 raise with_location(error, tree) from None
-            if type(value) is dict or type(value) is list:
+            if isinstance(value, (dict, list)):
                 meter.has_tags = meter.has_tags or has_tags(value)
         return value
 

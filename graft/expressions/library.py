@@ -15,6 +15,7 @@ from graft.expressions.operators import NOT_FINITE, check_misses, field, is_same
 from graft.expressions.text import to_json, to_text
 from graft.expressions.typed_operands import stored
 from graft.plan.nesting import nests_deeper
+from graft.plan.parts import Part
 from graft.plan.tags import escape_input
 from graft.plan.types import kind
 
@@ -55,6 +56,8 @@ def _int(value: Any) -> int:
 
 
 def length(meter: Meter, x: Any) -> int:
+    if type(x) is Part:
+        return x.length
     if type(x) not in (str, list, dict):
         raise ExpressionError(f"{kind(x)} has no length")
     return len(x)

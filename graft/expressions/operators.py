@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from graft.errors import AbsentValue, ExpressionError
 from graft.expressions.budget import Meter
+from graft.plan.parts import Part
 from graft.plan.quantities import MAX_INT_BITS
 from graft.plan.types import kind, parse_timestamp
 
@@ -303,7 +304,7 @@ COMPARE: dict[str, Callable[[Meter, Any, Any], bool]] = {
 
 def field(value: Any, name: str) -> Any:
     """Evaluate `value.name`. Raises AbsentValue if the field is missing or the value is null."""
-    if type(value) is dict:
+    if isinstance(value, dict):
         if name in value:
             return value[name]
         raise AbsentValue(f"there is no field `{name}`")
@@ -314,7 +315,9 @@ def field(value: Any, name: str) -> Any:
 
 def item(value: Any, index: Any) -> Any:
     """Evaluate `value[index]`. Raises AbsentValue if there is no such item."""
-    if type(value) is dict:
+    if type(value) is Part and value.is_list:  # It has only valid indexes.
+        return value[index]
+    if isinstance(value, dict):
         if type(index) is not str:
             raise ExpressionError(f"record keys must be strings, got {kind(index)}")
         return field(value, index)

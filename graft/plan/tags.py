@@ -33,6 +33,7 @@ from typing import Any, Final
 import msgspec
 
 from graft.errors import ExpressionError
+from graft.plan.parts import Part
 
 TAG: Final = "$graft:typed"
 HINT: Final = "hint"  # the codec of a JSON form with its Python type (see `graft.values.hints`)
@@ -40,7 +41,7 @@ PARAM: Final = "param"
 CONTENT: Final = ("value", "json", "state", "items")
 MAX_ARRAY_ITEMS: Final = 10_000
 _TAG_BYTES: Final = TAG.encode()
-_CONTAINERS: Final = frozenset({dict, list})
+_CONTAINERS: Final = frozenset({dict, list, Part})
 
 Body = dict[str, Any]
 
@@ -83,7 +84,7 @@ def tags_in(value: Any) -> Iterator[Body]:
             yield body
             pending += map(body.get, CONTENT)
         elif type(item) in _CONTAINERS:
-            pending += item.values() if type(item) is dict else item
+            pending += item if type(item) is list else item.values()
 
 
 def map_children(function: Callable[[Any, Any], Any], value: Any, argument: Any = None) -> Any:

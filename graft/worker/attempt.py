@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from graft.errors import ExpressionError, StoreReadOnly, UsageError
 from graft.expressions.result_reads import is_change_read
+from graft.expressions.selection import reads_of, selecting
 from graft.plan import ErrorRecord, Tree
 from graft.plan.artifacts import files_in, is_stored
 from graft.plan.calls import is_function
@@ -422,10 +423,14 @@ class RunningAttempt:
         strictness = input_strictness(self.assignment, tree)
         try:
             program = self.assignment.programs[tree]
-            if self.payloads is None or not program.variables:
-                value = program(self._stored_variable, strictness=strictness)
+            source = self.assignment.lookup
+            if not program.variables:
+                value = program(source, strictness=strictness)
+            elif self.payloads is None:
+                value = program(selecting(reads_of(tree), self._stored_variable, source), strictness=strictness)
             else:
-                value = InputLoader(self.payloads.read).evaluate(program, self._stored_variable, strictness=strictness)
+                loader = InputLoader(self.payloads.read, owner=self.assignment.programs)
+                value = loader.evaluate(program, self._stored_variable, source=source, strictness=strictness)
             check_text_input(self.assignment, tree, value)
             return value if self.assignment.node.kind == "python" else exported(value)
         except ExpressionError as error:

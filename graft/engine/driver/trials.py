@@ -26,6 +26,7 @@ from graft.engine.replay_rules import REWIND_RULES
 from graft.plan import ErrorRecord, Param, Plan
 from graft.plan.apps import split_app_base
 from graft.plan.calls import HISTORY_VERSION, JOURNAL, JournalPage
+from graft.plan.parts import Selection
 from graft.plan.spilled import decode_stored
 from graft.statuses import FINAL
 from graft.worker.page_requests import follow_pages
@@ -176,7 +177,7 @@ class TrialLookup(Lookup):
             return self._page_variable
         return super().__call__(name)
 
-    def stored_params(self) -> tuple[tuple[Param, ...], dict[str, Any]]:
+    def stored_params(self, selection: Selection = None) -> tuple[tuple[Param, ...], dict[str, Any]]:
         if self._new_params is None:
             return super().stored_params()
         return self._new_params.declared, decode_stored(self._new_params.values)

@@ -11,14 +11,11 @@ import msgspec
 from msgspec.structs import replace
 
 from graft.executors.interface import JobRejected
-from graft.expressions.result_reads import variable_uses
-from graft.plan import Node
 from graft.plan.records import SECRET_NAME_PREFIX
 from graft.plan.spilled import decode_stored
 from graft.worker.assignment import Assignment
 from graft.worker.failures import StepFailure
 from graft.worker.hosts.wire import Start
-from graft.worker.inputs import trees_of
 from graft.worker.logs.redaction import is_too_short
 from graft.worker.secrets import SecretResolver
 
@@ -51,15 +48,6 @@ def resolve_declared(assignment: Assignment, variables: Mapping[str, str], *, re
             with suppress(StepFailure):
                 resolved[name] = SecretResolver().resolve(secret, assignment.base)
     return resolved
-
-
-def select_params(node: Node, params: Any) -> Any:
-    """Return only those of a run's params that a node reads."""
-    keys = [part for part in node.cache.key if isinstance(part, tuple)] if node.cache else []
-    paths = [path for tree in (*trees_of(node), *keys) for path, _ in variable_uses(tree, "params", False)]
-    if not isinstance(params, dict) or not all(paths):
-        return params
-    return {path[0]: params[path[0]] for path in paths if path[0] in params}
 
 
 def split_secrets(start: Start, node: str, declared: Mapping[str, str]) -> tuple[Start, JobSecrets]:

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from fnmatch import fnmatchcase
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 import trio
 from attrs import define
@@ -22,7 +22,7 @@ from graft.executors.jobs.logs import LogReceiver
 from graft.executors.jobs.paths import directory_identity
 from graft.executors.jobs.records import Files, Request, decode, encode_request, progress_name
 from graft.executors.jobs.run_files import RunFiles, RunOrigin
-from graft.executors.jobs.secrets import resolve_declared, select_params, split_secrets
+from graft.executors.jobs.secrets import resolve_declared, split_secrets
 from graft.executors.jobs.shared_inputs import SharedInputs
 from graft.executors.layout import request_name
 from graft.plan import Node
@@ -89,8 +89,7 @@ class JobTransport:
         node = assignment.node
         try:
             encoded = encode_node(node)
-            narrowed = replace(assignment, lookup=partial(_look_up, assignment))
-            start = wire.make_start(0, 0, names_read(node, has_state=bool(assignment.state)), narrowed, 0.0)
+            start = wire.make_start(0, 0, names_read(node, has_state=bool(assignment.state)), assignment, 0.0)
             declared = resolve_declared(assignment, origin.variables, reads_files=not assignment.workspace.is_confined)
             start, secrets = split_secrets(start, encoded.decode(), declared)
             variables = secrets.as_variables()
@@ -212,11 +211,6 @@ class JobTransport:
 
 async def _in_thread(limiter: trio.CapacityLimiter, function: Callable[[], T]) -> T:
     return await trio.to_thread.run_sync(function, limiter=limiter, abandon_on_cancel=True)
-
-
-def _look_up(assignment: Assignment, name: str) -> Any:
-    value = assignment.lookup(name)
-    return select_params(assignment.node, value) if name == "params" else value
 
 
 def _packages_digest(run: RunFiles) -> str:

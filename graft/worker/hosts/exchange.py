@@ -57,6 +57,8 @@ class AttemptSender(Generic[A, M]):
     A subclass supplies the transport, and passes the messages that it does not handle itself to `_handle_report`.
     """
 
+    is_portable = True  # see `wire.make_start`
+
     def __init__(self, frames: wire.FrameReader[M]) -> None:
         self.attempts: dict[int, A] = {}
         self.on_settled: Callable[[A, Outcome], None] = lambda _, __: None
@@ -93,7 +95,8 @@ class AttemptSender(Generic[A, M]):
         assignment = attempt.assignment
         node = self._define_node(assignment.node, has_state=bool(assignment.state))
         self._count += 1
-        frame = self._frame(wire.make_start(self._count, node.node_id, node.inputs, assignment, deadline))
+        start = wire.make_start(self._count, node.node_id, node.inputs, assignment, deadline, self.is_portable)
+        frame = self._frame(start)
         attempt.number = self._count
         self.attempts[self._count] = attempt
         self._frames.limit = max(self._frames.limit, assignment.max_inline_bytes + wire.FRAME_MARGIN)

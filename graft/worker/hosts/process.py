@@ -97,6 +97,8 @@ class Freeze(NamedTuple):
 class HostProcess(AttemptSender[HostedAttempt, wire.HostMessage]):
     """A connection to one host. `down_reason` is set once it is unusable."""
 
+    is_portable = False
+
     def __init__(self, channel: socket.socket, process: SupervisedProcess, flows: FlowTable | None = None) -> None:
         super().__init__(wire.FrameReader(wire.FROM_HOST, wire.FRAME_MARGIN))
         self.process = process

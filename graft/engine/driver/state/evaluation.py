@@ -51,6 +51,7 @@ from graft.plan.calls import is_function
 from graft.plan.computed_limits import limits_at, parse_limit
 from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
 from graft.plan.params import limit_problems
+from graft.plan.parts import Selection
 from graft.plan.pools import key_text
 from graft.plan.python_types import ValuePath
 from graft.plan.quantities import MAX_DURATION_MS
@@ -124,6 +125,9 @@ class StartLookup(Lookup):
         if name != "params":
             raise NotKnownYet(name)
         return escape_input(decode_stored(self._params_json))
+
+    def select(self, name: str, selection: Selection) -> Any:
+        return self(name)
 
     def reused_items(self, ordinal: int) -> dict[str, Any]:
         raise NotKnownYet(ordinal)

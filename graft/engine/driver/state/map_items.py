@@ -7,7 +7,7 @@ the state, because every member needs them to apply a log entry or to name a ste
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import cached_property
 from typing import Any, Final
 
@@ -87,9 +87,14 @@ class MapItems:
         """The index of each item, by its `digest`."""
         return {self.digest(index): index for index in range(len(self))}
 
-    def item(self, index: int) -> Any:
+    @cached_property
+    def ordinals(self) -> dict[str, int]:
+        """The position of each item of a table, by its key."""
+        return {key: ordinal for ordinal, key in enumerate(self.keys or ())}
+
+    def item(self, index: int, decode: Callable[[bytes], Any] = decode_stored) -> Any:
         if not (starts := self._stored.starts):
-            return decode_stored(bytes(self._items[index]))
+            return decode(bytes(self._items[index]))
         page = bisect_right(starts, index) - 1
         return item_reference(bytes(self._items[page]), index - starts[page], self._fingerprint(index))
 

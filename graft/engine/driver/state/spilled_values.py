@@ -95,7 +95,7 @@ class LoadingPrograms:
     def _loader(self) -> InputLoader:
         total = 0
 
-        def read(sha256: str, size: int) -> bytes:
+        def charge(size: int) -> DecisionBlobs:
             nonlocal total
             total += size
             if total > MAX_EVALUATED_BYTES:
@@ -103,9 +103,12 @@ class LoadingPrograms:
                     f"an expression outside a task can read at most {render_size(MAX_EVALUATED_BYTES)} of results",
                     hint="pass the value to a task, and let that return the count, flag or list that is needed here",
                 )
-            return require_thread(self._blobs).read(sha256)
+            return require_thread(self._blobs)
 
-        return InputLoader(read, gradually=True)
+        def read(sha256: str, size: int) -> bytes:
+            return charge(size).read(sha256)
+
+        return InputLoader(read, gradually=True, owner=self.compiled, on_shared=charge)
 
 
 def require_thread(blobs: DecisionBlobs | None) -> DecisionBlobs:

@@ -33,6 +33,7 @@ from graft.ids import StepKey
 from graft.plan import Node, Param, Tree
 from graft.plan.actions import ExecAction, PythonAction, RunAction
 from graft.plan.calls import ARGUMENTS
+from graft.plan.parts import Selection
 from graft.plan.spilled import decode_stored, fingerprint
 from graft.utilities.caches import LruCache
 from graft.worker.inputs import names_read
@@ -141,11 +142,14 @@ class _SavedLookup(Lookup):
             raise AbsentValue(index)
         return super().__call__(name) if index is None or name == "params" else decode_stored(bytes(self._saved[index]))
 
+    def select(self, name: str, selection: Selection) -> Any:
+        return self(name)
+
     def encoded(self, name: str) -> bytes:
         """Return a variable as JSON, with secret params still encrypted."""
         return msgspec.json.encode(self.stored_params()[1] if name == "params" else self(name))
 
-    def stored_params(self) -> tuple[tuple[Param, ...], dict[str, Any]]:
+    def stored_params(self, selection: Selection = None) -> tuple[tuple[Param, ...], dict[str, Any]]:
         declared, params = super().stored_params()
         index = self._inputs.get("params")
         saved = decode_stored(bytes(self._saved[index])) if isinstance(index, int) else {}
