@@ -96,6 +96,15 @@ def external_executors(plan: Plan) -> dict[str, str]:
     return users
 
 
+def has_local_tasks(plan: Plan) -> bool:
+    """Return whether any task of `plan` runs on a member instead of as a job."""
+
+    def is_local(node: Node) -> bool:
+        return (node.action.is_task and not node.executor) or any(map(is_local, filter(None, (node.check, node.undo))))
+
+    return any(map(is_local, (*(node for block in plan.blocks for node in (*block.nodes, *block.finals)), *plan.hooks)))
+
+
 def _executors(node: Node) -> Iterator[str]:
     if node.executor:
         yield node.executor

@@ -43,10 +43,11 @@ class NamespacePolicy:
     user: str = ""
     environment: Mapping[str, str] = field(factory=dict, repr=False)
     executors: tuple[str, ...] = ()  # empty allows all
+    lacks_user: bool = False  # see `HostSettings.lacks_user`
 
     @property
     def runs_locally(self) -> bool:
-        return not self.executors or LOCAL in self.executors
+        return not self.lacks_user and (not self.executors or LOCAL in self.executors)
 
 
 @frozen
@@ -65,21 +66,29 @@ class HostSettings:
     lease_grace_ms: int = 500  # between lease expiry and SIGKILL
     namespaces: Mapping[str, NamespacePolicy] = field(factory=dict)
     oom_score_increase: int = 0  # added to the `oom_score_adj` that hosts inherit, and pass on to their commands
+    # Callers are authenticated, but steps could use the member's keys and store. So only `default` may run them here.
+    lacks_user: bool = False
+    masked_environment: Mapping[str, str] = field(factory=dict)  # replaces inherited variables outside `default`
 
     @property
     def is_confined(self) -> bool:
-        """True if the steps of some namespace have their own user, or a list of allowed executors."""
-        return bool(self.user or self.group or any(own.user or own.executors for own in self.namespaces.values()))
+        """True if the steps of some namespace have their own user, or may not use every executor."""
+        has_policy = any(own.user or own.executors for own in self.namespaces.values())
+        return bool(self.user or self.group or self.lacks_user or has_policy)
 
     def policy(self, namespace: str) -> NamespacePolicy:
-        return self.namespaces.get(namespace) or NamespacePolicy()
+        policy = self.namespaces.get(namespace) or NamespacePolicy()
+        if self.lacks_user and namespace != DEFAULT_NAMESPACE and policy.runs_locally:
+            return evolve(policy, lacks_user=True)
+        return policy
 
     def for_namespace(self, namespace: str) -> HostSettings:
         """Return the settings for a namespace's hosts. The passed variables are secrets of the default namespace."""
         policy = self.policy(namespace)
+        masked = {} if namespace == DEFAULT_NAMESPACE else self.masked_environment
         return evolve(
             self,
             user=policy.user or self.user,
-            environment={**self.environment, **policy.environment},
+            environment={**masked, **self.environment, **policy.environment},
             pass_environment=self.pass_environment if namespace == DEFAULT_NAMESPACE else (),
         )

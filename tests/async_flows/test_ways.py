@@ -280,6 +280,7 @@ async def test_a_call_cannot_use_an_executor_that_its_namespace_may_not(sh, tmp_
         "engine.lease": "120s",
         "executors.hpc": {"type": "detached"},
         "namespaces.team": {"executors": ["local"]},
+        "resources.worker_user": str(os.geteuid()),
     }
     plan = compile_flow(sh.flow("placed")).plan
     async with (

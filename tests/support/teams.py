@@ -1,5 +1,6 @@
 """A member in this process with mTLS, the HTTP API, and client certificates for three namespaces."""
 
+import os
 from contextlib import asynccontextmanager
 
 import httpx2
@@ -34,7 +35,8 @@ class Teams:
 @asynccontextmanager
 async def open_teams(directory, **more):
     field = Field(directory, ["a"])
-    settings = field.settings("a", ["a"], **{"web.listen": "127.0.0.1:0", "engine.lease": "60s"}, **more)
+    flags = {"web.listen": "127.0.0.1:0", "engine.lease": "60s", "resources.worker_user": str(os.geteuid())}
+    settings = field.settings("a", ["a"], **flags | more)
     async with open_member_process(
         settings, peers=list, log=field.log, audit=field.audited.append, web=open_member_web
     ):

@@ -20,7 +20,7 @@ from graft.dispatch.isolation.directories import grant_directory, prepare_data_d
 from graft.dispatch.isolation.user_blobs import UserBlobs
 from graft.dispatch.stages import Attempt, Stage, Wait
 from graft.engine.driver.blob_owners import not_owned
-from graft.errors import StorageError
+from graft.errors import StorageError, UsageError
 from graft.ids import KeyParts, StepKey
 from graft.namespaces import namespace_of
 from graft.plan import ErrorRecord
@@ -37,6 +37,14 @@ from graft.worker.settings import LOCAL
 T = TypeVar("T")
 SWEEP_SECONDS: Final = 60.0
 THREADS_PER_USER: Final = 8
+WORKER_USER_HINT: Final = (
+    "set `resources.worker_user` to a user for steps, or to the member's own if all namespaces trust each other"
+)
+
+
+def lacks_worker_user(namespace: str, subject: str) -> UsageError:
+    message = f"the namespace {namespace} has no worker user, so {subject} could read the data of all namespaces"
+    return UsageError(message, hint=WORKER_USER_HINT)
 
 
 class NamespaceUsers:
@@ -91,6 +99,12 @@ class Confinement(Stage):
         assignment = attempt.assignment
         user = self.users.user_of(assignment.run_id)
         policy = self.users.settings.policy(namespace_of(assignment.run_id))
+        if policy.lacks_user and assignment.job is None:  # Another member has accepted the plan, or a step added this.
+            refusal = lacks_worker_user(namespace_of(assignment.run_id), "this step")
+            error = ErrorRecord(
+                "executor.rejected", refusal.message, WORKER_USER_HINT, assignment.path, assignment.attempt
+            )
+            return Outcome("failed", error=error)
         if failure := _check_executor(assignment, policy.executors, user):
             return failure
         if user is not None:

@@ -35,7 +35,8 @@ _PROBE: Final = "import os, sys, graft.worker.hosts.wire; os.chdir(sys.argv[1])"
 
 async def check_worker_user(settings: Settings) -> None:
     """Raise UsageError if the worker user cannot run Graft's Python or reach the data directory."""
-    if settings.resources.worker_user and settings.resources.may_run_steps and (cause := await _probe(settings)):
+    is_switched = resolve_user(settings.resources.worker_user or None, None) is not None
+    if is_switched and settings.resources.may_run_steps and (cause := await _probe(settings)):
         hint = next(access_warnings(settings), "give `resources.worker_user` access, or choose another user")
         raise UsageError(f"cannot start worker hosts: {cause}", hint=hint)
 

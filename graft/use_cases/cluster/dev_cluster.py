@@ -197,6 +197,7 @@ async def _running(process: MemberProcess, directory: Path, plan: DevLayout) -> 
     arguments += [text for address in plan.addresses for text in ("--peer", address)]
     arguments += ["--certs", str(certs), "--set", f"service_name={NAME}", "--stop-at-eof"]
     arguments += ["--set", "resources.worker_environment=*"]  # expose secrets as `graft run` does
+    arguments += ["--set", f"resources.worker_user={os.geteuid()}"]  # all namespaces belong to the developer
     with open(log_path(process, directory), "ab") as log:  # noqa: ASYNC230 - opening does not block for long
         child = await trio.lowlevel.open_process(
             python_command("-m", "graft", *arguments),

@@ -5,11 +5,14 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager, nullcontext
 from functools import partial
+from pathlib import Path
 
 from graft.api.membership import ClusterStatus, MemberView, RegionReport
 from graft.api.operations import Operation, operation_name
 from graft.api.protocol import Service
 from graft.client import Client
+from graft.dispatch.isolation.confinement import NamespaceUsers
+from graft.member.server.configuration import host_settings
 from graft.member.server.web import WebHost
 from graft.namespaces import DEFAULT_NAMESPACE, stored_name
 from graft.service.local import LocalService
@@ -34,7 +37,8 @@ class MemberBackend:
     def __init__(self, host: WebHost, peers: Client) -> None:
         self._host, self._peers = host, peers
         self.namespaces = list(host.settings.namespaces)
-        self.reads_files = not host.settings.resources.worker_user
+        data = Path(host.settings.storage.directory)
+        self.reads_files = not NamespaceUsers(host_settings(host.settings, data), data).all
 
     @asynccontextmanager
     async def writing(self, caller: Caller) -> AsyncIterator[Service]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import grp
 import os
 import pwd
+import re
 from collections.abc import Mapping, Sequence
 from fnmatch import fnmatchcase
 from pathlib import Path
@@ -21,6 +22,7 @@ from graft.platform.privileges import command_as, missing_capabilities
 from graft.worker.cache.values import IGNORE_VARIABLE
 from graft.worker.failures import YIELD_VARIABLE
 
+PROXIES = ("HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "http_proxy", "https_proxy", "all_proxy")
 ALLOWED = (
     "PATH",
     "HOME",
@@ -36,8 +38,8 @@ ALLOWED = (
     "VIRTUAL_ENV",
     "SSL_CERT_FILE",
     "SSL_CERT_DIR",
-    *("HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "NO_PROXY"),
-    *("http_proxy", "https_proxy", "all_proxy", "no_proxy"),
+    *PROXIES,
+    *("NO_PROXY", "no_proxy"),
 )
 MAX_UID = 2**31 - 1
 DENIED = ("GRAFT_*",)  # the member's own settings
@@ -76,10 +78,12 @@ def resolve_user(user: str | None, group: str | None) -> HostUser | None:
         target = describe_user(user, group)
     except KeyError as error:
         raise UsageError(f"worker hosts cannot be started: {error.args[0]}") from None
-    if not (missing := missing_capabilities()):
-        return target
-    if (target.uid, target.gid) == (os.geteuid(), os.getegid()):
+    missing = missing_capabilities()
+    is_own = target.uid == os.geteuid() and (group is None or target.gid == os.getegid())
+    if is_own and (missing or target.uid == 0):  # Otherwise the switch drops the member's capabilities.
         return None
+    if not missing:
+        return target
     raise UsageError(
         f"worker hosts cannot run as {target.variables['USER']} ({target.uid}:{target.gid}): "
         f"the member lacks {', '.join(f'CAP_{name}' for name in missing)}",
@@ -124,6 +128,12 @@ def host_environment(
     if identity is not None:
         inherited |= identity.variables
     return with_graft_on_path({**inherited, **configured})
+
+
+def proxies_without_passwords(variables: Mapping[str, str]) -> dict[str, str]:
+    """Return the proxy variables that have a password, without their credentials. The scheme is optional."""
+    matches = {name: re.fullmatch(r"(\w+://)?+[^:]*:.*@(.*)", variables.get(name, "")) for name in PROXIES}
+    return {name: match.expand(r"\1\2") for name, match in matches.items() if match}
 
 
 def with_graft_on_path(variables: Mapping[str, str]) -> dict[bytes, bytes]:

@@ -1,5 +1,6 @@
 """A client that cannot reach the members' advertised addresses, as behind a Service or a forwarded port."""
 
+import os
 from contextlib import aclosing, asynccontextmanager
 
 import pytest
@@ -47,7 +48,7 @@ def field(tmp_path, monkeypatch):
 async def published(field):
     """Start the members, each with room for one step, and yield the addresses of their forwarded ports."""
     async with (
-        field.together("ab", **{"resources.total": 1}),
+        field.together("ab", **{"resources.total": 1, "resources.worker_user": str(os.geteuid())}),
         open_proxy(field.address["a"]) as a,
         open_proxy(field.address["b"]) as b,
     ):

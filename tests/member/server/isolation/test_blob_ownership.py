@@ -52,7 +52,7 @@ async def test_ownership_survives_the_loss_of_the_member_that_stored_the_file(tm
     (flow := tmp_path / "flow").mkdir()
     (flow / "flow.toml").write_text("[nodes.a]\nrun = 'printf private > x'\nartifacts = ['x']")
     field = Field(tmp_path, "abc")
-    async with field.together("abc", **{"engine.lease": "120s"}):
+    async with field.together("abc", **{"engine.lease": "120s", "resources.worker_user": str(os.geteuid())}):
         async with field.client(namespace="team") as team:
             view = await team.wait(await team.start(compile_file(flow / "flow.toml").plan, bundle=flow))
         field.scopes[lost := view.steps[0].member].cancel()

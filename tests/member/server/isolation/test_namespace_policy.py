@@ -30,6 +30,7 @@ async def test_a_namespace_gets_only_its_secrets_and_executors(tmp_path, monkeyp
     monkeypatch.setenv("OLD", "old")
     settings = {
         "engine.lease": "120s",
+        "resources.worker_user": str(os.geteuid()),
         "resources.worker_environment": ["OLD"],
         "executors.hpc": {"type": "detached", "pass_environment": ["OLD", "OWN"]},
         "namespaces.default.environment.OWN": "d",
