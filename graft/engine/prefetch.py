@@ -86,7 +86,7 @@ def _missing_ids(s: State, keys: Iterable[bytes]) -> list[Want]:
 
 
 def _missing_plans(s: State, plans: Iterable[str]) -> list[Want]:
-    return [Want("plan", plan) for plan in plans if plan not in s.plans]
+    return [Want("plan", plan) for plan in plans if plan and plan not in s.plans]
 
 
 def _outcome_loads(s: State, command: AttemptSettled) -> list[Want]:
