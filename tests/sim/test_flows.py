@@ -208,6 +208,24 @@ def test_members_with_different_states_are_found(tmp_path: Path, monkeypatch: py
     assert "diverged after entry" in finding.text
 
 
+def test_states_are_hashed_rarely_but_compared_at_the_end(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    sim = written(tmp_path, "[nodes.a]\nrun = 'a'\nrepeat = { until = 'index == 80', max = 100 }\n[sim]\nmembers = 3")
+    trial = sim.baseline.trial
+    hashed = []
+
+    def state_hash(engine):
+        hashed.append(engine.applied)
+        return id(engine) if engine.applied == last else 0
+
+    monkeypatch.setattr("graft.engine.engine.Engine.state_hash", state_hash)
+    last = None
+    assert not sim.replay(trial).findings
+    last = max(hashed)
+    assert len([index for index in set(hashed) if index > 64]) < 12 < last - 128
+    (finding,) = sim.replay(trial).findings
+    assert f"diverged after entry {last}" in finding.text
+
+
 def _levels() -> dict[str, int]:
     logs = logging.root.manager.loggerDict
     return {name: log.level for name, log in logs.items() if isinstance(log, logging.Logger)}
