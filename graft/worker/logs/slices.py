@@ -20,7 +20,16 @@ from typing import Final
 
 from attrs import evolve
 
-from graft.api.inspection import END_OF_LOG, MAX_LOG_FILES, LocatedLine, LogPosition, LogQuery, LogSlice, take_page
+from graft.api.inspection import (
+    END_OF_LOG,
+    MAX_LINE,
+    MAX_LOG_FILES,
+    LocatedLine,
+    LogPosition,
+    LogQuery,
+    LogSlice,
+    take_page,
+)
 from graft.api.logs import has_level, without_escapes
 from graft.api.runs import is_in_step
 from graft.interfaces import BlobStore
@@ -28,7 +37,6 @@ from graft.worker.logs.archive import LogChunk, Segment, archived_files
 from graft.worker.logs.store import BLOCK_BYTES, LogStore, open_log, parse_line, safe_name, text_size
 
 SEARCH_BLOCK_BYTES: Final = 256 << 10
-MAX_LINE: Final = 32 << 10  # characters; the rest of a line is available only in the complete log
 HEAD_BYTES: Final = 26  # the time and the attempt of the first line
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import heapq
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from itertools import islice
 from operator import attrgetter
 from typing import Annotated, Any, Final
@@ -14,6 +14,7 @@ from attrs import astuple
 
 from graft.api.inspection import (
     END_OF_LOG,
+    MAX_LINE,
     MAX_LOG_FILES,
     MAX_PAGE,
     LocatedLine,
@@ -22,7 +23,7 @@ from graft.api.inspection import (
     LogSlice,
     take_page,
 )
-from graft.api.logs import ReplayFilter
+from graft.api.logs import LogLine, ReplayFilter
 from graft.api.protocol import RunReader
 from graft.errors import UsageError
 from graft.use_cases.analysis.inspection.records import LogMatch, LogMatches, LogPage
@@ -91,6 +92,29 @@ async def read_log_page(
         size=sum(sizes.values()),
         warnings=_warnings(slices),
     )
+
+
+async def read_last_lines(
+    reader: RunReader, run_id: str, path: str, count: int, matches: Callable[[LogLine], bool]
+) -> list[LogLine] | None:
+    """Read backwards to the last `count` matching lines. Return None if pages would omit or shorten any of them."""
+    found: list[LogLine] = []
+    offsets: dict[str, int] = {}
+    replays = ReplayFilter()
+    limit = count
+    while len(found) < count:
+        slices = await reader.log_slices(LogQuery(run_id, path, offsets, END_OF_LOG, reverse=True, limit=limit))
+        newest_first = heapq.merge(*(part.lines for part in slices[::-1]), key=attrgetter("line.time"), reverse=True)
+        page, has_more = take_page(newest_first, limit)
+        if _warnings(slices) or any(located.end - located.start > MAX_LINE for located in page):
+            return None
+        found += (located.line for located in page if replays.is_new(located.line) and matches(located.line))
+        if not (has_more or any(part.has_more for part in slices)):
+            break
+        offsets = {file: offset for part in slices for file, offset in part.offsets.items()}
+        offsets |= {located.file: located.start for located in page}
+        limit = MAX_PAGE
+    return found[:count][::-1]
 
 
 async def search_logs(
