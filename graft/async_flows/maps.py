@@ -37,6 +37,7 @@ class Map(FlowAwaitable):
         return self
 
     async def _run(self) -> Any:
+        self._loop.check_room_for_map(len(self._steps))
         results = dict.fromkeys(self._steps)
         errors: list[BaseException] = []
         remaining = iter(self._steps.items())

@@ -44,6 +44,10 @@ class Services(Protocol):
     def payloads(self) -> BlobPayloads | None:
         """The store for values that are kept outside the history. A simulation has none."""
 
+    @property
+    def refuses_large_maps(self) -> bool:
+        """True if the run is strict (`Meta.is_strict`), and no other flow in it has called this one."""
+
     def new_seed(self) -> int:
         """Return the random seed for a history that has none yet."""
 

@@ -260,6 +260,20 @@ class StepLoop(FlowLoop):
         call.record = self._describe(call, task)
         self.calls.add(call)
 
+    def check_room_for_map(self, count: int) -> None:
+        """Refuse a map whose items would pass the history's limit, unless something may end it before they do.
+
+        That may be a deadline, another branch of the flow, or a flow that has called this one.
+        """
+        if self.call_count + count <= MAX_CALLS or self.is_draining or not self.services.refuses_large_maps:
+            return
+        has_timer = self._timers or not all(timer.handle.cancelled() for timer in self._new_timers)
+        if len(self.tasks) == 1 and not has_timer:
+            self.refuse(
+                f"`.map()` has {count:,} items, but the flow can make only {MAX_CALLS - self.call_count:,} more calls",
+                "give each call a batch of items, map over them in a DAG, or call `graft.restart()` between parts",
+            )
+
     def _describe(self, call: PendingCall, task: Task | None) -> Call:
         """Return the record of a call that starts now. Its template is compiled only if it has to be reported."""
         sleep_ms = 0
