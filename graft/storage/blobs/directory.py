@@ -21,7 +21,7 @@ import shutil
 import tempfile
 import threading
 import time
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import cached_property, partial
 from pathlib import Path
@@ -30,6 +30,7 @@ from typing import TYPE_CHECKING, BinaryIO, Final
 from graft.errors import StorageError, StoreCorrupt, StoreFull
 from graft.interfaces import Blob
 from graft.plan.artifacts import HASH
+from graft.platform import LINUX
 from graft.platform.disks import clone_file, sync_data, sync_file
 from graft.platform.files import DISK_FULL_ERRNOS, sync_directory
 from graft.security.keys.file_keys import file_key
@@ -42,6 +43,7 @@ FIXED_MTIME_NS: Final = 315_619_200 * 10**9  # 1980-01-02, the earliest day that
 TEMP_PREFIX: Final = ".new-"
 OVERLAP_BYTES: Final = 2 << 20  # from this size, a chunk is hashed in another thread while it is written
 EARLY_SYNC_BYTES: Final = 16 << 20  # from this size, it is also synced meanwhile, since hashing takes longer
+MIN_BATCH_FILES: Final = 16  # A batch syncs the file system, so it also waits for the writes of other programs.
 LOCK: Final = ".lock"
 COPIES_DIRECTORY: Final = "handed"
 FREE_SPACE_HINT: Final = "free some space and try again; `graft prune` removes old runs and their artifacts"
@@ -67,6 +69,30 @@ class BlobDirectory:
             for chunk in pieces:
                 writer.write(chunk)
             return writer.commit(sha256)
+
+    def put_all(self, files: Collection[tuple[str, Iterable[bytes]]]) -> None:
+        """Store the contents of some hashes, in order, like `put`. Many share two syncs, instead of taking two each."""
+        if len(files) < MIN_BATCH_FILES or not LINUX:
+            for sha256, chunks in files:
+                self.put(chunks, sha256)
+            return
+        from graft.platform.file_sync import sync_file_system
+
+        batch: dict[str, str] = {}
+        try:
+            for sha256, chunks in files:
+                with closing(self.create()) as writer:
+                    for chunk in chunks:
+                        writer.write(chunk)
+                    writer.commit(sha256, batch)
+            with self._translate_errors():
+                sync_file_system(self.directory)
+                self._publish(batch)
+        except BaseException:
+            for name in batch:
+                with suppress(OSError):
+                    os.unlink(name)
+            raise
 
     def create(self) -> BlobWriter:
         """Start a blob. The caller must commit or close the writer."""
@@ -100,16 +126,19 @@ class BlobDirectory:
                     if self.put(iter(partial(file.read, BLOB_CHUNK_BYTES), b"")).sha256 != entry.name:
                         os.unlink(entry.path)
 
-    def _finish(self, descriptor: int, name: str, sha256: str) -> None:
-        """Make a file read-only, sync it and rename it to its hash, replacing any existing, possibly corrupt, copy."""
+    def _mark_as_blob(self, descriptor: int) -> None:
+        """Give a file the owner, mode and time of a blob."""
         owner = os.stat(self.directory)
         if os.geteuid() == 0 and owner.st_uid != 0:  # steps run as that user and can touch only their own files
             os.fchown(descriptor, owner.st_uid, owner.st_gid)
         os.fchmod(descriptor, 0o444)
         os.utime(descriptor, ns=(FIXED_MTIME_NS, FIXED_MTIME_NS))
-        sync_file(descriptor)
+
+    def _publish(self, hashes: Mapping[str, str]) -> None:
+        """Rename synced files to their hashes, replacing any existing, possibly corrupt, copies."""
         with self._locked(fcntl.LOCK_SH):
-            os.rename(name, self.directory / sha256)
+            for name, sha256 in hashes.items():
+                os.rename(name, self.directory / sha256)
         sync_directory(self.directory)
 
     def has(self, sha256: str) -> bool:
@@ -270,13 +299,21 @@ class BlobWriter:
         self._size += len(chunk)
         return len(chunk)
 
-    def commit(self, sha256: str = "") -> Blob:
-        """Store the blob durably and close the writer. Raises StoreCorrupt if `sha256` is given and does not match."""
+    def commit(self, sha256: str = "", batch: dict[str, str] | None = None) -> Blob:
+        """Store the blob durably and close the writer. Raises StoreCorrupt if `sha256` is given and does not match.
+
+        With `batch`, only add the file's temporary name and its hash to that.
+        """
         with closing(self), self._blobs._translate_errors():
             check_content(self._digest.hexdigest(), sha256)
             if self._encryptor is not None:
                 _write(self._descriptor, self._encryptor.finish())
-            self._blobs._finish(self._descriptor, self._name, self._digest.hexdigest())
+            self._blobs._mark_as_blob(self._descriptor)
+            if batch is None:
+                sync_file(self._descriptor)
+                self._blobs._publish({self._name: self._digest.hexdigest()})
+            else:
+                batch[self._name] = self._digest.hexdigest()
             self._name = ""
         return Blob(self._digest.hexdigest(), self._size)
 
