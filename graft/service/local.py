@@ -380,6 +380,12 @@ class LocalService(StateReader):
         """See `graft.service.triggers.webhooks.deliver`. Await `read_barrier` first."""
         return await self._runs.deliver_webhook(delivery)
 
+    def refuse_webhook(self, flow: str, trigger: str, reason: str) -> None:
+        self._runs.deliveries.refuse(f"{flow}:{trigger}", reason)
+
+    def namespaces(self) -> set[str]:
+        return self._runs.namespaces()
+
     async def send_values(self, directory: Path | dict[str, bytes]) -> None:
         await self.bundles.copy_values(open_blobs(directory))
 

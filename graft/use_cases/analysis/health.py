@@ -11,7 +11,7 @@ from typing import Final, Literal
 
 from attrs import Factory, define, frozen
 
-from graft.api.deployments import MAX_BACKFILL_BATCH, DeploymentSummary, ScheduleView
+from graft.api.deployments import MAX_BACKFILL_BATCH, AppView, DeploymentSummary, ScheduleView
 from graft.api.protocol import RunReader
 from graft.api.resources import QueueView
 from graft.api.run_query import FAILING, RunQuery
@@ -19,6 +19,8 @@ from graft.api.runs import RunSummary
 from graft.engine.driver.state.reason_formatting import plain_reason
 from graft.errors import UnknownFlow
 from graft.formatting import counted, duration
+from graft.plan.apps import start_worker_hint
+from graft.plan.named_queues import serve_queues_hint
 
 GRACE_MS: Final = 60_000  # a shorter delay is never late
 SLOW_FACTOR: Final = 2
@@ -124,6 +126,15 @@ async def broken_triggers(reader: RunReader) -> list[BrokenTrigger]:
     return broken
 
 
+def describe_missing_workers(app: AppView) -> str:
+    """Return how many steps of an app wait for a worker and what to start, or "" if none does."""
+    steps = sum(release.steps_without_worker for release in app.releases)
+    queues = sorted({queue for release in app.releases for queue in release.queues_without_worker})
+    has_workers = any(release.max_steps for release in app.releases)
+    hint = serve_queues_hint(app.name, queues) if queues and has_workers else start_worker_hint(app.name)
+    return f"{app.name} has {counted(steps, 'step')} without a worker: {hint}" if steps else ""
+
+
 def slow_runs(live: Iterable[RunSummary], recent: Iterable[RunSummary], now: int) -> Iterator[LateItem]:
     """Yield the running runs that are much slower than the median of their flow's recent successes."""
     usual_ms = {
@@ -158,12 +169,13 @@ def late_schedules(schedules: Iterable[ScheduleView], now: int) -> Iterator[Late
 
 @define
 class KnownFlow:
-    """A flow with its `latest_runs`."""
+    """A flow with its `latest_runs`. `last_run` is the newest run, which may be the backfill of an earlier time."""
 
     name: str
     deployment: DeploymentSummary | None = None
     schedules: list[ScheduleView] = Factory(list)
     runs: list[RunSummary] = Factory(list)
+    last_run: RunSummary | None = None
 
     @property
     def next_at(self) -> int | None:
@@ -177,6 +189,7 @@ async def known_flows(reader: RunReader, after: str, limit: int) -> list[KnownFl
         flows.setdefault(run.name, KnownFlow(run.name)).runs.append(run)
     page = [flows[name] for name in sorted(flows) if name > after][:limit]
     for flow in page:
+        flow.last_run = next(iter(flow.runs or await _newest_runs(reader, flow.name, 1)), None)
         is_complete = len(runs) < SCANNED_RUNS or _includes_latest(flow.runs, RECENT_RUNS)
         flow.runs = (
             _latest_first(flow.runs)[:RECENT_RUNS] if is_complete else await latest_runs(reader, flow.name, RECENT_RUNS)
@@ -188,6 +201,7 @@ async def known_flow(reader: RunReader, name: str) -> KnownFlow:
     """Return a flow, or raise UnknownFlow."""
     flow = (await _registered_flows(reader)).get(name, KnownFlow(name))
     flow.runs = await latest_runs(reader, name, RECENT_RUNS)
+    flow.last_run = next(iter(await _newest_runs(reader, name, 1)), None)
     if not (flow.deployment or flow.schedules or flow.runs):
         raise UnknownFlow(f"there is no flow {name[:80]}")
     return flow

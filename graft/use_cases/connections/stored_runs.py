@@ -19,14 +19,14 @@ from graft.platform import LINUX
 from graft.platform.wall_clock import now_ms
 from graft.service.reader import StateReader
 from graft.storage.lock import LOCK, read_lock_owner
-from graft.use_cases.connections.data_directory import has_owner, has_scheduler, stopped_at
+from graft.use_cases.connections.data_directory import has_owner, has_scheduler, is_served, stopped_at
 from graft.worker.processes.open_files import raise_file_limit
 
 if TYPE_CHECKING:
     from graft.api.deployments import AppView, DeploymentView, ScheduleView, WorkerView
     from graft.api.inspection import LogQuery, LogSlice
     from graft.api.logs import LogLine
-    from graft.api.resources import NamedQueueView
+    from graft.api.resources import NamedQueueView, QueueView
     from graft.api.runs import ArtifactView, EventView, StepProgress
     from graft.client import Client
     from graft.engine.records import Run
@@ -35,6 +35,8 @@ if TYPE_CHECKING:
 
 POLL_SECONDS: Final = 0.2
 OWNER_TIMEOUT_SECONDS: Final = 2.0
+NO_SCHEDULER: Final = "no scheduler is running; `graft deploy FLOW --detach` or `graft serve` starts one"
+NO_LISTENER: Final = "nothing receives its deliveries; that needs `graft serve` with `web.listen`"
 
 
 class StoredRuns(StateReader):
@@ -69,6 +71,12 @@ class StoredRuns(StateReader):
         apps = await super().apps()
         return apps if stopped_at is None else [_without_workers(app, stopped_at) for app in apps]
 
+    async def queues(self) -> Sequence[QueueView]:
+        queues = await super().queues()
+        if self._stopped_at() is None:
+            return queues
+        return [evolve(queue, running=0, waiting=queue.waiting + queue.running) for queue in queues]
+
     async def named_queues(self) -> Sequence[NamedQueueView]:
         queues = await super().named_queues()
         return queues if self._stopped_at() is None else [evolve(queue, running=0) for queue in queues]
@@ -82,6 +90,14 @@ class StoredRuns(StateReader):
     async def schedules(self) -> Sequence[ScheduleView]:
         is_running = has_scheduler(self._data)
         return [evolve(schedule, has_scheduler=is_running) for schedule in await super().schedules()]
+
+    async def deployment(self, name: str, version: int = 0) -> DeploymentView:
+        deployment = await super().deployment(name, version)
+        triggers = (
+            evolve(trigger, problem=trigger.problem or _missing_process(self._data, trigger.kind))
+            for trigger in deployment.triggers
+        )
+        return evolve(deployment, triggers=tuple(triggers))
 
     async def file(self, sha256: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
         from graft.storage.blobs import BlobDirectory
@@ -202,6 +218,13 @@ class StoredRuns(StateReader):
         time.sleep(POLL_SECONDS)  # noqa: ASYNC251 - there is no event loop
 
 
+def _missing_process(data: str, kind: str) -> str:
+    """Return why the directory's owner, if there is one, fires no trigger of a kind, or else ""."""
+    if kind == "webhook":
+        return "" if is_served(data) else NO_LISTENER
+    return "" if has_scheduler(data) else NO_SCHEDULER
+
+
 def _without_workers(app: AppView, stopped_at: int) -> AppView:
     """Correct an app for the exit of the owner, which cannot record that its workers are no longer connected."""
     releases = tuple(evolve(release, max_steps=0, running_steps=0) for release in app.releases)
@@ -241,7 +264,10 @@ async def query_deliveries(data: str, namespace: str, stored: DeploymentView) ->
             live = await owner.deployment(stored.summary.name)
     except GraftError:
         return stored
-    return evolve(stored, triggers=live.triggers) if live.summary == stored.summary else stored
+    if live.summary != stored.summary:
+        return stored
+    pairs = zip(stored.triggers, live.triggers, strict=True)
+    return evolve(stored, triggers=tuple(evolve(new, problem=new.problem or old.problem) for old, new in pairs))
 
 
 async def query_workers(data: str, namespace: str) -> Sequence[WorkerView]:

@@ -36,9 +36,12 @@ class MemberBackend:
 
     def __init__(self, host: WebHost, peers: Client) -> None:
         self._host, self._peers = host, peers
-        self.namespaces = list(host.settings.namespaces)
         data = Path(host.settings.storage.directory)
         self.reads_files = not NamespaceUsers(host_settings(host.settings, data), data).all
+
+    @property
+    def namespaces(self) -> Sequence[str]:
+        return [*self._host.settings.namespaces, *self._host.service.namespaces()]
 
     @asynccontextmanager
     async def writing(self, caller: Caller) -> AsyncIterator[Service]:

@@ -73,6 +73,7 @@ class Overview:
         failing: The flows and hooks with failing runs, however old. `GET /runs?where=failing&hooks=true` lists those.
         waiting: The items of the inbox, which has at most 1000.
         parked: The runs that their code cannot continue.
+        interrupted: The runs whose process has exited, so that they need a resume.
         needs_input: The part of `waiting` that is not in `parked`, `no_worker` or `broken_triggers`.
         is_clear: True if nothing is failing, parked, broken, waiting, interrupted or late.
         running: The unfinished runs that are neither queued nor blocked.
@@ -99,6 +100,8 @@ class Overview:
     no_worker_count: int
     needs_input: list[InboxItem]
     needs_input_count: int
+    interrupted: list[RunRow]
+    interrupted_count: int
     is_clear: bool
 
 
@@ -139,7 +142,7 @@ async def _live_runs(reader: RunReader, queues: Sequence[QueueView]) -> list[Run
     selections = (
         (IS_ACTIVE, SCANNED_RUNS),
         (IS_PARKED, MAX_ROWS),
-        (comparison("paused", "==", INTERRUPTED), 1),
+        (comparison("paused", "==", INTERRUPTED), MAX_ROWS),
         (None, MAX_LIVE_RUNS),
     )
     for where, limit in selections:
@@ -172,7 +175,7 @@ async def get_overview(
         key=lambda item: item.since,
     )
     upcoming = sorted((view for view in schedules if view.next_at), key=lambda view: view.next_at or 0)
-    is_interrupted = any(run.is_interrupted for run in live)
+    interrupted = [run for run in live if run.is_interrupted]
     return Overview(
         failing=[_failing_flow(runs) for runs in failures[:MAX_ROWS]],
         failing_count=len(failures),
@@ -193,7 +196,9 @@ async def get_overview(
         no_worker_count=len(unserved),
         needs_input=needs_input[:MAX_ROWS],
         needs_input_count=len(needs_input),
-        is_clear=not any((failures, parked, broken, waiting, is_interrupted, late)),
+        interrupted=[run_row(run) for run in interrupted[:MAX_ROWS]],
+        interrupted_count=len(interrupted),
+        is_clear=not any((failures, parked, broken, waiting, interrupted, late)),
     )
 
 
