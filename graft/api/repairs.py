@@ -1,4 +1,4 @@
-"""What every front end of a repair shares: the options of the check for stale steps, and confirmations.
+"""The options of the check for stale steps, and confirmations. Every front end of a repair uses them.
 
 The check itself is `graft.use_cases.analysis.stale_steps`, which most callers never need to import.
 """

@@ -40,7 +40,7 @@ class Databases(Protocol):
 
 
 class Rehearsal:
-    """What one coroutine may change, and whether it has tried to change anything else."""
+    """The changes that one coroutine may make, and whether it has attempted any other."""
 
     def __init__(self, databases: Databases) -> None:
         self.databases = databases

@@ -20,7 +20,7 @@ from graft.errors import BudgetExceeded, ExpressionError
 MAX_VALUE_DEPTH = 100
 
 Strictness = Literal["strict", "allows_null", "lenient"]
-"""Which misleading values an evaluation refuses.
+"""The misleading values that an evaluation refuses.
 
 `strict` refuses null in a string, text such as "false" in a truth test, and the comparison of a number with text that
 spells one. `allows_null` permits the first, for messages and cleanup. `lenient` permits all, for searches and for runs

@@ -27,7 +27,7 @@ def expiry_of(wait: int) -> int:
 
 
 class Blockers(NamedTuple):
-    """What has reached a node from upstream. Each field is sorted."""
+    """The upstream outcomes that have reached a node. Each field is sorted."""
 
     direct: tuple[int, ...] = ()  # of its own dependencies, which no handler lifts for this node
     inherited: tuple[int, ...] = ()  # those that have got one of its dependencies skipped

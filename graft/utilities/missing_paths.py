@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final, Literal
 
 Lack = Literal["file", "tool", "conflict", "unlisted"]
-"""What is wrong with a path, and with all that is below it.
+"""The problem with a path, and with everything below it.
 
 file
     It is absent or outdated. Overwriting it makes up for that.

@@ -45,7 +45,7 @@ class _Work(NamedTuple):
 
     @property
     def subject(self) -> tuple[str, bytes]:
-        """What it shares with the runs that do the same work."""
+        """The key that it shares with the runs that do the same work."""
         return self.terms[0], self.params
 
     def follows(self, other: _Work) -> bool:

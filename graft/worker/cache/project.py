@@ -158,7 +158,7 @@ def _digest_repository(root: str) -> bytes:
 
 
 class _Writes(msgspec.Struct, array_like=True):
-    """What the executions of a node before `run` have shown about the files that its flow writes."""
+    """The evidence, from a node's executions before `run`, about the files that its flow writes."""
 
     run: str = ""
     # By name or by `_pattern_of` it. Creating a file, or rewriting it with the same content, makes it `TRUSTED` at
