@@ -7,6 +7,7 @@ import subprocess
 import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from hashlib import sha256
 from pathlib import Path
 
 import msgspec
@@ -23,6 +24,7 @@ from graft.errors import StorageError, StoreCorrupt, UsageError
 from graft.interfaces import Blob
 from graft.member.embedded.engine import Embedded
 from graft.plan import Plan
+from graft.platform import LINUX
 from graft.service.bundles import Bundles
 from graft.storage.blobs import BlobDirectory
 from graft.transport.proto import graft_pb2 as pb
@@ -169,6 +171,37 @@ async def test_a_fresh_upload_survives_garbage_collection(tmp_path: Path, flow: 
         assert (await client.wait(await client.start(plan, base=sent.base))).status == "succeeded"
 
 
+@pytest.mark.skipif(not LINUX, reason="only Linux can sync a file system")
+@pytest.mark.parametrize("is_uploaded", [True, False])
+async def test_many_files_share_their_syncs(tmp_path: Path, flow: Path, monkeypatch, is_uploaded: bool) -> None:
+    hashes = {sha256(b"%d" % number).hexdigest() for number in range(40)}
+    for number in range(40):
+        (flow / f"data/{number}.txt").write_text(str(number))
+    stored = tmp_path / "data/files"
+    plan = plan_in(flow)
+    syncs = []  # each with the number of files that had their names by then
+
+    def record(kind: str):
+        return lambda _: syncs.append((kind, len(hashes.intersection(os.listdir(stored)))))
+
+    async with opened(tmp_path) as (engine, client):
+        monkeypatch.setattr("graft.storage.blobs.directory.sync_file", record("file"))
+        monkeypatch.setattr("graft.storage.blobs.directory.sync_directory", record("directory"))
+        monkeypatch.setattr("graft.platform.file_sync.sync_file_system", record("all"))
+        if is_uploaded:
+            await client.send_bundle(plan, flow)
+        else:
+            await Bundles(engine).copy_files(bundle_contents.collect_files(flow, plan))
+    assert syncs == [("all", 0), ("directory", 40), ("file", 40), ("directory", 40)], "the last two store the manifest"
+
+
+def test_a_failed_batch_leaves_no_files(tmp_path: Path) -> None:
+    files = [(sha256(b"%d" % number).hexdigest(), [b"%d" % number]) for number in range(20)]
+    with pytest.raises(StoreCorrupt):
+        BlobDirectory(tmp_path).put_all([*files, ("0f" * 32, [b"changed"])])
+    assert not [name for name in os.listdir(tmp_path) if name.startswith(".new-")]
+
+
 async def test_a_slow_upload_does_not_block_others(tmp_path: Path) -> None:
     async def stalled() -> AsyncIterator[pb.BundlePiece]:
         await trio.sleep_forever()
@@ -177,7 +210,7 @@ async def test_a_slow_upload_does_not_block_others(tmp_path: Path) -> None:
     async with opened(tmp_path) as (engine, client), trio.open_nursery() as nursery:
         bundles = Bundles(engine)
         for _ in range(100):
-            nursery.start_soon(bundles.receive, BundledFile("a", 1, "0f" * 32), stalled())
+            nursery.start_soon(bundles.receive, [BundledFile("a", 1, "0f" * 32)], stalled())
         await trio.testing.wait_all_tasks_blocked(0.1)
         with trio.fail_after(60):
             await client.status()
