@@ -34,6 +34,7 @@ class TokenView:
         created_at: Unix time in milliseconds, like `expires_at`.
         created_by: The user who created an API token.
         is_session: True for a browser session.
+        is_suspended: True from a restore until an operator resumes it.
     """
 
     id: str
@@ -43,6 +44,7 @@ class TokenView:
     expires_at: int
     created_by: str = ""
     is_session: bool = False
+    is_suspended: bool = False
 
 
 @frozen

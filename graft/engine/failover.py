@@ -28,7 +28,7 @@ from graft.engine.commands import (
 from graft.engine.operations import answers, key_choice, pause
 from graft.engine.operations.review import pause_suspect_saga
 from graft.engine.records import NONE, Failover, Run
-from graft.engine.registries import schedules
+from graft.engine.registries import schedules, tokens
 from graft.engine.replay_rules import KEY_CHOICE_RULES, SUSPENDED_TIMEOUT_RULES
 from graft.engine.state import Section, State
 from graft.plan.calls import NEW_KEYS, OLD_KEYS
@@ -76,6 +76,8 @@ def _record_failover(s: State, command: ForceFailover, shelved: list[int]) -> No
     for _, trigger in sorted(s.triggers.items()):
         s.edit(trigger)
         trigger.problem = suspects.PAUSED
+    if command.is_restore:
+        tokens.suspend(s)
 
 
 def _suspect_run(s: State, run: int, command: ForceFailover) -> None:

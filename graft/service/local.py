@@ -501,6 +501,10 @@ class LocalService(StateReader):
         runs = await self._current_runs()
         await runs.token_operations.revoke(ids, self._user, self._token_scope)
 
+    async def resume_tokens(self, ids: Sequence[str]) -> None:
+        runs = await self._current_runs()
+        await runs.token_operations.resume(ids, self._user, self._token_scope)
+
     async def save_receipt(self, key: str, receipt: Receipt, *, release: bool = False) -> Receipt:
         return await self._runs.receipts.save(key, receipt, release=release, by=self._user, namespace=self.namespace)
 

@@ -36,9 +36,9 @@ class TokenOperations:
         self._host, self._now = host, now
 
     def find(self, id: str) -> TokenView | None:
-        """Return the token or session with this hash, unless it has expired or was revoked."""
+        """Return the token or session with this hash, unless it is expired, revoked or suspended."""
         token = self._host.view.token(id)
-        return token_view(token) if token is not None and token.expires_at > self._now() else None
+        return None if token is None or token.is_suspended or token.expires_at <= self._now() else token_view(token)
 
     async def create(
         self, id: str, name: str, roles: Collection[str], lifetime_seconds: float, by: str, scope: str | None = None
@@ -62,7 +62,7 @@ class TokenOperations:
     def _confine(self, id: str, roles: Collection[str], scope: str) -> list[str]:
         """Return the grants for a new token of a namespace, or raise an error if it may not be created."""
         grants = [role if "@" in role else grant_in(scope, role) for role in roles]
-        existing = self.find(id)
+        existing = self._host.view.token(id)
         if not are_within([*grants, *(existing.roles if existing else ())], scope):
             raise Denied(f"a token of the namespace {scope} cannot have roles outside it", reason="role")
         tokens = (token for token in self._host.engine.state.tokens.values() if are_within(token.roles, scope))
@@ -106,6 +106,14 @@ class TokenOperations:
             await self._host.submitter.request(RevokeTokens(tuple(tokens), **self._host.stamp()))
         for token in tokens.values():
             self._audit("revoked", token, by)
+
+    async def resume(self, ids: Sequence[str], by: str, scope: str | None = None) -> None:
+        for id in ids:
+            token = self._host.view.token(id)
+            if token is not None and token.is_suspended and are_within(token.roles, scope):
+                times = token.created_at, token.expires_at
+                command = AddToken(id, token.user, token.roles, *times, parent=id, **self._host.stamp())
+                self._audit("resumed", await self._add(command), by)
 
     def _audit(self, action: str, token: TokenView, by: str) -> None:
         kind = "session" if token.is_session else "token"

@@ -64,7 +64,9 @@ STANDARD_METHODS: Final = ("Health/Check", "Health/Watch", "ServerReflection/Ser
 """Standard read-only gRPC methods, open to every role."""
 DISCOVERY_METHODS: Final = frozenset({*STANDARD_METHODS, "Cluster/Status", "Cluster/Members"})
 """The methods that clients need to find members, which a role in any namespace permits."""
-TOKEN_METHODS: Final = frozenset({"Workflows/Tokens", "Workflows/CreateToken", "Workflows/RevokeTokens"})
+TOKEN_METHODS: Final = frozenset(
+    f"Workflows/{name}" for name in ("Tokens", "CreateToken", "RevokeTokens", "ResumeTokens")
+)
 """The only methods that distinguish a namespace's operator from its authors."""
 LARGE_FILE: Final = "File"
 """A pseudo-method for authorizing `file_stream` transfers."""

@@ -1,6 +1,6 @@
 """The replicated API tokens and browser sessions."""
 
-from graft.engine.commands import AddToken, RevokeTokens, decode_command, encode_command
+from graft.engine.commands import AddToken, ForceFailover, RevokeTokens, decode_command, encode_command
 from graft.engine.registries import tokens
 
 
@@ -50,3 +50,15 @@ def test_a_user_at_the_limit_loses_their_own_oldest_session(driven, monkeypatch)
     assert stored(driven) == "abct"
     add(driven, "e", "eve", 9, is_session=True)
     assert stored(driven) == "bcet"
+
+
+def test_only_a_resumption_lifts_a_suspension_and_it_revives_nothing(driven):
+    for id in "ab":
+        add(driven, id)
+    add(driven, "c", is_session=True)
+    driven.apply(ForceFailover(is_restore=True, **driven.stamp()))
+    add(driven, "a")
+    assert (stored(driven), driven.engine.state.tokens["a"].is_suspended) == ("ab", True)
+    driven.apply(RevokeTokens(("b",), **driven.stamp()))
+    assert [add(driven, id, parent=id) for id in "ab"] == [None, "the token was revoked"]
+    assert (stored(driven), driven.engine.state.tokens["a"].is_suspended) == ("a", False)

@@ -17,7 +17,10 @@ def add(s: State, command: AddToken) -> str | None:
     """Store a token, or return the reason for rejecting it."""
     for name in sorted(name for name, token in s.tokens.items() if token.expires_at <= command.created_at):
         s.delete(s.tokens[name])
-    if command.id in s.tokens:
+    if (existing := s.tokens.get(command.id)) is not None:
+        if command.parent == command.id:
+            s.edit(existing)
+            existing.is_suspended = False
         return None
     if command.parent and command.parent not in s.tokens:
         return "the token was revoked"
@@ -44,6 +47,16 @@ def revoke(s: State, command: RevokeTokens) -> None:
     ids = set(command.token_ids) & s.tokens.keys()
     for name in sorted(ids | {token.name for token in s.tokens.values() if token.parent in ids}):
         s.delete(s.tokens[name])
+
+
+def suspend(s: State) -> None:
+    """End all sessions and suspend all tokens, since a backup lacks the revocations that followed it."""
+    for _, token in sorted(s.tokens.items()):
+        if token.is_session:
+            s.delete(token)
+        else:
+            s.edit(token)
+            token.is_suspended = True
 
 
 def _evict_session(s: State, user: str) -> None:

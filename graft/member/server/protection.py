@@ -45,6 +45,7 @@ class Protection:
         async_runs: The runs that will pause for a choice of idempotency keys if they get a message.
         delayed_runs: The unfinished runs that are not suspect, because their delay ends after the old cluster stopped.
         paused_queues: The queues that were paused already. Their resumption may be among the lost writes.
+        suspended_tokens: The API tokens that a restore has suspended.
     """
 
     live_runs: int
@@ -54,6 +55,7 @@ class Protection:
     async_runs: int = 0
     delayed_runs: int = 0
     paused_queues: tuple[str, ...] = ()
+    suspended_tokens: int = 0
 
     @classmethod
     def of(cls, state: State, view: StateView, progress: Progress) -> Protection:
@@ -71,4 +73,5 @@ class Protection:
             delayed_runs += bool(run.due_wall) and not is_suspect(state, run)
         schedules, triggers = paused_names(state)
         queues = paused_queue_names(state)
-        return cls(total, paused_runs, len(schedules), len(triggers), async_runs, delayed_runs, queues)
+        tokens = sum(token.is_suspended for token in state.tokens.values())
+        return cls(total, paused_runs, len(schedules), len(triggers), async_runs, delayed_runs, queues, tokens)

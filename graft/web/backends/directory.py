@@ -47,7 +47,7 @@ class DirectoryBackend:
 
     async def find_token(self, id: str, is_fresh: bool) -> TokenView | None:
         async with self._reads.open(is_fresh=is_fresh) as reader:
-            return next((token for token in await reader.tokens() if token.id == id), None)
+            return next((token for token in await reader.tokens() if token.id == id and not token.is_suspended), None)
 
     def changed_variables(self, caller: Caller, run_ids: Iterable[str], *, skip_bound: bool = False) -> list[str]:
         return changed_variables(self._location, run_ids, skip_bound=skip_bound)

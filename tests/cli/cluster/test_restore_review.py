@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from graft.api.access import token_id
 from graft.engine.commands import FLOOR_VERSION
 from graft.engine.driver.state.view import StateView
 from graft.member.embedded.engine import open_embedded
@@ -15,6 +16,8 @@ from graft.member.server.restore import restore
 from graft.raft.driver.bootstrap import version_at
 from graft.service.maintenance.backup_format import is_encrypted_backup
 from graft.storage import open_reader
+from graft.use_cases.connections.location import Location
+from graft.web.backends.directory import DirectoryBackend
 from tests.compatibility.releases import RELEASES, unpack_fixture
 from tests.support.forking import graft_command
 
@@ -190,3 +193,35 @@ def test_resolving_without_an_expected_result_warns(graft, back_up, tail, return
     assert ("--did --result JSON" in graft("inbox", "--data", "new").out) == bool(returns)
     resolved = graft("resolve", "r/charge", "--did", "--data", "new")
     assert (resolved.code, "--result" in resolved.err) == (0, bool(returns))
+
+
+def test_a_restore_ends_sessions_and_suspends_tokens_until_they_are_reviewed(graft, tmp_path):
+    async def open_session():
+        async with open_embedded(tmp_path / ".graft") as engine:
+            return (await engine.token_operations.open_session("ann", ["operator"], 3600)).secret
+
+    async def find_accepted(data):
+        ids = {name: token_id(secret) for name, secret in secrets.items()}
+        backend = DirectoryBackend(Location(data=data), print)
+        by_ui = {name for name, id in ids.items() if await backend.find_token(id, True)}
+        async with open_embedded(tmp_path / data) as engine:
+            assert {name for name, id in ids.items() if engine.token_operations.find(id)} == by_ui
+        return by_ui
+
+    secrets = {name: graft("token", "create", name).out.strip() for name in ("ci", "leaked", "reports")}
+    secrets["session"] = trio.run(open_session)
+    assert graft("backup", "b").code == graft("token", "revoke", "leaked").code == 0
+    assert "suspended 3 API tokens" in graft("restore", "b", "new").err
+    assert trio.run(find_accepted, "new") == set()
+    assert graft("token", "ls", "--data", "new").out.count("suspended") == 3
+    assert records(graft, "token", "ls", "--sessions") == []
+
+    assert graft("token", "resume", "--data", "new").code == 2
+    assert graft("token", "resume", "ci", "--data", "new").code == 0
+    assert trio.run(find_accepted, "new") == {"ci"}
+    assert graft("token", "revoke", "leaked", "--data", "new").code == 0
+    assert graft("token", "resume", "--all", "--data", "new").code == 0
+    assert trio.run(find_accepted, "new") == {"ci", "reports"}
+
+    assert graft("restore", "b", "current", "--assume-current").code == 0
+    assert trio.run(find_accepted, "current") == secrets.keys()

@@ -1,10 +1,12 @@
 """Roles by namespace in certificates, tokens and OIDC groups."""
 
 import pytest
+import trio
 
 from graft.client import Client
 from graft.config.oidc import OidcSettings
 from graft.errors import Denied, UsageError
+from graft.member.server.restore import restore
 from graft.security.grants import is_grant
 from graft.service import tokens
 from graft.transport import namespacing
@@ -88,3 +90,27 @@ async def test_a_local_server_has_one_namespace(tmp_path):
         assert (await api.read("/session"))["namespace"] == "red"
         for name, status in (("red", 200), ("default", 404), ("Red", 400), ("red\n", 400), (["red", "blue"], 400)):
             assert (await api.get("/runs", params={"namespace": name})).status_code == status
+
+
+async def test_an_operator_resumes_only_the_tokens_of_its_namespace(tmp_path):
+    async with open_teams(tmp_path / "old") as teams, teams.client("operator") as admin:
+        issued = [await admin.create_token(name, [f"viewer@{name}"]) for name in ("red", "blue")]
+        with (tmp_path / "backup").open("wb") as file:
+            await admin.backup(file)
+    (tmp_path / "new").mkdir()
+    await trio.to_thread.run_sync(restore, tmp_path / "backup", tmp_path / "new" / "a")
+
+    async def statuses():
+        async with teams.http(issued[0].secret) as red, teams.http(issued[1].secret) as blue:
+            return [
+                (await red.get("/runs?namespace=red")).status_code,
+                (await blue.get("/runs?namespace=blue")).status_code,
+            ]
+
+    async with open_teams(tmp_path / "new") as teams, teams.client("red-operator", "red") as operator:
+        assert await statuses() == [401, 401]
+        await operator.resume_tokens([item.token.id for item in issued])
+        assert await statuses() == [200, 401]
+        assert [record.text.split()[:3] for record in teams.audited if record.text.startswith("resumed")] == [
+            ["resumed", "token", issued[0].token.id]
+        ]

@@ -105,7 +105,7 @@ def _back_up(location: Location, path: Path, *, with_files: bool) -> int:
     is_flag=True,
     envvar="GRAFT_RESTORE_ASSUME_CURRENT",
     show_envvar=True,
-    help="Nothing ran after the backup: make no step uncertain, and pause nothing.",
+    help="Nothing ran or was revoked after the backup: make no step uncertain, and pause nothing.",
 )
 @stopped_at_option("GRAFT_RESTORE_STOPPED_AT", "The default is now.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
@@ -120,7 +120,7 @@ def restore(
 
     Runs may have advanced after the backup. As after a forced failover, their remaining `once` steps are therefore
     uncertain. Async runs, DAG runs that could undo a step, schedules and triggers are paused. `graft inbox` lists what
-    needs a decision. Runs whose start delay has not ended are spared.
+    needs a decision. Runs whose start delay has not ended are spared. Sessions end, and API tokens are suspended.
 
     With --files, restore only the stored files that are missing or corrupt in an existing DIR (see `graft doctor`),
     which may be in use. Exits with 1 if any are still missing.
@@ -201,6 +201,9 @@ def print_protection(protection: Protection, flags: str) -> None:
         schedules = counted(protection.paused_schedules, "schedule")
         triggers = counted(protection.paused_triggers, "trigger")
         note(f"  paused {schedules} and {triggers} until `graft failover --resume{flags}`")
+    if protection.suspended_tokens:
+        note(f"  suspended {counted(protection.suspended_tokens, 'API token')}, which may have been revoked since")
+        note(f"  review `graft token ls{flags}`, then revoke some and run `graft token resume --all{flags}`")
     if protection.paused_queues:
         note(f"  paused queues, which may have been resumed since: {', '.join(protection.paused_queues)}")
         note(f"  `graft queue ls{flags}` shows them, and `graft queue resume NAME{flags}` resumes one")

@@ -34,7 +34,7 @@ SHORT_ID_LENGTH: Final = 12
 
 @click.group("token")
 def command() -> None:
-    """Create, list or revoke API tokens.
+    """Create, list, revoke or resume API tokens.
 
     A token authenticates to the HTTP API and the web UI. On a cluster, these commands require the operator role.
     """
@@ -96,7 +96,7 @@ def create(name: str, roles: tuple[str, ...], expires: str, as_json: bool, locat
 @click.option("--json", "as_json", is_flag=True, help="Print JSON Lines.")
 @location_options
 def show(sessions: bool, as_json: bool, location: Location) -> None:
-    """List the valid tokens, oldest first."""
+    """List the unexpired tokens, oldest first."""
     tokens = [token for token in read(location, lambda source: source.tokens()) if token.is_session == sessions]
     if location.namespace != DEFAULT_NAMESPACE:  # a data directory lists them all
         tokens = [token for token in tokens if are_within(token.roles, location.namespace)]
@@ -112,7 +112,7 @@ def show(sessions: bool, as_json: bool, location: Location) -> None:
 def _row(token: TokenView) -> list[Span]:
     return [
         (token.id[:SHORT_ID_LENGTH], "dim"),
-        (token.user, ""),
+        (f"{token.user} (suspended)" if token.is_suspended else token.user, ""),
         (", ".join(token.roles), ""),
         (token.created_by or "-", "dim"),
         (formatting.timestamp(token.expires_at), ""),
@@ -138,6 +138,29 @@ def revoke(selector: str, as_json: bool, location: Location) -> int:
         else:
             for token in tokens:
                 note(f"revoked {'session ' if token.is_session else ''}{token.id[:SHORT_ID_LENGTH]} ({token.user})")
+        return exit_codes.SUCCEEDED
+
+    with Interrupts() as interrupts:
+        return run_with_service(location, interrupts, body)
+
+
+@command.command("resume")
+@click.argument("selector", metavar="[TOKEN]", required=False)
+@click.option("--all", "everything", is_flag=True, help="Resume every suspended token.")
+@location_options
+def resume(selector: str | None, everything: bool, location: Location) -> int:
+    """Resume tokens that a restore has suspended. First revoke those that were revoked after the backup."""
+    from graft.cli.session import run_with_service
+
+    if everything == (selector is not None):
+        raise UsageError("specify either a token or --all", hint="`graft token ls` lists the tokens")
+
+    async def body(service: Service) -> int:
+        tokens = await service.tokens()
+        selected = tokens if selector is None else _select(tokens, selector, location.namespace)
+        ids = [token.id for token in selected if token.is_suspended]
+        await service.resume_tokens(ids)
+        note(f"resumed {formatting.counted(len(ids), 'token')}")
         return exit_codes.SUCCEEDED
 
     with Interrupts() as interrupts:
