@@ -594,7 +594,7 @@ class NamedQueueView(_message.Message):
     def __init__(self, app: _Optional[str] = ..., name: _Optional[str] = ..., length: _Optional[int] = ..., running: _Optional[int] = ..., oldest_queued_at: _Optional[int] = ..., workers: _Optional[int] = ..., paused: bool = ..., paused_at: _Optional[int] = ..., pause_note: _Optional[str] = ...) -> None: ...
 
 class TokenView(_message.Message):
-    __slots__ = ("id", "user", "roles", "created_at", "expires_at", "created_by", "is_session")
+    __slots__ = ("id", "user", "roles", "created_at", "expires_at", "created_by", "is_session", "is_suspended")
     ID_FIELD_NUMBER: _ClassVar[int]
     USER_FIELD_NUMBER: _ClassVar[int]
     ROLES_FIELD_NUMBER: _ClassVar[int]
@@ -602,6 +602,7 @@ class TokenView(_message.Message):
     EXPIRES_AT_FIELD_NUMBER: _ClassVar[int]
     CREATED_BY_FIELD_NUMBER: _ClassVar[int]
     IS_SESSION_FIELD_NUMBER: _ClassVar[int]
+    IS_SUSPENDED_FIELD_NUMBER: _ClassVar[int]
     id: str
     user: str
     roles: _containers.RepeatedScalarFieldContainer[str]
@@ -609,7 +610,8 @@ class TokenView(_message.Message):
     expires_at: int
     created_by: str
     is_session: bool
-    def __init__(self, id: _Optional[str] = ..., user: _Optional[str] = ..., roles: _Optional[_Iterable[str]] = ..., created_at: _Optional[int] = ..., expires_at: _Optional[int] = ..., created_by: _Optional[str] = ..., is_session: bool = ...) -> None: ...
+    is_suspended: bool
+    def __init__(self, id: _Optional[str] = ..., user: _Optional[str] = ..., roles: _Optional[_Iterable[str]] = ..., created_at: _Optional[int] = ..., expires_at: _Optional[int] = ..., created_by: _Optional[str] = ..., is_session: bool = ..., is_suspended: bool = ...) -> None: ...
 
 class Receipt(_message.Message):
     __slots__ = ("fingerprint", "request_id", "response")
