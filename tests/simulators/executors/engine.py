@@ -167,7 +167,8 @@ class SimulatedExecutor:
         conditions, key = self._conditions, process.job.key
         error_type, exit_code = "", -9
         if conditions.injects("preemption", key):
-            error_type, process.scope.deadline = PREEMPTED, trio.current_time() + conditions.delay()
+            error_type = PREEMPTED if int(process.id) % 2 else UNSCHEDULABLE  # as a restarted kubelet reports it
+            process.scope.deadline = trio.current_time() + conditions.delay()
         with process.scope:
             if conditions.injects("unschedulable", key):
                 process.status = JobStatus("pending", process.id, "no node has a GPU", UNSCHEDULABLE)

@@ -20,6 +20,7 @@ from graft.executors.interface import Job, Unavailable
 from graft.executors.layout import claim_name, request_name
 from graft.executors.tracking.driver import Tracker, open_tracker
 from graft.executors.tracking.records import TrackerConfig, Verdict
+from graft.plan.error_types import is_definite
 from graft.sim.patches import patched
 from graft.sim.rng import stream
 from graft.sim.trace import Record
@@ -175,7 +176,8 @@ class World:
         engine, config = self._engine, self._config
         if verdict.kind != "uncertain" and key in engine.executing:
             raise Violation(f"no false confirmation: {key} is {verdict.kind} but still runs")
-        if not verdict.started and key in engine.executed:
+        is_excused = not verdict.started or (verdict.kind == "failed" and is_definite(verdict.error_type))
+        if is_excused and key in engine.executed:
             raise Violation(f"no false confirmation: {key} ran, but is reported as never started")
         if verdict.kind == "outcome":
             if key not in engine.completed or verdict.outcome != key.encode():
