@@ -72,6 +72,7 @@ from tests.async_flows import test_children, test_entities, test_expiry, test_pa
 from tests.async_flows.sites import Site, probe
 from tests.engine import (
     test_backlog,
+    test_cache,
     test_named_queues,
     test_peers,
     test_queue_pauses,
@@ -378,6 +379,19 @@ async def standbys(base: Path) -> None:
     harness.apply(SetStandbys(("joining",)))
 
 
+async def hits(base: Path) -> None:
+    """Finish a queued step with a hit, and ignore a repeated hit and those of a running step and of a paused run."""
+    await trio.lowlevel.checkpoint()
+    harness = test_cache.queued_steps()
+    command = test_cache.hits_for(harness, 0, 1)
+    assert [harness.apply(command).result, harness.apply(command).result] == [[1], []]
+    harness.pause()
+    assert harness.apply(test_cache.hits_for(harness, 2)).result == []
+    harness.unpause()
+    harness.apply(test_cache.hits_for(harness, 2))
+    harness.settle((1, 0, 0))
+
+
 async def costs(base: Path) -> None:
     """Place a step in the leader's region, lose it there, and finish it on the cheaper of the other members."""
     await trio.lowlevel.checkpoint()
@@ -662,6 +676,7 @@ async def joint_retries(base: Path) -> None:
 TOGETHER: Final = {
     "backlog": backlog,
     "handover": handover,
+    "hits": hits,
     "joint_retries": joint_retries,
     "parking": parking,
     "predictions": predictions,

@@ -17,7 +17,7 @@ from graft.engine.driver.state import view
 from graft.engine.records import CHANGES, NONE, ClusterConfig, PeerRun, ReleaseFlow
 from graft.engine.scheduler.type_limits import type_pools
 from graft.interfaces import WriteBatch
-from graft.plan import Concurrency, DeclaredPool, ErrorRecord, Node, encode
+from graft.plan import Cache, Concurrency, DeclaredPool, ErrorRecord, Node, encode
 from graft.plan.actions import PeerAction, UntilAction, WaitAction
 from graft.plan.apps import REPLAY, app_base, grace_slot, slot_kind
 from graft.plan.deployment import DeclaredSchedule, DeclaredTrigger, encode_schedule, encode_trigger
@@ -44,6 +44,7 @@ FLOWS = {
     "timer": flow(Node("until", UntilAction(("const", "2030-01-01T00:00:00Z"))), task("work", needs=("until",))),
     "signal": flow(Node("wait", WaitAction("signal", signal="go"), timeout_ms=10 * DUE)),
     "peer": flow(Node("call", PeerAction("result"))),
+    "cached": flow(task("work", cache=Cache(DUE))),
     "delay": flow(task("work")),
     "parked": flow(task("work")),
     "once": flow(task("work", effect="once", priority=("const", 9))),
@@ -220,6 +221,9 @@ def operate_on_runs(cluster, runs):
         cluster.accept(c.AppendChunks((c.ChunkBatch(*cluster.attempt(), 0, 1, "work", b"[1]"),)))
         cluster.accept(c.AttemptSettled(*cluster.attempt(), "succeeded", value=b"1"))
         cluster.accept(c.SucceedAttempts((c.Success(*cluster.attempt(), b"1"),)))
+    run = cluster.start("cached")
+    hit = c.Hit(0, cluster.state.steps[run, 0, 0].token, b"1", "cached", 1, b"")
+    assert cluster.accept(c.ReuseResults(run, 0, 1, (hit,))) == [0]
     run = runs["slot"][SMALL // 2]
     cluster.accept(c.GrantRetries(run, 1, ()))
     cluster.accept(c.RetryRun(run, NONE, NONE))

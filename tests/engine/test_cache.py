@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from graft.engine.commands import AttemptSettled, RemoveRuns, SweepRun
+import pytest
+
+from graft.engine import items
+from graft.engine.commands import AttemptSettled, Hit, RemoveRuns, ReuseResults, SweepRun
 from graft.engine.registries.cache import decode_result, is_result, result_key, value_key_of
 from graft.ids import KeyParts
-from graft.plan import Cache
+from graft.plan import Cache, ForEach
 from graft.plan.records import part_problem
 from tests.support.engines import EngineHarness, flow, task
 
@@ -102,3 +105,66 @@ def test_cache_key_parts_are_validated() -> None:
     assert [part_problem(sample) for sample in good] == [None] * len(good)
     bad = ("", "input", "a.csv", "file:", "file:.", "file:~/a", "file:a\0b")
     assert [sample for sample in bad if part_problem(sample) is None] == []
+
+
+# Hits of queued steps
+
+
+def queued_steps(**options) -> EngineHarness:
+    """Return an engine whose one slot is taken by `a`, while `b` and `c` are queued."""
+    driven = EngineHarness(slots=(("*", 1),))
+    driven.register()
+    driven.start(flow(task("a"), task("b", cache=Cache(TTL_MS), **options), task("c", cache=Cache(TTL_MS))))
+    return driven
+
+
+def hits_for(driven: EngineHarness, *ordinals: int, scope: int = 0) -> ReuseResults:
+    state = driven.engine.state
+    hits = (Hit(ordinal, state.steps[1, scope, ordinal].token, b"7", "cached", 5, b"\x90") for ordinal in ordinals)
+    return ReuseResults(1, scope, state.runs[1].revision, tuple(hits), **driven.stamp())
+
+
+def test_hits_finish_queued_steps_once() -> None:
+    driven = queued_steps()
+    command = hits_for(driven, 0, 1, 2)
+    assert driven.apply(command).result == [1, 2]
+    assert driven.apply(command).result == []
+    step = driven.engine.state.steps[1, 0, 1]
+    assert (step.status, step.reason, step.attempt, step.key_digest) == ("succeeded", "cached", 1, 5)
+    assert step.footprint == b"\x90"
+    driven.reload()
+    driven.settle((1, 0, 0))
+    assert driven.ended["r"] == "succeeded"
+
+
+@pytest.mark.parametrize("change", ["pause", "cancel", "upgrade", "join", "retry"])
+def test_outdated_hit_is_ignored(change) -> None:
+    driven = queued_steps()
+    command = hits_for(driven, 2)
+    if change == "upgrade":
+        driven.upgrade(flow(task("a"), task("b"), task("c", cache=Cache(2 * TTL_MS))))
+    elif change == "join":
+        driven.register("other", slots=(("*", 0),))
+    elif change == "pause":
+        driven.pause()
+    else:
+        driven.cancel()
+    if change == "retry":
+        driven.settle((1, 0, 0), "cancelled")
+        driven.retry()
+    assert driven.apply(command).result == []
+
+
+def test_hit_does_not_bypass_a_pool() -> None:
+    driven = queued_steps(uses=(("db", 1),))
+    assert driven.apply(hits_for(driven, 1, 2)).result == [2]
+
+
+def test_hit_of_the_last_item_of_a_batch_creates_the_next(monkeypatch) -> None:
+    monkeypatch.setattr(items, "BATCH", 3)
+    driven = EngineHarness(slots=(("*", 1),))
+    driven.register()
+    driven.start(flow(task("a", cache=Cache(TTL_MS), for_each=ForEach(("const", None), "item"))))
+    driven.items(driven.decides[0], 5)
+    assert driven.apply(hits_for(driven, 1, 2, scope=1)).result == [1, 2]
+    assert driven.apply(hits_for(driven, 3, 4, scope=1)).result == [3, 4]

@@ -32,6 +32,7 @@ STATES = {
     "files": (9, "061fac133d24a49a"),
     "final_files": (13, "820510318c71d51b"),
     "handover": (15, "1d55a6f245182410"),
+    "hits": (10, "b3429507645fb20a"),
     "home": (9, "f7a3590286c90932"),
     "hooks": (9, "0364b1d167728efc"),
     "jobs": (9, "a29d8bc2e547016a"),

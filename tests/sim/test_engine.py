@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 import pytest
 
 from graft.engine.commands import decode_command
@@ -15,7 +17,7 @@ from tests.simulators.engine.harness import EngineHarness
 from tests.simulators.engine.injectors import INJECTORS
 from tests.simulators.engine.reference_model import FlatFlow
 from tests.simulators.engine.runner import run_trial
-from tests.simulators.engine.trial import KINDS, Trial, draw, loads
+from tests.simulators.engine.trial import KINDS, Trial, draw, draw_with_hits, loads
 from tests.simulators.engine.world import EngineWorld
 from tests.simulators.raft.bugbank.mutation import Bug, edit, planted
 from tests.support.matrices import release_unless
@@ -26,6 +28,28 @@ def test_all_invariants_hold(first: int) -> None:
     for seed in range(first, first + 25):
         verdict = run_trial(draw(seed))
         assert not verdict.rule, f"seed {seed}: {verdict.text}"
+
+
+def test_hits_of_queued_steps_meet_crashes_and_cancellation() -> None:
+    fired = Counter()
+    for seed in (0, 22, 23, 32, 38, 51):
+        verdict = run_trial(draw_with_hits(seed))
+        assert not verdict.rule, f"seed {seed}: {verdict.text}"
+        fired += verdict.fired
+    assert fired.keys() >= {"hits", "outdated_hits", "die", "reload", "cancel_run", "cancel_step", "pause", "upgraded"}
+
+
+@pytest.mark.release
+@pytest.mark.parametrize(
+    ("target", "old", "new"),
+    [
+        ("may_skip_attempt", 'step.status != "queued" or ', ""),
+        ("reuse", " or s.run_of(step).revision != command.revision", ""),
+    ],
+)
+def test_a_bug_in_hits_is_found(target: str, old: str, new: str) -> None:
+    with planted(Bug("hits", "an outdated hit counts", "", (edit(f"engine.hits:{target}", old, new),))):
+        assert any(run_trial(draw_with_hits(seed)).rule for seed in range(500))
 
 
 def test_reference_model_handles_a_race_loser_that_never_started() -> None:

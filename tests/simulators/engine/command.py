@@ -20,7 +20,7 @@ from tests.simulators.engine.apps.streams import draw_streams
 from tests.simulators.engine.bugs import APP_BUGS, BUGS, STREAM_BUGS, find_bug
 from tests.simulators.engine.regions import draw_regional
 from tests.simulators.engine.runner import TrialResult, run_trial
-from tests.simulators.engine.trial import KINDS, Trial, draw, draw_with_placement, loads
+from tests.simulators.engine.trial import KINDS, Trial, draw, draw_with_hits, draw_with_placement, loads
 from tests.simulators.sweeps import (
     BLOCK,
     add_budget_options,
@@ -35,12 +35,13 @@ MIN_SEEDS_FOR_COVERAGE = 2_000
 """The number of seeds that must cover every fault kind."""
 
 PLACEMENT_INTERVAL = 4
-"""The default sweep also runs the placement trial of one seed in this many."""
+"""The default sweep also runs the trials with placement and with hits of one seed in this many."""
 
 DRAWS = {
     "": draw,
     "--regions": draw_regional,
     "--placement": draw_with_placement,
+    "--hits": draw_with_hits,
     "--apps": draw_app,
     "--backlog": draw_backlog,
     "--streams": draw_streams,
@@ -116,6 +117,7 @@ def main(args: list[str]) -> int:
     for flag, added in (
         ("--regions", "region losses and failovers"),
         ("--placement", "affinity rules or prices"),
+        ("--hits", "cache hits of queued steps"),
         ("--apps", "an app's workers and releases"),
         ("--backlog", "an app whose runs wait on disk"),
         ("--streams", "an app whose workers lose their streams and reclaim their attempts"),
@@ -158,7 +160,8 @@ def run_seeds(seeds: list[int], *, variant: str = "") -> list[tuple[str, TrialRe
     """Run the trials of some seeds, and return each result with its variant."""
     trials = [(variant, seed) for seed in seeds]
     if not variant:
-        trials += [("--placement", seed) for seed in seeds if seed % PLACEMENT_INTERVAL == 0]
+        extra = (seed for seed in seeds if seed % PLACEMENT_INTERVAL == 0)
+        trials += [(flag, seed) for seed in extra for flag in ("--placement", "--hits")]
     return [(flag, run_trial(DRAWS[flag](seed))) for flag, seed in trials]
 
 

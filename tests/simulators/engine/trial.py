@@ -7,11 +7,12 @@ from typing import Any, Final
 
 from attrs import evolve, frozen
 
-from graft.plan import Node, Plan, decode, encode
+from graft.plan import Cache, ForEach, Node, Plan, decode, encode
+from graft.plan.actions import RunAction
 from graft.plan.records import AffinityRule
 from graft.sim.faults import Fault
 from graft.sim.rng import SplitMix, stream
-from tests.simulators.engine.plans import draw_plan
+from tests.simulators.engine.plans import COMPUTED, draw_plan
 
 KINDS: Final = {
     "cancel_run": 2,
@@ -101,6 +102,17 @@ def draw(seed: int) -> Trial:
         for _ in range(rng.below(MAX_FAULTS))
     ]
     return evolve(trial, faults=tuple(sorted(faults, key=lambda fault: fault.delay_us)))
+
+
+def draw_with_hits(seed: int) -> Trial:
+    """Draw a trial with more cached steps than slots, whose faults come while those are queued."""
+    trial = draw(seed)
+    cached = [Node(f"cached{number}", RunAction("true"), cache=Cache(10_000)) for number in range(6)]
+    cached[-1] = evolve(cached[-1], for_each=ForEach(COMPUTED, "item"))
+    root = evolve(trial.plan.root, nodes=(*trial.plan.root.nodes, *cached))
+    faults = tuple(evolve(fault, delay_us=fault.delay_us // 10_000 * 1000) for fault in trial.faults)
+    plan = evolve(trial.plan, blocks=(root, *trial.plan.blocks[1:]))
+    return evolve(trial, plan=plan, faults=faults, slots=min(trial.slots, 2), is_flat=False)
 
 
 def draw_with_placement(seed: int) -> Trial:

@@ -12,7 +12,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from graft.engine import Applied, CancelAttempt, Decide, Happened, StartAttempt
-from graft.engine.commands import AttemptSettled, Command, Decided, Decision
+from graft.engine.commands import AttemptSettled, Command, Decided, Decision, Hit, ReuseResults
 from graft.engine.graph import constant_key, constant_priority, is_item, needs_decision, plan_graph
 from graft.engine.records import NONE, UNDO, Scope
 from graft.engine.scheduler.key_limits import called_flow
@@ -23,7 +23,7 @@ from graft.plan.actions import WaitAction
 from graft.reasons import parse_reason
 from graft.sim.heap import Heap
 from graft.sim.rng import SplitMix, stream
-from graft.statuses import FINAL, NO_ANSWER
+from graft.statuses import CACHED, FINAL, NO_ANSWER
 from tests.simulators.engine.harness import MEMBER, EngineHarness
 from tests.simulators.engine.plans import draw_added
 from tests.simulators.engine.trial import Trial
@@ -165,6 +165,35 @@ class EngineWorld(EngineHarness):
             self._end_later(effect, outcome, duration_ms, rng)
         else:
             self.call_later(0, self._look_up, effect, self.engine.state.name_of(step), outcome, duration_ms, rng)
+        self._look_ahead(effect)
+
+    def _look_ahead(self, effect: StartAttempt) -> None:
+        """Find hits for the queued siblings of an attempt. They may arrive twice, and after any fault."""
+        state, (run, scope, _) = self.engine.state, effect.key
+        siblings = (state.steps[run, scope, ordinal] for ordinal in state.children[run, scope])
+        queued = [step for step in siblings if step.status == "queued" and state.node_of(step).cache]
+        if not queued or not (rng := self._rng("look ahead", effect.key, effect.token)).chance(700):
+            return
+        hits = tuple(Hit(step.ordinal, step.token, b"1", CACHED, 1, b"") for step in queued)
+        command = ReuseResults(run, scope, state.runs[run].revision, hits)
+        for _ in range(1 + rng.chance(300)):
+            self.call_later(rng.exponential(rng.choice((1, 100))), self._reuse, command, state.runs[run].plan)
+
+    def _reuse(self, command: ReuseResults, plan: str) -> None:
+        """Apply hits, and check that they finish only steps that still await their first attempt under that plan."""
+        state = self.engine.state
+        run = state.runs.get(command.run)
+        is_current = run is not None and run.plan == plan and not run.paused
+        keys = {hit.ordinal: (command.run, command.scope, hit.ordinal) for hit in command.hits}
+        waiting = {ordinal for ordinal, key in keys.items() if self.last_events[key][::2] == ("queued", 0)}
+        nodes = {ordinal: state.node_of(state.steps[keys[ordinal]]) for ordinal in waiting if is_current}
+        finished = self.apply(replace(command, **self.stamp())).result
+        assert set(finished) <= nodes.keys(), f"an outdated hit of {command} was accepted"
+        for ordinal in finished:
+            assert self.last_events[keys[ordinal]][0] == "succeeded", f"a hit of {command} has not finished its step"
+            self.ends.append((nodes[ordinal].name, "succeeded", ""))
+        self.fired["hits"] += len(finished)
+        self.fired["outdated_hits"] += len(keys) - len(finished)
 
     def _end_later(
         self, effect: StartAttempt, outcome: AttemptResult, duration_ms: int, rng: SplitMix, key: KeyParts = ()
