@@ -12,7 +12,8 @@ stage                 what it does                                     why it is
 `Replication`         fetches missing inputs; replicates outputs       it works on the member's store…
 `Confinement`         applies the namespace's user and executors       …and this moves files between that and the user's
 `RunEnvironments`     finds the local command that the run belongs to  the next stage derives from its environment
-`PythonEnvironments`  selects the interpreter, and with it the worker  last: a build runs code as the namespace's user
+`PythonEnvironments`  selects the interpreter, and with it the worker  a build runs code as the namespace's user
+`Hits`                settles the hits of cached commands in bulk      last: it needs the workspace and the packages
 ====================  ===============================================  =================================================
 
 The worker is this process (under `graft run`), the host pool, or an external executor. An outcome that has
@@ -35,6 +36,7 @@ from msgspec.structs import replace
 from graft.api.blob_fetch import no_fetch
 from graft.dispatch.apps.workers import AppWorkers
 from graft.dispatch.blobs import BlobClaims, FileReplicas, Replication
+from graft.dispatch.hits import Hits
 from graft.dispatch.jobs.service import open_jobs
 from graft.dispatch.jobs.settings import JobSettings
 from graft.dispatch.python_environments import PythonEnvironments
@@ -118,6 +120,10 @@ async def open_pipeline(
 
             carried = carry_files() if settings.is_server else _ForBundles(carry_files)
 
+        hits = None if worker is None else Hits(host)
+        if hits is not None:
+            stack.push_async_callback(hits.save)
+
         # The table in the module's docstring explains this order. A stage that this member does not need is None.
         stages = (
             tracing,
@@ -128,6 +134,7 @@ async def open_pipeline(
             confinement,
             environments,
             PythonEnvironments(host, hosts, jobs, nursery, worker, own),
+            hits,
         )
         apps = AppWorkers(host, nursery)
         app_stages = (tracing, claims, replication, apps)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Literal
 
@@ -25,6 +25,8 @@ from graft.worker.workspace import NO_WORKSPACE, Workspace
 
 if TYPE_CHECKING:
     from graft.expressions import ProgramCache
+    from graft.worker.attempt import RunningAttempt
+    from graft.worker.cache.receipts import Receipts
 
 MAX_DEPENDENCY_BYTES: Final = 512 << 10  # of a cached result, encoded
 MAX_SOURCE_CHARS: Final = 1000
@@ -135,6 +137,9 @@ class Assignment(msgspec.Struct, frozen=True, eq=False):
     start_context: StoredContext = ()
     is_preview: bool = False  # it only looks up its result for a dry run, and so must not write any file
     on_run_wait: Callable[[bool], None] | None = None  # passes `RunningAttempt.note_run_wait` on to the parent process
+    # These are set only on the member, for a command that may have a receipt (`graft.dispatch.hits`).
+    receipts: Receipts | None = None
+    look_ahead: Callable[[RunningAttempt], Awaitable[None]] | None = None
 
     def offered_function(self) -> Assignment:
         """Return a stand-in for the activation that `offer` allows, against which its outcome is validated."""

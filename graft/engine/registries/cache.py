@@ -25,6 +25,7 @@ from graft.ids import KeyParts
 NO_RUN: Final = run_key(0)
 KEY_BYTES: Final = 16
 NODE_BYTES: Final = 8
+_PLAIN_FIELDS: Final = 7  # of a `CachedResult`, between `parts` and `dependencies`
 
 Row = tuple[str, bytes, bytes]  # table, key, value
 
@@ -79,12 +80,13 @@ def encode_result(result: CachedResult) -> bytes:
 
 def decode_result(data: bytes) -> CachedResult:
     _, _, node, parts, *rest = _unpack(data)
-    result = CachedResult(node, _pairs(parts), *rest)
-    return attrs.evolve(result, dependencies=_pairs(result.dependencies), replaces=tuple(result.replaces))
+    if len(rest) > _PLAIN_FIELDS:
+        rest[_PLAIN_FIELDS:] = _pairs(rest[_PLAIN_FIELDS]), *map(tuple, rest[_PLAIN_FIELDS + 1 :])
+    return CachedResult(node, _pairs(parts), *rest)
 
 
 def _pairs(parts: Iterable[tuple[str, bytes]]) -> KeyParts:
-    return tuple((name, part_digest) for name, part_digest in parts)
+    return tuple(map(tuple, parts))  # type: ignore[arg-type]
 
 
 def key_digest(parts: KeyParts, dependencies: KeyParts) -> int:

@@ -12,7 +12,8 @@ from graft.worker.cache.accesses import running, state_of
 from graft.worker.cache.file_references import FileReference, is_data_directory
 from graft.worker.cache.imported_modules import imported_libraries
 from graft.worker.cache.keys import CacheKey, Uncacheable
-from graft.worker.cache.observation import AccessesByPath, Observation, extent_of
+from graft.worker.cache.observation import AccessesByPath, Observation
+from graft.worker.cache.record_check import extent_of
 from graft.worker.cache.retained_reads import inherited_accesses, may_open_natively
 from graft.worker.cache.rules import State, is_newer
 from graft.worker.cache.values import digest_of
@@ -43,13 +44,13 @@ class FunctionObservation(Observation):
     def roots(self) -> tuple[str, ...]:
         return self._observer.roots
 
-    def are_inputs_current(self, cached: CacheHit) -> bool:
+    def are_inputs_current(self, parts: KeyParts, cached: CacheHit) -> bool:
         if may_open_natively(self._step, self._function) and not extent_of(cached).is_native:
             return False
         if dict(cached.dependencies).get(_CWD) not in (None, b"", self._directory):
             self._changed = _CWD
             return False
-        return super().are_inputs_current(cached)
+        return super().are_inputs_current(parts, cached)
 
     def finish(self, result: bytes) -> KeyParts:
         self._observer.stop_recording()  # before Graft opens the files itself

@@ -46,9 +46,12 @@ _Records = dict[str, dict[str, Any]]
 
 
 async def put_outputs_in_place(
-    attempt: RunningAttempt, key: CacheKey, cached: CacheHit, earlier: EarlierOutputs | None
+    attempt: RunningAttempt, key: CacheKey | None, cached: CacheHit, earlier: EarlierOutputs | None
 ) -> str | None:
-    """Make the files at `output_path` match a cached result. If the step has to run instead, return why."""
+    """Make the files at `output_path` match a cached result. If the step has to run instead, return why.
+
+    Without a `key`, nothing is restored.
+    """
     if getattr(attempt.assignment.node.action, "output", "") not in ("file", "files"):
         return None
     records = declared_files(attempt, cached.value)
@@ -65,7 +68,10 @@ async def put_outputs_in_place(
     if reason := await check_additions():
         return reason
     differing = await access(records, lambda: _differing(records, abandoned))
-    if differing and (obstacle := await _restore_if_safe(attempt, key, differing, earlier)) is not None:
+    obstacle = next(iter(differing), None)
+    if differing and key is not None:
+        obstacle = await _restore_if_safe(attempt, key, differing, earlier)
+    if obstacle is not None:
         return f"{obstacle[:MAX_NAME]} was missing or had changed"
     # Another run may have added a file while this one waited for the lock.
     if differing and (reason := await check_additions()):

@@ -183,7 +183,7 @@ class _Execution(msgspec.Struct, array_like=True):
 
 
 @define(eq=False)
-class _Shared:
+class SharedProject:
     """The state that the items of a map share, so that each of them does not search the project."""
 
     id: bytes = Factory(lambda: os.urandom(8))
@@ -197,20 +197,19 @@ class _Shared:
 
 
 @lru_cache(maxsize=16)
-def _shared_by(run: str, scope: int) -> _Shared:
-    return _Shared()
+def _shared_by(run: str, scope: int) -> SharedProject:
+    return SharedProject()
 
 
 class Project:
-    """The project of one attempt, whose values and variables `inputs` hashes. The methods raise Uncacheable."""
+    """The project of one attempt. Those with one `batch` share their snapshot. The methods raise Uncacheable."""
 
     def __init__(
-        self, attempt: RunningAttempt, roots: tuple[str, ...], inputs: Callable[[], bytes], abandoned: AbandonFlag
+        self, attempt: RunningAttempt, roots: tuple[str, ...], abandoned: AbandonFlag, batch: SharedProject | None
     ) -> None:
         assignment = self._assignment = attempt.assignment
         self._attempt = attempt
         self._roots = roots
-        self._inputs = inputs
         self._left: Left = {}
         self._abandoned = abandoned
         self._store = LocalStore(assignment.workspace)
@@ -219,7 +218,10 @@ class Project:
         settings = attempt.resources.settings
         is_item = assignment.node.for_each is not None and assignment.node.repeat is None
         self._is_shared = is_item and not (settings.is_job or settings.is_isolated)
-        self._shared = _shared_by(self._run + assignment.run_id, assignment.key[1]) if self._is_shared else _Shared()
+        self._shared = (
+            _shared_by(self._run + assignment.run_id, assignment.key[1]) if self._is_shared else SharedProject()
+        )
+        self._snapshots = self._shared if self._is_shared or batch is None else batch
 
     @property
     def had_gap(self) -> bool:
@@ -227,8 +229,8 @@ class Project:
         return self._shared.before is not None or self._read_writes() is not None
 
     def snapshot(self) -> Snapshot:
-        """Return the project as it was when this was first called for the step, or for its map."""
-        shared = self._shared
+        """Return the project as it was when this was first called for the step, its map or its batch."""
+        shared = self._snapshots
         with shared.lock:
             if shared.is_too_large is not None:
                 raise shared.is_too_large
@@ -258,16 +260,16 @@ class Project:
 
     # Recording
 
-    def start(self) -> None:
-        """Take the snapshot of a step that is about to run."""
+    def start(self, inputs: bytes) -> None:
+        """Take the snapshot of a step that is about to run. `inputs` is the digest of its values and variables."""
         self.snapshot()
         with self._shared.lock:
             self._shared.running.add(self._attempt)
             if not self._shared.has_learned:
                 self._shared.has_learned = True
-                self._learn()
+                self._learn(inputs)
 
-    def _learn(self) -> None:
+    def _learn(self, inputs: bytes) -> None:
         """Note which files the flow has written since the step last started."""
         writes = self._read_writes() or _Writes()
         last = self._read_execution()
@@ -287,11 +289,11 @@ class Project:
             edits = writes.evidence.get(name, 0) + 1 + now.has_changed_during(name, this_run)
             evidence[name] = evidence[pattern] = edits if name in changed and pattern == name else TRUSTED
         contested = (writes.contested | lost) & now.files.keys()
-        is_repetition = last.inputs == self._inputs() and changed <= touched
+        is_repetition = last.inputs == inputs and changed <= touched
         learned = _Writes(self._run, evidence, contested, writes.volatile_among(left), left if is_repetition else {})
         self._store.write(("writes", *self._node), learned)
 
-    def record(self, started_ns: int, covered: Iterable[str]) -> bytes:
+    def record(self, started_ns: int, inputs: bytes, covered: Iterable[str]) -> bytes:
         """Return the digest of the project when the step started. Other entries cover the `covered` files."""
         before = self.snapshot()
         listing = before.listing
@@ -307,7 +309,7 @@ class Project:
             if self._read_writes() is None:
                 self._store.write(("writes", *self._node), _Writes())
         since_ns = file_clock_ns(min(started_ns, before.taken_ns))
-        self._write_execution(_Execution(since_ns, self._inputs(), digest, self._left, {self._run: since_ns}))
+        self._write_execution(_Execution(since_ns, inputs, digest, self._left, {self._run: since_ns}))
         return digest
 
     def find_left(self, started_ns: int, covered: Iterable[str]) -> Left:

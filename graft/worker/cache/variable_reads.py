@@ -19,12 +19,10 @@ LITERAL_READ: Final = re.compile(
 )
 
 
-def variables_read(references: Iterable[FileReference], inline_code: str = "") -> set[str]:
+def variables_read(references: Iterable[FileReference]) -> set[str]:
     """Return the names in `os.environ["X"]`, `getenv("X")`, `process.env.X` and the like. Blocks. Raises OSError."""
     files = (file for reference in references if reference.role == "code" for file in reference.files())
-    return set(LITERAL_READ.findall(inline_code)).union(
-        *(_scan(file, DIGESTS.digest(file, AbandonFlag())) for file in files)
-    )
+    return {name for file in files for name in _scan(file, DIGESTS.digest(file, AbandonFlag()))}
 
 
 def target_variables(target: str, base: Path, modules: Iterable[Path]) -> set[str]:
