@@ -10,6 +10,7 @@ from attrs import frozen
 
 from graft.api.runs import RunView
 from graft.plan import Param
+from graft.plan.quantities import render_measure
 from graft.plan.types import head, render_type, required
 
 # What a summarized view has in place of a large or opaque value. Ordinary text can match too, which is harmless.
@@ -27,6 +28,7 @@ class ParamView:
         required: True if it has no default.
         nullable: True if it accepts null.
         default: Its default. It is null for a required or secret param.
+        default_text: The default of a duration or a size with its unit, such as `10MiB`. Otherwise "".
         choices: The allowed values, if they are restricted.
     """
 
@@ -42,23 +44,26 @@ class ParamView:
     min: float | None
     max: float | None
     secret: bool
+    default_text: str = ""
 
 
 def param_view(param: Param) -> ParamView:
     inner = required(param.type)
+    default = None if param.default is None or param.secret else json.loads(param.default)
     return ParamView(
         name=param.name,
         type=render_type(param.type),
         kind=head(inner),
         required=param.is_required,
         nullable=head(param.type) in ("optional", "any", "none"),
-        default=None if param.default is None or param.secret else json.loads(param.default),
+        default=default,
         doc=param.doc,
         choices=param.values or (inner[1] if head(inner) == "enum" else ()),
         pattern=param.pattern,
         min=param.min,
         max=param.max,
         secret=param.secret,
+        default_text=render_measure(inner, default) if default and inner in ("duration", "bytes") else "",
     )
 
 

@@ -14,6 +14,7 @@ from typing import Any
 from attrs import frozen
 
 from graft.errors import Denied
+from graft.platform.pem import PemSource, read_pem
 from graft.security.grants import is_grant
 
 _WORD = r"[A-Za-z0-9](?:[A-Za-z0-9._-]{0,253}[A-Za-z0-9])?"
@@ -59,3 +60,15 @@ def identify(certificate: Mapping[str, Any] | None, cluster: str) -> Identity:
         raise Denied(f"the certificate of {name} is for cluster {issued_for}, not {cluster}", reason="foreign_cluster")
     expires_at = ssl.cert_time_to_seconds(certificate["notAfter"])
     return Identity(issued_for, name, frozenset(role for _, role, _ in claims), float(expires_at))
+
+
+def read_identity(file: PemSource) -> Identity:
+    """Return the identity that a certificate claims, without verifying it. Raises Denied like `identify`."""
+    from cryptography import x509  # lazy: costs 8 MiB, and is only needed with TLS
+
+    certificate = x509.load_pem_x509_certificate(read_pem(file))
+    lists = (item.value for item in certificate.extensions if isinstance(item.value, x509.SubjectAlternativeName))
+    uris = [("URI", uri) for names in lists for uri in names.get_values_for_type(x509.UniformResourceIdentifier)]
+    expiry = certificate.not_valid_after_utc
+    # This is the format of `getpeercert()`.
+    return identify({"subjectAltName": uris, "notAfter": f"{expiry.ctime()[4:]} GMT"}, "")

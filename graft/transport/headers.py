@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextvars import ContextVar
 from typing import Final
 
 PACKAGE: Final = "graft.v1"
@@ -10,7 +11,13 @@ SUPERSEDED_HEADER: Final = "graft-superseded"  # comma-separated cluster ids
 MAX_DELAY_HEADER: Final = "graft-max-delay"
 """The seconds for which a rate limit may delay a streamed request. Beyond that, the server ends the stream."""
 
+TOKEN_HEADER: Final = "graft-token"
+"""The name of an API token that `graft ui` has verified. A data directory's owner records it as the caller."""
+
 Headers = list[tuple[str, str]]
+
+TOKEN_HEADERS: Final[ContextVar[tuple[tuple[str, str], ...]]] = ContextVar("token_headers", default=())
+"""The `TOKEN_HEADER`, if any, for the calls of this task and of the clients that it opens."""
 
 
 def request_headers(method: str, scheme: str = "https", authority: str = "graft", package: str = PACKAGE) -> Headers:

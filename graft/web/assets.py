@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gzip
 import html
+import json
 import re
 from http import HTTPStatus
 from pathlib import Path
@@ -11,9 +12,10 @@ from typing import Final
 
 import trio
 from starlette.requests import Request
-from starlette.responses import HTMLResponse, Response
+from starlette.responses import HTMLResponse, RedirectResponse, Response
 from starlette.types import Receive, Scope, Send
 
+from graft.engine.driver.state.reason_formatting import display_rules
 from graft.namespaces import NAMESPACE
 from graft.transport.http.requests import text_response
 
@@ -41,7 +43,8 @@ class Assets:
     def __init__(self, directory: Path = STATIC) -> None:
         files = (path for path in directory.rglob("*") if path.is_file())
         self._files = {f"/{path.relative_to(directory).as_posix()}": path.read_bytes() for path in files}
-        self._index = self._files.pop(INDEX, b"").decode()
+        wording = f'<meta name="wording" content="{html.escape(json.dumps(display_rules()))}" />'
+        self._index = self._files.pop(INDEX, b"").decode().replace("</head>", f"{wording}</head>")
         self._compressed: dict[str, bytes] = {}
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -50,6 +53,8 @@ class Assets:
         response: Response
         if request.method not in ("GET", "HEAD"):
             response = text_response("only GET and HEAD\n", HTTPStatus.METHOD_NOT_ALLOWED, allow="GET, HEAD")
+        elif not path:
+            response = RedirectResponse(f"{prefix}/")
         elif path in self._files:
             response = await self._file(path, compress="gzip" in request.headers.get("accept-encoding", ""))
         elif path.startswith(HASHED):

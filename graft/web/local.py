@@ -6,15 +6,17 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from typing import Final
 
+import trio
 from attrs import frozen
 
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.use_cases.connections.connection import Notify
 from graft.use_cases.connections.data_directory import require_data_directory
-from graft.use_cases.connections.location import Location
+from graft.use_cases.connections.detached_client import start_owner
+from graft.use_cases.connections.location import DEFAULT_DATA_DIRECTORY, Location
 from graft.web.auth.local import LocalAccess
 from graft.web.backend import Backend
-from graft.web.backends.connected import ConnectedBackend
+from graft.web.backends.connected import OPERATOR, ConnectedBackend
 from graft.web.backends.directory import DirectoryBackend
 from graft.web.serving import open_web
 
@@ -31,11 +33,13 @@ class Links:
 
 @asynccontextmanager
 async def open_backend(location: Location, notify: Notify) -> AsyncIterator[Backend]:
-    """Open the backend for a location. Raises UsageError if its data directory does not exist."""
+    """Open the backend for a location. Raises UsageError if a data directory other than the default is missing."""
     if location.is_remote:
         async with location.client() as client:
             yield ConnectedBackend(client, location)
     else:
+        if location.data == DEFAULT_DATA_DIRECTORY and not await trio.Path(location.data).exists():
+            await start_owner(location, notify)  # which creates it
         require_data_directory(location.data)
         yield DirectoryBackend(location, notify)
 
@@ -48,8 +52,8 @@ async def open_local_web(
     listen = ANY_PORT if listen is None else listen
     # A cluster's tokens are not accepted here, because their holders would act with this process's certificate.
     find_token = backend.find_token if isinstance(backend, DirectoryBackend) else None
-    access = LocalAccess(
-        hosts=(listen, *hosts), find_token=find_token, namespace=backend.only_namespace or DEFAULT_NAMESPACE
-    )
+    owner = backend.identity() if isinstance(backend, ConnectedBackend) else OPERATOR
+    namespace = backend.only_namespace or DEFAULT_NAMESPACE
+    access = LocalAccess(owner.user, (listen, *hosts), find_token, namespace, owner.roles)
     async with open_web(backend, access, listen, "--listen") as url:
         yield Links(url + access.shared_path, url + access.owner_path)

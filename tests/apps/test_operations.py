@@ -251,9 +251,11 @@ async def test_work_without_a_worker_is_grouped_by_step_until_one_connects(shop,
         step | {"release": "A", "runs": 2, "run_id": "first", "since": since["first"]},
         step | {"release": "B", "runs": 1, "run_id": "third", "since": since["third"]},
     ]
-    assert await shop.api.read("/apps/shop/stranded-work") == {"items": work, "total": 2}
+    stranded = await shop.api.read("/apps/shop/stranded-work")
+    assert (stranded["items"], stranded["total"]) == (work, 2)
+    assert stranded["problem"] in await shop.graft("status")
     monkeypatch.setattr("graft.web.routes.apps.MAX_STRANDED_WORK", 1)
-    assert await shop.api.read("/apps/shop/stranded-work") == {"items": work[:1], "total": 2}
+    assert await shop.api.read("/apps/shop/stranded-work") == stranded | {"items": work[:1]}
     assert (await shop.api.read("/apps/unknown/stranded-work"))["total"] == 0
 
     await shop.workers.connect("C")

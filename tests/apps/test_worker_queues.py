@@ -7,8 +7,10 @@ import trio
 
 import graft
 from graft.cli.render.apps import print_apps
+from graft.cli.render.named_queues import print_named_queues
 from graft.errors import InvalidFlow, UsageError
 from graft.testing import play
+from graft.web.routes.apps import list_stranded_work
 from tests.apps.attached import finished, open_standalone, open_workers, result_of, step_of
 from tests.support.waiting import until
 
@@ -83,6 +85,22 @@ async def test_a_step_is_reported_until_a_worker_of_its_queue_runs_it(tmp_path, 
         assert await result_of(client, run) == ["own", {"queue": "own"}, ""]
         assert sorted(ran) == [("echo", "default"), ("moved", "default"), ("send", "mail")]
         assert (await client.apps())[0].releases[0].max_steps == 16
+
+
+async def test_a_queue_that_only_an_earlier_release_serves_has_no_worker(tmp_path, capsys):
+    async with open_standalone(tmp_path) as member, open_workers(app, tmp_path) as workers:
+        await workers.start(member.connect(), release="r1")
+        await workers.start(member.connect(), release="r2", queues=("default",))
+        await member.client.start_flow("planned")
+        await until(member.client.inbox)
+        remedy = "run `graft worker --queue mail` with the current release of shop"
+        stranded = await list_stranded_work(member.client, "shop")
+        assert [work.step for work in stranded.items] == ["send"]
+        assert stranded.problem == f"shop has 1 step without a worker: {remedy}"
+        queues = await member.client.named_queues()
+        assert [(queue.name, queue.lacks_worker) for queue in queues] == [("default", False), ("mail", True)]
+        print_named_queues(queues)
+        assert capsys.readouterr().out.splitlines()[-1].endswith("no worker")
 
 
 async def test_a_flow_and_an_undo_need_no_worker_of_the_default_queue(tmp_path):

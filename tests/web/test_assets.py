@@ -35,3 +35,9 @@ async def test_other_paths_and_methods_are_rejected(client):
         response = await client.get(path)
         assert (response.status_code, "private" in response.text) == (404, False)
     assert (await client.post("")).status_code == 405
+
+
+async def test_a_link_without_its_final_slash_is_redirected(tmp_path):
+    transport = httpx2.ASGITransport(Assets(tmp_path), root_path="/secret")
+    response = await httpx2.AsyncClient(transport=transport, trust_env=False).get("http://localhost/secret")
+    assert (response.status_code, response.headers["location"]) == (307, "/secret/")

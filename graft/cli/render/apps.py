@@ -14,8 +14,7 @@ from graft.api.timestamps import iso
 from graft.cli.render.styles import Span
 from graft.cli.render.table import print_table
 from graft.cli.render.terminal import Paint, out
-from graft.plan.apps import start_worker_hint
-from graft.plan.named_queues import serve_queues_hint
+from graft.use_cases.analysis.health import describe_missing_workers
 from graft.utilities.safe_text import plain_text
 
 RELEASE_COLUMNS: Final = ("APP", "RELEASE", "SINCE", "RUNNING", "LIVE RUNS", "PARKED")
@@ -96,11 +95,8 @@ def _describe_abandoned(worker: WorkerView) -> str:
 
 
 def _problems(app: AppView) -> Iterator[str]:
-    if steps := sum(release.steps_without_worker for release in app.releases):
-        queues = sorted({queue for release in app.releases for queue in release.queues_without_worker})
-        has_workers = any(release.max_steps for release in app.releases)
-        hint = serve_queues_hint(app.name, queues) if queues and has_workers else start_worker_hint(app.name)
-        yield f"{app.name} has {formatting.counted(steps, 'step')} without a worker: {hint}"
+    if problem := describe_missing_workers(app):
+        yield problem
     for release in app.releases:
         if release.parked_runs:
             runs = formatting.counted(release.parked_runs, "run")

@@ -50,6 +50,8 @@ def _status_lines(trigger: TriggerView) -> Iterator[str]:
     yield describe_trigger(trigger)
     if trigger.problem:
         yield f"  problem: {display_reason(trigger.problem)}"
+    if trigger.waiting:
+        yield f"  waiting: {trigger.waiting}"
     if trigger.pending:
         yield f"  pending events: {trigger.pending}"
     if trigger.member:
@@ -108,7 +110,8 @@ def deployment_lines(deployment: DeploymentView, schedules: Sequence[str]) -> It
 
 def _describe_param(declared: Param) -> str:
     param = param_view(declared)
-    default = "" if param.required or param.secret else f" = {json.dumps(param.default, ensure_ascii=False)}"
+    shown = param.default_text or json.dumps(param.default, ensure_ascii=False)
+    default = "" if param.required or param.secret else f" = {shown}"
     if declared.is_optional:
         # Only the task's function knows the default.
         default = " (optional)"

@@ -41,6 +41,6 @@ def _row(queue: NamedQueueView) -> list[Span]:
 def _state(queue: NamedQueueView) -> Span:
     if queue.paused_at is not None:
         return plain_text(f"paused {formatting.timestamp(queue.paused_at)} {queue.pause_note}"), "yellow"
-    if not queue.workers:
+    if queue.lacks_worker or not queue.workers:
         return "no worker", "red" if queue.length else "dim"
     return "active", "dim"

@@ -14,6 +14,7 @@ from graft.engine.state import State
 from graft.namespaces import belongs_to, namespace_of, unqualified
 from graft.plan.apps import release_key, split_slot_kind
 from graft.plan.named_queues import DEFAULT_QUEUE, AppQueue, queue_key, split_group_kind
+from graft.service.queries.apps import app_views
 
 
 def named_queue_views(engine: Engine, view: StateView, namespace: str | None = None) -> list[NamedQueueView]:
@@ -33,6 +34,12 @@ def named_queue_views(engine: Engine, view: StateView, namespace: str | None = N
             lengths[queue] += lane.size + lane.extra_steps
             since[queue] += _earliest_waits(state, lane)
 
+    unserved = {
+        AppQueue(app.name, name)
+        for app in app_views(engine, namespace)
+        for release in app.releases
+        for name in release.queues_without_worker
+    }
     views = []
     for queue in sorted({*lengths, *_known_queues(state, view, namespace)}):
         if not belongs_to(namespace, queue.app):
@@ -49,6 +56,7 @@ def named_queue_views(engine: Engine, view: StateView, namespace: str | None = N
                 paused=pause is not None,
                 paused_at=None if pause is None else pause.since,
                 pause_note="" if pause is None else pause.note,
+                lacks_worker=queue in unserved,
             )
         )
     return views

@@ -47,6 +47,11 @@ class DeliveryLog:
         webhook.latest.insert(0, new)
         webhook.rejected += new.outcome == REJECTED
 
+    def refuse(self, name: str, reason: str) -> None:
+        """List a delivery that the listener has not passed on, if `name` (`FLOW:NAME`) is that of a webhook."""
+        if name in self._host.engine.state.triggers:
+            self.add(ActiveTrigger(self._host, name), Firing(REJECTED, reason=reason))
+
     def report(self, trigger: ActiveTrigger, problem: str) -> None:
         """Show why this member cannot use a webhook's secret, or clear that with ""."""
         self._webhook(trigger).problem = trigger.version.number, problem

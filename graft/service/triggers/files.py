@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import heapq
 import math
 import os
 import re
@@ -16,24 +17,31 @@ import trio
 
 from graft.engine.registries.triggers import IGNORED, receipt_key, receipt_prefix
 from graft.errors import UsageError
+from graft.plan.quantities import render_duration
 from graft.service.triggers.firing import EXPIRY_INTERVAL_SECONDS, ActiveTrigger, Event, Firing, expire_receipts
 from graft.storage.directory import BUNDLES, FILES, LOGS
 from graft.worker.workspace import SCRATCH
 
 MAX_FILES: Final = 100_000
+MAX_WAITING: Final = 3  # the files whose wait is explained
 PARTIAL_SUFFIXES: Final = (".tmp", ".temp", ".part", ".partial", ".filepart", ".crdownload", "~")
 HIDDEN_PREFIXES: Final = (".", "~$")
+SKIPPED: Final = "is skipped, because its name marks it as hidden or partial"
 
 _ESCAPED = re.compile(r"\[([*?[])\]")  # by `glob.escape`
 _WILDCARD = re.compile(r"[*?[]")
 
 
 class FileVersion(NamedTuple):
-    """The identity of an arrival. It omits the inode, which may differ between members."""
+    """The identity of an arrival. It omits the inode, which may differ between members.
+
+    `obstacle` is why the file is not complete, if it is not. It continues a sentence that starts with the file's name.
+    """
 
     modified_ns: int
     path: str
     size: int
+    obstacle: str = ""
 
     @property
     def id(self) -> str:
@@ -47,11 +55,18 @@ class FileSource:
         self._trigger = trigger
         self._first_seen: dict[FileVersion, float] = {}
         self._handled: set[str] = set()  # event ids
+        self._waiting: list[FileVersion] = []
         self._next_expiry = -math.inf
         self._former_names = trigger.former_names()
 
     def acknowledge(self, event: Event) -> None:
         self._handled.add(event.id)
+
+    def describe_waiting(self) -> str:
+        """Explain why the newest files of the last scan have not started a run."""
+        unhandled = (file for file in self._waiting if not self._trigger.duplicate_of(file.id))
+        text = "; ".join(f"{os.path.basename(file.path)} {file.obstacle}" for file in unhandled)
+        return text.encode(errors="replace").decode()
 
     async def events(self) -> AsyncGenerator[Event, None]:
         """Yield the complete, unhandled files, oldest first. Raises UsageError if any cannot be read."""
@@ -88,10 +103,15 @@ class FileSource:
             reason = getattr(error, "strerror", error)
             raise UsageError(f"member {host.member} cannot scan {declared.source}: {reason}") from None
         finished_at = host.environment.clock.monotonic()
+        waiting = [file for file in files if file.obstacle]
+        files = [file for file in files if not file.obstacle]
         misnamed = {file.path for file in files if file.path.encode(errors="replace").decode() != file.path}
         seen = {file: self._first_seen.get(file, finished_at) for file in files if file.path not in misnamed}
         self._first_seen, self._handled = seen, self._handled & {file.id for file in seen}
         cutoff = started_at - declared.settle_ms / 1000 if declared.settle_ms else math.inf
+        unsettled = f"must stay unchanged for {render_duration(declared.settle_ms)}"
+        waiting += [file._replace(obstacle=unsettled) for file in seen if seen[file] > cutoff]
+        self._waiting = heapq.nlargest(MAX_WAITING, waiting)
         return sorted(file for file in seen if seen[file] <= cutoff and file.id not in self._handled), misnamed
 
     async def _expire_receipts(self) -> None:
@@ -119,17 +139,19 @@ def _event(file: FileVersion, failover_at: int) -> Event:
 
 
 def find_files(pattern: str, marker: str) -> Iterator[FileVersion]:
-    """Yield the matching files, except hidden, partial and unmarked ones. Raises OSError or ValueError."""
+    """Yield the matching files, except markers. Raises OSError or ValueError."""
     root, rest = _split_pattern(pattern)
     os.scandir(root).close()  # `glob` would hide a missing or unreadable directory
     skips_hidden = not any(part.startswith(HIDDEN_PREFIXES) for part in rest)
-    suffixes = tuple(suffix for suffix in (*PARTIAL_SUFFIXES, marker.lower()) if not pattern.lower().endswith(suffix))
+    suffixes = tuple(suffix for suffix in PARTIAL_SUFFIXES if not pattern.lower().endswith(suffix))
+    skips_markers = not pattern.lower().endswith(marker.lower())
     for count, path in enumerate(root.glob("/".join(rest))):
         if count >= MAX_FILES:
             raise ValueError(f"more than {MAX_FILES:,} files match; move the processed ones elsewhere")
         is_hidden = skips_hidden and any(part.startswith(HIDDEN_PREFIXES) for part in path.parts[len(root.parts) :])
-        if not is_hidden and not path.name.lower().endswith(suffixes) and (file := _version_of(str(path), marker)):
-            yield file
+        name = path.name.lower()
+        if not (skips_markers and name.endswith(marker.lower())) and (file := _version_of(str(path), marker)):
+            yield file._replace(obstacle=SKIPPED) if is_hidden or name.endswith(suffixes) else file
 
 
 def _split_pattern(pattern: str) -> tuple[Path, tuple[str, ...]]:
@@ -143,8 +165,12 @@ def _version_of(path: str, marker: str) -> FileVersion | None:
     """Inspect a regular file. A marker that is older than the file belongs to an earlier version."""
     try:
         status = os.stat(path)
-        if marker and os.stat(path + marker).st_mtime_ns < status.st_mtime_ns:
-            return None
-    except OSError:  # it was moved meanwhile, is a broken link, or has no marker yet
+    except OSError:  # it was moved meanwhile, or is a broken link
         return None
-    return FileVersion(status.st_mtime_ns, path, status.st_size) if stat.S_ISREG(status.st_mode) else None
+    obstacle = ""
+    try:
+        if marker and os.stat(path + marker).st_mtime_ns < status.st_mtime_ns:
+            obstacle = f"is newer than its marker {os.path.basename(path)}{marker}"
+    except OSError:
+        obstacle = f"has no marker {os.path.basename(path)}{marker}"
+    return FileVersion(status.st_mtime_ns, path, status.st_size, obstacle) if stat.S_ISREG(status.st_mode) else None

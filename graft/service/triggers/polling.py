@@ -19,6 +19,7 @@ from graft.plan.spilled import with_json_forms
 from graft.plan.tags import escape_input
 from graft.service.triggers.files import FileSource
 from graft.service.triggers.firing import ActiveTrigger, Event, Firing
+from graft.statuses import TRIGGER_WAIT
 
 log = logging.getLogger("graft.server")
 
@@ -85,6 +86,8 @@ async def poll(trigger: ActiveTrigger, source: FileSource | CompletionSource) ->
                 else:
                     source.acknowledge(event)
                     handled += 1
+        if not problem and isinstance(source, FileSource) and (waiting := source.describe_waiting()):
+            problem = TRIGGER_WAIT + waiting
     except GraftError as error:
         problem = error.message
     except Exception as error:  # one flow's trigger must not stop every leader in turn

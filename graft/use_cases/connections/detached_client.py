@@ -30,7 +30,7 @@ async def open_detached(location: Location, notify: Notify) -> AsyncIterator[Cli
     async def ensure_owner() -> None:
         if not has_owner(location.data):
             require_data_directory(location.data)
-            await with_detached(location, notify, _ping)
+            await start_owner(location, notify)
 
     async def keep_owner() -> None:
         while True:
@@ -46,6 +46,11 @@ async def open_detached(location: Location, notify: Notify) -> AsyncIterator[Cli
             yield client
 
 
-async def _ping(service: Service) -> int:
-    await service.capacities()
-    return exit_codes.SUCCEEDED
+async def start_owner(location: Location, notify: Notify) -> None:
+    """Spawn a daemon unless the directory has an owner, and wait until that responds."""
+
+    async def ping(service: Service) -> int:
+        await service.capacities()
+        return exit_codes.SUCCEEDED
+
+    await with_detached(location, notify, ping)

@@ -35,12 +35,16 @@ class Access(Protocol):
     """The authentication policy of a server."""
 
     origins: OriginPolicy
+    accepts_tokens: bool
 
     def root_path(self, path: str) -> str | None:
         """Return the prefix under which the application serves `path`, or None if it does not."""
 
     async def identify(self, request: Request) -> Identity | None:
         """Return the caller, or None without valid credentials."""
+
+    def report_refusal(self, request: Request, code: str) -> None:
+        """Take note of a request that the gate has refused, with the code of the problem."""
 
     async def sign_out(self, request: Request, response: Response) -> None:
         """End the request's session, which `identify` has accepted."""

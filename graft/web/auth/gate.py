@@ -73,6 +73,7 @@ class Gate:
         except GraftError as error:
             if isinstance(error, HttpError) and error.status != 404:
                 self.record_denial(request, error.code, error.message)
+                self.access.report_refusal(request, error.code)
             await _refusal(request, error)(scope, receive, send)
             return
         if identity is not None and request.method == "GET":

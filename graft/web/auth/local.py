@@ -33,6 +33,7 @@ class LocalAccess:
         hosts: Additional host names to accept.
         find_token: Looks up the API tokens of the data directory. They work without a prefix.
         namespace: The namespace that the read-only link shows.
+        roles: The owner's grants.
 
     Attributes:
         shared_path: The path of the read-only link.
@@ -45,9 +46,11 @@ class LocalAccess:
         hosts: Iterable[str] = (),
         find_token: FindToken | None = None,
         namespace: str = DEFAULT_NAMESPACE,
+        roles: frozenset[str] = frozenset({"operator"}),
     ) -> None:
         self._viewer = Identity(Caller("", frozenset({grant_in(namespace, "viewer")})))
-        self._owner, self._find_token = Caller(user or user_name(), frozenset({"operator"})), find_token
+        self._owner, self._find_token = Caller(user or user_name(), roles), find_token
+        self.accepts_tokens = find_token is not None
         self._shared_root, self._owner_root = f"/{token_urlsafe(16)}", f"/{token_urlsafe(16)}"
         self.origins = OriginPolicy(tuple(hosts), "pass it to `graft ui --allow-host`", shared_root=self._shared_root)
         self._code, self._session = token_urlsafe(16), ""
@@ -67,6 +70,9 @@ class LocalAccess:
         if self._is_owner(request):
             return Identity(self._owner, self._session)
         return self._viewer if request.scope["root_path"] else None
+
+    def report_refusal(self, request: Request, code: str) -> None:
+        """Do nothing, since it receives no webhooks."""
 
     def redeem(self, request: Request, response: Response, code: str) -> bool:
         """Exchange the one-time code for a cookie. Return whether the browser is now signed in."""

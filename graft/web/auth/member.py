@@ -5,6 +5,7 @@ Sessions are replicated like tokens. Signed cookies were rejected, because they 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection
 from typing import TYPE_CHECKING, Final
 
@@ -15,16 +16,24 @@ from graft.api.access import TokenView
 from graft.web.auth.access import Identity, bearer_token, token_identity, verify_secret
 from graft.web.auth.oidc import OidcProvider
 from graft.web.auth.origins import OriginPolicy
+from graft.web.routing import PREFIX
 
 if TYPE_CHECKING:
     from graft.config.settings import WebSettings
     from graft.service.local import LocalService
 
 COOKIE: Final = "session"
+WEBHOOK_PATH: Final = re.compile(f"{PREFIX}/flows/([^/]+)/triggers/([^/]+)")
+WEBHOOK_REFUSALS: Final = {  # They do not quote the request, which anyone can send.
+    "host": "its Host header names another host; set `web.address`, or add the name to `web.allowed_hosts`",
+    "origin": "it has the Origin of another site, as if a page had sent it; deliver it from a server",
+}
 
 
 class MemberAccess:
     """The `Access` of a member. Every caller needs credentials, even on loopback."""
+
+    accepts_tokens = True
 
     def __init__(self, service: LocalService, settings: WebSettings) -> None:
         self._service, self._session_seconds = service, settings.session_lifetime
@@ -40,6 +49,10 @@ class MemberAccess:
         session = "" if secret else self.origins.cookie(request, COOKIE)
         token = await verify_secret(self.find_token, request, secret or session, is_session=bool(session))
         return None if token is None else token_identity(token, session)
+
+    def report_refusal(self, request: Request, code: str) -> None:
+        if code in WEBHOOK_REFUSALS and (match := WEBHOOK_PATH.fullmatch(request.scope["path"])):
+            self._service.refuse_webhook(match[1], match[2], WEBHOOK_REFUSALS[code])
 
     async def find_token(self, id: str, is_fresh: bool) -> TokenView | None:
         if is_fresh:

@@ -16,6 +16,7 @@ from graft.api.runs import InboxItem
 from graft.client import Client
 from graft.errors import GraftError
 from graft.security.grants import roles_in
+from graft.security.identity import read_identity
 from graft.service.local import visible_inbox
 from graft.use_cases.connections.location import Location
 from graft.use_cases.connections.server_client import check_move_to_server
@@ -24,6 +25,7 @@ from graft.web.backend import Caller
 from graft.web.backends.overrides import with_overrides
 
 LEADER_SECONDS: Final = 2.0
+OPERATOR: Final = Caller("", frozenset({"operator"}))
 
 
 async def list_members(cluster: Membership | Client) -> Sequence[MemberView]:
@@ -58,6 +60,13 @@ class ConnectedBackend:
     @property
     def cluster(self) -> Client | None:
         return self.service if self.location.is_remote and isinstance(self.service, Client) else None
+
+    def identity(self) -> Caller:
+        """Return this process as the cluster sees it. Without TLS, every client has every role."""
+        if not self.location.is_remote or (security := self.location.load_security()) is None:
+            return OPERATOR
+        identity = read_identity(security.files.certificate)
+        return Caller(identity.name, identity.roles)
 
     @asynccontextmanager
     async def writing(self, caller: Caller) -> AsyncIterator[Service]:

@@ -18,6 +18,7 @@ from graft.api.operations import Approve, Operation, Pause, Reject, Resume, Upgr
 from graft.api.protocol import RunReader, Service
 from graft.errors import Denied, RunConflict
 from graft.service.upgrades import check_approvals, check_async_approvals
+from graft.transport.headers import TOKEN_HEADER, TOKEN_HEADERS
 from graft.use_cases.analysis.outline import has_async_flow
 from graft.use_cases.connections.connection import Notify
 from graft.use_cases.connections.detached_client import open_detached
@@ -41,9 +42,14 @@ class DirectoryBackend:
 
     @asynccontextmanager
     async def writing(self, caller: Caller) -> AsyncIterator[Service]:
-        async with open_detached(self._location, self._notify) as client:
-            with self._reads.writing():
-                yield with_overrides(client, submit=partial(_submit, client, caller, trio.Lock()))
+        _, is_token, token = caller.user.partition(USER_PREFIX)
+        previous = TOKEN_HEADERS.set(((TOKEN_HEADER, token),) if is_token else ())
+        try:
+            async with open_detached(self._location, self._notify) as client:
+                with self._reads.writing():
+                    yield with_overrides(client, submit=partial(_submit, client, caller, trio.Lock()))
+        finally:
+            TOKEN_HEADERS.reset(previous)
 
     async def find_token(self, id: str, is_fresh: bool) -> TokenView | None:
         async with self._reads.open(is_fresh=is_fresh) as reader:
@@ -65,7 +71,7 @@ class DirectoryBackend:
 async def _submit(service: Service, caller: Caller, lock: trio.Lock, operation: Operation) -> None:
     """Submit an operation, and resume its run if that is interrupted, as the commands do."""
     if isinstance(operation, Approve | Reject) and caller.user.startswith(USER_PREFIX):
-        message = "an API token cannot answer an approval through `graft ui`, which would answer in its owner's name"
+        message = "an API token cannot answer an approval through `graft ui`, which would answer with its owner's roles"
         raise Denied(message, reason="role", hint="use the sign-in link, or serve the API with `graft serve`")
     if isinstance(operation, Upgrade) and caller.user.startswith(USER_PREFIX):  # the owner would apply its own rights
         view = await service.get(operation.run_id, summarize=True)

@@ -12,6 +12,7 @@ from graft.api.live_runs import find_live, live_among
 from graft.api.protocol import RunReader
 from graft.api.run_query import comparison
 from graft.api.runs import AWAITS_WORKER
+from graft.use_cases.analysis.health import describe_missing_workers
 from graft.web.records import Cursor, Limit, paginate
 from graft.web.routing import Route
 
@@ -54,10 +55,11 @@ class StrandedWork:
 
 @frozen
 class StrandedWorkList:
-    """The 50 entries that have waited longest, out of `total`."""
+    """The 50 entries that have waited longest, out of `total`. `problem` has the remedy, as in `graft status`."""
 
     items: list[StrandedWork]
     total: int
+    problem: str = ""
 
 
 async def list_apps(reader: RunReader, limit: Limit = 200, cursor: Cursor = "") -> AppList:
@@ -73,13 +75,13 @@ async def list_workers(reader: RunReader) -> WorkerList:
 async def list_stranded_work(reader: RunReader, name: str) -> StrandedWorkList:
     """List the work of an app that waits for a worker to connect, oldest first. An unknown app has none."""
     app = next((app for app in await reader.apps() if app.name == name), None)
-    if app is None or not any(release.live_runs and not release.max_steps for release in app.releases):
+    if app is None:
         return StrandedWorkList([], 0)
-
-    items = {item.run_id: item for item in await reader.inbox() if item.kind == "no_worker"}
-    if not items and app.current and app.vacant_since is None:
+    problem = describe_missing_workers(app)
+    if not problem and app.current and app.vacant_since is None:
         return StrandedWorkList([], 0)  # This is the usual case.
 
+    items = {item.run_id: item for item in await reader.inbox() if item.kind == "no_worker"}
     waits = defaultdict[tuple[str, str, str], list[tuple[int, str]]](list)
     sampled = [
         *await live_among(reader, items),
@@ -103,7 +105,7 @@ async def list_stranded_work(reader: RunReader, name: str) -> StrandedWorkList:
         since, run_id = min(runs)
         work.append(StrandedWork(flow, step, release, len(runs) + max(0, unsampled.pop(flow, 0)), run_id, since))
     work.sort(key=lambda entry: (entry.since, entry.run_id))
-    return StrandedWorkList(work[:MAX_STRANDED_WORK], len(work))
+    return StrandedWorkList(work[:MAX_STRANDED_WORK], len(work), problem)
 
 
 ROUTES = (

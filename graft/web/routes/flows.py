@@ -15,6 +15,7 @@ from graft.api.resources import QueueView
 from graft.api.validation import validate_alias
 from graft.errors import UnknownFlow
 from graft.plan.start_context import TRACEPARENT, TRACESTATE
+from graft.service.backfill_limits import max_runs_per_key
 from graft.use_cases.analysis.deployment_changes import FlowSource, VersionChange, read_source, version_changes
 from graft.use_cases.analysis.file_diffs import FileDiff, diff_file
 from graft.use_cases.analysis.health import KnownFlow, known_flow, known_flows
@@ -31,7 +32,8 @@ class FlowRow:
     Attributes:
         deployment: Null if the flow only has runs or schedules, and so cannot be started by name.
         next_at: The next scheduled time.
-        recent_runs: Newest first.
+        recent_runs: Latest first, by scheduled time or else by start.
+        last_run: The newest run, which may be the backfill of an earlier time.
     """
 
     name: str
@@ -39,6 +41,7 @@ class FlowRow:
     schedules: tuple[ScheduleView, ...]
     next_at: int | None
     recent_runs: tuple[RunRow, ...]
+    last_run: RunRow | None
 
 
 @frozen
@@ -59,11 +62,16 @@ class QueueList:
 
 @frozen
 class FlowDetail(FlowRow):
-    """A flow with the params and triggers of its current version, and its stored versions, newest first."""
+    """A flow with the params and triggers of its current version, and its stored versions, newest first.
+
+    Attributes:
+        max_runs_per_key: The limit of its `concurrency`, if a further run may be rejected or cancel another.
+    """
 
     params: tuple[ParamView, ...]
     versions: tuple[VersionView, ...]
     triggers: tuple[TriggerView, ...]
+    max_runs_per_key: int | None
 
 
 @frozen
@@ -103,7 +111,9 @@ class RollbackRequest:
 
 
 def _flow_row(flow: KnownFlow) -> FlowRow:
-    return FlowRow(flow.name, flow.deployment, tuple(flow.schedules), flow.next_at, tuple(map(run_row, flow.runs)))
+    runs = tuple(map(run_row, flow.runs))
+    last_run = None if flow.last_run is None else run_row(flow.last_run)
+    return FlowRow(flow.name, flow.deployment, tuple(flow.schedules), flow.next_at, runs, last_run)
 
 
 async def list_flows(reader: RunReader, limit: Limit = 200, cursor: Cursor = "") -> FlowPage:
@@ -128,6 +138,7 @@ async def get_flow(reader: RunReader, name: str) -> FlowDetail:
         params=tuple(map(param_view, deployment.content.plan.root.params)) if deployment else (),
         triggers=deployment.triggers if deployment else (),
         versions=deployment.versions if deployment else (),
+        max_runs_per_key=max_runs_per_key(deployment.content.plan) if deployment else None,
     )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any, Final
 
 import msgspec
@@ -38,7 +39,8 @@ async def list_inbox(reader: RunReader, run_id: str = "", limit: Limit = 1000, c
 
 def _sort_key(item: InboxItem) -> tuple[str, str, str]:
     """Return a unique key. A schedule and a trigger may have the same name, and a run several notices."""
-    return f"{item.since:020}", item.run_id, f"{item.path} {item.kind}"
+    path = re.sub(r"(?<=\[)\d+(?=\])", lambda index: f"{len(index[0]):03}{index[0]}", item.path)  # 9 before 10
+    return f"{item.since:020}", item.run_id, f"{path} {item.kind}"
 
 
 @frozen

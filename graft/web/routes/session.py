@@ -10,6 +10,7 @@ from attrs import field, frozen
 from msgspec import Meta
 from starlette.responses import RedirectResponse, Response
 
+from graft.engine.driver.state.answers import admitted_as
 from graft.errors import Denied
 from graft.observability.audit import SIGNED_IN, AuditRecord
 from graft.security.grants import granted_namespaces, roles_in
@@ -45,6 +46,8 @@ class Session:
     Attributes:
         namespace: The namespace of this request, to which `can_write` and `is_operator` apply.
         namespaces: The namespaces that the caller can switch to.
+        admitted_as: The entries of an approval's `by` that admit the caller.
+        accepts_tokens: False if the server acts with its own credentials, as `graft ui --server` does.
     """
 
     authenticated: bool
@@ -57,6 +60,8 @@ class Session:
     login: LoginOptions
     namespace: str
     namespaces: list[str]
+    admitted_as: list[str]
+    accepts_tokens: bool
 
 
 @frozen
@@ -81,6 +86,8 @@ async def get_session(call: Call) -> Session:
         login=LoginOptions(oidc=bool(member and member.provider), token=bool(member)),
         namespace=call.caller.namespace,
         namespaces=_namespaces(call),
+        admitted_as=sorted(admitted_as(call.caller.user, call.caller.service_roles)),
+        accepts_tokens=access is not None and access.accepts_tokens,
     )
 
 

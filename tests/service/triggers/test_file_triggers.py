@@ -122,7 +122,7 @@ def test_scan_skips_partial_hidden_and_special_files(tmp_path, pattern, expected
     (root / "broken").symlink_to("nowhere")
     os.mkfifo(root / "pipe")
     paths = find_files(f"{glob.escape(str(root))}/{pattern}", "")
-    assert sorted(os.path.basename(file.path) for file in paths) == expected.split()
+    assert sorted(os.path.basename(file.path) for file in paths if not file.obstacle) == expected.split()
 
 
 async def test_renamed_trigger_repeats_no_file(triggers):

@@ -50,10 +50,14 @@ def may_answer(wait: WaitAction, user: str, roles: frozenset[str] | None) -> boo
 
     If the caller has a second name, `roles` includes it as `name:ALIAS`.
     """
+    return not wait.by or not admitted_as(user, roles).isdisjoint(wait.by)
+
+
+def admitted_as(user: str, roles: frozenset[str] | None) -> set[str]:
+    """Return the entries of an approval's `by` that admit a caller."""
     # the operator role includes author
     held = {"operator", "author"} if roles is None or "operator" in roles else roles
-    entries = {f"name:{user}", *(f"role:{role}" for role in held), *(roles or ())}
-    return not wait.by or not entries.isdisjoint(wait.by)
+    return {f"name:{user}", *(f"role:{role}" for role in held), *(roles or ())}
 
 
 def check_may_answer(wait: WaitAction, path: str, user: str, roles: frozenset[str] | None) -> None:

@@ -113,6 +113,7 @@ _USER_TEXT: Final = re.compile(rf"{APPROVAL}|\w\.\w+: |(?:^|: )failed: |skipped 
 
 _LEFT_OUT: Final = f"{WHEN_FALSE}false"
 """The reason of a node with `when = false`, and so also of one that `--up-to` or `targets` has left out."""
+_SHOWN_LEFT_OUT: Final = "left out of the run"
 
 
 @cache
@@ -124,9 +125,14 @@ def _phrase_pattern() -> re.Pattern[str]:
 def display_reason(text: str) -> str:
     """Reword a reason for display. Do not match on the result or put it in JSON output."""
     if text.endswith(_LEFT_OUT) and not _USER_TEXT.search(text):
-        text = text.removesuffix(_LEFT_OUT) + "left out of the run"
+        text = text.removesuffix(_LEFT_OUT) + _SHOWN_LEFT_OUT
     end = prefix.end() if (prefix := _USER_TEXT.search(text)) else len(text)
     return _phrase_pattern().sub(lambda match: DISPLAY_PHRASES[match[0]], text[:end]) + text[end:]
+
+
+def display_rules() -> dict[str, Any]:
+    """Return the data of `display_reason`, with which the web UI words a reason in the same way."""
+    return {"phrases": DISPLAY_PHRASES, "user_text": _USER_TEXT.pattern, "left_out": (_LEFT_OUT, _SHOWN_LEFT_OUT)}
 
 
 def lacks_only_result(reason: str) -> bool:

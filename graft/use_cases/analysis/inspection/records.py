@@ -37,6 +37,8 @@ class RunDetail:
         params: The params, with secrets masked and large values summarized.
         took_ms: The duration so far, without the time that it was paused, interrupted or finished.
         error_line: If a command failed the run, the line of its output that best explains why.
+        failed_step: The path of the step where its first error arose, or "".
+        up_to: The nodes that it was started to run up to, if it runs only a part of its flow.
         counts: The number of steps by status, without the groups, maps and loops around them. An item counts as one.
         tolerated: The number of failed steps and items that did not fail the run, or 0 if it failed.
         signals: The names of the signals that the flow accepts.
@@ -77,6 +79,8 @@ class RunDetail:
     state: dict[str, Any]
     error: ErrorRecord | None
     error_line: str
+    failed_step: str
+    up_to: tuple[str, ...]
     counts: dict[str, int]
     tolerated: int
     signals: tuple[str, ...]

@@ -30,6 +30,7 @@ MAX_EDGES: Final = 10 * MAX_STEPS
 def run_detail(outline: RunOutline, now: int) -> RunDetail:
     view = outline.view
     waits = (node.action for node in run_nodes(view).values() if isinstance(node.action, WaitAction))
+    leaves = () if view.error is None else view.error.leaves()
     return RunDetail(
         run_id=view.run_id,
         name=view.name,
@@ -51,6 +52,8 @@ def run_detail(outline: RunOutline, now: int) -> RunDetail:
         state=displayed(view.state),
         error=view.error,
         error_line=view.error_line,
+        failed_step=next((origin.node for leaf in leaves for origin in leaf.origins()), ""),
+        up_to=view.plan.up_to,
         counts=OutlineTree(outline).step_counts(),
         tolerated=view.tolerated,
         signals=tuple(sorted({wait.signal for wait in waits if wait.signal})),
