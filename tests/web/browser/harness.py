@@ -135,8 +135,8 @@ def _body(response):
 
 @contextmanager
 def serve_ui(data, browser, **process_options):
-    """Run `graft ui` on a data directory, and sign in through the one-time link."""
-    command = [SCRIPT, "ui", "--data", str(data), "--listen", "127.0.0.1:0"]
+    """Run `graft ui` on a data directory, or with None on `GRAFT_SERVER`, and sign in through the one-time link."""
+    command = [SCRIPT, "ui", *(["--data", str(data)] if data else []), "--listen", "127.0.0.1:0"]
     with (
         tempfile.NamedTemporaryFile() as log,
         start_forked(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, **process_options) as process,
@@ -158,7 +158,8 @@ def serve_ui(data, browser, **process_options):
                 process.wait(DEFAULT_TIMEOUT_SECONDS)
             finally:
                 process.kill()
-                _stop_daemon(Path(data))
+                if data:
+                    _stop_daemon(Path(data))
 
 
 def _stop_daemon(data):

@@ -4,6 +4,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.support.terminals import graft_process
+from tests.support.waiting import until_sync
 from tests.web.browser.harness import check_accessibility, serve_ui
 from tests.web.browser.run_page import button, confirm, node, tab
 from tests.web.browser.samples import wait_for_status
@@ -39,10 +40,8 @@ def start(directory, flow, code):
     assert graft_process("run", "flow.toml", "--id", "r", cwd=directory)[0] == code
 
 
-def wait_for_question(ui, page, after=0):
-    while not (items := [item for item in ui.get("/inbox")["items"] if item["since"] > after]):
-        page.wait_for_timeout(50)
-    return items[0]
+def wait_for_question(ui, after=0):
+    return until_sync(lambda: [item for item in ui.get("/inbox")["items"] if item["since"] > after])[0]
 
 
 def test_a_retry_asks_about_a_stale_step(browser, page, tmp_path):
@@ -66,14 +65,14 @@ def test_a_resume_asks_about_a_stale_step(browser, page, tmp_path):
     start(tmp_path, 'nodes.build.run = "cp app.src app.bin"\nnodes.ok = { needs = ["build"], wait = "approval" }', 3)
     (tmp_path / "app.src").write_text("fixed")
     with serve_ui(tmp_path / ".graft", browser, cwd=tmp_path) as ui:
-        first = wait_for_question(ui, page)
+        first = wait_for_question(ui)
         ui.open(page, "/run/r")
         button(page, "Resume").click()
         dialog = page.get_by_role("dialog")
         button(dialog, "Resume run").click()
         dialog.get_by_role("radio", name="Run them again").check()
         confirm(page, "Resume run")
-        wait_for_question(ui, page, first["since"])
+        wait_for_question(ui, first["since"])
     assert (tmp_path / "app.bin").read_text() == "fixed"
 
 
@@ -98,13 +97,13 @@ def test_a_rejection_of_an_earlier_question_is_a_conflict(browser, page, tmp_pat
     ask = 'nodes.ok = { wait = "approval", ask = "Publish ${ draft.out }?" }'
     start(tmp_path, f'nodes.draft.run = "cat app.src"\n{ask}', 3)
     with serve_ui(tmp_path / ".graft", browser, cwd=tmp_path) as ui:
-        first = wait_for_question(ui, page)
+        first = wait_for_question(ui)
         page.route("**/api/v1/inbox*", lambda route: route.fulfill(json={"items": [first]}))  # a page that lags
         ui.open(page, "/inbox")
         button(page, "Reject").click()
         (tmp_path / "app.src").write_text("fixed")
         ui.post("/runs/r/resume", on_stale="rerun")
-        second = wait_for_question(ui, page, first["since"])
+        second = wait_for_question(ui, first["since"])
         dialog = page.get_by_role("dialog")
         button(dialog, "Reject").click()
         expect(dialog).to_contain_text("it now asks: Publish fixed?")
@@ -114,14 +113,14 @@ def test_a_rejection_of_an_earlier_question_is_a_conflict(browser, page, tmp_pat
 def test_a_resolution_of_an_earlier_attempt_is_a_conflict(browser, page, tmp_path):
     start(tmp_path, 'nodes.pay = { run = "echo x >> paid; sleep 60", timeout = "1s", effect = "once" }', 7)
     with serve_ui(tmp_path / ".graft", browser, cwd=tmp_path) as ui:
-        first = wait_for_question(ui, page)
+        first = wait_for_question(ui)
         page.route("**/api/v1/inbox*", lambda route: route.fulfill(json={"items": [first]}))
         ui.open(page, "/inbox")
         button(page, "Resolve").click()
         dialog = page.get_by_role("dialog")
         dialog.get_by_role("radio", name="It had no effect").check()
         ui.send("POST", "/runs/r/resolve", {"path": "pay", "answer": "did_not", "since": first["since"]})
-        wait_for_question(ui, page, first["since"])
+        wait_for_question(ui, first["since"])
         button(dialog, "Resolve").click()
         expect(dialog).to_contain_text("no longer waits with the prompt that you saw")
     assert (tmp_path / "paid").read_text().split() == ["x", "x"]

@@ -3,6 +3,7 @@
 import createClient, { createQuerySerializer } from "openapi-fetch";
 import { useState } from "react";
 import { parseJson } from "../lib/json";
+import { displayReason } from "../lib/reasons";
 import { createStore } from "../lib/store";
 import { PREFIX, withNamespace } from "../lib/urls";
 import { ApiError, valueControl } from "./errors";
@@ -43,9 +44,14 @@ export const api = createClient<paths>({
   querySerializer: (query) => serializeQuery(withNamespace(query)),
 });
 
-/** Return a problem as text. A hint that names a route is for programs, and is left out. */
-export const describeProblem = ({ detail, hint }: Partial<Schemas["Problem"]>) =>
-  [detail, !/`(GET|POST) \//.test(hint ?? "") && hint].filter(Boolean).join("\n");
+/** Return whether a hint names a route, or a flag without its command. Neither is of use in a browser. */
+const isForPrograms = (hint: string) => /`(GET|POST) \/|(^|[\s(`])--[a-z]/.test(hint.replace(/`graft [^`]*`/g, ""));
+
+/** Return a problem as text. A conflict quotes the engine's stored reason. */
+export function describeProblem({ status, detail = "", hint }: Partial<Schemas["Problem"]>) {
+  const lines = [status === 409 ? displayReason(detail) : detail, hint && !isForPrograms(hint) && hint];
+  return lines.filter(Boolean).join("\n");
+}
 
 /** Return the body of a successful response, or throw its problem as an ApiError. */
 export async function unwrap<T>(call: Promise<{ data?: T; error?: unknown; response: Response }>): Promise<T> {
@@ -62,8 +68,8 @@ export async function unwrap<T>(call: Promise<{ data?: T; error?: unknown; respo
   );
 }
 
-/** Return headers that make a form safe to submit again after a lost response. */
-export function useIdempotencyKey() {
+/** Return headers that make a form safe to submit again after a lost response. Each `round` has its own key. */
+export function useIdempotencyKey(round = 0) {
   const [key] = useState(() => crypto.getRandomValues(new Uint32Array(4)).join("-"));
-  return { "Idempotency-Key": key };
+  return { "Idempotency-Key": `${key}-${round}` };
 }

@@ -1,5 +1,6 @@
 import { useQuery } from "@tanstack/react-query";
 import { api, csrfToken, unwrap } from "./client";
+import { queryClient } from "./queries";
 
 export function useSession() {
   return useQuery({
@@ -8,7 +9,10 @@ export function useSession() {
     refetchOnWindowFocus: "always",
     async queryFn() {
       const session = await unwrap(api.GET("/api/v1/session"));
-      csrfToken.set(session.csrf_token ?? "");
+      // The token is derived from the session, so another one may be another user's, who must not see this data.
+      if (session.csrf_token !== csrfToken.get())
+        queryClient.removeQueries({ predicate: ({ queryKey }) => queryKey[0] !== "session" });
+      csrfToken.set(session.csrf_token);
       return session;
     },
   });

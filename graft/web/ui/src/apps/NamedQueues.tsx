@@ -50,7 +50,7 @@ function QueueStatus({ queue }: { queue: NamedQueue }) {
         </span>
       </div>
     );
-  if (queue.workers) return <Badge tone="success">Active</Badge>;
+  if (queue.workers && !queue.lacks_worker) return <Badge tone="success">Active</Badge>;
   return <Badge tone={queue.length ? "danger" : "neutral"}>No worker</Badge>;
 }
 

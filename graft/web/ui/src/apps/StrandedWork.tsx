@@ -65,7 +65,11 @@ export function StrandedWork({ app }: { app: App }) {
   const { data, error, refetch } = useStrandedWork(app.name);
   return (
     <>
-      {(!app.current || !!app.vacant_since) && <Remedy app={app} />}
+      {!app.current || app.vacant_since ? (
+        <Remedy app={app} />
+      ) : (
+        data?.problem && <Notice tone="warning">{data.problem}</Notice>
+      )}
       {error && !isOutage(error) && <ErrorState error={error} retry={refetch} />}
       {!!data?.items.length && (
         <Card flush title="Waiting for a worker">

@@ -23,6 +23,8 @@ function slots({ used, slots }: Member) {
   return <Usage used={used["*"] ?? Object.values(used).reduce((sum, count) => sum + count, 0)} limit={slots["*"]} />;
 }
 
+const asUnknown = (member: Member): Member => ({ ...member, live: null, is_leader: false, lag: null });
+
 const hasRegions = (members: Member[]) => members.some(({ region }) => region);
 
 const memberColumns = (members: Member[]): (Column<Member> | false)[] => [
@@ -105,7 +107,10 @@ function Members({ status, members }: { status: Schemas["ClusterHealth"]; member
 
 export function ClusterPage() {
   const query = useQuery({ ...LIVE, queryKey: ["cluster"], queryFn: () => unwrap(api.GET("/api/v1/cluster")) });
-  const status = query.data?.status;
+  // The last response stays visible during an outage, but says nothing about the present.
+  const isStale = !!query.error;
+  const known = query.data?.status;
+  const status = known && isStale ? { ...known, leader: null } : known;
   // Like the resources, the queues cannot be read without a quorum.
   const queues = useQueues({ enabled: !!query.data?.resources })?.filter((queue) => queue.queued) ?? [];
   return (
@@ -113,17 +118,21 @@ export function ClusterPage() {
       title="Cluster"
       subtitle={status && `${status.name}, as seen by member ${status.member} · Graft ${status.graft_version}`}
       badge={
-        status && (
-          <Badge tone={status.has_quorum ? "success" : "danger"}>
-            {status.has_quorum ? "Has quorum" : "No quorum"}
-          </Badge>
+        status && isStale ? (
+          <Badge>Unknown</Badge>
+        ) : (
+          status && (
+            <Badge tone={status.has_quorum ? "success" : "danger"}>
+              {status.has_quorum ? "Has quorum" : "No quorum"}
+            </Badge>
+          )
         )
       }
     >
       <Async query={query}>
         {({ members, resources, executors }) => (
           <>
-            {status && <Members status={status} members={members} />}
+            {status && <Members status={status} members={isStale ? members.map(asUnknown) : members} />}
             {resources && <QueueTable queues={queues} />}
             <Resources resources={resources} />
             {!status && (

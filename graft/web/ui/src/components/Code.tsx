@@ -1,5 +1,6 @@
 import { Copy } from "lucide-react";
 import { Linked } from "../lib/links";
+import { describeReason } from "../lib/reasons";
 import { Button } from "./Button";
 import { toast } from "./Toasts";
 
@@ -35,3 +36,6 @@ export function Message({ text, hasLinks = false }: { text: string; hasLinks?: b
     return hasLinks ? <Linked key={index} text={part} /> : part;
   });
 }
+
+/** A stored reason, in the words of the command line. */
+export const Reason = ({ text }: { text: string }) => <Message text={describeReason(text)} />;

@@ -46,6 +46,8 @@ interface ActionProps<T> extends DialogProps {
   action: (form: FormData) => Promise<T>;
   /** The toast to show on success. */
   success?: string;
+  /** The toast to show if the dialog is removed because its subject has gone, as when another user acts first. */
+  obsolete?: string;
   onDone?: (result: T) => void;
 }
 
@@ -59,10 +61,24 @@ export function ActionDialog<T>({
   disabled,
   action,
   success,
+  obsolete,
   onDone,
   onClose,
   children,
 }: ActionProps<T>) {
+  /** False while a request will report its own outcome, and once the user has closed the dialog. */
+  const isUnanswered = useRef(true);
+  useEffect(() => {
+    const page = location.pathname;
+    const unanswered = isUnanswered;
+    return () => {
+      if (obsolete && unanswered.current && location.pathname === page) toast(obsolete, "warning");
+    };
+  }, [obsolete]);
+  function close() {
+    isUnanswered.current = false;
+    onClose();
+  }
   const form = useRef<HTMLFormElement>(null);
   /** The last failure. It has a `message` unless the form's controls show all of it. */
   const [failure, setFailure] = useState<{ message?: string; fields: ReadonlyMap<string, string> }>();
@@ -76,10 +92,12 @@ export function ActionDialog<T>({
   const mutation = useMutation({
     mutationFn: action,
     onMutate() {
+      isUnanswered.current = false;
       setFailure(undefined);
       setEdited([]);
     },
     onError(error) {
+      isUnanswered.current = true;
       // The dialog may be gone, for example because another user answered the approval first.
       if (!form.current) toast(error.message, "danger");
       const fields = error instanceof FormError ? error.fields : NO_FIELDS;
@@ -93,7 +111,7 @@ export function ActionDialog<T>({
     },
   });
   return (
-    <Dialog title={title} onClose={onClose}>
+    <Dialog title={title} onClose={close}>
       <form
         ref={form}
         className="stack"
@@ -110,7 +128,7 @@ export function ActionDialog<T>({
           </div>
         )}
         <div className="dialog-footer row">
-          <Button onClick={onClose}>Back</Button>
+          <Button onClick={close}>Back</Button>
           <Button type="submit" variant={danger ? "danger" : "primary"} busy={mutation.isPending} disabled={disabled}>
             {confirm}
           </Button>

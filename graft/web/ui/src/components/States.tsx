@@ -1,8 +1,13 @@
 import { Inbox, Lock, type LucideIcon, SearchX, TriangleAlert } from "lucide-react";
-import type { ReactNode } from "react";
+import { Children, type ReactNode } from "react";
 import { hasStatus, isOutage } from "../api/errors";
 import { Button } from "./Button";
+import { Message } from "./Code";
 import type { Tone } from "./Status";
+
+/** Show what the server's messages have in backticks as code. */
+const withCode = (children: ReactNode) =>
+  Children.map(children, (child) => (typeof child === "string" ? <Message text={child} /> : child));
 
 interface EmptyProps {
   title: string;
@@ -17,7 +22,7 @@ export function Empty({ title, icon: Icon = Inbox, tone = "neutral", action, chi
     <div className="state" data-tone={tone}>
       <Icon />
       <strong>{title}</strong>
-      {children && <div className="muted">{children}</div>}
+      {children && <div className="muted">{withCode(children)}</div>}
       {action}
     </div>
   );
@@ -52,7 +57,7 @@ export function ErrorState({ error, retry }: { error: Error; retry?: () => unkno
 export function Notice({ tone = "neutral", children }: { tone?: Tone; children: ReactNode }) {
   return (
     <div className="notice" data-tone={tone} role={tone === "danger" ? "alert" : "status"}>
-      {children}
+      {withCode(children)}
     </div>
   );
 }

@@ -19,7 +19,7 @@ export function Toasts() {
       {useValue().map(({ id, message, tone }) => (
         <div key={id} className="card row" data-tone={tone}>
           {tone === "success" ? <CircleCheck className="toned" /> : <TriangleAlert className="toned" />}
-          {message}
+          {message.replaceAll("`", "")}
         </div>
       ))}
     </div>

@@ -1,5 +1,6 @@
 /** Form fields generated from param declarations. The server converts and validates what they submit. */
 
+import type { KeyboardEvent } from "react";
 import type { Schemas } from "../api/client";
 import { FormError, valueControl } from "../api/errors";
 import { withoutBidi } from "../lib/bidi";
@@ -32,7 +33,16 @@ const isText = (spec: ValueSpec) => !choicesOf(spec) && spec.kind in TEXT_TYPES;
 /** Return a value as its control holds it. */
 function toText(spec: ValueSpec, value: unknown): string {
   if (value === null) return "";
+  if (isText(spec) && spec.default_text && value === spec.default) return spec.default_text;
   return isText(spec) ? asText(value).replace(/\r\n?/g, "\n") : JSON.stringify(value);
+}
+
+/** Make Enter submit a form from a text area with one line, as from an input. Shift+Enter starts a second line. */
+function submitOnEnter(event: KeyboardEvent<HTMLTextAreaElement>) {
+  const { value, form } = event.currentTarget;
+  if (event.key !== "Enter" || event.shiftKey || event.nativeEvent.isComposing || value.includes("\n")) return;
+  event.preventDefault();
+  form?.querySelector<HTMLElement>("[type=submit]")?.click();
 }
 
 function control(spec: ValueSpec, given: unknown, emptyLabel: string) {
@@ -56,9 +66,13 @@ function control(spec: ValueSpec, given: unknown, emptyLabel: string) {
         ))}
       </select>
     );
+  // An input would turn the newlines of a pasted key into spaces.
+  if (type === "string") {
+    const masking = spec.secret && { className: "lines masked", autoComplete: "off", spellCheck: false };
+    return <textarea {...common} className="lines" rows={1} onKeyDown={submitOnEnter} {...masking} />;
+  }
   if (spec.secret) return <input {...common} type="password" autoComplete="off" />;
   if (!isText(spec)) return <textarea {...common} className="mono" rows={2} placeholder="JSON" spellCheck={false} />;
-  if (initial.includes("\n")) return <textarea {...common} rows={4} />;
   // Numbers are text too, because a number input drops what it cannot parse: typing `2,50` gives 250.
   return <input {...common} type={type === "date" ? "date" : "text"} placeholder={TEXT_TYPES[type]} />;
 }

@@ -5,10 +5,14 @@ import { LIVE } from "../api/queries";
 import { Async, Card, Stats, Time, shownStatus, toneOf } from "../components";
 import { formatDuration, formatTime, plural } from "../lib/format";
 import { isFinal } from "../lib/statuses";
-import { runUrl } from "../lib/urls";
+import { flowUrl, runUrl } from "../lib/urls";
+import { Panel, runEntry } from "../overview/Panel";
+import { useRuns } from "../runs/queries";
 import { describeRun, Grid } from "./Grid";
-import { useQueues } from "./queries";
+import { type Flow, useQueues } from "./queries";
 import { describePeriod, QueueStats } from "./Queues";
+
+const MAX_INTERRUPTED = 5;
 
 /** Format a rate from 0 to 1. It never rounds failures away. */
 const formatRate = (rate: number) => `${rate < 1 ? Math.min(99, Math.round(rate * 100)) : 100}%`;
@@ -54,7 +58,8 @@ function DurationChart({ runs }: { runs: Schemas["RunDuration"][] }) {
 }
 
 /** A flow's headline figures, grid and duration trend. */
-export function Activity({ name }: { name: string }) {
+export function Activity({ flow: { name, last_run } }: { flow: Flow }) {
+  const interrupted = useRuns({ name, status: "interrupted", limit: MAX_INTERRUPTED }).data?.items ?? [];
   const query = useQuery({
     ...LIVE,
     queryKey: ["trends", name],
@@ -65,12 +70,17 @@ export function Activity({ name }: { name: string }) {
   const note = query.data?.runs.length ? `last ${plural(query.data.runs.length, "run")}` : "";
   return (
     <>
+      <Panel
+        title="Needs a resume"
+        entries={interrupted.map(runEntry)}
+        all={`${flowUrl(name)}/runs?status=interrupted`}
+      />
       <QueueStats queues={queues} />
       <Async query={query}>
-        {({ runs, success_rate, success_period_ms, median_ms, p95_ms }) => (
+        {({ success_rate, success_period_ms, median_ms, p95_ms }) => (
           <Stats
             items={[
-              { label: "Last run", value: <Time at={runs[0]?.started_at} /> },
+              { label: "Last run", value: <Time at={last_run?.started_at} /> },
               {
                 label: "Success rate",
                 value: success_rate === null ? null : formatRate(success_rate),

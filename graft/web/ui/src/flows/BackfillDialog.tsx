@@ -3,9 +3,10 @@ import { useState } from "react";
 import { api, describeProblem, type Schemas, unwrap } from "../api/client";
 import { ActionDialog, Badge, Field, Loading, Notice, shownStatus, StatusBadge, Table, toast } from "../components";
 import { useRepeatBlocked } from "../lib/blocked";
-import { plural } from "../lib/format";
+import { formatTimeIn, plural } from "../lib/format";
+import { useFlow } from "./queries";
 
-function Preview({ items }: Schemas["BackfillPreview"]) {
+function Preview({ items, tz }: Schemas["BackfillPreview"] & { tz: string }) {
   if (!items.length) return <Notice>There are no past scheduled times in this range.</Notice>;
   return (
     <div className="card backfill-preview">
@@ -14,7 +15,8 @@ function Preview({ items }: Schemas["BackfillPreview"]) {
         rows={items}
         rowKey={({ at }) => at}
         columns={[
-          { title: "Run", cell: ({ run_id }) => <code>{run_id}</code> },
+          { title: "Scheduled time", className: "numeric", cell: ({ at }) => formatTimeIn(tz, at) },
+          { title: "Run", className: "wide-only", cell: ({ run_id }) => <code>{run_id}</code> },
           {
             title: "Status",
             className: "end",
@@ -34,7 +36,7 @@ function Preview({ items }: Schemas["BackfillPreview"]) {
 }
 
 export function BackfillDialog({
-  schedule: { name, tz },
+  schedule: { name, flow, tz },
   onClose,
 }: {
   schedule: Schemas["ScheduleView"];
@@ -44,6 +46,7 @@ export function BackfillDialog({
   const [rerun, setRerun] = useState<"failed" | "all">();
   const [force, setForce] = useState(false);
   const { waiting, repeat } = useRepeatBlocked();
+  const limit = useFlow(flow).data?.max_runs_per_key;
   const query = { ...range, rerun, force };
   const preview = useQuery({
     queryKey: ["backfill", name, query],
@@ -100,6 +103,12 @@ export function BackfillDialog({
           <input name="parallel" type="number" required min={1} defaultValue={1} />
         </Field>
       </div>
+      {!!limit && (
+        <Notice>
+          The flow allows {plural(limit, "run")} at a time for each concurrency key, so runs of this backfill that share
+          a key take turns. If another run has the key when a turn comes, one of the two may be rejected or cancelled.
+        </Notice>
+      )}
       <Field label="Existing runs">
         <select value={rerun ?? ""} onChange={(event) => setRerun((event.target.value || undefined) as typeof rerun)}>
           <option value="">Leave them</option>
@@ -129,7 +138,7 @@ export function BackfillDialog({
       )}
       {preview.isLoading && <Loading rows={2} />}
       {preview.error && <Notice tone="danger">{preview.error.message}</Notice>}
-      {preview.data && <Preview {...preview.data} />}
+      {preview.data && <Preview {...preview.data} tz={tz || "UTC"} />}
     </ActionDialog>
   );
 }

@@ -52,7 +52,7 @@ function Views({ flow }: { flow: Flow }) {
   const navigate = useNavigate();
   const { tab } = useParams();
   const tabs = [
-    { id: "", label: "Activity", view: <Activity name={flow.name} /> },
+    { id: "", label: "Activity", view: <Activity flow={flow} /> },
     { id: "runs", label: "Runs", view: <RunList flow={flow.name} /> },
     { id: "schedules", label: "Schedules", count: flow.schedules.length, view: <Schedules flow={flow} /> },
   ];

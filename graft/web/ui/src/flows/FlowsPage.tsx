@@ -84,7 +84,7 @@ const columns = (hasCounts: boolean): (Column<Row> | false)[] => [
   },
   {
     title: "Last run",
-    cell: ({ recent_runs: [run] }) =>
+    cell: ({ last_run: run }) =>
       run ? (
         <Link className="row" to={runUrl(run.run_id)}>
           <StatusIcon status={shownStatus(run)} />

@@ -15,6 +15,7 @@ import {
   Time,
 } from "../components";
 import { formatDuration, formatTime, humanize } from "../lib/format";
+import { displayReason } from "../lib/reasons";
 import { runUrl } from "../lib/urls";
 import { BackfillDialog } from "./BackfillDialog";
 import type { Flow } from "./queries";
@@ -54,7 +55,7 @@ const HISTORY: Column<Schemas["MomentView"]>[] = [
   {
     title: "Details",
     className: "muted",
-    cell: ({ why, missed }) => [why, missed && `${missed} missed`].filter(Boolean).join(", "),
+    cell: ({ why, missed }) => [displayReason(why ?? ""), missed && `${missed} missed`].filter(Boolean).join(", "),
   },
 ];
 
@@ -76,6 +77,7 @@ function PauseButton({ name, pause }: { name: string; pause: boolean }) {
           title={`${humanize(verb)} ${name}?`}
           confirm={`${humanize(verb)} schedule`}
           action={submit}
+          obsolete={`Another user has ${verb}d ${name}.`}
           onClose={onClose}
         >
           <p>Runs missed while paused are not backfilled.</p>
@@ -102,7 +104,7 @@ function RunNowDialog({ name, onClose }: { name: string; onClose: () => void }) 
       onDone={(run) => navigate(runUrl(run.run_id))}
       onClose={onClose}
     >
-      <p>This starts an extra run with the schedule's params, regardless of its overlap policy.</p>
+      <p>This starts an extra run with the schedule's params, unless an active run of the schedule would overlap it.</p>
     </ActionDialog>
   );
 }
@@ -129,7 +131,7 @@ function ScheduleCard({ schedule }: { schedule: Schedule }) {
           items={{
             Status: (
               <>
-                <Badge tone={status === "Active" ? "success" : "warning"}>{status}</Badge> {paused}
+                <Badge tone={status === "Active" ? "success" : "warning"}>{status}</Badge> {displayReason(paused)}
               </>
             ),
             Schedule: describeSchedule(schedule),

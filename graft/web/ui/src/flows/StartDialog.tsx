@@ -1,7 +1,8 @@
 import { useQuery } from "@tanstack/react-query";
-import { useNavigate } from "react-router";
+import { useRef, useState } from "react";
+import { Link, useNavigate } from "react-router";
 import { api, type Schemas, unwrap, useIdempotencyKey } from "../api/client";
-import { FormError } from "../api/errors";
+import { ApiError, FormError, isOutage } from "../api/errors";
 import { ActionDialog, Async, Dialog, Field, Notice, readValues, ValueFields, type ValueSpec } from "../components";
 import { runUrl } from "../lib/urls";
 import { forRun } from "../run/resources";
@@ -17,6 +18,10 @@ function splitParams(specs: readonly ValueSpec[], earlier: Schemas["RunParams"] 
   };
 }
 
+type StartRequest = Schemas["StartFlowRequest"];
+
+const isKeyReused = (error: unknown) => error instanceof ApiError && error.code === "idempotency_key_reused";
+
 /** Start the current version of a flow. With `like`, the form has the params of that run. */
 export function StartDialog({ name, like, onClose }: { name: string; like?: string; onClose: () => void }) {
   const flow = useFlow(name);
@@ -28,7 +33,10 @@ export function StartDialog({ name, like, onClose }: { name: string; like?: stri
     queryFn: () => unwrap(api.GET("/api/v1/runs/{run_id}/params", forRun(like!))),
   });
   const navigate = useNavigate();
-  const headers = useIdempotencyKey();
+  /** The requests that got no response, and the runs that such requests turned out to have started. */
+  const unanswered = useRef<StartRequest[]>([]);
+  const [recovered, setRecovered] = useState<string[]>([]);
+  const headers = useIdempotencyKey(recovered.length);
   const title = like ? `Run ${name} again` : `Start ${name}`;
   if (!flow.data || (like && !earlier.data))
     return (
@@ -38,12 +46,35 @@ export function StartDialog({ name, like, onClose }: { name: string; like?: stri
     );
   const { params: specs, deployment } = flow.data;
   const { values, omitted } = splitParams(specs, earlier.data);
+  const send = (body: StartRequest) =>
+    unwrap(api.POST("/api/v1/flows/{name}/runs", { params: { path: { name } }, headers, body }));
+
+  /** Find the unanswered request that has used the key. The server repeats the response to that one only. */
+  async function recover() {
+    for (const body of unanswered.current) {
+      try {
+        setRecovered([...recovered, (await send(body)).run_id]);
+        unanswered.current = [];
+        throw new Error("No second run was started. Submit again to start one with these values.");
+      } catch (error) {
+        if (!isKeyReused(error)) throw error;
+      }
+    }
+  }
+
   async function start(form: FormData) {
     const body = { params: readValues(specs, form, values), run_id: String(form.get("run_id")).trim() || null };
+    const mayBeOwn = unanswered.current.some(({ run_id }) => run_id === body.run_id);
     // The API would return the existing run, if it has the same params.
-    if (body.run_id && (await api.GET("/api/v1/runs/{run_id}/params", forRun(body.run_id))).data)
+    if (body.run_id && !mayBeOwn && (await api.GET("/api/v1/runs/{run_id}/params", forRun(body.run_id))).data)
       throw new FormError("No run was started.", new Map([["run_id", "another run has this id"]]));
-    return unwrap(api.POST("/api/v1/flows/{name}/runs", { params: { path: { name } }, headers, body }));
+    try {
+      return await send(body);
+    } catch (error) {
+      if (isOutage(error)) unanswered.current.push(body);
+      if (isKeyReused(error)) await recover();
+      throw error;
+    }
   }
   return (
     <ActionDialog
@@ -68,6 +99,15 @@ export function StartDialog({ name, like, onClose }: { name: string; like?: stri
       <Field label="Run id" note="optional">
         <input name="run_id" placeholder="Generated" autoComplete="off" />
       </Field>
+      {recovered.map((runId) => (
+        <Notice key={runId} tone="warning">
+          An earlier attempt did start{" "}
+          <Link className="link" to={runUrl(runId)} onClick={onClose}>
+            {runId}
+          </Link>
+          , with the values that the form had then.
+        </Notice>
+      ))}
     </ActionDialog>
   );
 }

@@ -3,6 +3,7 @@ import { Link } from "react-router";
 import type { Schemas } from "../api/client";
 import { Badge, Card, Code, type Column, Empty, Facts, Message, Notice, Table, Time, type Tone } from "../components";
 import { formatCount, humanize, plural } from "../lib/format";
+import { displayReason } from "../lib/reasons";
 import { runUrl } from "../lib/urls";
 import type { Flow } from "./queries";
 import "./triggers.css";
@@ -54,11 +55,12 @@ function Trigger({ trigger }: { trigger: Schemas["TriggerView"] }) {
   return (
     <Card flush title={trigger.name} actions={<Badge>{humanize(trigger.kind)}</Badge>}>
       <div className="card-body stack">
-        {trigger.problem && <Notice tone="danger">{trigger.problem}</Notice>}
+        {trigger.problem && <Notice tone="danger">{displayReason(trigger.problem)}</Notice>}
         <Facts
           items={{
             "Starts on": trigger.description,
             "Webhook path": trigger.url_path && <Code>{trigger.url_path}</Code>,
+            Waiting: trigger.waiting,
             Pending: trigger.pending > 0 && plural(trigger.pending, "event"),
             Rejected: trigger.member && <Rejections trigger={trigger} />,
             Events: !events.length && "None yet",

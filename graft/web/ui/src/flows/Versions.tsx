@@ -123,7 +123,21 @@ function RollbackButton({ name, version, against = 0 }: Comparison) {
   );
 }
 
-export function Versions({ flow: { name, versions }, current }: { flow: Flow; current: number }) {
+/** Who deployed a version and why, and the same for the rollback that has made it current. */
+function Notes({ version, deployment }: Pick<Flow, "deployment"> & { version: Schemas["VersionView"] }) {
+  return (
+    <>
+      {version.note}
+      {deployment?.version === version.number && deployment.activated_at !== version.deployed_at && (
+        <div>
+          Activated <Time at={deployment.activated_at} /> {deployment.note}
+        </div>
+      )}
+    </>
+  );
+}
+
+export function Versions({ flow: { name, versions, deployment }, current }: { flow: Flow; current: number }) {
   const shown = Number(useQueryParam("version")[0]) || current;
   const [chosen, setChosen] = useQueryParam("against");
   const others = versions.filter(({ number }) => number !== shown);
@@ -163,7 +177,7 @@ export function Versions({ flow: { name, versions }, current }: { flow: Flow; cu
               ),
             },
             { title: "Deployed", className: "wide-only", cell: (version) => <Time at={version.deployed_at} /> },
-            { title: "Note", className: "muted wide-only", cell: (version) => version.note },
+            { title: "Note", className: "muted wide-only", cell: (version) => <Notes {...{ version, deployment }} /> },
             {
               title: "Actions",
               header: <span className="sr-only">Actions</span>,

@@ -4,16 +4,18 @@ import { api, type Schemas, unwrap } from "../api/client";
 import { Async, Card, Facts, StatusIcon, Time, toneOf } from "../components";
 import { asText } from "../lib/json";
 import { Linked } from "../lib/links";
+import { displayReason } from "../lib/reasons";
 import { stepUrl } from "../lib/urls";
 
 function Entry({ runId, answer }: { runId: string; answer: Schemas["Answer"] }) {
   const { path, ask, status, reason, at, values } = answer;
+  const outcome = displayReason(reason);
   const facts = Object.entries(values).map(([name, value]) => [name, asText(value)]);
   return (
     <li className="inbox-entry inbox-answer" data-tone={toneOf(status)}>
       <StatusIcon status={status} />
       <div>
-        <strong>{reason.charAt(0).toUpperCase() + reason.slice(1)}</strong>
+        <strong>{outcome.charAt(0).toUpperCase() + outcome.slice(1)}</strong>
         <p>
           <Linked text={ask} />
         </p>

@@ -6,7 +6,7 @@ import { Linked } from "../lib/links";
 import { runUrl } from "../lib/urls";
 import "./inbox.css";
 import { ResponseButtons } from "./ResponseButtons";
-import { subjectOf } from "./subject";
+import { askOf, subjectOf } from "./subject";
 
 type Item = Schemas["InboxItem"];
 
@@ -40,7 +40,7 @@ const KINDS: Record<string, [string, Tone, LucideIcon]> = {
 function Entry({ item }: { item: Item }) {
   const isParkedFunction = item.kind === "parked" && item.parks_run;
   const [label, tone, Icon] = KINDS[isParkedFunction ? "function" : item.kind] ?? [item.kind, "neutral", CircleHelp];
-  const ask = isParkedFunction ? item.ask.replace(/^gave up: /, "") : item.ask;
+  const ask = isParkedFunction ? askOf(item).replace(/^gave up: /, "") : askOf(item);
   // The reason for parking a run starts with its cause. Context and advice follow.
   const [headline, ...details] = item.parks_run ? ask.split("; ") : [ask];
   const title = headline || item.path;

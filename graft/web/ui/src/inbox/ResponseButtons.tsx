@@ -2,7 +2,7 @@ import { Check, RotateCw, X } from "lucide-react";
 import { useState } from "react";
 import { Link, useLocation } from "react-router";
 import type { Schemas } from "../api/client";
-import { useCanWrite } from "../api/session";
+import { useSession } from "../api/session";
 import { Button, CopyButton } from "../components";
 import { DismissRunButton } from "../overview/Dismissal";
 import { RetryDialog } from "../run/actions/RetryDialog";
@@ -15,7 +15,9 @@ export function ResponseButtons({ item, small }: { item: Schemas["InboxItem"]; s
   // A dialog answers the question that it was opened on, although the inbox may have moved on to the next.
   const [seen, setSeen] = useState(item);
   const isOnRunPage = useLocation().pathname.startsWith("/run/");
-  if (!useCanWrite()) return null;
+  const session = useSession().data;
+  if (!session?.can_write) return null;
+  const mayApprove = !item.by?.length || item.by.some((entry) => session.admitted_as.includes(entry));
   const opens = (dialog: typeof open) => ({
     small,
     onClick() {
@@ -26,7 +28,7 @@ export function ResponseButtons({ item, small }: { item: Schemas["InboxItem"]; s
   const onClose = () => setOpen(undefined);
   return (
     <div className="inbox-actions row">
-      {item.kind === "approval" && (
+      {item.kind === "approval" && mayApprove && (
         <>
           <Button icon={X} {...opens("reject")}>
             Reject

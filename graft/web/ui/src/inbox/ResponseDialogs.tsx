@@ -6,6 +6,7 @@ import { readValues, ValueFields } from "../components/ValueFields";
 import { Linked } from "../lib/links";
 import { JsonField, readJson, readReason, ReasonField, useRunRequest } from "../run/actions/forms";
 import { forRun } from "../run/resources";
+import { askOf } from "./subject";
 
 interface Props {
   item: Schemas["InboxItem"];
@@ -17,11 +18,13 @@ const OUTCOMES = [
   { value: "did_not", label: "It had no effect", hint: "The step runs again." },
 ] as const;
 
+const noLongerWaiting = (path: string) => `${path} is no longer waiting for this answer.`;
+
 function Prompt({ item }: Pick<Props, "item">) {
   return (
     <blockquote className="inbox-prompt">
       <p>
-        <Linked text={item.ask} />
+        <Linked text={askOf(item)} />
       </p>
       <p className="muted small">
         {item.name} · {item.run_id}
@@ -48,6 +51,7 @@ export function ApproveDialog({ item, onClose }: Props) {
       title={`Approve ${path}?`}
       confirm="Approve"
       success={`Approved ${path}`}
+      obsolete={noLongerWaiting(path)}
       disabled={!query.data}
       action={approve}
       onClose={onClose}
@@ -75,6 +79,7 @@ export function RejectDialog({ item, onClose }: Props) {
       title={`Reject ${path}?`}
       confirm="Reject"
       success={`Rejected ${path}`}
+      obsolete={noLongerWaiting(path)}
       onClose={onClose}
       action={(form) =>
         unwrap(
@@ -118,6 +123,7 @@ export function ResolveDialog({ item, onClose }: Props) {
       title={`Did ${path} take effect?`}
       confirm="Resolve"
       success={`Resolved ${path}`}
+      obsolete={noLongerWaiting(path)}
       disabled={!answer}
       action={resolve}
       onClose={onClose}

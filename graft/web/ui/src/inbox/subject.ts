@@ -1,4 +1,5 @@
 import type { Schemas } from "../api/client";
+import { displayReason } from "../lib/reasons";
 import { appUrl, flowUrl, runUrl, stepUrl } from "../lib/urls";
 
 /** Return the name and the page of the step, run, schedule, trigger or app that an inbox item is about. */
@@ -9,3 +10,6 @@ export function subjectOf(item: Schemas["InboxItem"]) {
   if (!item.path) return { name: item.run_id, url: runUrl(item.run_id) };
   return { name: `${item.run_id}/${item.path}`, url: stepUrl(item.run_id, item.path) };
 }
+
+/** Return the question of an approval as its flow asks it, and any other as the command line words it. */
+export const askOf = ({ kind, ask }: Schemas["InboxItem"]) => (kind === "approval" ? ask : displayReason(ask));

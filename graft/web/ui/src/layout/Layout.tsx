@@ -112,7 +112,8 @@ export function Layout() {
       {(session) => {
         if (!session.authenticated) return <Navigate replace to={signIn} />;
         const [first] = session.namespaces;
-        if (NAMESPACE || !first || session.namespaces.includes(session.namespace)) return <Frame />;
+        if (NAMESPACE || !first || session.namespaces.includes(session.namespace))
+          return <Frame key={session.csrf_token} />;
         return <Redirect to={namespaceUrl(first) + pathname + search} />;
       }}
     </Async>

@@ -25,6 +25,17 @@ const DATE_TIME = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", time
 
 export const formatTime = (timestamp: number) => withoutBidi(DATE_TIME.format(timestamp));
 
+/** Format a time as the clocks of a zone show it. A zone that the browser does not know gets the user's own. */
+export function formatTimeIn(timeZone: string, timestamp: number) {
+  try {
+    return withoutBidi(
+      new Date(timestamp).toLocaleString(undefined, { dateStyle: "medium", timeStyle: "short", timeZone }),
+    );
+  } catch {
+    return formatTime(timestamp);
+  }
+}
+
 export const formatCount = (count: number) => count.toLocaleString("en");
 
 /** Format a cost without a currency: with two decimals, or up to three significant digits if it is below 1. */

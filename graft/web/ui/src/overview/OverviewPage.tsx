@@ -9,8 +9,9 @@ import { Async, Badge, Card, Empty, Notice, Page, Stats, Time } from "../compone
 import { useQueues } from "../flows/queries";
 import { queuedRunsUrl, QueueTable, total } from "../flows/Queues";
 import { describeSchedule, lacksScheduler, SchedulerWarning } from "../flows/Schedules";
-import { subjectOf } from "../inbox/subject";
+import { askOf, subjectOf } from "../inbox/subject";
 import { plural } from "../lib/format";
+import { displayReason } from "../lib/reasons";
 import { appUrl, flowUrl, runUrl } from "../lib/urls";
 import { Failing } from "./Failing";
 import { type Entry, Panel, runEntry } from "./Panel";
@@ -21,7 +22,7 @@ const triggerEntry = (item: Schemas["BrokenTrigger"]): Entry => ({
   to: `${flowUrl(item.name)}/triggers`,
   status: "quarantined",
   title: `${item.name}: ${item.trigger}`,
-  detail: item.detail,
+  detail: displayReason(item.detail),
   aside: item.at && <Time at={item.at} />,
 });
 
@@ -29,7 +30,7 @@ const appEntry = (item: Schemas["UnservedApp"]): Entry => ({
   to: appUrl(item.app),
   status: "waiting",
   title: item.app,
-  detail: item.detail,
+  detail: displayReason(item.detail),
   badge: <Badge tone="warning">{plural(item.runs, "run")}</Badge>,
   aside: <Time at={item.since} />,
 });
@@ -37,7 +38,7 @@ const appEntry = (item: Schemas["UnservedApp"]): Entry => ({
 const inboxEntry = (item: Schemas["InboxItem"]): Entry => ({
   to: subjectOf(item).url,
   status: "waiting",
-  title: item.ask || item.path,
+  title: askOf(item) || item.path,
   detail: [item.run_id, item.path].filter(Boolean).join(" · "),
   aside: <Time at={item.since} />,
 });
@@ -51,7 +52,7 @@ const lateEntry = (item: Schemas["LateItem"]): Entry => ({
   to: lateUrl(item),
   status: "late",
   title: item.run_id ?? item.schedule ?? item.name,
-  detail: item.detail,
+  detail: displayReason(item.detail),
   aside: <Time at={item.since} />,
 });
 
@@ -113,6 +114,12 @@ function Summary({ overview }: { overview: Schemas["Overview"] }) {
           entries={overview.parked.map(runEntry)}
           total={overview.parked_count}
           all="/runs?status=unfinished&where=parked"
+        />
+        <Panel
+          title="Needs a resume"
+          entries={overview.interrupted.map(runEntry)}
+          total={overview.interrupted_count}
+          all="/runs?status=interrupted"
         />
         <Panel
           title="Broken triggers"

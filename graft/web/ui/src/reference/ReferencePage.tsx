@@ -2,8 +2,10 @@ import { useQuery } from "@tanstack/react-query";
 import { ChevronRight, Download, SearchX } from "lucide-react";
 import { createContext, type ReactNode, use, useState } from "react";
 import { api, unwrap } from "../api/client";
+import { useSession } from "../api/session";
 import { Async, Badge, Card, Code, Empty, Message, Page, SearchBox, type Tone } from "../components";
 import { humanize } from "../lib/format";
+import { asText } from "../lib/json";
 import { useQueryParam } from "../lib/search";
 import { PREFIX } from "../lib/urls";
 import {
@@ -39,7 +41,8 @@ function Disclosure({ summary, children }: { summary: ReactNode; children: React
 
 function Property({ name, schema, tags, note }: { name: string; schema: Schema; tags: unknown[]; note?: string }) {
   const { minimum, maximum, default: initial } = schema;
-  const range = [minimum !== undefined && `min ${minimum}`, maximum !== undefined && `max ${maximum}`];
+  // A bound beyond 2^53 is not a number (see `parseJson`).
+  const range = [minimum !== undefined && `min ${asText(minimum)}`, maximum !== undefined && `max ${asText(maximum)}`];
   const facts = [...tags, ...range, initial && `default ${JSON.stringify(initial)}`].filter(Boolean);
   const text = note ?? [schema, ...(schema.anyOf ?? [])].find((option) => option.description)?.description;
   return (
@@ -181,6 +184,39 @@ function Routes({ paths, search }: { paths: OpenApi["paths"]; search: string }) 
   ));
 }
 
+function Examples() {
+  const { namespace, accepts_tokens } = useSession().data!;
+  const isDefault = namespace === "default";
+  const url = (path: string, prefix = "") =>
+    `"${location.origin}${prefix}/api/v1${path}${isDefault ? "" : `?namespace=${namespace}`}"`;
+  if (!accepts_tokens)
+    return (
+      <>
+        <p>
+          This server accepts no tokens, and its link gives a program read access. To start runs over HTTP, set{" "}
+          <code>web.listen</code> on a member and call that.
+        </p>
+        <Code>{`curl ${url("/runs", PREFIX)}`}</Code>
+      </>
+    );
+  const curl = 'curl -H "Authorization: Bearer $TOKEN"';
+  return (
+    <>
+      <p>
+        Create a token where the <code>graft</code> command reaches these runs. Reading needs the role{" "}
+        <code>viewer</code>, and starting a run needs <code>author</code>.
+      </p>
+      <Code>{`TOKEN=$(graft token create api-example --role author${isDefault ? "" : `@${namespace}`})`}</Code>
+      <p>
+        Start a run of the deployed flow whose name is in <code>$FLOW</code>:
+      </p>
+      <Code>{`${curl} -H "Content-Type: application/json" \\\n  -d '{"params": {}}' ${url("/flows/$FLOW/runs")}`}</Code>
+      <p>List the latest runs:</p>
+      <Code>{`${curl} ${url("/runs")}`}</Code>
+    </>
+  );
+}
+
 export function ReferencePage() {
   const [initial, saveSearch] = useQueryParam("search", { replace: true });
   const [search, setSearch] = useState(initial);
@@ -201,10 +237,9 @@ export function ReferencePage() {
           <Records value={components.schemas}>
             <Card>
               <p>
-                Paths are relative to <code>/api/v1</code>. Send a token from <code>graft token create</code>.
-                Timestamps are Unix time in milliseconds.
+                Paths are relative to <code>/api/v1</code>. Timestamps are Unix time in milliseconds.
               </p>
-              <Code>{`curl -H "Authorization: Bearer $TOKEN" ${location.origin}/api/v1/runs`}</Code>
+              <Examples />
               <Disclosure summary="Errors">
                 <Fields record="Problem" />
               </Disclosure>

@@ -4,6 +4,7 @@ import { api, unwrap } from "../api/client";
 import { Message, Notice } from "../components";
 import { InboxEntries } from "../inbox/InboxEntries";
 import { formatCount } from "../lib/format";
+import { displayReason } from "../lib/reasons";
 import { BlockedChildren } from "./BlockedChildren";
 import { ErrorSummary } from "./Errors";
 import { liveKey, type Run } from "./resources";
@@ -55,8 +56,8 @@ export function Attention({ run }: { run: Run }) {
   const notice = NOTICES[run.operations.includes("unpause") ? "paused" : run.status]; // `waiting` hides a pause
   return (
     <>
-      {run.error && <ErrorSummary error={run.error} line={run.error_line} />}
-      {!run.error && run.status === "cancelled" && run.reason && <Notice>{run.reason}</Notice>}
+      {run.error && <ErrorSummary run={run} error={run.error} />}
+      {!run.error && run.status === "cancelled" && run.reason && <Notice>{displayReason(run.reason)}</Notice>}
       {notice && <Notice tone="warning">{notice}</Notice>}
       {run.is_parked && !items.some((item) => item.kind === "exception") && (
         <Notice tone="warning">

@@ -1,7 +1,7 @@
 import { useQuery } from "@tanstack/react-query";
 import { Link } from "react-router";
 import { api, unwrap } from "../api/client";
-import { Async, Facts, shownStatus, StatusBadge } from "../components";
+import { Async, Facts, shownStatus, StatusBadge, Reason } from "../components";
 import { formatTime } from "../lib/format";
 import { runUrl } from "../lib/urls";
 import { Artifacts } from "./Artifacts";
@@ -42,7 +42,7 @@ export function DetailsView({ run }: { run: Run }) {
                 Description: run.doc,
                 Started: formatTime(run.started_at),
                 Finished: run.ended_at && formatTime(run.ended_at),
-                Reason: run.reason,
+                Reason: run.reason && <Reason text={run.reason} />,
                 Schedule: run.schedule,
                 "Scheduled for": run.scheduled_for && formatTime(run.scheduled_for),
                 Generation: run.generation,

@@ -3,9 +3,9 @@ import { CircleX } from "lucide-react";
 import { api, type Schemas, unwrap } from "../api/client";
 import { Code, type Tone } from "../components";
 import { plural } from "../lib/format";
-import { useRunLocation } from "./location";
+import { useCallOf } from "./calls/queries";
 import { StepLink } from "./parts";
-import { forRun, liveKey } from "./resources";
+import { forRun, liveKey, type Run } from "./resources";
 
 type StepError = Schemas["ErrorRecord"];
 
@@ -14,25 +14,26 @@ const MAX_CAUSES = 10;
 const leaves = (error: StepError): StepError[] =>
   error.type === "group" && error.cause?.length ? error.cause.flatMap(leaves) : [error];
 
-/** A link to a step, with the name of the map item that it is or belongs to. */
-function FailedStep({ path }: { path: string }) {
-  const { runId } = useRunLocation();
-  const itemPath = path.slice(0, path.lastIndexOf("]") + 1);
+/** A link to the step that has failed a run, with its arguments or the name of the map item that it belongs to. */
+function FailedStep({ run }: { run: Run }) {
+  const { run_id: runId, failed_step: path } = run;
+  const itemPath = path.slice(0, path.lastIndexOf("]") + 1) || path;
   const { data } = useQuery({
     queryKey: liveKey(runId, "step", itemPath),
     queryFn: () => unwrap(api.GET("/api/v1/runs/{run_id}/step", forRun(runId, { path: itemPath }))),
-    enabled: !!itemPath,
   });
-  return <StepLink path={path}>{[path, data?.step.label].filter(Boolean).join(" ")}</StepLink>;
+  const call = useCallOf(run, data?.step);
+  return <StepLink path={path}>{[path, data?.step.label || call?.arguments].filter(Boolean).join(" ")}</StepLink>;
 }
 
 /** The first failure of a run in one line, with a link to its step. */
-export function ErrorSummary({ error, line }: { error: StepError; line: string }) {
+export function ErrorSummary({ run, error }: { run: Run; error: StepError }) {
+  const line = run.error_line;
   const [first = error, ...others] = leaves(error);
   return (
     <section className="run-failure notice row" data-tone="danger" aria-label="Failure">
       <CircleX />
-      {first.node && <FailedStep path={first.node} />}
+      {run.failed_step && <FailedStep run={run} />}
       <span className="grow truncate" title={line || first.title}>
         {line || first.title}
       </span>

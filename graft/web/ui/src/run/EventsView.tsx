@@ -3,10 +3,10 @@ import { ArrowDownUp, History, SearchX } from "lucide-react";
 import { useState } from "react";
 import { Link } from "react-router";
 import { api, type Schemas, unwrap } from "../api/client";
-import { Async, Badge, Button, Empty, Table, toneOf } from "../components";
+import { Async, Badge, Button, Empty, Table, toneOf, Message } from "../components";
 import { useDebounced } from "../lib/search";
 import { humanize } from "../lib/format";
-import { describeReason } from "../lib/waits";
+import { describeReason, displayReason } from "../lib/reasons";
 import { useRunLocation } from "./location";
 import { Pager, SearchInput, usePaging } from "./paging";
 import { ClockTime, StepLink } from "./parts";
@@ -50,7 +50,7 @@ function EventTable({ events }: { events: readonly Schemas["EventView"][] }) {
         {
           title: "Reason",
           className: "run-reason",
-          cell: ({ what, reason }) => (what === "waiting" ? describeReason(reason) : reason),
+          cell: ({ what, reason }) => <Message text={(what === "waiting" ? describeReason : displayReason)(reason)} />,
         },
         {
           title: "History",

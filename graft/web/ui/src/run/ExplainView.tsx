@@ -1,6 +1,6 @@
 import { useQuery } from "@tanstack/react-query";
 import { api, type Schemas, unwrap } from "../api/client";
-import { Async, Message, shownStatus, StatusBadge, toneOf } from "../components";
+import { Async, Message, Reason, shownStatus, StatusBadge, toneOf } from "../components";
 import { formatDuration, humanize } from "../lib/format";
 import { Causes, Section, StepLink } from "./parts";
 import { forRun, liveKey, type Run } from "./resources";
@@ -35,7 +35,7 @@ function Report({ explanation }: { explanation: Schemas["Explanation"] }) {
                   </span>
                   <StatusBadge status={shownStatus({ status, parks_run })} />
                 </div>
-                {(!causes.length || toneOf(status) === "danger") && <Message text={reason} />}
+                {(!causes.length || toneOf(status) === "danger") && <Reason text={reason} />}
                 <div className="muted">
                   <Causes causes={causes.filter(({ code }) => code !== "generation" || status === "succeeded")} />
                 </div>

@@ -77,6 +77,7 @@ function Summary({ run, receivedAt }: { run: Run; receivedAt: number }) {
           {!run.ended_at && " so far"}
         </span>
       )}
+      {run.up_to.length > 0 && <span>Up to {run.up_to.join(", ")}</span>}
       {run.generation > 1 && <span>Generation {run.generation}</span>}
       {run.alias && <span>Alias @{run.alias}</span>}
       <RelatedRun label="Hook of" runId={run.parent} />

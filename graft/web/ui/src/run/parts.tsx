@@ -4,7 +4,7 @@ import { ChevronRight } from "lucide-react";
 import { Fragment, type ReactNode } from "react";
 import { Link } from "react-router";
 import type { Schemas } from "../api/client";
-import { Code, Duration, Facts, Json, Message, Time, toneOf } from "../components";
+import { Code, Duration, Facts, Json, Reason, Time, toneOf } from "../components";
 import { formatCount, formatDuration, formatTime } from "../lib/format";
 import { lineage, useRunLocation } from "./location";
 
@@ -84,7 +84,7 @@ export function Causes({ causes }: { causes: readonly Schemas["Cause"][] }) {
     <ul className="run-causes">
       {causes.map(({ text, steps, until }, index) => (
         <li key={index}>
-          <Message text={text} />
+          <Reason text={text} />
           {!!until && (
             <span className="muted">
               {" "}

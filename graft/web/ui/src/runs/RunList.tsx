@@ -99,7 +99,9 @@ function NoRuns() {
       icon={SearchX}
       title="No matching runs"
       action={<Button onClick={() => setParams({})}>Clear filters</Button>}
-    />
+    >
+      {params.has("search") && "Search matches whole words, such as an order number."}
+    </Empty>
   ) : (
     <Empty icon={ListChecks} title="No runs yet">
       Start one from a flow's page, or with <code>graft run</code>.
@@ -114,18 +116,18 @@ function Pager({ page }: { page: Schemas["RunList"] }) {
     setParams(cursor ? { ...filters, cursor } : filters);
     scrollTo(0, 0);
   }
+  if (!cursor && !page.next_cursor)
+    return page.items.length > 0 && <p className="muted">{plural(page.items.length, "run")}</p>;
   return (
-    (cursor || page.next_cursor) && (
-      <div className="row">
-        <span className="grow muted">{plural(page.items.length, "run")} on this page</span>
-        <Button disabled={!cursor} onClick={() => open(null)}>
-          {filters.sort ? "First" : "Newest"}
-        </Button>
-        <Button disabled={!page.next_cursor} onClick={() => open(page.next_cursor)}>
-          {filters.sort ? "Next" : "Older"}
-        </Button>
-      </div>
-    )
+    <div className="row">
+      <span className="grow muted">{plural(page.items.length, "run")} on this page</span>
+      <Button disabled={!cursor} onClick={() => open(null)}>
+        {filters.sort ? "First" : "Newest"}
+      </Button>
+      <Button disabled={!page.next_cursor} onClick={() => open(page.next_cursor)}>
+        {filters.sort ? "Next" : "Older"}
+      </Button>
+    </div>
   );
 }
 

@@ -3,8 +3,9 @@
 import { Fragment } from "react";
 import { Link } from "react-router";
 import type { Schemas } from "../api/client";
+import { Message } from "../components";
 import { flowUrl, runUrl } from "../lib/urls";
-import { describeWaiting } from "../lib/waits";
+import { describeWaiting, displayReason } from "../lib/reasons";
 import "./runs.css";
 
 type Run = Schemas["ListedRun"];
@@ -21,10 +22,10 @@ const describeQueued = ({ app }: Schemas["RunRow"]) =>
 
 /** Return why a run waits or failed. The only step of a task has the task's name, which is left out. */
 export const runDetails = (run: Schemas["RunRow"]) =>
-  withoutPrefix(describeWaiting(run.waiting ?? ""), `${run.name}: `).replace(/^unplaceable: (?=no worker)/, "") ||
-  run.paused ||
+  withoutPrefix(describeWaiting(run.waiting ?? ""), `${run.name}: `) ||
+  displayReason(run.paused) ||
   (run.awaited_run && `run: ${run.awaited_run}`) ||
-  withoutPrefix(run.reason, "a step failed: ") ||
+  withoutPrefix(displayReason(run.reason), "a step failed: ") ||
   (run.is_queued ? describeQueued(run) : "");
 
 /** A run's id and its flow. Most ids start with the name of the flow, which then appears only there. */
@@ -80,7 +81,7 @@ export function Details({ run }: { run: Run }) {
   const text = [runDetails(run), run.error_line].filter(Boolean).join("\n");
   return (
     <span className={run.status === "failed" ? "runs-details" : "runs-details muted"} title={text}>
-      {withoutPrefix(text, "python.")}
+      <Message text={withoutPrefix(text, "python.")} />
     </span>
   );
 }

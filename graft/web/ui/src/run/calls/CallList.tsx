@@ -6,7 +6,7 @@ import { Link } from "react-router";
 import type { Schemas } from "../../api/client";
 import { Async, Badge, Button, StatusIcon, Time, toneOf } from "../../components";
 import { formatCount, formatDuration, humanize, plural } from "../../lib/format";
-import { describeReason } from "../../lib/waits";
+import { describeReason } from "../../lib/reasons";
 import { useRunLocation } from "../location";
 import type { Run } from "../resources";
 import { type Call, isRefused, type Position, type Selection, statusOf, useCalls } from "./queries";
@@ -41,7 +41,9 @@ function CallItem({ run, selection, call, opens = false }: Context & { call: Cal
   const name = call.path.slice(call.path.lastIndexOf("/") + 1);
   const isFailed = toneOf(status) === "danger";
   const data = call.payload || call.arguments;
-  const detail = call.status === "succeeded" ? data : describeReason(call.reason) || data;
+  const reason = call.status === "succeeded" ? "" : describeReason(call.reason);
+  // The arguments tell a failed call from the others of its name.
+  const detail = isFailed && data && reason ? `${data} · ${reason}` : reason || data;
   return (
     <li>
       <div className="call-row" data-row aria-current={call.path === step || undefined}>

@@ -3,7 +3,7 @@
 import { Link } from "react-router";
 import { StatusIcon, Time } from "../../components";
 import { formatCount, humanize } from "../../lib/format";
-import { WAITS } from "../../lib/waits";
+import { displayReason, WAITS } from "../../lib/reasons";
 import { useRunLocation } from "../location";
 import { describeCounts, StepLink } from "../parts";
 import type { Run } from "../resources";
@@ -26,7 +26,7 @@ function Activity({ call, status }: { call: Call; status: string }) {
   return (
     <>
       {status === "waiting" ? "Waiting for" : humanize(status)} <StepLink path={call.path} />
-      {call.reason && `: ${call.reason}`}
+      {call.reason && `: ${displayReason(call.reason)}`}
     </>
   );
 }

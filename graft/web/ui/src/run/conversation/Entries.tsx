@@ -15,7 +15,7 @@ import {
 } from "lucide-react";
 import { Link } from "react-router";
 import type { Schemas } from "../../api/client";
-import { Code, StatusBadge, Time, type Tone } from "../../components";
+import { Code, StatusBadge, Time, type Tone, Reason } from "../../components";
 import { InboxEntries } from "../../inbox/InboxEntries";
 import { useRunLocation } from "../location";
 import { resourceUrl } from "../resources";
@@ -103,7 +103,11 @@ function EntryView({
         {!isAsking && <Body entry={entry} />}
         {entry.is_truncated && <Truncation entry={entry} />}
         {entry.error && <Code>{entry.error}</Code>}
-        {showsReason && entry.reason && <p className="muted small">{entry.reason}</p>}
+        {showsReason && entry.reason && (
+          <p className="muted small">
+            <Reason text={entry.reason} />
+          </p>
+        )}
         {waits.length > 0 && (
           <div className="card inbox-unclamped">
             <InboxEntries items={waits.map((wait) => ({ ...wait, has_conversation: false }))} />

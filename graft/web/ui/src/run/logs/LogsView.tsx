@@ -2,6 +2,7 @@ import { useQuery } from "@tanstack/react-query";
 import { ArrowDownToLine, ArrowLeft, ArrowUpToLine, Download, SearchX, WrapText } from "lucide-react";
 import { useId, useState } from "react";
 import { api, type Schemas, unwrap } from "../../api/client";
+import { LIVE } from "../../api/queries";
 import { Async, Button, Empty, Notice } from "../../components";
 import { useDebounced } from "../../lib/search";
 import { Pager, SearchInput, usePaging } from "../paging";
@@ -45,6 +46,7 @@ function Search({ run, path, term, level }: Props & { level?: Level }) {
   const paging = usePaging(term);
   const request = { q: term, level, path, cursor: paging.cursor };
   const query = useQuery({
+    ...(!run.ended_at && !match && LIVE),
     queryKey: ["run-log-search", run.run_id, request, run.ended_at],
     queryFn: ({ signal }) =>
       unwrap(api.GET("/api/v1/runs/{run_id}/logs/search", { ...forRun(run.run_id, request), signal })),

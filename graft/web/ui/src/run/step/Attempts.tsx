@@ -1,6 +1,6 @@
 import { Fragment } from "react";
 import type { Schemas } from "../../api/client";
-import { Duration, StatusIcon } from "../../components";
+import { Duration, Reason, StatusIcon } from "../../components";
 import { ClockTime } from "../parts";
 
 type Detail = Schemas["StepDetail"];
@@ -14,7 +14,11 @@ export function Attempts({ detail: { attempts, step } }: { detail: Detail }) {
     <ol className="run-list">
       {attempts.map(({ number, restart, outcome, member, reason, started_at, ended_at }, index) => (
         <Fragment key={index}>
-          {restart && <li className="run-restart muted small">Then {restart}</li>}
+          {restart && (
+            <li className="run-restart muted small">
+              Then <Reason text={restart} />
+            </li>
+          )}
           <li>
             <div className="row">
               <StatusIcon status={outcome || step.status} />
@@ -24,7 +28,11 @@ export function Attempts({ detail: { attempts, step } }: { detail: Detail }) {
               <ClockTime at={started_at} />
               {!!ended_at && <Duration start={started_at} end={ended_at} />}
             </div>
-            {reason && <p className="muted small">{reason}</p>}
+            {reason && (
+              <p className="muted small">
+                <Reason text={reason} />
+              </p>
+            )}
           </li>
         </Fragment>
       ))}

@@ -2,10 +2,9 @@ import { Download } from "lucide-react";
 import { Link } from "react-router";
 import type { Schemas } from "../../api/client";
 import { useCanWrite } from "../../api/session";
-import { Facts, Message, Time } from "../../components";
+import { Facts, Message, Reason, Time } from "../../components";
 import { formatCost, formatTime } from "../../lib/format";
 import { runUrl } from "../../lib/urls";
-import { describeReason } from "../../lib/waits";
 import { Artifacts } from "../Artifacts";
 import { type Call, isRefused } from "../calls/queries";
 import { ErrorTree, Traceback } from "../Errors";
@@ -92,7 +91,7 @@ export function StepOverview({ detail, call }: Props & { call?: Call }) {
           ),
           Item: step.label,
           Items: describeCounts(step.counts),
-          Reason: !causes.length && !error && describeReason(step.reason),
+          Reason: !causes.length && !error && step.reason && <Reason text={step.reason} />,
           Progress: detail.progress,
           Started: step.started_at && formatTime(step.started_at),
           Due: step.due_at && <Time at={step.due_at} />,

@@ -1,0 +1,44 @@
+/** Display wording for reasons, which the API reports as they are stored. */
+
+/** The command line's rules (`display_rules` in Python), which the server puts in the page. */
+const RULES = JSON.parse(document.querySelector<HTMLMetaElement>("meta[name=wording]")!.content) as {
+  phrases: Record<string, string>;
+  user_text: string;
+  left_out: [string, string];
+};
+const USER_TEXT = new RegExp(RULES.user_text);
+const PHRASES = new RegExp(
+  Object.keys(RULES.phrases)
+    .toSorted((one, other) => other.length - one.length)
+    .map((phrase) => phrase.replace(/[^\w ]/g, "\\$&"))
+    .join("|"),
+  "g",
+);
+
+/** Reword a reason as the command line does. The text of a user that it quotes stays as it is. */
+export function displayReason(reason: string) {
+  const [leftOut, shown] = RULES.left_out;
+  const quote = USER_TEXT.exec(reason);
+  const text = !quote && reason.endsWith(leftOut) ? reason.slice(0, -leftOut.length) + shown : reason;
+  const end = quote ? quote.index + quote[0].length : text.length;
+  return text.slice(0, end).replace(PHRASES, (phrase) => RULES.phrases[phrase]!) + text.slice(end);
+}
+
+/** The prefixes of a waiting step's reason, each with the words that replace it. */
+export const WAITS = [
+  ["signal: request:", "Waiting for the request "],
+  ["signal: ", "Waiting for the signal "],
+  ["approval: ", "Waiting for approval: "],
+] as const;
+
+/** Reword the reason of a step, which may be a wait. */
+export function describeReason(reason: string) {
+  const wait = WAITS.find(([prefix]) => reason.startsWith(prefix));
+  return wait ? wait[1] + reason.slice(wait[0].length) : displayReason(reason);
+}
+
+/** Reword the signals, requests and approvals in a run's `waiting`. A path stays if it leads into a sub-flow or another run. */
+export const describeWaiting = (waiting: string) =>
+  displayReason(waiting).replace(/(?<=^|; )(\S+): ((?:signal|approval): [^;]+)/g, (_, path: string, reason: string) =>
+    path.includes("/") ? `${describeReason(reason)} in ${path}` : describeReason(reason),
+  );
