@@ -572,7 +572,7 @@ class QueueView(_message.Message):
     def __init__(self, flow: _Optional[str] = ..., app: _Optional[str] = ..., queued: _Optional[int] = ..., running: _Optional[int] = ..., waiting: _Optional[int] = ..., oldest_queued_at: _Optional[int] = ..., period_ms: _Optional[int] = ..., started: _Optional[int] = ..., succeeded: _Optional[int] = ..., failed: _Optional[int] = ..., cancelled: _Optional[int] = ..., parked: _Optional[int] = ..., unserved: _Optional[int] = ...) -> None: ...
 
 class NamedQueueView(_message.Message):
-    __slots__ = ("app", "name", "length", "running", "oldest_queued_at", "workers", "paused", "paused_at", "pause_note")
+    __slots__ = ("app", "name", "length", "running", "oldest_queued_at", "workers", "paused", "paused_at", "pause_note", "lacks_worker")
     APP_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     LENGTH_FIELD_NUMBER: _ClassVar[int]
@@ -582,6 +582,7 @@ class NamedQueueView(_message.Message):
     PAUSED_FIELD_NUMBER: _ClassVar[int]
     PAUSED_AT_FIELD_NUMBER: _ClassVar[int]
     PAUSE_NOTE_FIELD_NUMBER: _ClassVar[int]
+    LACKS_WORKER_FIELD_NUMBER: _ClassVar[int]
     app: str
     name: str
     length: int
@@ -591,7 +592,8 @@ class NamedQueueView(_message.Message):
     paused: bool
     paused_at: int
     pause_note: str
-    def __init__(self, app: _Optional[str] = ..., name: _Optional[str] = ..., length: _Optional[int] = ..., running: _Optional[int] = ..., oldest_queued_at: _Optional[int] = ..., workers: _Optional[int] = ..., paused: bool = ..., paused_at: _Optional[int] = ..., pause_note: _Optional[str] = ...) -> None: ...
+    lacks_worker: bool
+    def __init__(self, app: _Optional[str] = ..., name: _Optional[str] = ..., length: _Optional[int] = ..., running: _Optional[int] = ..., oldest_queued_at: _Optional[int] = ..., workers: _Optional[int] = ..., paused: bool = ..., paused_at: _Optional[int] = ..., pause_note: _Optional[str] = ..., lacks_worker: bool = ...) -> None: ...
 
 class TokenView(_message.Message):
     __slots__ = ("id", "user", "roles", "created_at", "expires_at", "created_by", "is_session", "is_suspended")
