@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from datetime import date, datetime, timedelta
+from functools import lru_cache
 from hashlib import blake2b
 from heapq import heappop, heappush
 from itertools import count, islice
@@ -19,13 +20,10 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from graft.plan.deployment import DeclaredSchedule
+from graft.plan.deployment import LATE_MS, MAX_SCHEDULES, DeclaredSchedule, decode_schedule
 
 if TYPE_CHECKING:  # imported lazily
     from zoneinfo import ZoneInfo
-
-LATE_MS: Final = 60_000
-"""The delay after which a scheduled time counts as missed. A leader election takes only seconds."""
 
 MIN_INTERVAL_MS: Final = 1000
 MAX_TIMES_PER_CALL: Final = 200  # scheduled times examined per call, to bound its latency
@@ -148,6 +146,13 @@ def starts_at(schedule: DeclaredSchedule, scheduled_at: int) -> int:
         return scheduled_at
     digest = blake2b(f"{schedule.name}@{scheduled_at}".encode(), digest_size=8).digest()
     return scheduled_at + int.from_bytes(digest, "big") % (schedule.jitter_ms + 1)
+
+
+@lru_cache(maxsize=2 * MAX_SCHEDULES)
+def next_start(rule: bytes, after: int) -> int | None:
+    """Return the start time for an encoded schedule's first time later than `after`, if there is one."""
+    schedule = decode_schedule(rule)
+    return next((starts_at(schedule, scheduled_time) for scheduled_time in scheduled_times(schedule, after)), None)
 
 
 class Due(msgspec.Struct, frozen=True):
