@@ -57,7 +57,6 @@ from graft.plan.nesting import MAX_JSON_DEPTH
 from graft.plan.sim_settings import FAULT_CLASSES, FAULTS, MEASURES, MODELS
 from graft.security.roles import ROLE_DESCRIPTIONS
 from graft.sim.flow.invariants import RULES as SIM_RULES
-from graft.sim.raft_checks import invariants
 from graft.statuses import PAUSES, REJECTION_REASONS, STATUSES
 from graft.storage.space import DISK_THRESHOLDS, QUOTA_THRESHOLDS
 from graft.transport.methods import METHODS, STANDARD_METHODS, allowed_roles
@@ -121,8 +120,9 @@ def pause_reasons() -> str:
 
 def cluster_rules() -> str:
     """Tabulate the Raft invariants from the docstrings of the modules that check them."""
-    oracles = DOCS.parent / "tests/simulators/raft/oracles/__init__.py"
-    text = f"{invariants.__doc__}\n{ast.get_docstring(ast.parse(oracles.read_text()))}"
+    raft = DOCS.parent / "tests/simulators/raft"
+    sources = [(raft / name).read_text() for name in ("checks/invariants.py", "oracles/__init__.py")]
+    text = "\n".join(ast.get_docstring(ast.parse(source)) or "" for source in sources)
     matches = re.findall(r"^(S\d+) +(`[^:]*): (.*(?:\n {5}.*)*)", text, re.MULTILINE)
     return table(
         ("invariant", "statement", "checked by"), [(name, " ".join(rule.split()), by) for name, by, rule in matches]

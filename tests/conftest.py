@@ -128,11 +128,12 @@ def _stop_client_threads():
 @pytest.fixture(autouse=True, scope="module")
 def _check_simulated_engines():
     """Check the engine's invariants after each simulated run, without importing the simulator for other tests."""
-    with pytest.MonkeyPatch.context() as patch:
-        if "graft.sim.flow.world" in sys.modules:
-            from tests.simulators.flows.engine_checks import check_engines
+    if "graft.sim.flow.world" not in sys.modules:
+        yield
+        return
+    from tests.simulators.flows.engine_checks import checking_engines
 
-            check_engines(patch)
+    with checking_engines():
         yield
 
 

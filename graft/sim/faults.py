@@ -7,7 +7,6 @@ maps fault kinds to injector functions. Each fault has its own random seed, so r
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
 
 from attrs import frozen
 
@@ -50,8 +49,5 @@ class PowerOff(Exception):
     """Raised to crash a simulated process at the current point."""
 
 
-WorldT = TypeVar("WorldT")
-
 Undo = Callable[[], None]
-Injector = Callable[[WorldT, Fault, SplitMix], Undo | None]
-"""A function that injects a fault and returns a callback to revert it, or None if there is nothing to revert."""
+"""A callback that reverts a fault. An injector returns None if there is nothing to revert."""

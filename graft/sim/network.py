@@ -1,9 +1,7 @@
 """A simulated network of directed links that fail independently.
 
-A link can drop, duplicate, delay and reorder messages, and has a bounded queue. A clogged link holds messages and
-releases them in a burst. A cut link also drops messages in flight; cuts are counted, so overlapping partitions heal
-independently. A deaf link drops only responses, like a half-open connection. A link with limited bandwidth carries
-one message at a time, in order, like a TCP connection.
+A link can drop, duplicate, delay and reorder messages, and has a bounded queue. A cut link also drops messages in
+flight; cuts are counted, so overlapping partitions heal independently.
 
 Every message consumes the same number of random draws whatever the rates, so removing a fault does not shift the random
 stream.
@@ -11,11 +9,11 @@ stream.
 
 from __future__ import annotations
 
-from collections import Counter, deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
-from attrs import frozen
+from attrs import define, frozen
 
 from graft.sim.heap import Heap
 from graft.sim.rng import SplitMix
@@ -39,170 +37,74 @@ RELIABLE = Rates()
 ROUND_TRIP_US = 80_000  # between regions
 
 
-class _Link:
-    __slots__ = (
-        "busy_until_us",
-        "clogs",
-        "cost_us",
-        "cuts",
-        "deaf",
-        "distance_us",
-        "held",
-        "in_flight",
-        "rates",
-        "recent",
-    )
+@define
+class Link:
+    """The state of one direction between two members."""
 
-    def __init__(self) -> None:
-        self.rates: Rates | None = None  # overrides the network's rates
-        self.distance_us = 0  # added to every delay
-        self.cost_us: Callable[[Any], int] | None = None  # a message's transmission time, if bandwidth is limited
-        self.busy_until_us = 0
-        self.cuts = 0
-        self.clogs = 0
-        self.deaf = 0
-        self.in_flight = 0
-        self.held: list[Any] = []
-        self.recent: deque[Any] | None = None  # set while recording
+    distance_us: int = 0  # added to every delay
+    cuts: int = 0
+    in_flight: int = 0
 
 
 class Network:
     """The links between all members. `fired` counts the faults that affected a message."""
 
-    def __init__(
-        self,
-        heap: Heap,
-        rng: SplitMix,
-        deliver: Deliver,
-        fired: Counter[str],
-        *,
-        is_response: Callable[[Any], bool] = lambda message: False,
-    ) -> None:
+    def __init__(self, heap: Heap, rng: SplitMix, deliver: Deliver, fired: Counter[str]) -> None:
         self.rates = RELIABLE
         self._heap = heap
         self._rng = rng
         self._deliver = deliver
         self._fired = fired
-        self._is_answer = is_response
-        self._links: dict[Pair, _Link] = {}
+        self._links: Mapping[Pair, Link] = defaultdict(Link)
 
     def set_regions(self, regions: Mapping[str, str]) -> None:
         """Add wide-area latency between members of different regions. Healing does not remove it."""
         for source, target in both_ways(regions, regions):
             if regions[source] != regions[target]:
-                self._link((source, target)).distance_us = ROUND_TRIP_US // 2
-
-    def limit_bandwidth(self, pair: Pair, bytes_per_second: int, size_of: Callable[[Any], int]) -> None:
-        """Limit the bandwidth of a link. Healing does not remove the limit."""
-        self._link(pair).cost_us = lambda message: size_of(message) * 1_000_000 // bytes_per_second
+                self._links[source, target].distance_us = ROUND_TRIP_US // 2
 
     def send(self, source: str, target: str, message: Any) -> None:
-        link = self._links.get((source, target))
-        if link is None:
-            link = self._link((source, target))
-        rates, heap = link.rates or self.rates, self._heap
-        if link.recent is not None:
-            link.recent.append(message)
+        link = self._links[source, target]
+        rates = self.rates
         noise = self._rng.u64()
         delay = link.distance_us + rates.floor_us + self._rng.exponential(rates.delay_us)
         if link.cuts:
             self._fired["net.cut"] += 1
-        elif link.deaf and self._is_answer(message):
-            self._fired["net.deaf"] += 1
         elif (noise & 0xFFFFF) * 1000 >> 20 < rates.drop:
             self._fired["net.drop"] += 1
         elif link.in_flight >= rates.queue:
             self._fired["net.overflow"] += 1
         else:
-            if link.cost_us is not None:
-                link.busy_until_us = max(link.busy_until_us, heap.now_us + delay) + link.cost_us(message)
-                delay = link.busy_until_us - heap.now_us
-            link.in_flight += 1
-            heap.after(delay, self._arrive, link, source, target, message)
-            if (noise >> 20 & 0xFFFFF) * 1000 >> 20 < rates.duplicate:
-                self._fired["net.duplicate"] += 1
-                link.in_flight += 1
-                # Use 24 more bits of the same draw to delay the copy by up to twenty times the mean.
-                later = link.distance_us + rates.floor_us + (rates.delay_us * 20 * (noise >> 40) >> 24)
-                heap.after(later, self._arrive, link, source, target, message)
+            self._transmit(source, target, message, rates, delay, noise)
 
-    def _arrive(self, link: _Link, source: str, target: str, message: Any) -> None:
+    def _transmit(self, source: str, target: str, message: Any, rates: Rates, delay: int, noise: int) -> None:
+        link = self._links[source, target]
+        link.in_flight += 1
+        self._heap.after(delay, self._arrive, link, source, target, message)
+        if (noise >> 20 & 0xFFFFF) * 1000 >> 20 < rates.duplicate:
+            self._fired["net.duplicate"] += 1
+            link.in_flight += 1
+            # Use 24 more bits of the same draw to delay the copy by up to twenty times the mean.
+            later = link.distance_us + rates.floor_us + (rates.delay_us * 20 * (noise >> 40) >> 24)
+            self._heap.after(later, self._arrive, link, source, target, message)
+
+    def _arrive(self, link: Link, source: str, target: str, message: Any) -> None:
         link.in_flight -= 1
         if link.cuts:
             self._fired["net.cut"] += 1
-        elif link.clogs:
-            self._fired["net.clog"] += 1
-            link.held.append(message)
         else:
             self._deliver(source, target, message)
 
     def cut(self, pairs: Iterable[Pair]) -> None:
         for pair in pairs:
-            self._link(pair).cuts += 1
+            self._links[pair].cuts += 1
 
     def heal(self, pairs: Iterable[Pair]) -> None:
         """Undo one `cut` of the same pairs."""
         for pair in pairs:
-            link = self._link(pair)
+            link = self._links[pair]
             link.cuts -= 1
             assert link.cuts >= 0, "healed more often than cut"
-
-    def drop_responses(self, pairs: Iterable[Pair]) -> None:
-        """Drop only responses on these links."""
-        for pair in pairs:
-            self._link(pair).deaf += 1
-
-    def restore_responses(self, pairs: Iterable[Pair]) -> None:
-        for pair in pairs:
-            self._link(pair).deaf -= 1
-
-    def clog(self, pairs: Iterable[Pair]) -> None:
-        for pair in pairs:
-            self._link(pair).clogs += 1
-
-    def unclog(self, pairs: Iterable[Pair]) -> None:
-        """Undo one `clog`, releasing the held messages in order."""
-        for source, target in pairs:
-            link = self._link((source, target))
-            link.clogs -= 1
-            if link.clogs == 0:
-                held, link.held = link.held, []
-                for message in held:
-                    link.in_flight += 1
-                    self._heap.after(0, self._arrive, link, source, target, message)
-
-    def record(self, pair: Pair) -> None:
-        """Start recording a link's most recent messages for `replay`."""
-        self._link(pair).recent = deque(maxlen=12)
-
-    def replay(self, pair: Pair, within_us: int) -> None:
-        """Redeliver the recorded messages as late duplicates, spread over `within_us`."""
-        link = self._link(pair)
-        recorded, link.recent = link.recent or (), None
-        for message in recorded:
-            self._fired["net.replayed"] += 1
-            link.in_flight += 1
-            self._heap.after(self._rng.below(within_us + 1), self._arrive, link, *pair, message)
-
-    def heal_all(self, members: Sequence[str]) -> None:
-        """Make all links between these members reliable, dropping any held messages."""
-        for source in members:
-            for target in members:
-                link = self._link((source, target))
-                link.cuts = link.clogs = link.deaf = 0
-                link.held.clear()
-                link.rates = RELIABLE
-
-    def is_connected(self, one: str, other: str) -> bool:
-        """Return whether two members are connected in both directions."""
-        links = (self._link((one, other)), self._link((other, one)))
-        return not any(link.cuts or link.clogs or link.deaf for link in links)
-
-    def _link(self, pair: Pair) -> _Link:
-        link = self._links.get(pair)
-        if link is None:
-            link = self._links[pair] = _Link()
-        return link
 
 
 def both_ways(left: Iterable[str], right: Iterable[str]) -> list[Pair]:

@@ -44,14 +44,3 @@ class Trace:
     def records(self) -> list[Record]:
         self._flush()
         return list(self._retained)
-
-
-def first_divergence(one: list[Record], other: list[Record]) -> str:
-    """Describe the first difference between two complete traces, or return ""."""
-    for position, (a, b) in enumerate(zip(one, other, strict=False)):
-        if a != b:
-            before = one[position - 1] if position else None
-            return f"record {position}: {a} != {b}, after {before}"
-    if len(one) != len(other):
-        return f"one ends after {min(len(one), len(other))} records, the other has {max(len(one), len(other))}"
-    return ""

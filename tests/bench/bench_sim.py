@@ -77,7 +77,6 @@ def seeds_a_second(sim: FlowSimulator, seeds: int) -> float:
 def idle_speed(sim: FlowSimulator) -> float:
     """Return simulated seconds per CPU second for an idle cluster with the default election timeout."""
     nobody = [
-        (tier, "WATCHED", 0),
         (tier.TrioTier, "_generate_load", lambda *_: None),
         (FlowWorld, "_start_run", lambda _: None),
     ]

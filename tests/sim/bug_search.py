@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import re
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from graft.sim.flow.invariants import Finding
 from graft.sim.flow.sweep import FlowSimulator
-from graft.sim.full.tier import TrioTier
+from graft.sim.tiers import FULL
+from graft.testing.simulation import TestedFlow
 from graft_dsl import compile_text
+from tests.simulators.flows.tier import CheckedTier
 from tests.simulators.raft.bugbank import planted
 from tests.simulators.raft.bugbank.full_tier import MemberHunt
 from tests.simulators.raft.bugbank.runtime import FLOW
@@ -25,7 +27,15 @@ class SearchResult:
 
 def simulator(text: str = FLOW, faults: tuple[str, ...] = ()) -> FlowSimulator:
     compiled = compile_text(text, filename="flow.toml")
-    return FlowSimulator.of(compiled.plan, compiled.simulation.with_overrides(None, faults), TrioTier)
+    return FlowSimulator.of(compiled.plan, compiled.simulation.with_overrides(None, faults), CheckedTier)
+
+
+def with_checks(tested: TestedFlow) -> TestedFlow:
+    """Add the checks of Graft itself to a flow that is tested in the full tier."""
+    if tested.tier != FULL:
+        return tested
+    scenario = tested.simulator.scenario
+    return evolve(tested, simulator=FlowSimulator.of(scenario.cluster.graph.plan, scenario.simulation, CheckedTier))
 
 
 def hunt_members(hunt: MemberHunt, first: int = 0, limit: int = 1_000) -> SearchResult:

@@ -28,6 +28,8 @@ from attrs import frozen
 from graft.sim.flow.sweep import run_seeds
 from graft.sim.tiers import CORE, FULL
 from graft.testing.simulation import TestedFlow
+from tests.sim.bug_search import with_checks
+from tests.simulators.flows.engine_checks import checking_engines
 from tests.simulators.sweeps import add_budget_options, describe_seeds, limit_seeds
 
 EXAMPLES: Final = Path("examples")
@@ -46,14 +48,15 @@ class Share:
 
     def play(self, budget_seconds: float = math.inf, at_least_percent: int = 0) -> tuple[int, str]:
         """Return the number of seeds that held, and the first finding with its trace or an empty string."""
-        tested = TestedFlow.of(self.flow, self.members, (), self.tier)
+        tested = with_checks(TestedFlow.of(self.flow, self.members, (), self.tier))
         seeds = limit_seeds(self.seeds, budget_seconds, at_least_percent, time.process_time)
         held = 0
-        for result in run_seeds(tested.simulator, seeds, 1):
-            if result.findings:
-                reproduced = tested.simulator.reproduce(result.trial, result.findings[0])
-                return held, str(tested.failure(*reproduced, explore=False))
-            held += 1
+        with checking_engines():
+            for result in run_seeds(tested.simulator, seeds, 1):
+                if result.findings:
+                    reproduced = tested.simulator.reproduce(result.trial, result.findings[0])
+                    return held, str(tested.failure(*reproduced, explore=False))
+                held += 1
         return held, ""
 
 

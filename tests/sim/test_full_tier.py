@@ -31,7 +31,7 @@ from graft.sim.rng import SplitMix
 from graft.sim.store import SimulatedStore
 from graft.testing.simulation import TestedFlow
 from graft_dsl import compile_file, compile_text
-from tests.sim.bug_search import hunt_members, simulator
+from tests.sim.bug_search import hunt_members, simulator, with_checks
 from tests.sim.real_flows import small_working_directory  # noqa: F401
 from tests.simulators.engine import invariants
 from tests.simulators.raft.bugbank import planted
@@ -173,7 +173,7 @@ def test_crash_during_a_write_does_not_wait_for_the_disk() -> None:
 
 def test_rejected_result_references_no_files() -> None:
     """Regression: a late result from a superseded attempt referenced deleted files."""
-    hello = TestedFlow.of(GALLERY.parent / "hello", 3, (), "full")
+    hello = with_checks(TestedFlow.of(GALLERY.parent / "hello", 3, (), "full"))
     assert hello.simulator.run_seed(11102).findings == ()
 
 
@@ -184,20 +184,20 @@ def test_clock_jump_does_not_expire_new_files(example: str, seed: int) -> None:
 
     Also covers a jump during garbage collection, and one that was later corrected.
     """
-    tested = TestedFlow.of(GALLERY.parent / example, 3, (), "full")
+    tested = with_checks(TestedFlow.of(GALLERY.parent / example, 3, (), "full"))
     assert tested.simulator.run_seed(seed).findings == ()
 
 
 @pytest.mark.release
 def test_crashed_member_starts_no_step() -> None:
     """Regression: the step never finished, so the simulation hung."""
-    weather = TestedFlow.of(GALLERY.parent / "weather", 3, (), "full")
+    weather = with_checks(TestedFlow.of(GALLERY.parent / "weather", 3, (), "full"))
     assert weather.simulator.run_seed(11295).findings == ()
 
 
 def test_member_that_exits_while_paused_gets_no_stop_request() -> None:
     """Regression: after a failed write, a pending stop request reached a closed nursery."""
-    labels = TestedFlow.of(GALLERY.parent / "labels", 3, (), "full")
+    labels = with_checks(TestedFlow.of(GALLERY.parent / "labels", 3, (), "full"))
     assert labels.simulator.run_seed(2921).findings == ()
 
 

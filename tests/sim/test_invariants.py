@@ -12,9 +12,9 @@ from graft.raft.driver.hard_state import encode_hard_state, to_stored
 from graft.raft.effects import Persist, SwitchToSnapshot
 from graft.raft.messages import AppendReply, SnapshotReply, VoteReply
 from graft.raft.records import Configuration, Entry, EntryKind, HardState, RaftMember, SnapshotMeta
-from graft.sim.disk import DiskImage
-from graft.sim.raft_checks.invariants import ShadowState, SharedLedger, Violation, is_quorum, voter_sets
 from graft.sim.rng import SplitMix
+from tests.simulators.raft.checks.invariants import ShadowState, SharedLedger, Violation, is_quorum, voter_sets
+from tests.simulators.raft.disk import DiskImage
 
 ABC = Configuration((RaftMember("a", 1), RaftMember("b", 1), RaftMember("c", 1)))
 AB = Configuration((RaftMember("a", 1), RaftMember("b", 1)))

@@ -10,10 +10,12 @@ from hypothesis import strategies as st
 
 from graft.interfaces import Change
 from graft.sim.heap import Heap
-from graft.sim.network import PARTITION_SHAPES, Network, Rates, both_ways
+from graft.sim.network import PARTITION_SHAPES, Rates, both_ways
 from graft.sim.rng import SplitMix
-from graft.sim.trace import Trace, first_divergence
+from graft.sim.trace import Trace
+from tests.sim.traces import first_divergence
 from tests.simulators.clocks import MemberClock
+from tests.simulators.raft.network import RaftNetwork
 from tests.simulators.raft.registers import ANSWERS, REGISTERS, RegisterCommand, Registers, decode
 from tests.support.matrices import sampled
 
@@ -56,7 +58,9 @@ class Wire:
         self.fired: Counter[str] = Counter()
         self.came: list[tuple[str, str, int]] = []
         deliver = lambda source, target, message: self.came.append((source, target, message))  # noqa: E731
-        self.net = Network(self.heap, SplitMix(seed), deliver, self.fired, is_response=lambda message: message >= 1000)
+        self.net = RaftNetwork(
+            self.heap, SplitMix(seed), deliver, self.fired, is_response=lambda message: message >= 1000
+        )
 
     def send(self, count: int, source: str = "a", target: str = "b", first: int = 0) -> None:
         for number in range(first, first + count):

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from graft.sim.faults import Fault
 from graft.sim.network import Rates
-from graft.sim.trace import first_divergence
+from tests.sim.traces import first_divergence
 from tests.simulators.__main__ import main, replay_command
 from tests.simulators.raft.bugbank import BY_NAME, hunt, planted
 from tests.simulators.raft.bugbank import regressions as found

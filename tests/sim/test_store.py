@@ -8,8 +8,8 @@ from graft.errors import StorageError, StoreCorrupt, SyncFailed
 from graft.interfaces import LogEntry, Switch, WriteBatch
 from graft.raft import Configuration, Entry, EntryKind, HardState
 from graft.raft.driver.hard_state import encode_hard_state, to_stored
-from graft.sim.disk import DiskImage
 from graft.sim.store import SimulatedStore
+from tests.simulators.raft.disk import DiskImage
 from tests.simulators.raft.registers import ANSWERS, REGISTERS, RegisterCommand, Registers
 
 
@@ -17,8 +17,8 @@ def entries(first: int, last: int, term: int) -> list[LogEntry]:
     return [LogEntry(index, term, b"%d" % term) for index in range(first, last + 1)]
 
 
-def written(*batches: WriteBatch) -> SimulatedStore:
-    store = SimulatedStore()
+def written(*batches: WriteBatch, kind: type[SimulatedStore] = SimulatedStore):
+    store = kind()
     for batch in batches:
         store.commit(batch)
     return store
@@ -47,7 +47,9 @@ def test_batch_may_persist_despite_a_failed_sync(lands: bool) -> None:
 
 
 def test_misdirected_write_corrupts_one_slot_and_leaves_another_stale() -> None:
-    store = written(WriteBatch(entries=entries(1, 4, 1)), WriteBatch(truncate_from=3, entries=entries(3, 4, 2)))
+    store = written(
+        WriteBatch(entries=entries(1, 4, 1)), WriteBatch(truncate_from=3, entries=entries(3, 4, 2)), kind=DiskImage
+    )
     assert store.overwritten() == [3, 4]
     assert store.misdirect(3, onto=1)
     assert store.damaged(1, 4) == [1]

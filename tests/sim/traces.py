@@ -24,7 +24,7 @@ from graft.engine.commands import AttemptSettled, Command
 from graft.sim.flow.sweep import FlowSimulator
 from graft.sim.flow.world import FlowWorld, quiet_members
 from graft.sim.tiers import CORE, FULL
-from graft.sim.trace import Trace, first_divergence
+from graft.sim.trace import Record, Trace
 from graft.testing.simulation import TestedFlow
 from tests.sim.sweep import example_flows
 
@@ -56,6 +56,17 @@ def compare(players: Sequence[Player], words: Sequence[str]) -> str:
                 processes = [candidate.start("--records", flow, tier, seed) for candidate in (players[0], player)]
                 parted = first_divergence(*(list(map(json.loads, _output(process))) for process in processes))
                 return f"{flow}, {tier}, seed {seed} is another run on {player} than on {players[0]}:\n  {parted}"
+    return ""
+
+
+def first_divergence(one: list[Record], other: list[Record]) -> str:
+    """Describe the first difference between two complete traces, or return ""."""
+    for position, (a, b) in enumerate(zip(one, other, strict=False)):
+        if a != b:
+            before = one[position - 1] if position else None
+            return f"record {position}: {a} != {b}, after {before}"
+    if len(one) != len(other):
+        return f"one ends after {min(len(one), len(other))} records, the other has {max(len(one), len(other))}"
     return ""
 
 

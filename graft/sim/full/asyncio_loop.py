@@ -21,8 +21,8 @@ import trio
 from trio._core import _run
 
 from graft.sim.flow.interfaces import NotSimulated
-from graft.sim.full.guards import in_step
 from graft.sim.full.sandbox import Sandbox
+from graft.sim.full.user_frames import in_step
 from graft.sim.patches import patched
 from graft.sim.services.proxy import current_proxy
 from graft.sim.services.runs import ServiceRun, call_blocking

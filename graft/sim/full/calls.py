@@ -20,7 +20,7 @@ from attrs import Factory, define
 
 from graft.sim.faults import Fault
 from graft.sim.flow.task_faults import AFTER, AROUND, CRASH, END, FILE, TaskPoint, task_fault
-from graft.sim.full.guards import user_frames
+from graft.sim.full.user_frames import user_frames
 from graft.worker.assignment import Assignment
 
 MAX_REFUSALS: Final = 1000  # effects that a dead task attempts before its thread is abandoned

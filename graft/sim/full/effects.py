@@ -24,7 +24,6 @@ from typing import Any, Final
 
 from graft.sim.flow.task_faults import TORN
 from graft.sim.full.calls import Killed, TaskCall
-from graft.sim.full.guards import is_library_import
 from graft.sim.full.sandbox import (
     PROGRAM_EVENTS,
     WRITE_FLAGS,
@@ -35,6 +34,7 @@ from graft.sim.full.sandbox import (
     unconfined,
 )
 from graft.sim.full.scratch import ScratchView
+from graft.sim.full.user_frames import is_library_import
 from graft.sim.patches import Replacement
 
 _KEYWORD: Final = re.compile(r"(?:\s|--[^\n]*|/\*.*?\*/|\()*(\w*)", re.DOTALL)

@@ -25,16 +25,14 @@ import trio
 from attrs import fields
 from trio._core import _run
 
-from graft import raft
 from graft.engine.driver.result_limits import ResultLimits
 from graft.errors import UsageError
 from graft.plan.spilled import MAX_JSON_BYTES
 from graft.sim.flow.cluster import FlowCluster
 from graft.sim.flow.interfaces import NotSimulated
-from graft.sim.full.guards import in_step
 from graft.sim.full.process import process_of
-from graft.sim.full.raft_monitor import MonitoredCore
 from graft.sim.full.threads import MAX_START_US, SimulatedThreads
+from graft.sim.full.user_frames import in_step
 from graft.sim.heap import MICRO, Heap
 from graft.sim.patches import patched
 from graft.sim.rng import SplitMix
@@ -241,6 +239,5 @@ def deterministic_trio(
             (trio.from_thread, "check_cancelled", lambda: None),
             (ResultLimits, "may_spill", False),  # as in the core tier: a simulated thread cannot wait for blobs
             (ResultLimits, "max_bytes", MAX_JSON_BYTES),
-            (raft, "Raft", MonitoredCore),
         ]
     )

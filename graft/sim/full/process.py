@@ -3,60 +3,48 @@
 A crash disconnects the adapters before it cancels the tasks, so cleanup code cannot reach the disk or the network.
 Mocked steps run outside the process, like worker hosts: they continue while it is suspended, and stop when its lease
 expires.
-
-Artifacts are replicated by the production code (`graft.member.cluster.files`), over in-memory stores. In some runs
-every successful attempt stores an artifact, and members collect garbage continuously. An artifact must survive both
-before and after a result references it.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import asynccontextmanager, suppress
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
-import msgspec
 import trio
 from attrs import define, evolve, field, frozen
 from msgspec.structs import replace
 
 from graft import raft
 from graft.config import Settings
-from graft.dispatch.blobs import Replication
-from graft.dispatch.stages import Pipeline
 from graft.engine import Applied, Happened
-from graft.engine.commands import CLUSTER_VERSION, AttemptSettled, Command, UnpauseRun
+from graft.engine.commands import CLUSTER_VERSION, Command, UnpauseRun
 from graft.engine.driver.environment import MemberEnvironment
 from graft.engine.driver.observer import MemberObserver
 from graft.engine.driver.orchestrator import Orchestrator
-from graft.errors import GraftError, Rejected, StorageError, StoreCorrupt, Unreachable
+from graft.errors import GraftError, Rejected, StorageError
 from graft.ids import StepKey
 from graft.interfaces import WriteBatch
-from graft.member.cluster.files import FileExchange
 from graft.member.cluster.member import ClusterMember
 from graft.member.server import lifecycle
 from graft.member.server.identity import DirectoryIdentity
-from graft.plan.artifacts import stored_file, stored_hashes
 from graft.plan.calls import is_function
+from graft.raft import Raft
 from graft.raft.driver import Founding
 from graft.raft.messages import Message
-from graft.service.local import LocalService
-from graft.service.maintenance.blob_collector import FileCollector
-from graft.sim.disk import DiskImage
 from graft.sim.flow.cluster import FIRST_CONTINUING_SEED, FlowCluster
 from graft.sim.flow.process import ELECTION_SECONDS
 from graft.sim.full.environment import RunEnvironment
-from graft.sim.full.raft_monitor import RaftMonitor, is_first, watch_of
 from graft.sim.full.real_tasks import TaskCrashed, run_step
 from graft.sim.full.threads import SimulatedThreads, SlowDisk
 from graft.sim.heap import MICRO
 from graft.sim.patches import patched
-from graft.sim.raft_checks.invariants import SharedLedger
 from graft.sim.rng import SplitMix
+from graft.sim.store import SimulatedStore
 from graft.storage import MemorySnapshots
 from graft.storage.blobs.memory import MemoryBlobs
 from graft.transport.rpc_endpoint import RpcMessage
@@ -65,9 +53,6 @@ from graft.worker import Assignment, Outcome, WorkerSettings, open_worker
 from graft.worker.attempt import RunningAttempt
 from graft.worker.python.exceptions import classify_exception
 from graft.worker.worker import Worker
-
-COLLECT_SECONDS: Final = 0.5  # mean interval between garbage collections
-COPY_SECONDS: Final = 0.005  # maximum transfer latency
 
 SETTINGS: Final = WorkerSettings(capture_print=False)
 LATE_SECONDS: Final = 0.5  # steps are killed this long after the lease expires
@@ -80,113 +65,37 @@ process_of: ContextVar[TrioProcess | None] = ContextVar("process_of", default=No
 """The process that owns the current task."""
 
 
-# Artifact replication
-
-
-class ArtifactHost(Protocol):
-    """The parts of a process that artifact replication uses."""
-
-    id: str
-    alive: bool
-    is_paused: bool
-    cluster: FlowCluster
-    member: ClusterMember
-    blobs: MemoryBlobs
-    monitor: RaftMonitor
-
-
-class ProcessFiles:
-    """The artifacts of one process. `named` is the cluster-wide set of referenced hashes."""
-
-    def __init__(self, process: ArtifactHost, rng: SplitMix, named: set[str]) -> None:
-        self._process, self._rng, self._referenced = process, rng, named
-
-    def wrap_worker(self, worker: Worker, nursery: trio.Nursery) -> Pipeline:
-        """Wrap a worker so that attempts finish only once their artifacts are replicated."""
-        member = self._process.member
-        exchange = FileExchange(member.host, member.rpc, self._copy)
-        nursery.start_soon(exchange.run)
-        nursery.start_soon(self._collect, FileCollector(member.host, member.runs.fresh))
-        return Pipeline([Replication(exchange, nursery)], worker, nursery)
-
-    async def _collect(self, collector: FileCollector) -> None:
-        blobs = self._process.blobs
-        while True:
-            await trio.sleep(2 * COLLECT_SECONDS * self._rng.random())
-            present = {sha256 for sha256 in self._referenced if blobs.has(sha256)}
-            with suppress(Rejected):
-                await collector.collect()
-            removed = [sha256 for sha256 in present if not blobs.has(sha256)]
-            assert not removed, f"{self._process.id} removed {len(removed)} referenced artifacts"
-
-    def attach_artifact(self, assignment: Assignment, outcome: Outcome) -> Outcome:
-        """Attach an artifact to a successful outcome."""
-        blob = self._process.blobs.put([f"{assignment.path} {assignment.token}".encode()])
-        artifact = stored_file("report.txt", blob.size, blob.sha256)
-        return replace(outcome, artifacts=msgspec.json.encode([artifact]))
-
-    @asynccontextmanager
-    async def _copy(self, address: str, sha256: str) -> AsyncIterator[Iterator[bytes]]:
-        """Fetch a file from a member, whose address is its name."""
-        process, cluster = self._process, self._process.cluster
-        await trio.sleep(COPY_SECONDS * self._rng.random())
-        other: ArtifactHost = cluster.processes[address]  # type: ignore[assignment]
-        if not other.alive or other.is_paused or not cluster.network.is_connected(process.id, address):
-            raise Unreachable(f"{address} is unreachable", address=address)
-        if not other.blobs.has(sha256):
-            raise StoreCorrupt(f"{address} has no file {sha256}")
-        yield iter(other.blobs.read(sha256))
-
-    def check(self, command: Command) -> None:
-        """Check that a majority has every referenced artifact, unless a disk was lost."""
-        if isinstance(command, AttemptSettled) and command.artifacts and not self._process.monitor.ledger.lost:
-            members = list(self._process.cluster.processes.values())
-            for sha256 in stored_hashes(command.artifacts):
-                self._referenced.add(sha256)
-                count = sum(member.blobs.has(sha256) for member in members)  # type: ignore[attr-defined]
-                assert 2 * count > len(members), f"only {count} of {len(members)} members have a referenced artifact"
-
-
-# The member
-
-
 @frozen
 class ClusterSettings:
-    """Cluster-wide settings drawn from the seed. With `stores_artifacts`, every step stores an artifact."""
+    """Cluster-wide settings drawn from the seed."""
 
     election_seconds: float = ELECTION_SECONDS
     lease_reads: bool = False
-    stores_artifacts: bool = False
 
 
 @frozen(eq=False)
 class SharedContext:
-    """The state shared by all processes in a run. `referenced` holds the hashes of referenced artifacts."""
+    """The state shared by all processes in a run."""
 
     nursery: trio.Nursery
     threads: SimulatedThreads
     cluster: FlowCluster
     abort: Callable[[Exception], None]
-    ledger: SharedLedger
     settings: ClusterSettings
-    referenced: set[str]
     environment: RunEnvironment | None  # if the flow has real tasks
 
 
 class TrioProcess:
     """The full tier's implementation of `FlowMember`, and its member's `RpcTransport`."""
 
-    monitor: RaftMonitor
-
     def __init__(
-        self, shared: SharedContext, id: str, store: DiskImage, before: TrioProcess | None, rng: SplitMix
+        self, shared: SharedContext, id: str, store: SimulatedStore, before: TrioProcess | None, rng: SplitMix
     ) -> None:
         """Create a process. `before` is its predecessor on the same machine."""
         self._shared, self.cluster, threads = shared, shared.cluster, shared.threads
         self.id, self.store = id, store
         self.snapshots: MemorySnapshots = MemorySnapshots() if before is None else before.snapshots
         self.blobs: MemoryBlobs = self._new_blobs() if before is None else before.blobs
-        self._files = ProcessFiles(self, rng, shared.referenced)
         self.alive, self.is_paused, self.tears_next_write = True, False, False
         self._scope, self._until, self.late_us = trio.CancelScope(), 0.0, 0
         self._tasks: trio.Nursery | None = None  # set while running
@@ -197,8 +106,6 @@ class TrioProcess:
         self.disk = SlowDisk(threads, rng, rng.choice(DISKS_US), self._written, self._block)
         self._context = copy_context()
         self._context.run(process_of.set, self)
-        self._context.run(watch_of.set, self._watch)
-        self._context.run(is_first.set, before is None)
         settings = shared.settings
         config = raft.Config(
             id=id,
@@ -224,14 +131,23 @@ class TrioProcess:
         )
         capacity, observer = evolve(self.cluster.capacities[id], address=id), _Observer(self)
         make = partial(ClusterMember, environment, capacity, observer=observer, strict=True)
-        self.member = self._context.run(make)
+        with patched([(raft, "Raft", partial(self._create_core, is_first=before is None))]):
+            self.member = self._context.run(make)
         self.member.continues_flows = self.cluster.seed >= FIRST_CONTINUING_SEED
         store.disk = self.disk.take
         self._observe_applies()
 
-    def _watch(self, core: raft.Raft, recovered: raft.RecoveredState) -> RaftMonitor:
-        self.monitor = RaftMonitor(self._shared.ledger, self.store, core, recovered)
-        return self.monitor
+    def _create_core(
+        self,
+        config: raft.Config,
+        recovered: raft.RecoveredState,
+        entropy: Callable[[], int],
+        now: float,
+        *,
+        is_first: bool,
+    ) -> Raft:
+        """Create the Raft core. A member's first process need not wait out an earlier leader's lease."""
+        return Raft(config, replace(recovered, restarted=False) if is_first else recovered, entropy, now)
 
     def _observe_applies(self) -> None:
         """Report every applied entry to the cluster's checks."""
@@ -240,8 +156,6 @@ class TrioProcess:
         def observed(index: int, command: Command) -> Applied:
             applied = apply(index, command)
             self.cluster.applied(index, command, applied)
-            if applied.refused is None:
-                self._files.check(command)
             return applied
 
         orchestrator.apply = observed  # type: ignore[method-assign]
@@ -287,8 +201,7 @@ class TrioProcess:
             with self._scope:
                 async with open_worker(SETTINGS, self._handle_step) as worker, trio.open_nursery() as self._tasks:
                     try:
-                        keeps = self._shared.settings.stores_artifacts
-                        await self.member.run(self._files.wrap_worker(worker, self._tasks) if keeps else worker)
+                        await self._serve(worker, self._tasks)
                     finally:
                         self._tasks = None
         except Exception as error:
@@ -296,6 +209,9 @@ class TrioProcess:
                 raise
             if self.alive:  # otherwise the error came from a disconnected adapter
                 self.cluster.power_off(self)
+
+    async def _serve(self, worker: Worker, nursery: trio.Nursery) -> None:
+        await self.member.run(worker)
 
     def campaign(self) -> None:
         self.run_callback(self.member.host.driver.campaign)
@@ -310,8 +226,7 @@ class TrioProcess:
 
     def lose_disk(self) -> None:
         """Wipe a crashed member's disk, so that it restarts with a new identity."""
-        self._shared.ledger.lost_disk(self.monitor.identity)
-        self.store, self.snapshots, self.blobs = DiskImage(), MemorySnapshots(), self._new_blobs()
+        self.store, self.snapshots, self.blobs = SimulatedStore(), MemorySnapshots(), self._new_blobs()
 
     def _new_blobs(self) -> MemoryBlobs:
         clock = self.cluster.clocks[self.id]
@@ -368,27 +283,19 @@ class TrioProcess:
         if self._tasks is not None:  # it may have stopped in the meantime
             self._tasks.start_soon(call, *args)
 
-    def read(self, known: int) -> None:
-        """Start a linearizable read that must observe index `known`, unless one is in progress."""
+    def read(self) -> None:
+        """Start a linearizable read, unless one is in progress."""
         if self._tasks is not None and not self._is_reading:
             self._is_reading = True
-            self._start_soon(self._read, known)
+            self._start_soon(self._read)
 
-    async def _read(self, known: int) -> None:
+    async def _read(self) -> None:
         with suppress(GraftError):
-            await self.member.runs.fresh(lease=True)
-            self._shared.ledger.record_read(self.applied, known, self.monitor.identity)
+            await self._wait_fresh()
         self._is_reading = False
 
-    @property
-    def service(self) -> LocalService:
-        """The member's client-facing service."""
-        runs = self.member.runs
-        return LocalService(runs, member=self.id, read_barrier=runs.fresh)
-
-    def spawn_handler(self, call: Callable[..., Awaitable[object]], *args: Any) -> bool:
-        self._start_soon(call, *args)
-        return self._tasks is not None and self.alive
+    async def _wait_fresh(self) -> None:
+        await self.member.runs.fresh(lease=True)
 
     def write(self, count: int) -> None:
         """Propose no-op client commands if this member believes that it is the leader."""
@@ -433,12 +340,10 @@ class TrioProcess:
         if self.alive:
             cluster = self.cluster
             for message in messages:
-                self.monitor.check_sent(message)  # type: ignore[arg-type]
                 cluster.trace.add((cluster.heap.now_us, self.id, message.target, type(message).__name__))
                 cluster.send(self.id, message.target, message)
 
     def _written(self, batch: WriteBatch) -> None:
-        self.monitor.written()
         if self.tears_next_write and batch.entries:
             self.tears_next_write = False
             self.store.rot(batch.entries[-1].index)
@@ -469,8 +374,6 @@ class TrioProcess:
             if external.outcome is None or (_is_timeout(external.outcome) and self._awaits_timer(assignment)):
                 await trio.sleep_forever()
             assert external.outcome is not None
-            if self._shared.settings.stores_artifacts and external.outcome.status == "succeeded":
-                return self._files.attach_artifact(assignment, external.outcome)
             return external.outcome
         except Exception as error:  # a simulator error, which the worker would treat as a step failure
             self._shared.abort(error)

@@ -29,12 +29,12 @@ from graft.sim.full.calls import Killed, TaskCall
 from graft.sim.full.commands import run_program
 from graft.sim.full.effects import release
 from graft.sim.full.environment import RunEnvironment
-from graft.sim.full.guards import in_step
 from graft.sim.full.imports import importing
 from graft.sim.full.sandbox import Sandbox, unconfined
 from graft.sim.full.scratch import ScratchView
 from graft.sim.full.sources import Endless
 from graft.sim.full.task_threads import TaskThread
+from graft.sim.full.user_frames import in_step
 from graft.storage.blobs import BlobDirectory
 from graft.usercode.event_loops import uses_asyncio
 from graft.usercode.functions import PythonFunction

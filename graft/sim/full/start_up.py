@@ -29,13 +29,13 @@ from graft.sim.apps import enter_lifespan, load_app, load_django_project
 from graft.sim.flow.cluster import EPOCH_MS
 from graft.sim.flow.start_up_clock import is_start_up_clock_real, virtual_clock_readers
 from graft.sim.full.asyncio_loop import virtual_loop
-from graft.sim.full.guards import is_user_frame
 from graft.sim.full.imports import import_callable, import_object, importing, shutdown
 from graft.sim.full.migrations import migrate_once
 from graft.sim.full.protection import SERVICES_HINT, Refusals, scratch_root
 from graft.sim.full.sandbox import current_sandbox, project_modules
 from graft.sim.full.scratch import ScratchView
 from graft.sim.full.sources import StartUpSources
+from graft.sim.full.user_frames import is_user_frame
 from graft.sim.in_process.nondeterminism import imported_sources, reading_in_tasks, task_sources
 from graft.sim.patches import patched
 from graft.sim.rng import stream

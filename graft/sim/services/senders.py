@@ -21,7 +21,7 @@ from typing import Any, Final, Protocol
 
 from graft.sim.flow.task_faults import AFTER, CRASH
 from graft.sim.full.calls import MAX_REFUSALS, Killed, TaskCall
-from graft.sim.full.guards import frames_of_task, is_user_frame
+from graft.sim.full.user_frames import frames_of_task, is_user_frame
 from graft.sim.services.links import Activity, Link, Verdict
 
 MAX_REQUESTS: Final = 100_000  # of one call, after which it counts as endless

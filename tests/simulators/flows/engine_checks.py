@@ -2,22 +2,35 @@
 
 from __future__ import annotations
 
-import pytest
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager
+from typing import Any
 
-from graft.sim.flow.world import FlowResult, FlowWorld
+from graft.sim.flow.cluster import FlowCluster
+from graft.sim.flow.world import FlowWorld
+from graft.sim.patches import patched
 from tests.simulators.engine import invariants
 
 
-def check_engines(patch: pytest.MonkeyPatch) -> None:
-    """Make every simulated run in this process raise `AssertionError` if a member's engine violates an invariant."""
-    simulate = FlowWorld.simulate
+def check_engines(cluster: FlowCluster) -> None:
+    for process in cluster.processes.values():
+        invariants.check(process.orchestrator.engine.state)
 
-    def simulate_and_check(world: FlowWorld) -> FlowResult:
-        result = simulate(world)
-        # An internal error may have interrupted a command.
-        if not any(finding.rule == "internal" for finding in result.findings):
-            for process in world.cluster.processes.values():
-                invariants.check(process.orchestrator.engine.state)
-        return result
 
-    patch.setattr(FlowWorld, "simulate", simulate_and_check)
+def checking_engines() -> AbstractContextManager[None]:
+    """Make a violation an `internal` finding of any run that this process simulates within the block."""
+    initialize = FlowCluster.__init__
+
+    def initialize_with_check(cluster: FlowCluster, *args: Any, **kwargs: Any) -> None:
+        initialize(cluster, *args, **kwargs)
+        supervise = cluster.tier.supervise
+
+        @contextmanager
+        def supervise_and_check(world: FlowWorld) -> Iterator[None]:
+            with supervise(world):
+                yield
+            check_engines(cluster)
+
+        cluster.tier.supervise = supervise_and_check  # type: ignore[method-assign]
+
+    return patched([(FlowCluster, "__init__", initialize_with_check)])

@@ -10,12 +10,12 @@ from typing import Any
 from attrs import Factory, define
 
 from graft.raft.records import Configuration
-from graft.sim.disk import MemberDisk
 from graft.sim.heap import Heap
-from graft.sim.network import Network
-from graft.sim.raft_checks.invariants import Identity, ShadowState, SharedLedger, voter_sets
 from graft.sim.trace import Trace
+from tests.simulators.raft.checks.invariants import Identity, ShadowState, SharedLedger, voter_sets
+from tests.simulators.raft.disk import MemberDisk
 from tests.simulators.raft.faults import SimulationPlan
+from tests.simulators.raft.network import RaftNetwork
 from tests.simulators.raft.registers import RegisterCommand
 
 
@@ -34,7 +34,7 @@ class SimulationContext:
 
     plan: SimulationPlan
     heap: Heap
-    network: Network
+    network: RaftNetwork
     trace: Trace
     fired: Counter[str]
     ledger: SharedLedger = Factory(SharedLedger)

@@ -8,11 +8,11 @@ from typing import Final
 from graft.raft import events as ev
 from graft.raft.driver.bootstrap import Founding, open_member
 from graft.raft.records import Configuration
-from graft.sim.disk import DiskFaults, DiskImage, MemberDisk, SimulatedSnapshots
-from graft.sim.raft_checks.invariants import Identity, ShadowState, Violation
 from graft.sim.rng import SplitMix, stream
 from tests.simulators.clocks import MemberClock
+from tests.simulators.raft.checks.invariants import Identity, ShadowState, Violation
 from tests.simulators.raft.context import SimulationContext
+from tests.simulators.raft.disk import DiskFaults, DiskImage, MemberDisk, SimulatedSnapshots
 from tests.simulators.raft.observer import ProcessObserver
 from tests.simulators.raft.oracles import Oracles
 from tests.simulators.raft.process import SimulatedProcess

@@ -15,7 +15,7 @@ from graft.raft import events as ev
 from graft.raft.messages import Message
 from graft.raft.records import Entry, EntryKind
 from graft.sim.faults import PowerOff
-from graft.sim.raft_checks.invariants import PROMISES, Violation
+from tests.simulators.raft.checks.invariants import PROMISES, Violation
 from tests.simulators.raft.oracles import Oracles
 from tests.simulators.raft.process import SimulatedProcess
 from tests.simulators.raft.records import event_record

@@ -14,11 +14,11 @@ from typing import Final
 from attrs import frozen
 
 from graft.raft.records import Configuration
-from graft.sim.raft_checks.invariants import Violation
 from graft.sim.rng import stream
 from graft.sim.trace import Record
 from tests.simulators.raft.chaos import inject
 from tests.simulators.raft.chaos.regions import prefer_region
+from tests.simulators.raft.checks.invariants import Violation
 from tests.simulators.raft.clients import SimulatedClient
 from tests.simulators.raft.faults import SimulationPlan
 from tests.simulators.raft.linearizability import Verdict, check

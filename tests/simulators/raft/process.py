@@ -21,13 +21,13 @@ from graft.raft.driver.lanes import Transaction, WriteLane
 from graft.raft.driver.replica import Replica
 from graft.raft.messages import Message
 from graft.raft.records import RecoveredState
-from graft.sim.disk import MemberDisk
 from graft.sim.faults import PowerOff
 from graft.sim.heap import Heap
-from graft.sim.raft_checks.invariants import PROMISES, ShadowState, Violation
 from graft.sim.rng import SplitMix
 from tests.simulators.clocks import MemberClock
+from tests.simulators.raft.checks.invariants import PROMISES, ShadowState, Violation
 from tests.simulators.raft.context import SimulationContext
+from tests.simulators.raft.disk import MemberDisk
 from tests.simulators.raft.registers import ANSWERS, REGISTERS, Registers
 
 DISK_FULL_RETRY_US: Final = 30_000  # retry interval for a full disk

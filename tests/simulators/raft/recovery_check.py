@@ -18,7 +18,7 @@ from attrs import evolve
 from graft.raft.log import OVERHEAD_BYTES
 from graft.raft.messages import AppendEntries, Message
 from graft.sim.network import RELIABLE, ROUND_TRIP_US
-from graft.sim.raft_checks.invariants import Violation
+from tests.simulators.raft.checks.invariants import Violation
 from tests.simulators.raft.faults import SECOND, SimulationPlan
 from tests.simulators.raft.member import SimulatedMember
 from tests.simulators.raft.registers import RegisterCommand

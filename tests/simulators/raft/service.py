@@ -11,7 +11,7 @@ from attrs import define
 from graft.errors import Rejected
 from graft.raft import events as ev
 from graft.raft.driver.requests import StateRead
-from graft.sim.raft_checks.invariants import Violation
+from tests.simulators.raft.checks.invariants import Violation
 from tests.simulators.raft.process import SimulatedProcess
 
 

@@ -9,7 +9,6 @@ from typing import Any
 from graft.raft.messages import AppendReply, HeartbeatReply, ReadIndexReply, SnapshotReply, VoteReply
 from graft.raft.records import Configuration, RaftMember, Role
 from graft.sim.heap import Heap
-from graft.sim.network import Network
 from graft.sim.rng import stream
 from graft.sim.trace import Trace
 from tests.simulators.clocks import MemberClock
@@ -17,6 +16,7 @@ from tests.simulators.raft.context import SimulationContext
 from tests.simulators.raft.faults import SimulationPlan
 from tests.simulators.raft.history import Operation
 from tests.simulators.raft.member import SimulatedMember, leader_of
+from tests.simulators.raft.network import RaftNetwork
 from tests.simulators.raft.operator import Operator
 
 _RESPONSES = (VoteReply, AppendReply, HeartbeatReply, SnapshotReply, ReadIndexReply)
@@ -32,7 +32,7 @@ class World:
         self.plan = plan
         self.heap = Heap()
         self.fired: Counter[str] = Counter()
-        self.network = Network(
+        self.network = RaftNetwork(
             self.heap, stream(plan.seed, "network"), self._deliver, self.fired, is_response=_is_response
         )
         self.network.rates = plan.rates

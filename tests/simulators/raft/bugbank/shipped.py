@@ -166,7 +166,7 @@ BUGS: Final[tuple[Bug, ...]] = (
         "15",
         "member id reused after a wipe",
         "operators of Consul, etcd",
-        (edit("sim.disk:MemberDisk.renew", "self.incarnation += 1", "pass"),),
+        (Edit("tests.simulators.raft.disk:MemberDisk.renew", "self.incarnation += 1", "pass"),),
     ),
     Bug(
         "16",

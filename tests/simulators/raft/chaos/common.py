@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from graft.sim.faults import Injector, Undo
+from graft.sim.faults import Fault, Undo
 from graft.sim.network import both_ways
 from graft.sim.rng import SplitMix
 from tests.simulators.raft.member import SimulatedMember
 from tests.simulators.raft.world import World
 
-RaftInjector = Injector[World]
+RaftInjector = Callable[[World, Fault, SplitMix], Undo | None]
 
 
 def pick_victim(world: World, rng: SplitMix) -> SimulatedMember | None:

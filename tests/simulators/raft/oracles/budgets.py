@@ -14,7 +14,7 @@ from graft.raft.log import OVERHEAD_BYTES
 from graft.raft.messages import AppendEntries, Message
 from graft.raft.records import Entry
 from graft.raft.replication.progress import Progress
-from graft.sim.raft_checks.invariants import Violation
+from tests.simulators.raft.checks.invariants import Violation
 from tests.simulators.raft.oracles.retention import RetentionOracle
 from tests.simulators.raft.process import SimulatedProcess
 

@@ -8,8 +8,8 @@ from typing import Any
 from graft.raft import effects as fx
 from graft.raft import events as ev
 from graft.raft import messages as ms
-from graft.sim.raft_checks.acks import AckOracle
-from graft.sim.raft_checks.disk import DiskOracle
+from tests.simulators.raft.checks.acks import AckOracle
+from tests.simulators.raft.checks.disk import DiskOracle
 from tests.simulators.raft.oracles.budgets import BudgetOracle
 from tests.simulators.raft.oracles.leadership import LeadershipOracle
 from tests.simulators.raft.oracles.leases import LeaseOracle

@@ -10,7 +10,7 @@ from graft.raft.membership.configurations import decode
 from graft.raft.messages import AppendReply, HeartbeatReply, Message, RequestVote, SnapshotReply, TimeoutNow
 from graft.raft.pending import Transfer
 from graft.raft.records import Configuration, EntryKind
-from graft.sim.raft_checks.invariants import Identity, Violation
+from tests.simulators.raft.checks.invariants import Identity, Violation
 from tests.simulators.raft.process import SimulatedProcess
 
 Request = ev.MembershipChangeRequested | ev.TransferRequested | ev.VersionRequested

@@ -12,7 +12,7 @@ from __future__ import annotations
 from graft.raft import events as ev
 from graft.raft.effects import AnswerRead
 from graft.raft.messages import Heartbeat, HeartbeatReply, Message, TimeoutNow
-from graft.sim.raft_checks.invariants import Violation, voter_sets
+from tests.simulators.raft.checks.invariants import Violation, voter_sets
 from tests.simulators.raft.process import SimulatedProcess
 
 ROUNDING = 1e-6  # seconds

@@ -15,7 +15,7 @@ from graft.raft import events as ev
 from graft.raft.effects import DropSnapshot, Persist, PurgeLog
 from graft.raft.log import OVERHEAD_BYTES
 from graft.raft.replication.progress import Progress
-from graft.sim.raft_checks.invariants import Violation
+from tests.simulators.raft.checks.invariants import Violation
 from tests.simulators.raft.process import SimulatedProcess
 
 

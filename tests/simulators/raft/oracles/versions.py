@@ -5,7 +5,7 @@ from __future__ import annotations
 from graft.raft.effects import Persist, SwitchToSnapshot
 from graft.raft.messages import AppendReply, HeartbeatReply, Message
 from graft.raft.records import EntryKind
-from graft.sim.raft_checks.invariants import Identity, Violation
+from tests.simulators.raft.checks.invariants import Identity, Violation
 from tests.simulators.raft.process import SimulatedProcess
 
 

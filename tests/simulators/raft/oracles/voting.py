@@ -9,7 +9,7 @@ from __future__ import annotations
 from math import inf
 
 from graft.raft.messages import AppendEntries, Heartbeat, InstallSnapshot, Message, RequestVote, VoteReply
-from graft.sim.raft_checks.invariants import Violation, voter_sets
+from tests.simulators.raft.checks.invariants import Violation, voter_sets
 from tests.simulators.raft.process import SimulatedProcess
 
 FROM_LEADER = (AppendEntries, Heartbeat, InstallSnapshot)

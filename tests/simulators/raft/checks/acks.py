@@ -5,8 +5,8 @@ from __future__ import annotations
 from graft.raft import events as ev
 from graft.raft.membership.configurations import incarnation_of
 from graft.raft.messages import AppendReply, Message, SnapshotReply
-from graft.sim.raft_checks.disk import WatchedProcess
-from graft.sim.raft_checks.invariants import PROMISES, Violation
+from tests.simulators.raft.checks.disk import WatchedProcess
+from tests.simulators.raft.checks.invariants import PROMISES, Violation
 
 
 class AckOracle:

@@ -4,7 +4,7 @@ A `DiskImage` holds the synced data. Write batches are atomic, except for these 
 
 * Torn write: the interrupted batch is present, but its last entries fail their checksum.
 * Bit rot: synced entries fail their checksum later.
-* Misdirected write: an entry overwrites another (`SimulatedStore.misdirect`).
+* Misdirected write: an entry overwrites another (`DiskImage.misdirect`).
 * Rollback: the store reverts to a consistent older copy.
 * fsync error: the batch may or may not be present. A second sync falsely succeeds, because the kernel has dropped the
   pages (Rebello et al., *Can applications recover from fsync failures?*, ATC 2020).
@@ -22,7 +22,7 @@ from typing import Self
 from attrs import Factory, define
 
 from graft.errors import StorageError, StoreFull
-from graft.interfaces import Dump, WriteBatch
+from graft.interfaces import Dump, LogEntry, WriteBatch
 from graft.raft.driver.hard_state import decode_hard_state
 from graft.raft.records import HardState
 from graft.sim.rng import SplitMix
@@ -41,8 +41,6 @@ class DiskImage(SimulatedStore):
     Invariant: `terms[k]` belongs to entry `first + k`; `applied >= first - 1`; `torn <= corrupt`, all in the log.
     """
 
-    purge_step = 3  # small, so that crashes often interrupt a purge
-
     def __init__(self, *, quota_bytes: int = DEFAULT_QUOTA_BYTES) -> None:
         super().__init__(quota_bytes=quota_bytes)
         self.hard = HardState()
@@ -51,6 +49,7 @@ class DiskImage(SimulatedStore):
         self.corrupt: set[int] = set()
         self.torn: set[int] = set()
         self.starts = 0
+        self._stale: dict[int, LogEntry] = {}  # truncated entries that are still physically present
 
     @classmethod
     def of(cls, store: MemoryStore) -> Self:
@@ -82,7 +81,18 @@ class DiskImage(SimulatedStore):
         other = super().copy()
         other.hard, other.first, other.applied, other.starts = self.hard, self.first, self.applied, self.starts
         other.terms, other.corrupt, other.torn = list(self.terms), set(self.corrupt), set(self.torn)
+        other._stale = dict(self._stale)
         return other
+
+    def _cut_entry(self, index: int) -> None:
+        """Truncate an entry, leaving its bytes in place."""
+        entry = self._log[index]
+        self._drop_entry(index)
+        self._stale[index] = entry
+
+    def _drop_entry(self, index: int) -> None:
+        super()._drop_entry(index)
+        self._stale.pop(index, None)
 
     def _write(self, batch: WriteBatch) -> None:
         super()._write(batch)
@@ -123,11 +133,23 @@ class DiskImage(SimulatedStore):
         self.corrupt.add(index)
 
     def overwritten(self) -> list[int]:
-        return [index for index in super().overwritten() if self.first <= index <= self.last]
+        """Return the indexes that previously held an entry from another term."""
+        return sorted(index for index, old in self._stale.items() if old != self._log.get(index, old))
 
     def misdirect(self, index: int, onto: int) -> bool:
-        self.corrupt |= {index, onto}
-        return super().misdirect(index, onto)
+        """Redirect the write of entry `index` onto entry `onto`, and return whether that exposes a stale entry.
+
+        Checksums cover the index, so `onto` becomes corrupt. The missed slot keeps its old contents, which may be an
+        overwritten entry with a valid checksum. Only its term reveals that it is stale.
+        """
+        self.corrupt.add(index)
+        self.rot(onto)
+        older = self._stale.get(index)
+        if older is None:
+            self.rot(index)
+            return False
+        self._log[index] = older
+        return True
 
     def _keep_damage(self, start: int, stop: int) -> None:
         self.corrupt = {i for i in self.corrupt if start <= i < stop}

@@ -30,7 +30,7 @@ from attrs import Factory, define
 from graft.raft.effects import Persist, SwitchToSnapshot
 from graft.raft.messages import AppendReply, Message, RequestVote, SnapshotReply, VoteReply
 from graft.raft.records import Configuration, Entry, EntryKind, HardState, RecoveredState
-from graft.sim.disk import DiskImage
+from tests.simulators.raft.disk import DiskImage
 
 Identity = tuple[str, int]  # (id, incarnation)
 

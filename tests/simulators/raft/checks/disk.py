@@ -15,8 +15,8 @@ from attrs import frozen
 from graft.raft import Raft
 from graft.raft.effects import Persist, SwitchToSnapshot
 from graft.raft.records import HardState
-from graft.sim.disk import DiskImage
-from graft.sim.raft_checks.invariants import Identity, ShadowState, SharedLedger, Violation
+from tests.simulators.raft.checks.invariants import Identity, ShadowState, SharedLedger, Violation
+from tests.simulators.raft.disk import DiskImage
 
 
 @frozen

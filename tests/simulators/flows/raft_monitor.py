@@ -9,36 +9,26 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from contextvars import ContextVar
 from typing import Any, Final
 
-from msgspec.structs import replace
-
-from graft.raft import Config, Raft, RecoveredState
+from graft.raft import Raft, RecoveredState
 from graft.raft import effects as fx
 from graft.raft import events as ev
 from graft.raft.driver.hard_state import from_stored
 from graft.raft.messages import Message
 from graft.raft.records import Entry
-from graft.sim.disk import DiskImage
-from graft.sim.raft_checks.acks import AckOracle
-from graft.sim.raft_checks.disk import DiskOracle
-from graft.sim.raft_checks.invariants import PROMISES, ShadowState, SharedLedger, Violation
+from tests.simulators.raft.checks.acks import AckOracle
+from tests.simulators.raft.checks.disk import DiskOracle
+from tests.simulators.raft.checks.invariants import PROMISES, ShadowState, SharedLedger, Violation
+from tests.simulators.raft.disk import DiskImage
 
 
 class MonitoredCore(Raft):
-    """A Raft core that reports to the monitor created by `watch_of`.
-
-    A member's first process does not count as restarted, so it need not wait out an earlier leader's lease.
-    """
+    """A Raft core that reports to its monitor."""
 
     __slots__ = ("monitor",)
 
-    def __init__(self, config: Config, recovered: RecoveredState, entropy: Callable[[], int], now: float) -> None:
-        if is_first.get():
-            recovered = replace(recovered, restarted=False)
-        super().__init__(config, recovered, entropy, now)
-        self.monitor = watch_of.get()(self, recovered)
+    monitor: RaftMonitor
 
     def handle_many(self, events: Sequence[ev.Event], now: float) -> list[fx.Effect]:
         self.monitor.before_events(events)
@@ -48,7 +38,7 @@ class MonitoredCore(Raft):
 
 
 class RaftMonitor:
-    """The Raft monitor of one process. Implements `graft.sim.raft_checks.disk.WatchedProcess`."""
+    """The Raft monitor of one process. Implements `tests.simulators.raft.checks.disk.WatchedProcess`."""
 
     def __init__(self, ledger: SharedLedger, image: DiskImage, core: Raft, recovered: RecoveredState) -> None:
         config = core.state.config
@@ -158,9 +148,6 @@ _OBSERVERS: Final[dict[type, Callable[[RaftMonitor, Any], None]]] = {
     fx.DropHeld: RaftMonitor._drop_held,
     fx.AnswerRead: RaftMonitor._answer,
 }
-
-is_first: Final[ContextVar[bool]] = ContextVar("is_first")
-watch_of: Final[ContextVar[Callable[[Raft, RecoveredState], RaftMonitor]]] = ContextVar("watch_of")
 
 
 def initial_ledger(image: DiskImage) -> SharedLedger:

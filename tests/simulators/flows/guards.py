@@ -1,4 +1,4 @@
-"""Guards that report Graft code that bypasses the simulated adapters, and the means to tell it from the user's code.
+"""Guards that report Graft code that bypasses the simulated adapters.
 
 A run with real tasks has no guards, because it replaces the same functions. Only direct calls are blocked.
 The standard library's internal calls, such as log timestamps, do not affect a run.
@@ -13,14 +13,11 @@ import secrets
 import socket
 import subprocess
 import sys
-import sysconfig
 import threading
 import time
 import uuid
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
-from contextvars import ContextVar
-from types import FrameType
 from typing import Any, Final
 
 from graft.sim.patches import patched
@@ -42,6 +39,7 @@ FORBIDDEN: Final[Mapping[str, tuple[tuple[Any, tuple[str, ...]], ...]]] = {
     "opens a socket": ((socket.socket, ("__init__",)),),
 }
 
+
 HARMLESS: Final = frozenset(
     {"graft.platform.processes", "graft.worker.processes.process_table", "graft.cli.render.terminal"}
     | {f"graft.sim.services.{name}" for name in ("links", "proxy", "postgresql.backend")}
@@ -50,14 +48,6 @@ HARMLESS: Final = frozenset(
 
 The proxy may serve the background threads of a pool at any time.
 """
-
-LIBRARIES: Final = tuple(
-    {sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib")}
-    | {entry for entry in sys.path if entry.endswith(("/site-packages", "/dist-packages"))}  # user and system packages
-)
-
-in_step: Final[ContextVar[str]] = ContextVar("in_step", default="")
-"""The path of the step whose code is running, or ""."""
 
 
 _exemptions: Final[list[None]] = []  # not a context variable, because an async flow runs in a context of its own
@@ -71,33 +61,6 @@ def unguarded() -> Iterator[None]:
         yield
     finally:
         _exemptions.pop()
-
-
-def user_frames() -> Iterator[FrameType]:
-    """Yield the calling frames of the user's code, from the innermost."""
-    yield from filter(is_user_frame, frames_of_task(sys._getframe(1)))
-
-
-def is_user_frame(frame: FrameType) -> bool:
-    is_own = frame.f_globals.get("__name__", "").startswith(("graft.", "graft_dsl."))
-    return not is_own and not frame.f_code.co_filename.startswith((*LIBRARIES, "<"))
-
-
-def is_library_import() -> bool:
-    """Return whether an installed package is initializing, which may probe the system or write its own cache."""
-    frames = frames_of_task(sys._getframe(1))
-    modules = (frame.f_code for frame in frames if frame.f_code.co_name == "<module>")
-    return next((code.co_filename.startswith(LIBRARIES) for code in modules), False)
-
-
-def frames_of_task(frame: FrameType | None) -> Iterator[FrameType]:
-    """Yield a frame and its callers, up to the simulator's event loop."""
-    while frame is not None and frame.f_globals.get("__name__") not in (
-        "trio._core._run",
-        "graft.sim.flow.world.simulation",
-    ):
-        yield frame
-        frame = frame.f_back
 
 
 class AdapterBypassed(AssertionError):
