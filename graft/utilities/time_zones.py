@@ -13,7 +13,7 @@ from functools import lru_cache
 from importlib.resources import files
 from pathlib import Path
 
-import tzdata
+import tzdata  # type: ignore[import-untyped]
 
 
 @lru_cache(maxsize=1024)
