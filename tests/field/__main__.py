@@ -32,7 +32,9 @@ def main() -> int:
         root = Path(options.keep or temporary).resolve()
         workspaces = [Workspace(project, root / project.name) for project in projects]
         verdicts = list(
-            pool.map(lambda workspace: _test(workspace, graft, tallies[workspace.project.name]), workspaces)
+            pool.map(
+                lambda workspace: _test(workspace, graft, tallies[workspace.project.name], options.compare), workspaces
+            )
         )
     print(ROW.format("project", "wrong results", "needless misses", "runs with needless warnings"))
     for name, tally in tallies.items():
@@ -50,27 +52,36 @@ def _parse_arguments() -> argparse.Namespace:
     parser.add_argument("projects", nargs="*", metavar="PROJECT", help=f"{', '.join(NAMES)} (default: all)")
     parser.add_argument("--keep", metavar="DIR", help="work in DIR/PROJECT and keep it, replacing an earlier day")
     parser.add_argument("--jobs", type=int, default=1, metavar="N", help="run N projects at once")
+    parser.add_argument("--compare", action="store_true", help="repeat each day without receipts, for equal verdicts")
     options = parser.parse_args()
     if unknown := sorted(set(options.projects) - set(NAMES)):
         parser.error(f"unknown project {unknown[0]}; choose from {', '.join(NAMES)}")
     return options
 
 
-def _test(workspace: Workspace, graft: Path, tally: Tally) -> bool:
+def _test(workspace: Workspace, graft: Path, tally: Tally, compares: bool) -> bool:
     """Run a project's day, print its findings, and return whether it passed."""
     started = time.monotonic()
     log = workspace.root / "day.log"
     if log.exists():
         shutil.rmtree(workspace.root)
     errors = []
+    differences = []
     try:
         workspace.create()
         run_day(workspace, graft, tally)
+        if compares:
+            shutil.rmtree(workspace.root)
+            workspace = Workspace(workspace.project, workspace.root)
+            workspace.create()
+            run_day(workspace, graft, ordinary := Tally(), has_receipts=False)
+            differences = sorted(tally.verdicts - ordinary.verdicts)
     except (ScenarioError, subprocess.TimeoutExpired) as error:
         errors.append("\n    | ".join([str(error), *log.read_text().splitlines()[-LOG_TAIL_LINES:]]))
     findings = {
         "WRONG RESULT": tally.wrong_results,
         "LASTING MISS": tally.lasting_misses,
+        "DIFFERENT WITH RECEIPTS": differences,
         "needless miss": tally.needless_misses,
         "needless warning": tally.needless_warnings,
         "useful warning": tally.useful_warnings,
@@ -79,7 +90,7 @@ def _test(workspace: Workspace, graft: Path, tally: Tally) -> bool:
     heading = f"{workspace.project.name}: {tally.runs} runs in {time.monotonic() - started:.0f} s\n"
     lines = [f"  {label}: {text}\n" for label, texts in findings.items() for text in texts]
     print(heading + "".join(lines), flush=True)
-    return not (errors or tally.wrong_results or tally.lasting_misses)
+    return not (errors or differences or tally.wrong_results or tally.lasting_misses)
 
 
 def _format_row(name: str, tallies: list[Tally]) -> str:

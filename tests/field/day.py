@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import re
 import shlex
+import shutil
 from collections.abc import Iterator
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
@@ -35,6 +36,7 @@ class Tally:
     runs: int = 0
     noisy_runs: int = 0
     expected_hits: int = 0
+    verdicts: set[str] = field(default_factory=set)  # whether each step of each run was a hit
     wrong_results: list[str] = field(default_factory=list)
     lasting_misses: list[str] = field(default_factory=list)
     needless_misses: list[str] = field(default_factory=list)
@@ -53,6 +55,7 @@ class Tally:
 
     def count_misses(self, run: str, action: Action, stderr: str) -> None:
         for step, _, detail in STEP_END.findall(stderr):
+            self.verdicts.add(f"{run}: {step}: {'hit' if 'taken from' in detail else 'miss'}")
             if step in action.affects:
                 continue
             self.expected_hits += 1
@@ -80,13 +83,15 @@ def plan_day(project: Project) -> Iterator[tuple[str, Action]]:
             yield f"rerun-after-{name}", UNCHANGED
 
 
-def run_day(workspace: Workspace, graft: Path, tally: Tally) -> None:
+def run_day(workspace: Workspace, graft: Path, tally: Tally, *, has_receipts: bool = True) -> None:
     """Run the day with the command `graft`, and add the findings to `tally`."""
     expected = None
     has_failed = False
     for run, action in plan_day(workspace.project):
         workspace.log(f"===== {run}")
         workspace.apply(action)
+        if not has_receipts:
+            shutil.rmtree(workspace.directory / ".graft/cache/receipts", ignore_errors=True)
         # If a stale result hid the failure, there is nothing to retry.
         arguments = "retry fail" if run == "retry" and has_failed else f"run flow.toml --id {run}"
         # Graft goes first, so that it meets the tools' shared caches as cold as a user would.
@@ -103,7 +108,8 @@ def run_day(workspace: Workspace, graft: Path, tally: Tally) -> None:
         tally.compare(run, actual, expected)
         tally.count_misses(run, action, process.stderr)
         tally.count_warnings(run, action, process.stderr)
-    _check_hits(workspace, graft, tally)
+    if has_receipts:
+        _check_hits(workspace, graft, tally)
 
 
 def _check_hits(workspace: Workspace, graft: Path, tally: Tally) -> None:
