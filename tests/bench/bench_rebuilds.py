@@ -1,18 +1,20 @@
-"""A file pipeline in Graft, Snakemake, doit and Make: `python -m tests.bench rebuilds`.
+"""A file pipeline in Graft, an earlier release, Snakemake, doit and Make: `python -m tests.bench rebuilds`.
 
-Each tool counts the lines of every file with two processes, and adds up the counts. Every result is checked. The
-figures are wall times: of one first build, and the medians of the later runs. A tool that is not on PATH is skipped.
-`python -m tests.bench.bench_rebuilds 500` selects a workload by its number of files.
+Each tool counts the lines of every file, and adds up the counts. Every result is checked. The figures are wall seconds:
+of one first build, and the medians of the later runs. A tool that is not on PATH is skipped.
+`python -m tests.bench.bench_rebuilds --help` lists the options.
 """
 
+import argparse
 import os
 import shutil
 import statistics
 import subprocess
-import sys
 import tempfile
 import time
 from pathlib import Path
+
+from tests.bench.trees import python_of
 
 ROUNDS = int(os.environ.get("ROUNDS", "3"))
 SUM = "cat out/* | awk '{ n += $1 } END { print n }' > total"
@@ -25,6 +27,7 @@ run = 'mkdir -p out; wc -l < "raw/$F" > "out/$F"'
 env.F = "${{ item }}"
 cache = "30d"
 """
+NODE = 'nodes.n{0} = {{ run = "mkdir -p out; wc -l < raw/{0} > out/{0}", cache = "30d" }}\n'
 SNAKEFILE = f"""
 import os
 rule total:
@@ -51,57 +54,90 @@ total: $(patsubst raw/%,out/%,$(wildcard raw/*))
 out/%: raw/%
 \tmkdir -p out; wc -l < $< > $@
 """
-TOOLS = {
-    "Graft": ("flow.toml", FLOW, [sys.executable, "-m", "graft", "run", "flow.toml", "-q"]),
+OTHER_TOOLS = {
     "Snakemake": ("Snakefile", SNAKEFILE, ["snakemake", "-c2", "--scheduler", "greedy", "--quiet"]),
     "doit": ("dodo.py", DODO, ["doit", "-n", "2"]),
     "Make": ("Makefile", MAKEFILE, ["make", "-s", "-j2"]),
 }
-# The number of files, the MiB of each, and the tools.
-WORKLOADS = [(500, 0, list(TOOLS)), (8, 256, list(TOOLS)), (5000, 0, ["Graft"])]
+# The number of files, and the MiB of each.
+WORKLOADS = {"map": (500, 0), "nodes": (500, 0), "wide": (5000, 0), "large": (8, 256)}
+PHASES = ("first build", "unchanged", "one edited")
+
+
+def render_flow(workload):
+    if workload != "nodes":
+        return FLOW
+    numbers = range(WORKLOADS[workload][0])
+    total = f'nodes.total = {{ needs = {[f"n{number}" for number in numbers]}, run = "{SUM}", cache = "30d" }}'
+    return "".join(map(NODE.format, numbers)) + total
 
 
 def run(command, directory, expected):
-    """Return the seconds and the peak MiB of the largest process."""
-    started = time.perf_counter()
-    process = subprocess.Popen(command, cwd=directory, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    _, status, usage = os.wait4(process.pid, 0)
-    seconds = time.perf_counter() - started
-    process.returncode = os.waitstatus_to_exitcode(status)
-    assert (process.returncode, int((directory / "total").read_text())) == (0, expected), command
-    return seconds, usage.ru_maxrss / 1024
+    """Return the seconds, and whether any count was written."""
+    started_ns = time.time_ns()
+    subprocess.run(command, cwd=directory, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, check=True)
+    seconds = (time.time_ns() - started_ns) / 1e9
+    assert int((directory / "total").read_text()) == expected, command
+    return seconds, any(file.stat().st_mtime_ns >= started_ns for file in directory.glob("out/*"))
 
 
-def measure(tool, directory, files, rounds):
-    name, text, command = TOOLS[tool]
-    (directory / name).write_text(text)
-    os.sync()
-    first = run(command, directory, files)
-    unchanged = [run(command, directory, files) for _ in range(rounds)]
-    edited = []
-    for edits in range(1, rounds + 1):
-        with (directory / "raw/0").open("a") as file:
-            file.write("more\n")
-        edited.append(run(command, directory, files + edits))
-    times = (statistics.median(seconds for seconds, _ in phase) for phase in ([first], unchanged, edited))
-    peak = max(memory for _, memory in (first, *unchanged, *edited))
-    return "first {:.2f} s, unchanged {:.2f} s, one edit {:.2f} s, ".format(*times) + f"{peak:.0f} MiB"
+def measure(workload, name, text, command):
+    """Return the seconds of each phase, as text. A `*` marks an unchanged rebuild that never stopped running steps."""
+    files, mebibytes = WORKLOADS[workload]
+    with tempfile.TemporaryDirectory() as temporary:
+        directory = Path(temporary)
+        (directory / name).write_text(text)
+        (directory / "raw").mkdir()
+        for number in range(files):
+            with (directory / f"raw/{number}").open("wb") as file:
+                file.writelines([b"%d\n" % number, *[b"x" * (1 << 20)] * mebibytes])
+        os.sync()
+        # The first build of the wide map is only preparation, which syncs would prolong.
+        preparation = ["env", "GRAFT_STORAGE__SYNC_STEPS=false"] if workload == "wide" else []
+        first, _ = run([*preparation, *command], directory, files)
+        seconds, has_run = run(command, directory, files)
+        if has_run:  # Without a tracer, only the third run has to hit.
+            seconds, has_run = run(command, directory, files)
+        more = 0 if has_run else ROUNDS - 1
+        unchanged = statistics.median([seconds, *(run(command, directory, files)[0] for _ in range(more))])
+        figures = [f"{first:.2f}", f"{unchanged:.2f}{'*' * has_run}"]
+        if workload == "wide":
+            return ["", figures[1], ""]
+        edited = []
+        # An edit makes every untraced step run again, which one round shows well enough.
+        for edits in range(1, 1 + (1 if "GRAFT_OBSERVE=off" in command else ROUNDS)):
+            with (directory / "raw/0").open("a") as file:
+                file.write("more\n")
+            edited.append(run(command, directory, files + edits)[0])
+        return [*figures, f"{statistics.median(edited):.2f}"]
 
 
 def main():
-    for files, mebibytes, tools in WORKLOADS:
-        if sys.argv[1:] and str(files) not in sys.argv[1:]:
-            continue
-        for tool in filter(lambda tool: shutil.which(TOOLS[tool][2][0]), tools):
-            with tempfile.TemporaryDirectory() as temporary:
-                directory = Path(temporary)
-                (directory / "raw").mkdir()
-                for number in range(files):
-                    # A child inherits this process's peak memory, so no large buffer is used.
-                    with (directory / f"raw/{number}").open("wb") as file:
-                        file.writelines([b"%d\n" % number, *[b"x" * (1 << 20)] * mebibytes])
-                figures = measure(tool, directory, files, ROUNDS if files < 1000 else 1)
-            print(f"{files} files of {mebibytes} MiB, {tool}: {figures}", flush=True)
+    parser = argparse.ArgumentParser(prog="python -m tests.bench.bench_rebuilds", description=__doc__)
+    parser.add_argument("workloads", nargs="*", help=f"any of {', '.join(WORKLOADS)} (default: all)")
+    parser.add_argument("--release", default="48bfe44c6", metavar="COMMIT", help="the earlier one (default: 0.9.0)")
+    parser.add_argument("--only", choices=["traced", "untraced"], help="leave out the other mode")
+    options = parser.parse_args()
+    pythons = {"this tree": python_of(""), options.release: python_of(options.release)}
+    for python in pythons.values():  # This writes the bytecode.
+        with tempfile.TemporaryDirectory() as temporary:
+            Path(temporary, "flow.toml").write_text(NODE.format(0).replace("raw/0", "flow.toml"))
+            subprocess.run([*python, "-m", "graft", "run", "flow.toml"], cwd=temporary, capture_output=True, check=True)
+    tools = {name: tool for name, tool in OTHER_TOOLS.items() if shutil.which(tool[2][0])}
+    print("| Files | Mode | Phase | " + " | ".join([*pythons, *tools]) + " |")
+    print("| --- | --- | --- |" + " ---: |" * (len(pythons) + len(tools)), flush=True)
+    others = {}  # by size, since the other tools know neither maps nor modes
+    for workload in options.workloads or WORKLOADS:
+        size = WORKLOADS[workload]
+        if size not in others:
+            others[size] = [("", "", "") if workload == "wide" else measure(workload, *tool) for tool in tools.values()]
+        for mode in [options.only] if options.only else ["traced", "untraced"]:
+            variables = ["env", "GRAFT_OBSERVE=off"] if mode == "untraced" else []
+            commands = ([*variables, *python, "-m", "graft", "run", "flow.toml", "-q"] for python in pythons.values())
+            columns = [measure(workload, "flow.toml", render_flow(workload), command) for command in commands]
+            for phase, *figures in zip(PHASES, *columns, *others[size], strict=True):
+                if any(figures):
+                    print(f"| {size[0]:,}, {workload} | {mode} | {phase} | {' | '.join(figures)} |", flush=True)
 
 
 if __name__ == "__main__":

@@ -14,7 +14,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 from tests.reuse.oracle import Violation
-from tests.reuse.seeds import check_seed
+from tests.reuse.seeds import WIDE, check_seed
 from tests.support.forking import enable_forking
 
 FRESH_SEEDS = 1_000_000
@@ -27,6 +27,8 @@ def main() -> int:
     choice.add_argument("--seed", type=int, help="replay one seed, and print its history if it fails")
     choice.add_argument("--fresh", action="store_true", help="start at a random seed, and run until the budget ends")
     parser.add_argument("--budget", type=float, default=math.inf, metavar="SECONDS", help="start no seed after this")
+    parser.add_argument("--compare", action="store_true", help="repeat each history without receipts")
+    parser.add_argument("--wide", action="store_true", help="run only the seeds with wide nodes, which always compare")
     options = parser.parse_args()
     if options.seed is not None:
         seeds = range(options.seed, options.seed + 1)
@@ -35,19 +37,21 @@ def main() -> int:
         seeds = range(first, first + FRESH_SEEDS)
     else:
         seeds = range(*map(int, options.seeds.split(":")))
+    if options.wide:
+        seeds = seeds[(WIDE - seeds.start) % 16 :: 16]
     with ExitStack() as cleanup:
         enable_forking(SimpleNamespace(add_cleanup=cleanup.callback))
-        return sweep(seeds, options.budget)
+        return sweep(seeds, options.budget, compares=options.compare)
 
 
-def sweep(seeds: range, budget_seconds: float) -> int:
+def sweep(seeds: range, budget_seconds: float, *, compares: bool) -> int:
     """Run `seeds` until the budget is spent, and return the exit code."""
     started = time.monotonic()
     verdicts: Counter[str] = Counter()
     for seed in seeds:
         with tempfile.TemporaryDirectory(prefix="graft-reuse-") as directory:
             try:
-                check_seed(seed, Path(directory))
+                check_seed(seed, Path(directory), compares=compares)
             except Violation as violation:
                 verdicts[violation.kind] += 1
                 notes = violation.__notes__ if len(seeds) == 1 else violation.__notes__[:1]
@@ -57,7 +61,9 @@ def sweep(seeds: range, budget_seconds: float) -> int:
         if time.monotonic() - started >= budget_seconds:
             break
     summary = ", ".join(f"{count} {verdict}" for verdict, count in verdicts.most_common())
-    print(f"ran seeds {seeds.start}:{seeds.start + verdicts.total()} in {time.monotonic() - started:.0f} s: {summary}")
+    print(
+        f"ran seeds {seeds.start}:{seeds.start + verdicts.total() * seeds.step} in {time.monotonic() - started:.0f} s: {summary}"
+    )
     if verdicts["passed"] == verdicts.total():
         return 0
     if len(seeds) > 1:
