@@ -61,9 +61,8 @@ def sweep(seeds: range, budget_seconds: float, *, compares: bool) -> int:
         if time.monotonic() - started >= budget_seconds:
             break
     summary = ", ".join(f"{count} {verdict}" for verdict, count in verdicts.most_common())
-    print(
-        f"ran seeds {seeds.start}:{seeds.start + verdicts.total() * seeds.step} in {time.monotonic() - started:.0f} s: {summary}"
-    )
+    end = seeds.start + verdicts.total() * seeds.step
+    print(f"ran seeds {seeds.start}:{end} in {time.monotonic() - started:.0f} s: {summary}")
     if verdicts["passed"] == verdicts.total():
         return 0
     if len(seeds) > 1:
