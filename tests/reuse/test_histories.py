@@ -14,6 +14,7 @@ CI_SEEDS = {
     1: "a hit ignores a variable that only an unnamed script reads",
     7: "a retry repeats finished steps because `finally` has removed a temporary file",
     8: "--from misses a change in a directory outside the project",
+    15: "a receipt vouches for a changed file",
     18: "a hit ignores an edit to a file that an incomplete trace has seen",
     22: "an upgrade keeps a cached command whose script has opened an edited file",
     23: "a cache hit leaves another run's file in its output directory",
