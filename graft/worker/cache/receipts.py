@@ -187,8 +187,10 @@ class Receipts:
         Their inputs and their outputs may each take `seconds`.
         """
         candidates: list[_Candidate] = []
+        batch = None
         for attempt in attempts:
-            if (candidate := self._find(attempt)) is None:
+            batch = batch or self._join_batch(attempt.assignment)
+            if (candidate := self._find(attempt, batch)) is None:
                 break
             candidates.append(candidate)
         if not candidates:
@@ -215,12 +217,15 @@ class Receipts:
             memory_of(first).known.add(file for hit in current[: len(outcomes)] for file in hit.receipt.present)
         return outcomes
 
-    def _find(self, attempt: RunningAttempt) -> _Candidate | None:
-        assignment = attempt.assignment
+    def _join_batch(self, assignment: Assignment) -> _Batch:
         scope = (assignment.run_id, assignment.token >> 32, *assignment.key[:2])
         batch = self._batches.get(scope)
-        if batch is None or batch.began_ns:
+        if batch is None or batch.began_ns or batch.environment != decode_environment():
             batch = self._batches[scope] = _Batch()
+        return batch
+
+    def _find(self, attempt: RunningAttempt, batch: _Batch) -> _Candidate | None:
+        assignment = attempt.assignment
         try:
             question, name = self._question(attempt)
             if name in self._unused:
@@ -278,7 +283,7 @@ class Receipts:
             if extent_of(cached).left is not None:
                 covered = await in_batch(key.covered_files, AbandonFlag())
                 targets = [(str(item.path), item.pattern, item.includes_directories) for item in command.targets]
-            keys = await in_batch(observation.keys, AbandonFlag())
+            keys = observation.keys()
             receipt = _Receipt(
                 _identify(parts, cached),
                 tuple(dict.fromkeys(starmap(encode_answer, answers))),
