@@ -115,6 +115,7 @@ def valid_requests() -> Iterator[tuple[str, Any]]:
     yield "Start", pb.StartRequest(plan=plan, base="/", given={"doubt": b"1"}, excluded=["work"], retention={"keep": 1})
     yield "Start", pb.StartRequest(plan=plan, base="/", schedule="f:nightly", moment=EPOCH_MS + 1)
     yield "SetSchedules", pb.SetSchedulesRequest(plan=plan, base="/", schedules=schedules)
+    yield "PutSchedule", pb.PutScheduleRequest(schedule="f:7", rule=b'{"name":"f:7","cron":"@daily"}')
     yield "PauseSchedule", pb.PauseScheduleRequest(schedule="f:nightly", reason="why")
     yield "PauseQueue", pb.PauseQueueRequest(queue="mail", reason="why")
     yield "ResumeQueue", pb.ResumeQueueRequest(queue="mail", app="shop")

@@ -119,3 +119,13 @@ async def check_stock() -> list[str]:
     if items:
         logger.warning("low on stock: %s", ", ".join(items))
     return items
+
+
+@app.task(retry=DATABASE_RETRY)
+async def report_stock(supplier: str, item: str) -> int:
+    """Tell a supplier how many of its items are left. Each supplier chooses its own schedule."""
+    async with await connect() as db:
+        cursor = await db.execute("SELECT available FROM stock WHERE item = %s", (item,))
+        (available,) = await cursor.fetchone() or (0,)
+    logger.info("for %s: %d of %s left", supplier, available, item)
+    return available

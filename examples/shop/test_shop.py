@@ -8,7 +8,7 @@ from unittest import mock
 import psycopg
 import pytest
 from fastapi.testclient import TestClient
-from flows import app, check_stock
+from flows import app, check_stock, report_stock
 from payments import Declined
 from psycopg.conninfo import make_conninfo
 from web import api
@@ -102,3 +102,15 @@ def test_a_reversed_sale_is_refunded(client, db, payments):
 
 def test_low_stock_is_reported(client):
     assert check_stock.enqueue().result() == ["kettle"]
+
+
+def test_a_supplier_chooses_its_schedule(client):
+    weekly = {"item": "mug", "cron": "0 6 * * 1", "tz": "Asia/Tokyo"}
+    assert client.put("/suppliers/acme/report", json=weekly).status_code == 204
+    assert client.put("/suppliers/acme/report", json=weekly | {"cron": "on Mondays"}).status_code == 422
+
+    [schedule] = app.schedules(report_stock)
+    assert (schedule.local_name, schedule.cron) == ("acme", "0 6 * * 1")
+    assert report_stock.enqueue(**schedule.params).result() == 100
+    client.delete("/suppliers/acme/report")
+    assert app.schedules() == []

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 import httpx2
 from fastapi import Body, FastAPI, HTTPException
 from fastapi.responses import JSONResponse
-from flows import Cart, app, clients, connect, order, refund
+from flows import Cart, app, clients, connect, order, refund, report_stock
 from payments import Payments
 
 import graft
@@ -60,3 +60,13 @@ async def reverse_sale(id: str) -> None:
         if not deleted.rowcount:
             raise HTTPException(404)
         await refund.using(connection=db).aenqueue(id)
+
+
+@api.put("/suppliers/{id}/report", status_code=204)
+async def subscribe(id: str, item: str = Body(), cron: str = Body(), tz: str = Body("UTC")) -> None:
+    await app.aschedule(report_stock, id, cron=cron, tz=tz, params={"supplier": id, "item": item})
+
+
+@api.delete("/suppliers/{id}/report", status_code=204)
+async def unsubscribe(id: str) -> None:
+    await app.aunschedule(report_stock, id)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 from attrs import field, frozen
 
@@ -14,6 +14,9 @@ from graft.plan.deployment import KEEP_ALL, DeclaredSchedule, DeclaredTrigger, R
 MAX_VERSION_NUMBER: Final = 2**31 - 1
 
 MAX_BACKFILL_BATCH = 1000  # scheduled times per request
+
+UNSCHEDULABLE: Final = "unschedulable"
+"""The verdict of `graft check --live` on a dynamic schedule that the code cannot serve. `run_id` is its name."""
 
 
 @frozen
@@ -192,6 +195,10 @@ class ScheduleView:
         description: The cron expression in words.
         has_scheduler: False if no process would start its runs. A cluster always has one.
         flow_path: For a flow without `name`, the path that tells it from others with the same default name.
+        is_dynamic: True if a program has created it, instead of the flow declaring it.
+        app: The app of its flow, if any.
+        params: The params that it passes at its next time.
+        rule: Its encoded declaration, for Graft's own use.
     """
 
     name: str
@@ -209,6 +216,42 @@ class ScheduleView:
     description: str = ""
     has_scheduler: bool = field(default=True, eq=False, metadata=LOCAL)
     flow_path: str = ""
+    is_dynamic: bool = False
+    app: str = ""
+    params: dict[str, Any] = field(factory=dict, hash=False)
+    rule: str = field(default="", repr=False)
+
+    @property
+    def local_name(self) -> str:
+        """Its name within the flow, which is the part of `name` after `FLOW:`."""
+        return self.name.partition(":")[2]
+
+
+@frozen
+class ScheduleQuery:
+    """A selection of schedules. Empty fields select all.
+
+    Attributes:
+        name: The exact name.
+        search: A part of the name, in any case.
+        after: The name after which the page begins.
+        limit: The size of the page.
+        by_urgency: Instead of a page, select for each flow the `limit` schedules that are due first, and as many of
+            those whose latest time started no run.
+    """
+
+    name: str = ""
+    search: str = ""
+    after: str = ""
+    limit: int = 0
+    by_urgency: bool = False
+
+    def matches(self, name: str) -> bool:
+        return name > self.after and self.name in ("", name) and self.search.lower() in name.lower()
+
+
+ALL_SCHEDULES: Final = ScheduleQuery()
+URGENT_SCHEDULES: Final = ScheduleQuery(limit=100, by_urgency=True)
 
 
 @frozen

@@ -41,6 +41,7 @@ NULL_IF_EMPTY: Final = frozenset(
 OMITTED: Final = frozenset(
     {"idle", "is_left", "plan", "plan_hash", "flow_base", "steps", "counts"}  # run fields; steps are separate objects
     | {"hinted_outputs", "is_log_empty", "templates", "exception", "start_nonce"}
+    | {"rule"}  # of a schedule
     | {"children", "has_out", "left_out"}  # step fields
     | {"template", "is_cleanup"}  # call fields
     | {"unknown"}  # member field, reported as a null `live`

@@ -212,6 +212,12 @@ def validate_triggers(triggers: Iterable[DeclaredTrigger]) -> None:
 
 def scheduled_params(schedule: DeclaredSchedule, plan: Plan, scheduled_at: int) -> dict[str, Any]:
     """Evaluate a schedule's params for one scheduled time. Raises ExpressionError or InvalidParams."""
+    heading = f"the schedule `{schedule.name}` has invalid params:"
+    return validate_values(plan.root.params, given_params(schedule, scheduled_at), heading, "param")
+
+
+def given_params(schedule: DeclaredSchedule, scheduled_at: int) -> dict[str, Any]:
+    """Return the params that a schedule passes, before they are validated. Raises ExpressionError."""
     local = local_time(schedule, scheduled_at)
     context = {
         "name": schedule.name,
@@ -225,5 +231,4 @@ def scheduled_params(schedule: DeclaredSchedule, plan: Plan, scheduled_at: int) 
         return context
 
     values = evaluate(schedule.params, lookup)
-    heading = f"the schedule `{schedule.name}` has invalid params:"
-    return validate_values(plan.root.params, values if isinstance(values, dict) else {}, heading, "param")
+    return values if isinstance(values, dict) else {}

@@ -6,6 +6,7 @@ keeps its class and is not validated again. Such a value is uploaded, because a 
 
 from __future__ import annotations
 
+import inspect
 import sys
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
@@ -302,6 +303,19 @@ def _check_restored(validator: ParamValidator, value: Any, form: Any) -> list[st
             fields = restored if isinstance(restored, Mapping) else field_values(restored)
             pairs += ((part, fields[key]) for key, part in given.items() if key in fields)
     return []
+
+
+def check_as_json(param: Param, annotation: Any, value: Any) -> None:
+    """Raise InvalidParams unless an annotation accepts the JSON form of a value, and restores the value from it."""
+    validator = ParamValidator("", param.name, annotation, inspect.Parameter.empty)
+    form = to_json(value, f"the param `{param.name}`")
+    try:
+        restored = validator.validate(escape_input(form))
+    except ValueError as error:
+        raise InvalidParams(f"invalid param `{param.name}`: {error}") from None
+    if _has_any(param.type) and not is_json(value) and restored != value:
+        hint = "annotate the parameter with the value's type, or pass plain JSON"
+        raise InvalidParams(f"the param `{param.name}` is stored as JSON, which would change it", hint=hint)
 
 
 def exact_param(value: Any, store: BlobPayloads | None, mapped: Iterable[ValuePath]) -> Any:

@@ -19,11 +19,14 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 from attrs import evolve, frozen
 
+from graft.api.deployments import ScheduleView
 from graft.api.starts import StartOutcome
 from graft.api.validation import check_app_executors, validate_params
 from graft.errors import RunConflict
 from graft.expressions.dataflow import uses_pickle
+from graft.plan.deployment import DeclaredSchedule, encode_schedule
 from graft.plan.spilled import is_spilled, load
+from graft.platform.wall_clock import now_ms
 from graft.programs.task_defaults import default_digests
 from graft.use_cases.app_testing.enqueued_calls import EnqueuedCall
 from graft.use_cases.flows.values import payload_store
@@ -68,10 +71,35 @@ class _Entry:
     call: EnqueuedCall
 
 
+class RecordedSchedules:
+    """The dynamic schedules of one recording test, with the methods that a session has for them."""
+
+    def __init__(self) -> None:
+        self._views: dict[str, ScheduleView] = {}
+
+    async def put_schedule(self, schedule: DeclaredSchedule, app_base: str) -> None:
+        from graft.engine.records import Schedule
+        from graft.engine.registries.schedules import BY_PROGRAM
+        from graft.service.queries.schedules import schedule_view
+
+        flow = schedule.name.partition(":")[0]
+        record = Schedule(name=schedule.name, flow=flow, base=app_base, rule=encode_schedule(schedule))
+        record.last_time = now_ms()
+        record.paused = BY_PROGRAM if schedule.paused else ""
+        self._views[schedule.name] = schedule_view(record, None, record.last_time)
+
+    async def unschedule(self, name: str) -> bool:
+        return self._views.pop(name, None) is not None
+
+    async def schedules(self, flow: str) -> list[ScheduleView]:
+        return [view for _, view in sorted(self._views.items()) if flow in ("", view.flow)]
+
+
 class Recorder:
     """The starts of one recording test. Any thread may use it."""
 
     def __init__(self, app: str) -> None:
+        self.schedules = RecordedSchedules()
         self._app = app
         self._lock = threading.Lock()
         self._numbers = itertools.count()

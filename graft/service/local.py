@@ -550,6 +550,12 @@ class LocalService(StateReader):
         await runs.schedule_operations.declare(plan, schedules, base=base, retention=retention)
         return [schedule.name for schedule in schedules]
 
+    async def put_schedule(self, schedule: DeclaredSchedule, app_base: str = "") -> None:
+        runs = await self._current_runs()
+        self.check_storage_quota()
+        await runs.prepare_namespace(self.namespace)
+        await runs.schedule_operations.put(self.namespace, schedule, app_base)
+
     async def remove_schedules(self, names: Sequence[str]) -> Sequence[str]:
         runs = await self._current_runs()
         return self._local(await runs.schedule_operations.remove([*map(self._stored, names)]))

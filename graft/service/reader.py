@@ -27,7 +27,14 @@ from graft.statuses import FINAL, INTERRUPTED, REQUEST_PREFIX
 
 if TYPE_CHECKING:
     from graft.api.access import AuditPage, TokenView
-    from graft.api.deployments import AppView, DeploymentSummary, DeploymentView, ScheduleView, WorkerView
+    from graft.api.deployments import (
+        AppView,
+        DeploymentSummary,
+        DeploymentView,
+        ScheduleQuery,
+        ScheduleView,
+        WorkerView,
+    )
     from graft.api.inspection import Inspection, ReplayOutline, TrialInput
     from graft.api.membership import MemberView
     from graft.api.resources import CachedView, NamedQueueView, QueueView, ResourceView
@@ -276,9 +283,8 @@ class StateReader(ABC):
     async def audit_page(self, chain: str, start: int = 0) -> AuditPage:
         return self._history.audit_page(chain, start)
 
-    async def schedules(self) -> Sequence[ScheduleView]:
-        schedules = self._history.schedules(self._now())
-        return [self._local(schedule) for schedule in schedules if belongs_to(self.namespace, schedule.name)]
+    async def schedules(self, flow: str = "", query: ScheduleQuery | None = None) -> Sequence[ScheduleView]:
+        return self._local(self._history.schedules(self._now(), self.namespace, flow and self._stored(flow), query))
 
     async def deployments(self) -> Sequence[DeploymentSummary]:
         return [self._local(flow) for flow in self._history.deployments() if belongs_to(self.namespace, flow.name)]

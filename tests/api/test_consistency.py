@@ -43,9 +43,9 @@ async def test_every_rpc_has_a_handler(tmp_path):
 
 
 PROTOCOLS = {"Workflows": Service, "Cluster": Membership}
-CUSTOM_REQUESTS = {"get", "step", "deploy"}
+CUSTOM_REQUESTS = {"get", "step", "deploy", "put_schedule"}
 """The methods in `RPCS` whose parameters are not the fields of their request. Both ends are written by hand."""
-CUSTOM_REPLIES = {"log_slices", "create_token", "pause_schedule"}
+CUSTOM_REPLIES = {"log_slices", "create_token", "pause_schedule", "put_schedule"}
 
 
 def parameters_of(method):

@@ -26,6 +26,10 @@ SITUATIONS = {
     "confirmed",
     "unclaimed",
     "held_by_pause",
+    "put_customer",
+    "fire_customer",
+    "remove_customer",
+    "trigger_customer",
 }
 
 

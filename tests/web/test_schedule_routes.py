@@ -3,7 +3,7 @@
 from graft.api.deployments import Deploy
 from tests.simulators.engine.invariants import check
 from tests.support.waiting import until
-from tests.support.web_api import open_api
+from tests.support.web_api import as_user, open_api
 
 DAILY = """
 params.day = { type = "date" }
@@ -90,3 +90,23 @@ async def test_a_rerun_uses_the_current_version_and_respects_what_the_preview_sa
     assert await rerun("all", seen) == ([RUNS[1]], [(RUNS[0], False)])
     await api.engine.wait_end(RUNS[1])
     assert [api.engine.status(run_id) for run_id in RUNS[:2]] == ["succeeded"] * 2
+
+
+async def test_a_program_creates_searches_and_backfills_schedules(api):
+    await api.service.deploy(Deploy(api.compile(DAILY).plan, "/"))
+    body = {"cron": "0 6 * * *", "computed_params": {"day": "schedule.date"}}
+    for name in ("7", "acme", "acme", "bolt"):
+        assert (await api.put(f"/flows/f/schedules/{name}", json=body)).status_code == 204
+    page = await api.read("/schedules", flow="f", limit=2)
+    assert [(item["name"], item["is_dynamic"]) for item in page["items"]] == [("f:7", True), ("f:acme", True)]
+    assert [item["name"] for item in (await api.read("/schedules", cursor=page["next_cursor"]))["items"]] == ["f:bolt"]
+    assert [item["name"] for item in (await api.read("/schedules", search="ACM"))["items"]] == ["f:acme"]
+    [run_id] = (await api.post_ok("/schedules/f:7/backfill", start="2024-03-01", end="2024-03-01")).json()["started"]
+    assert (await api.service.get(run_id)).params == {"day": "2024-03-01"}
+
+    for bad in ({"computed_params": {"day": "1 +"}}, {"computed_params": {}}, {"tz": "Mars"}, {"every": "1h"}):
+        assert (await api.put("/flows/f/schedules/7", json=body | bad)).status_code in (400, 422)
+    assert (await api.put("/flows/other/schedules/7", json=body)).status_code == 404
+    assert (await api.put("/flows/f/schedules/7", json=body, headers=as_user("bob", "viewer"))).status_code == 403
+    await api.service.remove_deployment("f")
+    assert (await api.read("/schedules"))["items"] == []

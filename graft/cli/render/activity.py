@@ -50,6 +50,7 @@ INBOX_KINDS = {
     "paused": "paused",
     "quarantined": "internal error",
     "schedule": "schedule paused",
+    "invalid_schedule": "invalid schedules",
     "trigger": "trigger paused",
     "reassigned_key": "map items changed",
     "possible_effect": "may have taken effect",

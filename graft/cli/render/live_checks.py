@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final
 
+from graft.api.deployments import UNSCHEDULABLE
 from graft.api.inspection import FINISHED, INCOMPATIBLE, NO_HISTORY, REPLAYED, UNCHECKED
 from graft.formatting import counted, join_names
 from graft.utilities.safe_text import plain_text
@@ -25,6 +26,10 @@ def report_lines(target: str, report: LiveReport) -> Iterator[str]:
     """Describe each problem and each old branch that is still needed, and end with the totals."""
     for problem in report.problems:
         error = problem.error
+        if problem.verdict == UNSCHEDULABLE:
+            yield f"{counted(len(problem.run_ids), 'schedule')} cannot start this code: {join_names(problem.run_ids)}"
+            yield plain_text(f"  {error.title}")
+            continue
         yield f"{counted(len(problem.run_ids), 'run')} {VERDICTS[problem.verdict]}: {join_names(problem.run_ids)}"
         step = f"{problem.run_ids[0]}/{error.node}" if error.node else problem.run_ids[0]
         yield plain_text(f"  {step}: {error.title}")
@@ -35,7 +40,8 @@ def report_lines(target: str, report: LiveReport) -> Iterator[str]:
         yield f"{counted(count, 'run')} still {verb} the old branch of graft.patched({name!r})"
     parts = [f"{report.counts[verdict]} {text}" for verdict, text in VERDICTS.items() if report.counts[verdict]]
     if parts:
-        yield f"{target}: {counted(report.counts.total(), 'unfinished run')}: {', '.join(parts)}"
+        total = sum(report.counts[verdict] for verdict in VERDICTS)
+        yield f"{target}: {counted(total, 'unfinished run')}: {', '.join(parts)}"
     else:
         yield f"{target}: no unfinished runs"
 

@@ -2,10 +2,14 @@
 
 The engine accepts each scheduled time once, so nothing is persisted here. Schedules follow the system clock; if it is
 set back, the engine ignores the repeated times.
+
+A heap has the time at which each schedule next needs attention, and the engine reports which ones have changed. So
+neither a change nor an idle poll costs more because there are more schedules.
 """
 
 from __future__ import annotations
 
+import heapq
 import math
 from functools import lru_cache, partial
 from typing import Any, Final
@@ -13,47 +17,29 @@ from typing import Any, Final
 import msgspec
 
 from graft.api.validation import scheduled_params
-from graft.calendars import Due, next_due, scheduled_times, starts_at
+from graft.calendars import Due, next_due, next_start
 from graft.engine import Engine
 from graft.engine.batches import BATCH_SIZE
-from graft.engine.commands import (
-    ActivateVersion,
-    Command,
-    DeployFlow,
-    FireSchedule,
-    PauseSchedule,
-    RegisterRelease,
-    RemoveSchedules,
-    SetClockOffset,
-    SetSchedules,
-    UnpauseRun,
-)
+from graft.engine.commands import Command, FireSchedule, SetClockOffset, UnpauseRun
 from graft.engine.driver.engine_time import CLOCK_CHECK_SECONDS, EngineTime
 from graft.engine.driver.orders import Order, ProposeCommand, SubmitCommand
 from graft.engine.driver.state.evaluation import concurrency_key
 from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
 from graft.engine.records import Schedule
-from graft.engine.registries.schedules import is_full
+from graft.engine.registries.schedules import attended_at, is_full, target
 from graft.errors import GraftError
 from graft.interfaces import Clock
-from graft.plan.deployment import DeclaredSchedule, decode_schedule, scheduled_run_id
+from graft.plan.deployment import LATE_MS, DeclaredSchedule, decode_schedule, scheduled_run_id
 from graft.statuses import INTERRUPTED
 
 RETRY_SECONDS: Final = 1.0  # while a proposal is in flight or the schedule's queue is full
 MAX_FIRINGS_PER_POLL: Final = 20  # schedules fired per poll, which blocks Raft
+MAX_INDEXED_PER_POLL: Final = 200  # changed schedules whose next time a poll computes
+MAX_IN_FLIGHT: Final = 200  # proposals, so that a burst leaves room for other commands
 MAX_REASON_LENGTH: Final = 500
 MISSED: Final = "missed: no scheduler was running"
-_CHANGES: Final = (
-    ActivateVersion,
-    DeployFlow,
-    FireSchedule,
-    PauseSchedule,
-    RegisterRelease,
-    RemoveSchedules,
-    SetClockOffset,
-    SetSchedules,
-)
+NOT_DEPLOYED: Final = "not started: its flow is not deployed"
 
 
 class Scheduler:
@@ -63,31 +49,30 @@ class Scheduler:
         self._engine, self._view, self._values, self._time, self._clock = engine, view, values, time, clock
         self._in_flight: set[str] = set()  # schedules with a proposal in flight
         self._unchecked: list[int] = []  # the runs that `_resume_interrupted` has yet to look at, newest first
-        self._is_changed = False
+        self._wakes: dict[str, int] = {}  # by schedule, in Unix ms
+        self._heap: list[tuple[int, str]] = []  # An entry that differs from `_wakes` is obsolete.
         self._next_poll = math.inf
-        self._releases: list[str] = []  # the current one of each app
         self.is_enabled = True
+        self.is_firing = True  # False in an app's test, whose triggers still need `is_enabled`
 
     def start_term(self) -> None:
+        state = self._engine.state
         self._in_flight.clear()
-        self._unchecked = sorted(self._engine.state.runs, reverse=True)
-        self._is_changed = True
+        self._unchecked = sorted(state.runs, reverse=True)
+        state.changed_schedules.update(state.schedules)
 
     def enable(self) -> None:
         self.is_enabled = True
         self.start_term()
 
     def applied(self, command: Command) -> None:
-        self._is_changed |= isinstance(command, _CHANGES)
-        if apps := self._engine.state.apps:
-            # A timer can make another release current, which brings its own schedules.
-            releases = [app.current for app in apps.values()]
-            self._is_changed |= releases != self._releases
-            self._releases = releases
+        if isinstance(command, SetClockOffset):
+            self._poll_within(0)
 
     @property
     def has_more(self) -> bool:
-        return self.is_enabled and self._is_changed
+        has_work = self._unchecked or self._engine.state.changed_schedules or self._clock.monotonic() >= self._next_poll
+        return self.is_enabled and bool(has_work)
 
     @property
     def next_deadline(self) -> float:
@@ -96,30 +81,55 @@ class Scheduler:
 
     def poll(self) -> list[Order]:
         """Propose `FireSchedule` for each due schedule."""
-        if not self.is_enabled or not (self._is_changed or self._clock.monotonic() >= self._next_poll):
+        if not self.has_more:
             return []
-        self._is_changed, self._next_poll = False, math.inf
         orders, now = self._resume_interrupted(), self._time.clock()
-        for name, schedule in sorted(self._engine.state.schedules.items()):
-            self._poll_within(CLOCK_CHECK_SECONDS)
-            if schedule.paused or name in self._in_flight:
-                continue
-            if len(orders) >= MAX_FIRINGS_PER_POLL:
-                self._is_changed = True
+        self._index_changes()
+        for _ in range(MAX_FIRINGS_PER_POLL):
+            if not self._heap or self._heap[0][0] > now or len(self._in_flight) >= MAX_IN_FLIGHT:
                 break
-            if (command := self._next_command(schedule, now)) is not None:
-                self._in_flight.add(name)
-                on_response = partial(self._on_response, name)
+            if (schedule := self._pop()) is not None and (command := self._next_command(schedule, now)) is not None:
+                self._in_flight.add(schedule.name)
+                on_response = partial(self._on_response, command)
                 orders.append(ProposeCommand(command, on_response, on_response))
+        self._next_poll = math.inf
+        if self._heap and len(self._in_flight) < MAX_IN_FLIGHT:
+            self._poll_within(min(CLOCK_CHECK_SECONDS, (self._heap[0][0] - now) / 1000))
         if self._in_flight:
             self._poll_within(RETRY_SECONDS)
         return orders
+
+    def _index_changes(self) -> None:
+        """Compute the next time of a batch of changed schedules."""
+        state = self._engine.state
+        # The order of a set differs between processes, which a simulation must not notice.
+        for name in heapq.nsmallest(MAX_INDEXED_PER_POLL, state.changed_schedules):
+            state.changed_schedules.remove(name)
+            schedule = state.schedules.get(name)
+            if self.is_firing and schedule is not None and not schedule.paused:
+                self._wake_at(name, next_start(schedule.rule, schedule.last_time))
+        if len(self._heap) > 2 * len(state.schedules):
+            self._wakes = {name: time for name, time in self._wakes.items() if name in state.schedules}
+            self._heap = sorted((time, name) for name, time in self._wakes.items())
+
+    def _wake_at(self, name: str, time: int | None) -> None:
+        if time is not None and self._wakes.get(name) != time:
+            self._wakes[name] = time
+            heapq.heappush(self._heap, (time, name))
+
+    def _pop(self) -> Schedule | None:
+        """Take the first entry from the heap, and return its schedule if that may fire."""
+        time, name = heapq.heappop(self._heap)
+        if self._wakes.get(name) != time:
+            return None
+        del self._wakes[name]
+        schedule = self._engine.state.schedules.get(name)
+        return None if schedule is None or schedule.paused or name in self._in_flight else schedule
 
     def _resume_interrupted(self) -> list[Order]:
         """Resume a batch of interrupted scheduled and triggered runs, since no user is attached to do so."""
         batch = map(self._engine.state.runs.get, reversed(self._unchecked[-BATCH_SIZE:]))
         del self._unchecked[-BATCH_SIZE:]
-        self._is_changed |= bool(self._unchecked)
         unattended = [run for run in batch if run is not None and (run.schedule_lock or run.trigger)]
         interrupted = [run for run in unattended if run.paused == INTERRUPTED]
         return [SubmitCommand(UnpauseRun(run.no, run.paused_at, **self._time.stamp())) for run in interrupted]
@@ -127,29 +137,44 @@ class Scheduler:
     def _poll_within(self, seconds: float) -> None:
         self._next_poll = min(self._next_poll, self._clock.monotonic() + seconds)
 
-    def _on_response(self, name: str, _: Any) -> None:
-        """Allow the next proposal. A rejected one is repeated by the next poll."""
-        self._in_flight.discard(name)
+    def _on_response(self, command: FireSchedule, _: Any) -> None:
+        """Allow the next proposal. A rejected one is repeated after a while."""
+        self._in_flight.discard(command.schedule)
+        if (schedule := self._engine.state.schedules.get(command.schedule)) is not None:
+            if schedule.last_time < command.scheduled_time:
+                self._retry(schedule, self._time.clock())
+            else:
+                self._engine.state.changed_schedules.add(schedule.name)
+
+    def _retry(self, schedule: Schedule, now: int) -> None:
+        self._wake_at(schedule.name, now + int(RETRY_SECONDS * 1000))
 
     def _next_command(self, schedule: Schedule, now: int) -> FireSchedule | None:
+        """Return the command for a schedule's oldest due time, or else arrange to look at it again."""
+        state = self._engine.state
+        rule = _decode_rule(schedule.rule)
         start = next_start(schedule.rule, schedule.last_time)
         if start is None or start > now:
-            self._poll_within(math.inf if start is None else (start - now) / 1000)
+            self._wake_at(schedule.name, start)
             return None
-        firing = next_due(_decode_rule(schedule.rule), schedule.last_time, now)
-        if firing is None:
+        plan, _ = target(state, schedule)
+        if not plan and (rule.catch_up != "none" or now - start <= LATE_MS):
+            # The flow may be back in a moment, when the rest of a release's workers have connected.
+            self._wake_at(schedule.name, start + LATE_MS + 1 if rule.catch_up == "none" else None)
             return None
-        if not firing.is_missed and is_full(self._engine.state, schedule, is_backfill=firing.is_backfill):
-            self._poll_within(RETRY_SECONDS)
+        is_patient = rule.catch_up == "none" and not is_full(state, schedule, is_backfill=False)
+        firing = next_due(rule, schedule.last_time, attended_at(state.meta, start, now) if is_patient and plan else now)
+        if firing is None or (not firing.is_missed and is_full(state, schedule, is_backfill=firing.is_backfill)):
+            self._retry(schedule, now)
             return None
-        return self._command(schedule, firing)
+        return self._command(schedule, firing, plan)
 
-    def _command(self, schedule: Schedule, firing: Due) -> FireSchedule:
+    def _command(self, schedule: Schedule, firing: Due, plan: str) -> FireSchedule:
         options: dict[str, Any] = {"missed": firing.missed, "is_backfill": firing.is_backfill, **self._time.stamp()}
-        args = (schedule.name, firing.scheduled_at, schedule.plan)
-        if firing.is_missed:
-            return FireSchedule(*args, reason=MISSED, **options)
-        graph = self._view.plan(schedule.plan)
+        args = (schedule.name, firing.scheduled_at, plan)
+        if firing.is_missed or not plan:
+            return FireSchedule(*args, reason=MISSED if plan else NOT_DEPLOYED, **options)
+        graph = self._view.plan(plan)
         assert graph is not None, "the plan of a schedule is never dropped"
         run_id = scheduled_run_id(schedule.name, firing.scheduled_at)
         try:
@@ -164,10 +189,3 @@ class Scheduler:
 @lru_cache(maxsize=1024)
 def _decode_rule(rule: bytes) -> DeclaredSchedule:
     return decode_schedule(rule)
-
-
-@lru_cache(maxsize=4096)
-def next_start(rule: bytes, after: int) -> int | None:
-    """Return the start time for the first scheduled time later than `after`, if there is one."""
-    schedule = _decode_rule(rule)
-    return next((starts_at(schedule, scheduled_time) for scheduled_time in scheduled_times(schedule, after)), None)

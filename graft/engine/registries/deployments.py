@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from graft.engine.commands import ActivateVersion, DeployFlow, RemoveDeployment, RemoveSchedules, SetSchedules
+from graft.engine.commands import ActivateVersion, DeployFlow, RemoveDeployment, SetSchedules
 from graft.engine.effects import PlansReleased
 from graft.engine.operations.removal import set_retention
 from graft.engine.records import DeployedVersion, Deployment
@@ -114,12 +114,14 @@ def _activate(s: State, deployment: Deployment, version: DeployedVersion, note: 
     set_retention(s, s.plans[version.plan].plan, version.retention)
 
 
-def remove(s: State, command: RemoveDeployment) -> str | None:
+def remove(s: State, command: RemoveDeployment, *, is_final: bool = False) -> str | None:
+    """Remove a deployment. Its dynamic schedules stay for a later release, unless the removal `is_final`."""
     deployment = s.deployments.get(command.flow)
     if deployment is None or deployment.revision != command.revision:
         return STALE
-    names = sorted(name for name, schedule in s.schedules.items() if schedule.flow == command.flow)
-    schedules.remove(s, RemoveSchedules(tuple(names)))
+    for schedule in schedules.of_flow(s, command.flow):
+        if is_final or not schedule.is_dynamic:
+            schedules.delete(s, schedule)
     triggers.declare(s, command.flow, ())
     s.effects.append(PlansReleased(tuple(version.plan for version in deployment.versions)))
     s.delete(deployment)

@@ -6,6 +6,9 @@ concurrency key, and `overlap` decides what happens when that key is held.
 
 A run that a user triggers takes the key too, but never costs a scheduled run: it cancels none, and the times that fall
 due while it has the key queue instead of being skipped.
+
+A dynamic schedule belongs to the program that has created it, so no version of its flow removes or replaces it. If one
+declares a schedule with the same name, that takes effect at the first deployment after the dynamic one is removed.
 """
 
 from __future__ import annotations
@@ -16,8 +19,8 @@ from typing import Final
 from attrs import evolve
 
 from graft.engine import suspects
-from graft.engine.commands import FireSchedule, PauseSchedule, RemoveSchedules, SetSchedules, StartRun
-from graft.engine.records import Run, Schedule, ScheduleFiring, schedule_key
+from graft.engine.commands import FireSchedule, PauseSchedule, PutSchedule, RemoveSchedules, SetSchedules, StartRun
+from graft.engine.records import Meta, Run, Schedule, ScheduleFiring, schedule_key
 from graft.engine.replay_rules import INHERITED_PAUSE_RULES, STRICT_RULES
 from graft.engine.scheduler import concurrency
 from graft.engine.scheduler.admission import EXISTS
@@ -27,16 +30,27 @@ from graft.errors import PlanError
 from graft.namespaces import namespace_of, qualify, unqualified
 from graft.plan import Concurrency
 from graft.plan.apps import declared_schedules, release_key, release_of
-from graft.plan.deployment import LATE_MS, DeclaredSchedule, check_names, decode_schedule, scheduled_run_id
+from graft.plan.deployment import (
+    LATE_MS,
+    MAX_SCHEDULES,
+    DeclaredSchedule,
+    check_names,
+    decode_schedule,
+    scheduled_run_id,
+)
 
 MAX_WAITING: Final = 100  # queued runs per schedule
 MAX_PAST: Final = 20  # firings remembered per schedule
 MAX_PAUSES: Final = 100  # of removed schedules, remembered per deployment
+MAX_PERIODS: Final = 8  # of `Meta.firing_periods`
 UNKNOWN_SCHEDULE: Final = "there is no such schedule"
 CHANGED: Final = "the schedule was changed in the meantime"
 ALREADY_FIRED: Final = "this moment is over"
 PAUSED: Final = "the schedule is paused"
 BY_FILE: Final = "by its flow"  # `paused = true`
+BY_PROGRAM: Final = "by its program"  # the same for a dynamic schedule
+IS_DECLARED: Final = "its flow declares a schedule with that name"
+TOO_MANY: Final = f"there are already {MAX_SCHEDULES:,} schedules, which is the limit"
 UNDECLARED: Final = "because no connected worker declares it"
 SKIPPED: Final = "the run before it goes on"
 FULL: Final = f"{MAX_WAITING} runs of it wait already"
@@ -58,25 +72,70 @@ def declare(s: State, command: SetSchedules) -> str | None:
     except PlanError as error:
         return str(error)
     names = [qualify(plan.namespace, declared.name) for declared in declarations]
-    removed = [stored for name, stored in sorted(s.schedules.items()) if stored.flow == flow and name not in names]
+    existing = of_flow(s, flow)
+    removed = [stored for stored in existing if not stored.is_dynamic and stored.name not in names]
     added = {name: declared for name, declared in zip(names, declarations, strict=True) if name not in s.schedules}
     recovery_pause = suspects.retain_pause(s, flow)
     pauses = _transfer_pauses(s, flow, removed, added) if s.meta.rules >= INHERITED_PAUSE_RULES else {}
     for stored in removed:
         s.delete(stored)
+        s.changed_schedules.discard(stored.name)
     for name, declared, rule in zip(names, declarations, command.schedules, strict=True):
         schedule = s.schedules.get(name)
         if schedule is None:
             schedule = Schedule(name=name, flow=flow, paused=pauses.get(name) or recovery_pause)
             s.add(schedule)
-        s.edit(schedule)
+        elif schedule.is_dynamic:
+            continue
+        _edit(s, schedule)
         if schedule.rule != rule:
             schedule.last_time = max(schedule.last_time, s.meta.clock)
         schedule.plan, schedule.base, schedule.rule = command.plan, command.base, rule
         schedule.overlap = declared.overlap
         if declared.paused:
             schedule.paused = (_lasting_pause(schedule) if recovery_pause else held_pause(schedule)) or BY_FILE
+    # A dynamic schedule may have been waiting for its flow.
+    s.changed_schedules.update(stored.name for stored in existing if stored.is_dynamic)
     return None
+
+
+def put(s: State, command: PutSchedule) -> str | None:
+    """Create or replace a dynamic schedule. A pause stays, unless the replaced rule has asked for it."""
+    try:
+        declared = decode_schedule(command.rule)
+    except PlanError as error:
+        return str(error)
+    name = qualify(namespace_of(command.flow), declared.name)
+    schedule = s.schedules.get(name)
+    if schedule is not None and not schedule.is_dynamic:
+        return IS_DECLARED
+    if command.replaces != (b"" if schedule is None else schedule.rule):
+        return CHANGED
+    if schedule is None:
+        if len(s.schedules) >= MAX_SCHEDULES:
+            return TOO_MANY
+        schedule = Schedule(name=name, flow=command.flow)
+        s.add(schedule)
+    _edit(s, schedule)
+    old = decode_schedule(schedule.rule) if schedule.rule else None
+    # New params alone must not cost a time that is due, but that the leader has yet to fire.
+    if old is None or old.paused or (old.cron, old.tz, old.every_ms) != (declared.cron, declared.tz, declared.every_ms):
+        schedule.last_time = max(schedule.last_time, s.meta.clock)
+    schedule.rule = command.rule
+    schedule.base = command.base
+    schedule.overlap = declared.overlap
+    if schedule.paused in ("", BY_PROGRAM):
+        schedule.paused = BY_PROGRAM if declared.paused else ""
+    return None
+
+
+def of_flow(s: State, flow: str) -> list[Schedule]:
+    return [s.schedules[name] for name in sorted(name for name, stored in s.schedules.items() if stored.flow == flow)]
+
+
+def _edit(s: State, schedule: Schedule) -> None:
+    s.edit(schedule)
+    s.changed_schedules.add(schedule.name)
 
 
 def held_pause(schedule: Schedule) -> str:
@@ -89,7 +148,7 @@ def _lasting_pause(schedule: Schedule) -> str:
     return "" if schedule.paused == suspects.PAUSED else held_pause(schedule)
 
 
-def follow_workers(s: State) -> None:
+def follow_workers(s: State, only_flow: str = "") -> None:
     """Pause the schedules of apps that no connected worker declares, and resume those that one declares again.
 
     They are not deleted, because the worker may only be restarting. Without any worker, nothing changes.
@@ -100,14 +159,14 @@ def follow_workers(s: State) -> None:
     declared = declared_schedules(entry for member in members for entry in member.slots)
     for flow, deployment in sorted(s.deployments.items()):
         release = release_of(flow, deployment.current.base)
-        if release is None or not s.releases[release_key(*release)].has_workers:
+        if release is None or only_flow not in ("", flow) or not s.releases[release_key(*release)].has_workers:
             continue
         for rule in map(decode_schedule, deployment.current.schedules):
             schedule = s.schedules.get(qualify(namespace_of(flow), rule.name))
             note = "" if (release, rule.name) in declared else UNDECLARED
-            if schedule is None or held_pause(schedule) or schedule.paused == note:
+            if schedule is None or schedule.is_dynamic or held_pause(schedule) or schedule.paused == note:
                 continue
-            s.edit(schedule)
+            _edit(s, schedule)
             schedule.paused = note
             if not note and rule.catch_up == "none":  # For `catch_up`, this pause counts as downtime.
                 schedule.last_time = max(schedule.last_time, s.meta.clock - LATE_MS - rule.jitter_ms)
@@ -116,9 +175,9 @@ def follow_workers(s: State) -> None:
 def pauses_of(s: State, flow: str) -> dict[str, str]:
     """Return the notes of a deployed flow's paused schedules by name, including those that a version has removed."""
     pauses = dict(s.deployments[flow].pauses)
-    for name, schedule in sorted(s.schedules.items()):
-        if schedule.flow == flow and _lasting_pause(schedule):
-            pauses[name] = schedule.paused
+    for schedule in of_flow(s, flow):
+        if _lasting_pause(schedule) and not schedule.is_dynamic:
+            pauses[schedule.name] = schedule.paused
     return pauses
 
 
@@ -151,20 +210,26 @@ def _transfer_pauses(
 def remove(s: State, command: RemoveSchedules) -> None:
     for name in command.schedules:
         if name in s.schedules:
-            suspects.retain_pause(s, s.schedules[name].flow)
-            s.delete(s.schedules[name])
+            delete(s, s.schedules[name])
+
+
+def delete(s: State, schedule: Schedule) -> None:
+    if not schedule.is_dynamic:
+        suspects.retain_pause(s, schedule.flow)
+    s.delete(schedule)
+    s.changed_schedules.discard(schedule.name)
 
 
 def pause(s: State, command: PauseSchedule) -> str | None:
     schedule = s.schedules.get(command.schedule)
     if schedule is None:
         return UNKNOWN_SCHEDULE
-    s.edit(schedule)
+    _edit(s, schedule)
     if schedule.paused and not command.paused:
         schedule.last_time = max(schedule.last_time, s.meta.clock)
     schedule.paused = (command.note or "by a person") if command.paused else ""
-    if not command.paused:
-        follow_workers(s)
+    if not command.paused and not schedule.is_dynamic:
+        follow_workers(s, schedule.flow)
     return None
 
 
@@ -214,7 +279,7 @@ def fire(s: State, command: FireSchedule, start: Callable[[StartRun, Concurrency
         return PAUSED
     if command.scheduled_time <= schedule.last_time:
         return ALREADY_FIRED
-    if command.plan != schedule.plan:
+    if command.plan != target(s, schedule)[0]:
         return CHANGED
     run_id, reason = command.run_id, command.reason
     if run_id:
@@ -223,11 +288,36 @@ def fire(s: State, command: FireSchedule, start: Callable[[StartRun, Concurrency
         reason = _start(s, schedule, command, start) or ""
         if reason == EXISTS:  # a user already started the run for this time
             reason = ""
-    s.edit(schedule)
+    _edit(s, schedule)
     schedule.last_time = command.scheduled_time
     past = ScheduleFiring(command.scheduled_time, "" if reason else run_id, reason, command.missed)
     schedule.past = (*schedule.past, past)[-MAX_PAST:]
+    if s.meta.rules >= STRICT_RULES:
+        _record_period(s)
     return None
+
+
+def target(s: State, schedule: Schedule) -> tuple[str, str]:
+    return schedule.target(s.deployments.get(schedule.flow))
+
+
+def _record_period(s: State) -> None:
+    """Extend the latest period in which firings were at most `LATE_MS` apart, or begin another."""
+    meta = s.meta
+    s.edit(meta)
+    periods = list(meta.firing_periods)
+    is_continued = bool(periods) and 0 <= meta.clock - periods[-1][1] <= LATE_MS
+    since = periods.pop()[0] if is_continued else meta.clock
+    meta.firing_periods = (*periods, (since, meta.clock))[-MAX_PERIODS:]
+
+
+def attended_at(meta: Meta, due: int, now: int) -> int:
+    """Return the first time since `due` at which a leader is known to have been firing schedules, or else `now`.
+
+    That decides whether a time was missed. Otherwise, a leader that needs minutes to work through a burst would miss
+    its end, and so would its successor.
+    """
+    return min([now, *(max(due, since) for since, until in meta.firing_periods if due <= until)])
 
 
 def _start(
@@ -240,7 +330,7 @@ def _start(
         command.run_id,
         command.plan,
         command.params,
-        schedule.base,
+        target(s, schedule)[1],
         key=command.key,
         schedule=schedule.name,
         scheduled_time=command.scheduled_time,

@@ -75,7 +75,7 @@ class UsageMeter:
             yield
         schedules = [schedule for schedule in view.schedules() if self._owns(schedule.name)]
         flows = [flow for flow in view.deployments() if self._owns(flow.name)]
-        plans.update(schedule.plan for schedule in schedules)
+        plans.update(schedule.plan for schedule in schedules if not schedule.is_dynamic)
         plans.update(version.plan for flow in flows for version in flow.versions)
         releases = [release for release in view.releases() if self._owns(release.app)]
         plans.update(flow.plan for release in releases for flow in release.flows)

@@ -29,6 +29,7 @@ from graft.engine.commands import (
     FireSchedule,
     FireTrigger,
     PauseRun,
+    PutSchedule,
     RegisterPlan,
     RetryRun,
     StartRun,
@@ -407,6 +408,7 @@ class SpaceMonitor:
 _LIMITS: Final[dict[type, Level]] = {
     RegisterPlan: Level.REFUSING,
     DeployFlow: Level.REFUSING,
+    PutSchedule: Level.REFUSING,
     StartRun: Level.REFUSING,
     FireSchedule: Level.REFUSING,
     FireTrigger: Level.REFUSING,

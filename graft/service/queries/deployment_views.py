@@ -1,4 +1,4 @@
-"""Conversion of stored deployments, schedules and triggers to response records."""
+"""Conversion of stored deployments and triggers to response records."""
 
 from __future__ import annotations
 
@@ -11,20 +11,16 @@ from graft.api.deployments import (
     DeploymentSummary,
     DeploymentView,
     FiringView,
-    MomentView,
-    ScheduleView,
     TriggerView,
     VersionView,
 )
-from graft.calendars import describe_cron, scheduled_times
 from graft.engine.driver.state.view import StateView, missing_error
-from graft.engine.records import Completion, DeployedVersion, Deployment, Schedule, Trigger, decode_record
+from graft.engine.records import Completion, DeployedVersion, Deployment, Trigger, decode_record
 from graft.errors import UnknownFlow
 from graft.namespaces import belongs_to, namespace_of, unqualified
 from graft.plan import Plan
 from graft.plan.apps import split_app_base
 from graft.plan.deployment import RunRetention, decode_schedule, decode_trigger
-from graft.plan.flow_paths import flow_path
 from graft.statuses import TRIGGER_WAIT
 from graft.utilities.suggestions import most_similar
 
@@ -121,26 +117,3 @@ def _plan(view: StateView, version: DeployedVersion) -> Plan:
     if graph is None:
         raise missing_error(f"the plan of deployed version {version.number}")
     return graph.plan
-
-
-def schedule_view(view: StateView, schedule: Schedule, now: int) -> ScheduleView:
-    """Describe a schedule, with its next time after `now` (wall ms)."""
-    declared = decode_schedule(schedule.rule)
-    next_at = None if schedule.paused else next(scheduled_times(declared, max(schedule.last_time, now)), None)
-    graph = view.plan(schedule.plan)
-    return ScheduleView(
-        name=schedule.name,
-        flow=schedule.flow,
-        cron=declared.cron,
-        tz=declared.tz,
-        every_ms=declared.every_ms,
-        overlap=declared.overlap,
-        catch_up=declared.catch_up,
-        jitter_ms=declared.jitter_ms,
-        paused=schedule.paused,
-        next_at=next_at,
-        past=tuple(MomentView(firing.moment, firing.run_id, firing.why, firing.missed) for firing in schedule.past),
-        due_at=None if schedule.paused else next(scheduled_times(declared, schedule.last_time), None),
-        description=declared.cron and describe_cron(declared.cron),
-        flow_path="" if graph is None else flow_path(graph.plan),
-    )

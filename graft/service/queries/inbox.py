@@ -18,7 +18,7 @@ from graft.engine.driver.state.reason_formatting import display_reason
 from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
 from graft.engine.operations.releases import awaits_code
-from graft.engine.records import NONE, NOTICED, Meta, Run, Step
+from graft.engine.records import NONE, NOTICED, Meta, Run, Schedule, Step
 from graft.engine.state import BLOCKED, State
 from graft.engine.suspects import PAUSED, is_suspect_in
 from graft.formatting import counted
@@ -135,11 +135,11 @@ def run_notices(paths: Paths, runs: Iterable[Run]) -> Iterator[InboxItem]:
             )
 
 
-def paused_firings(view: StateView) -> Iterator[InboxItem]:
+def paused_firings(view: StateView, schedules: Iterable[Schedule]) -> Iterator[InboxItem]:
     """Yield an item for each schedule and trigger that a restore or a forced failover has paused."""
     if not (since := view.meta().failover_at):
         return
-    for schedule in view.schedules():
+    for schedule in schedules:
         if schedule.paused == PAUSED:
             yield InboxItem("", schedule.flow, unqualified(schedule.name), "schedule", display_reason(PAUSED), since)
     for trigger in view.triggers():

@@ -11,7 +11,7 @@ from typing import Final, Literal
 
 from attrs import Factory, define, frozen
 
-from graft.api.deployments import MAX_BACKFILL_BATCH, AppView, DeploymentSummary, ScheduleView
+from graft.api.deployments import MAX_BACKFILL_BATCH, URGENT_SCHEDULES, AppView, DeploymentSummary, ScheduleView
 from graft.api.protocol import RunReader
 from graft.api.resources import QueueView
 from graft.api.run_query import FAILING, RunQuery
@@ -209,7 +209,7 @@ async def known_flow(reader: RunReader, name: str) -> KnownFlow:
 
 async def _registered_flows(reader: RunReader) -> dict[str, KnownFlow]:
     flows = {deployment.name: KnownFlow(deployment.name, deployment) for deployment in await reader.deployments()}
-    for schedule in await reader.schedules():
+    for schedule in await reader.schedules("", URGENT_SCHEDULES):
         flows.setdefault(schedule.flow, KnownFlow(schedule.flow)).schedules.append(schedule)
     return flows
 

@@ -56,6 +56,7 @@ class Settler(MemberObserver):
         for observer in self._host.observers:
             if isinstance(observer, Pruner):
                 observer.is_enabled = False
+        self._orchestrator.scheduler.is_firing = False  # A test must not depend on the time at which it runs.
         self._host.observers.append(self)
         self._orchestrator.peer_calls.on_failure = lambda run: self.observe_failure(unqualified(run.id), run.generation)
 

@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import re
 from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Final
 
 import trio
 from attrs import frozen
 
+from graft.api.deployments import UNSCHEDULABLE
 from graft.api.inspection import FINISHED, INCOMPATIBLE, UNCHECKED, RunCheck
 from graft.api.run_query import RunQuery
 from graft.errors import Denied, GraftError, NoQuorum, Rejected, UnknownFlow, UnknownRun, Unreachable
-from graft.plan import ErrorRecord
+from graft.plan import ErrorRecord, Plan
 from graft.plan.calls import PREVENTED_EFFECT
+from graft.platform.wall_clock import now_ms
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader
@@ -80,6 +82,19 @@ async def unfinished_app_runs(reader: RunReader, app: str) -> list[str]:
             hint="check the name, --server, --data and --namespace; before its first release, an app has no runs",
         )
     return run_ids[::-1]
+
+
+async def check_schedules(reader: RunReader, plans: Mapping[str, Plan], app: str = "") -> list[RunCheck]:
+    """Return a verdict for each dynamic schedule of some flows, or of their app, that could not start its flow."""
+    from graft.api.dynamic_schedules import schedule_problem
+    from graft.use_cases.operations.schedules import to_declaration
+
+    checks = []
+    for view in await reader.schedules("" if app else min(plans)):
+        if view.is_dynamic and (view.flow in plans or view.app == app):
+            problem = schedule_problem(to_declaration(view), plans.get(view.flow), now_ms())
+            checks += [RunCheck(view.name, UNSCHEDULABLE, ErrorRecord(UNSCHEDULABLE, problem))] if problem else []
+    return checks
 
 
 async def check_runs(run_ids: Sequence[str], check: Callable[[str], Awaitable[RunCheck]], limit: int) -> list[RunCheck]:

@@ -26,6 +26,7 @@ import trio
 from attrs import evolve
 
 from graft.api import exit_codes
+from graft.api.deployments import ScheduleQuery
 from graft.api.operations import Operation, Resume, operation_name
 from graft.api.protocol import Service
 from graft.api.starts import Start, StartOutcome, new_run_id
@@ -472,7 +473,8 @@ async def with_detached(
     while True:
         try:
             async with _connect_to_owner(location, caller, notify, for_schedules=for_schedules) as client:
-                if child is not None and not (for_schedules or for_app) and await client.schedules():
+                is_plain = child is not None and not (for_schedules or for_app)
+                if is_plain and await client.schedules("", ScheduleQuery(limit=1)):
                     notify(BASIC_ENVIRONMENT)
                 return await body(client)
         except Unreachable:

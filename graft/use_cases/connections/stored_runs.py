@@ -23,7 +23,7 @@ from graft.use_cases.connections.data_directory import has_owner, has_scheduler,
 from graft.worker.processes.open_files import raise_file_limit
 
 if TYPE_CHECKING:
-    from graft.api.deployments import AppView, DeploymentView, ScheduleView, WorkerView
+    from graft.api.deployments import AppView, DeploymentView, ScheduleQuery, ScheduleView, WorkerView
     from graft.api.inspection import LogQuery, LogSlice
     from graft.api.logs import LogLine
     from graft.api.resources import NamedQueueView, QueueView
@@ -87,9 +87,9 @@ class StoredRuns(StateReader):
 
         return trio.run(query_workers, self._data, self.namespace)
 
-    async def schedules(self) -> Sequence[ScheduleView]:
+    async def schedules(self, flow: str = "", query: ScheduleQuery | None = None) -> Sequence[ScheduleView]:
         is_running = has_scheduler(self._data)
-        return [evolve(schedule, has_scheduler=is_running) for schedule in await super().schedules()]
+        return [evolve(schedule, has_scheduler=is_running) for schedule in await super().schedules(flow, query)]
 
     async def deployment(self, name: str, version: int = 0) -> DeploymentView:
         deployment = await super().deployment(name, version)

@@ -13,7 +13,7 @@ from graft.utilities.suggestions import closest
 
 if TYPE_CHECKING:
     from graft.api.deployments import ScheduleView
-    from graft.api.protocol import Service
+    from graft.api.protocol import RunReader, Service
     from graft.plan.deployment import DeclaredSchedule
     from graft.use_cases.connections.location import Location
 
@@ -80,7 +80,7 @@ async def unfired_schedules_warning(service: Service, location: Location, flow: 
     """Return a warning if nothing will start the scheduled runs of a flow, or an empty string."""
     from graft.use_cases.connections.data_directory import has_scheduler
 
-    stored = [schedule for schedule in await service.schedules() if schedule.flow == flow]
+    stored = await service.schedules(flow)
     remedies = []
     if set(declared) - {schedule.name for schedule in stored}:
         remedies.append(f"add it with `graft deploy FLOW{location.flags}`")
@@ -91,18 +91,21 @@ async def unfired_schedules_warning(service: Service, location: Location, flow: 
     return f"warning: nothing will fire the schedule of {flow}: {', and '.join(remedies)}" if remedies else ""
 
 
-def find_schedule(schedules: Sequence[ScheduleView], name: str) -> ScheduleView:
+async def find_schedule(reader: RunReader, name: str) -> ScheduleView:
     """Return the schedule called `name`, or raise UsageError."""
-    for schedule in schedules:
-        if schedule.name == name:
-            return schedule
-    close = closest(name, [schedule.name for schedule in schedules])
+    from graft.api.deployments import ScheduleQuery
+
+    if name and (found := await reader.schedules("", ScheduleQuery(name=name))):
+        return found[0]
+    close = closest(name, [schedule.name for schedule in await reader.schedules("", ScheduleQuery(limit=200))])
     hint = f"did you mean {close[0]}?" if close else "`graft schedule ls` lists them"
     raise UsageError(f"there is no schedule {name}", hint=hint)
 
 
 def to_declaration(schedule: ScheduleView) -> DeclaredSchedule:
-    """Return a declaration with only the timing fields of a stored schedule."""
-    from graft.plan.deployment import DeclaredSchedule
+    """Return the declaration of a stored schedule. From a member of the previous release, it has only its timing."""
+    from graft.plan.deployment import DeclaredSchedule, decode_schedule
 
+    if schedule.rule:
+        return decode_schedule(schedule.rule.encode())
     return DeclaredSchedule(schedule.name, schedule.cron, schedule.tz, schedule.every_ms)

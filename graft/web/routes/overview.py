@@ -9,7 +9,7 @@ from typing import Annotated, Final
 from attrs import frozen
 from msgspec import Meta
 
-from graft.api.deployments import ScheduleView
+from graft.api.deployments import URGENT_SCHEDULES, ScheduleView
 from graft.api.protocol import RunReader
 from graft.api.resources import QueueView
 from graft.api.run_query import IS_ACTIVE, IS_PARKED, RunQuery, comparison
@@ -159,7 +159,7 @@ async def get_overview(
     live = await _live_runs(reader, all_queues)
     queues = [queue for queue in all_queues if flow_of(queue.flow) == queue.flow]  # Hooks are not listed.
     waiting = [item for item in await reader.inbox() if item.kind != "signal" or item.lost_signal]
-    schedules, now = await reader.schedules(), now_ms()
+    schedules, now = await reader.schedules("", URGENT_SCHEDULES), now_ms()
     # The latest runs also provide the usual durations.
     may_be_slow = any(run.label == "running" and run.took_ms(now) > GRACE_MS for run in live)
     needs_scan = statuses or may_be_slow

@@ -4,23 +4,24 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
-from typing import Annotated, Final
+from typing import Annotated, Any, Final
 
 import trio
-from attrs import evolve, frozen
+from attrs import Factory, asdict, evolve, frozen
 from msgspec import Meta
 
-from graft.api.deployments import MAX_BACKFILL_BATCH, ScheduleView
+from graft.api.deployments import MAX_BACKFILL_BATCH, ScheduleQuery, ScheduleView
+from graft.api.dynamic_schedules import build_dynamic
 from graft.api.protocol import RunReader, Service
 from graft.api.repairs import OnStale
 from graft.api.runs import RunSummary
 from graft.errors import ErrorCode, RunConflict, UnknownFlow, UnknownRun, UsageError
-from graft.plan.deployment import scheduled_run_id
+from graft.plan.deployment import CatchUp, Overlap, scheduled_run_id
 from graft.statuses import FINAL
 from graft.use_cases.operations.schedules import backfill_times, find_schedule, to_declaration
 from graft.use_cases.repairs.reruns import Rerun, RerunMode
 from graft.web.problems import Problem, not_found, to_problem
-from graft.web.records import Cursor, Limit, ReasonRequest, StartedRun, paginate
+from graft.web.records import Cursor, Limit, ReasonRequest, StartedRun, decode_cursor, paginate
 from graft.web.routes.operations import BulkFailure, StalePolicy, bulk_failure, stale_check
 from graft.web.routing import Call, Route
 from graft.web.version_files import open_version_files
@@ -34,6 +35,7 @@ Mode = Annotated[
     RerunMode,
     Meta(description="Retry the existing runs that did not succeed, or repeat every step of all finished ones."),
 ]
+Search = Annotated[str, Meta(max_length=400, description="A part of the name, in any case.")]
 Force = Annotated[bool, Meta(description="Let a rerun repeat `once` steps, and continue past cleanup.")]
 
 
@@ -43,6 +45,26 @@ class ScheduleList:
 
     items: list[ScheduleView]
     next_cursor: str | None
+
+
+@frozen
+class ScheduleRequest:
+    """The keys of a schedule, with either `cron` or `every`.
+
+    Attributes:
+        params: Constant params. Their strings are never evaluated.
+        computed_params: An expression for each further param, such as `schedule.date`.
+    """
+
+    cron: str | None = None
+    every: float | str | None = None
+    tz: str | None = None
+    params: dict[str, Any] = Factory(dict)
+    computed_params: dict[str, str] = Factory(dict)
+    overlap: Overlap = "skip"
+    catch_up: CatchUp = "none"
+    jitter: float | str | None = None
+    paused: bool = False
 
 
 @frozen
@@ -102,19 +124,35 @@ class BackfillResult:
     failed: Sequence[BulkFailure] = ()
 
 
-async def list_schedules(reader: RunReader, flow: str = "", limit: Limit = 1000, cursor: Cursor = "") -> ScheduleList:
+async def list_schedules(
+    reader: RunReader, flow: str = "", search: Search = "", limit: Limit = 1000, cursor: Cursor = ""
+) -> ScheduleList:
     """List the schedules by name."""
-    schedules = [schedule for schedule in await reader.schedules() if flow in ("", schedule.flow)]
+    after = decode_cursor(cursor, tuple[str]) or ("",)
+    schedules = await reader.schedules(flow, ScheduleQuery(search=search, after=after[0], limit=limit + 1))
     return ScheduleList(*paginate(schedules, lambda schedule: (schedule.name,), limit, cursor))
 
 
 async def get_schedule(reader: RunReader, name: str) -> ScheduleView:
     """Return a schedule with its recent history."""
-    schedules = await reader.schedules()
     try:
-        return find_schedule(schedules, name[:400])
+        return await find_schedule(reader, name[:400])
     except UsageError as error:
         raise not_found(error.message, hint=error.hint) from None
+
+
+async def put_schedule(service: Service, name: str, schedule: str, body: ScheduleRequest) -> None:
+    """Create or replace a schedule that always starts the current version of a deployed flow."""
+    from graft_dsl.python.references import Misuse
+    from graft_dsl.python.scope_variables import expression
+
+    keys: Any = asdict(body, recurse=False)
+    for param, text in keys.pop("computed_params").items():
+        try:
+            keys["params"] = {**keys["params"], param: expression(text)}
+        except Misuse as error:
+            raise UsageError(f"`computed_params`: `{param}`: {error}") from None
+    await service.put_schedule(build_dynamic(name, schedule, keys))
 
 
 async def delete_schedule(service: Service, name: str) -> None:
@@ -244,6 +282,7 @@ async def _times(reader: RunReader, name: str, start: str, end: str | None) -> l
 ROUTES = (
     Route("GET", "/schedules", list_schedules, READ),
     Route("GET", "/schedules/{name}", get_schedule, READ),
+    Route("PUT", "/flows/{name}/schedules/{schedule}", put_schedule, "Workflows/PutSchedule"),
     Route("DELETE", "/schedules/{name}", delete_schedule, "Workflows/RemoveSchedules"),
     Route("POST", "/schedules/{name}/pause", pause_schedule, "Workflows/PauseSchedule"),
     Route("POST", "/schedules/{name}/unpause", unpause_schedule, "Workflows/PauseSchedule"),

@@ -71,6 +71,7 @@ from graft.engine.records import (
     value_key,
 )
 from graft.engine.registries.cache import decode_result, is_result, result_key, value_key_of
+from graft.engine.registries.schedules import target
 from graft.engine.replay_rules import PLAIN_COUNT_RULES, UNDO_CACHE_RULES
 from graft.engine.scheduler.placement import unmet_requirements
 from graft.engine.scheduler.slot_ledger import TOTAL
@@ -504,7 +505,7 @@ class EngineHarness:
         return self.apply(SetSchedules(hash, "", tuple(map(encode_schedule, schedules)), **self.stamp()))
 
     def fire(self, schedule: str, scheduled_at: int, **more: Any) -> Applied:
-        plan = self.engine.state.schedules[schedule].plan
+        plan, _ = target(self.engine.state, self.engine.state.schedules[schedule])
         run_id = scheduled_run_id(schedule, scheduled_at)
         return self.apply(FireSchedule(schedule, scheduled_at, plan, run_id, **more, **self.stamp()))
 

@@ -105,13 +105,16 @@ async def _print_source(reader: RunReader, deployment: DeploymentView, as_json: 
 
 
 async def _print_flow(reader: RunReader, deployment: DeploymentView, as_json: bool) -> None:
-    active = [schedule for schedule in await reader.schedules() if schedule.flow == deployment.summary.name]
+    active = await reader.schedules(deployment.summary.name)
     failed = [run.run_id for run in await flow_failures(reader, deployment.summary.name)]
     if as_json:
         status = {"active_schedules": list(map(schedule_record, active)), "failing_runs": failed}
         out_json(deployment_record(deployment) | status)
     elif deployment.number == deployment.summary.version:
-        print_lines(deployment_lines(deployment, list(map(describe_schedule, active))))
+        lines = [describe_schedule(schedule) for schedule in active if not schedule.is_dynamic]
+        if dynamic := len(active) - len(lines):
+            lines.append(f"{dynamic} created by programs; see `graft schedule ls --flow {deployment.summary.name}`")
+        print_lines(deployment_lines(deployment, lines))
         if failed:
             print_lines([[], [("Failing", "bold")], [(f"  {join_names(failed)}", "red")]])
     else:
@@ -140,8 +143,8 @@ def rollback(name: str, version: int | None, reason: str, location: Location) ->
             print_lines(version_change_lines(await version_changes(service, current.content, target.content)))
             for text in replacement_warnings(current, target.content):
                 warn(text)
-            for schedule in await service.schedules():
-                if schedule.flow == target.summary.name:
+            for schedule in await service.schedules(target.summary.name):
+                if not schedule.is_dynamic:
                     note(f"schedule {describe_schedule(schedule)}")
 
     return _change(location, name, activate)

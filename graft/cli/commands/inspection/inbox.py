@@ -136,6 +136,8 @@ def _remedy_lines(item: InboxItem, location: Location) -> Iterator[list[Span]]:
         yield [(f"  graft status{flags}", "")]
         if not location.is_remote:  # only a server resumes the runs that an earlier process paused
             yield [(f"  graft resume {target}{flags}", ""), ("    once there is space", "dim")]
+    elif item.kind == "invalid_schedule":
+        yield [(f"  graft schedule ls --flow {target}{flags}", "")]
     elif item.kind in ("schedule", "trigger"):
         yield [(f"  graft failover --resume{flags}", "")]
     elif item.kind == "paused" and display_reason(NEEDS_KEYS) in item.ask:

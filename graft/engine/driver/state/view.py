@@ -443,7 +443,8 @@ class StateView:
     def plan(self, hash: str) -> PlanGraph | None:
         """Return a plan from the cache or the store. A cached plan that no run uses may have been dropped."""
         graph = self._plans.get(hash)
-        if graph is None and (data := self.get("plans", bytes.fromhex(hash))) is not None:
+        # A dynamic schedule has an empty hash, which is no valid key.
+        if graph is None and hash and (data := self.get("plans", bytes.fromhex(hash))) is not None:
             graph = self._plans.put(hash, plan_graph(decode(data), hash))
         return graph
 

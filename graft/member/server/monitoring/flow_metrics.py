@@ -13,10 +13,10 @@ from typing import Final
 from attrs import Factory, define
 
 from graft.api.inspection import KINDS
+from graft.calendars import next_start
 from graft.engine.census import Group, Topic
 from graft.engine.driver.host import Host
 from graft.engine.driver.observer import MemberObserver
-from graft.engine.driver.scheduler import next_start
 from graft.engine.effects import Happened, HistoryEvent
 from graft.engine.records import NONE, Run
 from graft.engine.steps import GENERATION_BITS

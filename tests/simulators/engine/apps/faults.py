@@ -15,6 +15,7 @@ from graft.sim.faults import Fault
 from graft.sim.rng import SplitMix, stream
 from tests.simulators.engine import injectors
 from tests.simulators.engine.apps.checks import APP, is_parked_by_release
+from tests.simulators.engine.apps.customers import change_customer, check_customers, with_customers
 from tests.simulators.engine.apps.queues import QUEUES, with_pauses
 from tests.simulators.engine.apps.scripts import as_async
 from tests.simulators.engine.apps.world import CANCELLED, FIRST_RELEASE, LEASE_MS, AppWorker, AppWorld
@@ -52,7 +53,8 @@ def draw_app(seed: int) -> Trial:
     if rng.chance(750):
         blocks = (evolve(block, nodes=without_check_delays(block.nodes)) for block in plan.blocks)
         plan = evolve(plan, blocks=tuple(blocks))
-    return with_pauses(evolve(trial, plan=plan, faults=tuple(faults), is_flat=False, is_app=True), span_ms)
+    trial = with_pauses(evolve(trial, plan=plan, faults=tuple(faults), is_flat=False, is_app=True), span_ms)
+    return with_customers(trial, span_ms)
 
 
 def _with_once(node: Node, rng: SplitMix) -> Node:
@@ -79,7 +81,9 @@ def inject(world: AppWorld, fault: Fault) -> None:
     elif fault.kind == "pause_queue":
         world.fired[fault.kind] += 1
         pause_queue(world, fault.rng())
-    elif fault.kind != "fire" or world.engine.state.schedules:
+    elif fault.kind == "change_customer":
+        change_customer(world, fault.rng())
+    elif fault.kind != "fire" or world.trial.plan.name in world.engine.state.schedules:
         injectors.inject(world, fault)
 
 
@@ -216,6 +220,7 @@ def check_progress(world: AppWorld) -> None:
     """Check that no step of a healed and idle world still waits for a worker or for another release."""
     state = world.engine.state
     world.release_model.check_idle()
+    check_customers(world)
     for key, step in state.steps.items():
         assert not is_parked_by_release(state, step), f"{step} is not tried on the current release"
         assert not state.is_stranded(step), f"{step} is stranded although a release has a worker"

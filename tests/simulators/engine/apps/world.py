@@ -107,6 +107,8 @@ class AppWorld(EngineWorld):
         # Each of these is applied to the worker that next starts a `once` function.
         self.pending_faults: list[Callable[[AppWorker], None]] = []
         # Each of these is applied to the member that is next given a `once` attempt.
+        self.customers: dict[str, bytes] = {}  # the rule of each dynamic schedule that should exist
+        self.customer_times: set[tuple[str, int]] = set()  # the firings that were accepted
         self.pending_crashes: list[Callable[[str], None]] = []
         self._script = draw_script(stream(trial.seed, "script"))
         self._draws = stream(trial.seed, "workers")

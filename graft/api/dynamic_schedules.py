@@ -1,0 +1,144 @@
+"""Dynamic schedules: those that a program creates for a flow, as opposed to those that the flow declares."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any, Final, TypedDict, get_args
+from uuid import UUID
+
+from graft.api.deployments import ScheduleQuery
+from graft.api.validation import given_params, validate_values
+from graft.calendars import check_schedule
+from graft.errors import GraftError, InvalidParams, UsageError
+from graft.plan import Plan
+from graft.plan.deployment import DYNAMIC_NAME, CatchUp, DeclaredSchedule, Overlap, encode_schedule
+from graft.plan.durations import Duration, to_seconds
+from graft.plan.python_types import Placeholder
+from graft.plan.quantities import MAX_DURATION_MS
+from graft.plan.trees import Tree
+from graft.values.json_data import to_json
+
+if TYPE_CHECKING:
+    from graft.api.protocol import Service
+
+MAX_RULE_BYTES: Final = 8 << 10  # small, because each firing rewrites its schedule
+
+ScheduleName = str | int | UUID
+
+
+class ScheduleKeys(TypedDict, total=False):
+    """The keys of a schedule other than `name`, as in a flow's `schedules`."""
+
+    cron: str | None
+    every: Duration | None
+    tz: str | None
+    params: Mapping[str, Any] | None
+    overlap: Overlap | None
+    catch_up: CatchUp | None
+    jitter: Duration | None
+    paused: bool | None
+
+
+def full_name(flow: str, name: ScheduleName) -> str:
+    """Return `FLOW:NAME`. Raises UsageError."""
+    if isinstance(name, bool) or not isinstance(name, ScheduleName) or not DYNAMIC_NAME.fullmatch(str(name)):
+        hint = "use a number, a UUID, or up to 50 letters, digits, `_` or `-`"
+        raise UsageError(f"{name!r:.80} is not a valid name for a schedule", hint=hint)
+    return f"{flow}:{name}"
+
+
+def build_dynamic(flow: str, name: ScheduleName, keys: ScheduleKeys) -> DeclaredSchedule:
+    """Return the schedule for a caller's arguments, of which None means the default. Raises UsageError."""
+    given: dict[str, Any] = {key: value for key, value in keys.items() if value is not None}
+    if unknown := given.keys() - ScheduleKeys.__annotations__.keys():
+        raise UsageError(f"a schedule has no key `{min(unknown)}`", hint=", ".join(ScheduleKeys.__annotations__))
+    for key, kind in (("cron", str), ("tz", str), ("paused", bool), ("params", Mapping)):
+        if key in given and not isinstance(given[key], kind):
+            raise UsageError(f"`{key}` must be a {kind.__name__}, not {given[key]!r:.80}")
+    for key, choices in (("overlap", get_args(Overlap)), ("catch_up", get_args(CatchUp))):
+        if key in given and given[key] not in choices:
+            raise UsageError(f"`{key}` must be one of {', '.join(choices)}, not {given[key]!r:.80}")
+    if "tz" in given and "every" in given:
+        raise UsageError("`tz` requires `cron`")
+    for key in ("every", "jitter"):
+        given[f"{key}_ms"] = _milliseconds(key, given.pop(key, 0))
+    given["cron"] = " ".join(given.get("cron", "").split())
+    given["params"] = _params_tree(given.get("params", {}))
+    schedule = DeclaredSchedule(full_name(flow, name), **given)
+    check_dynamic(schedule)
+    return schedule
+
+
+def _milliseconds(key: str, duration: Duration) -> int:
+    try:
+        milliseconds = round(to_seconds(duration) * 1000)
+    except (TypeError, ValueError, OverflowError) as error:
+        raise UsageError(f"`{key}`: {error}") from None
+    if not 0 <= milliseconds <= MAX_DURATION_MS:
+        raise UsageError(f"`{key}` must be between zero and a century, not {duration!r:.80}")
+    return milliseconds
+
+
+def _params_tree(params: Mapping[str, Any]) -> Tree:
+    """Return the expression for a table of params. Only a param that is a `graft.expression` is evaluated."""
+    entries = []
+    for name, value in sorted(params.items(), key=lambda item: str(item[0])):
+        tree = getattr(value, "_tree", None) if isinstance(value, Placeholder) else None
+        tree = tree or _constant(to_json(value, f"the param `{name}`"))
+        entries.append((("const", str(name)), tree))
+    return ("dict", *entries)
+
+
+def _constant(value: Any) -> Tree:
+    if isinstance(value, dict):
+        return ("dict", *((("const", key), _constant(item)) for key, item in value.items()))
+    return ("list", *map(_constant, value)) if isinstance(value, list) else ("const", value)
+
+
+def check_dynamic(schedule: DeclaredSchedule) -> bytes:
+    """Return the encoded form of a valid schedule. Raises UsageError."""
+    flow, _, name = schedule.name.partition(":")
+    full_name(flow, name)
+    try:
+        check_schedule(schedule)
+        rule = encode_schedule(schedule)
+    except (ValueError, OverflowError) as error:
+        raise UsageError(f"the schedule {schedule.name} is invalid: {error}") from None
+    if len(rule) > MAX_RULE_BYTES:
+        hint = "pass an id, and let the run look up the rest"
+        raise UsageError(f"the schedule {schedule.name} takes more than {MAX_RULE_BYTES >> 10} KiB", hint=hint)
+    return rule
+
+
+def check_schedule_params(schedule: DeclaredSchedule, plan: Plan, now: int) -> None:
+    """Raise InvalidParams unless a flow accepts the params of a schedule."""
+    try:
+        given = given_params(schedule, now)
+    except (GraftError, LookupError, TypeError, ValueError) as error:  # The expression may even be malformed.
+        raise InvalidParams(f"the params of the schedule cannot be evaluated: {error}") from None
+    for param in plan.root.params:
+        if param.secret and param.name in given:
+            raise InvalidParams(
+                f"a schedule cannot set the secret param `{param.name}`: anyone who lists schedules would see it",
+                hint="let a task look the secret up",
+            )
+    validate_values(plan.root.params, given, f"the flow `{plan.name}` does not accept the schedule's params:", "param")
+
+
+def schedule_problem(schedule: DeclaredSchedule, plan: Plan | None, now: int) -> str:
+    """Return why a dynamic schedule cannot start a version of its flow, or "". None stands for a missing flow."""
+    if plan is None:
+        return f"there is no flow `{schedule.name.partition(':')[0]}`"
+    try:
+        check_schedule_params(schedule, plan, now)
+    except InvalidParams as error:
+        return " ".join(error.message.replace("\n  - ", " ", 1).replace("\n  - ", "; ").split())
+    return ""
+
+
+async def remove_dynamic(service: Service, name: str) -> bool:
+    """Delete a dynamic schedule, and return whether it existed. Raises UsageError for a declared one."""
+    found = await service.schedules("", ScheduleQuery(name=name))
+    if found and not found[0].is_dynamic:
+        raise UsageError(f"the schedule {name} is declared by its flow", hint="remove it from the flow's `schedules`")
+    return bool(found and await service.remove_schedules([name]))

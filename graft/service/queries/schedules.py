@@ -1,0 +1,119 @@
+"""Listings of schedules, and the inbox items of dynamic ones that cannot start their flow.
+
+There may be thousands, and a view is expensive, so the stored records are filtered first.
+"""
+
+from __future__ import annotations
+
+import heapq
+import math
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from functools import lru_cache
+from typing import Final
+
+from graft.api.deployments import MomentView, ScheduleQuery, ScheduleView
+from graft.api.dynamic_schedules import schedule_problem
+from graft.api.runs import InboxItem
+from graft.api.validation import given_params
+from graft.calendars import describe_cron, next_start, scheduled_times
+from graft.engine.driver.state.view import StateView
+from graft.engine.records import Schedule
+from graft.errors import ExpressionError
+from graft.formatting import counted, join_names
+from graft.namespaces import belongs_to, unqualified
+from graft.plan import Plan
+from graft.plan.apps import split_app_base
+from graft.plan.deployment import MAX_SCHEDULES, decode_schedule
+from graft.plan.flow_paths import flow_path
+from graft.utilities.caches import LruCache
+
+_SHADOWS: Final = "the flow now declares the same name, which has no effect"
+_REMEDY: Final = "roll back, or replace or remove the schedules"
+
+# By rule and plan hash. The inbox is polled, and evaluating all params each time would take too long.
+_problems: Final = LruCache[tuple[bytes, str], str](2 * MAX_SCHEDULES)
+_describe_cron: Final = lru_cache(maxsize=1024)(describe_cron)
+
+
+def select_schedules(schedules: Iterable[Schedule], namespace: str, flow: str, query: ScheduleQuery) -> list[Schedule]:
+    """Return the selected schedules of a namespace by name. `flow` is a stored name, or "" for all."""
+    own = (schedule for schedule in schedules if flow in ("", schedule.flow) and belongs_to(namespace, schedule.name))
+    found = {schedule.name: schedule for schedule in own if query.matches(unqualified(schedule.name))}
+    if not query.by_urgency:
+        return [found[name] for name in sorted(found)[: query.limit or None]]
+    by_flow = defaultdict[str, list[Schedule]](list)
+    for schedule in found.values():
+        by_flow[schedule.flow].append(schedule)
+    urgent: set[str] = set()
+    for group in by_flow.values():
+        skipped = [schedule for schedule in group if schedule.past and not schedule.past[-1].run_id]
+        for candidates in (group, skipped):
+            urgent.update(schedule.name for schedule in heapq.nsmallest(query.limit, candidates, key=_due_order))
+    return [found[name] for name in sorted(urgent)]
+
+
+def _due_order(schedule: Schedule) -> tuple[float, str]:
+    start = None if schedule.paused else next_start(schedule.rule, schedule.last_time)
+    return math.inf if start is None else start, schedule.name
+
+
+def schedule_view(schedule: Schedule, plan: Plan | None, now: int) -> ScheduleView:
+    """Describe a schedule, with its next time after `now` (wall ms). `plan` is its own, if it has one."""
+    declared = decode_schedule(schedule.rule)
+    due_at = next_at = next(scheduled_times(declared, schedule.last_time), None)
+    if due_at is not None and due_at <= now:
+        next_at = next(scheduled_times(declared, now), None)
+    params = {}
+    with suppress(ExpressionError):  # Its history reports that.
+        params = given_params(declared, next_at or now)
+    release = split_app_base(schedule.base)
+    return ScheduleView(
+        name=schedule.name,
+        flow=schedule.flow,
+        cron=declared.cron,
+        tz=declared.tz,
+        every_ms=declared.every_ms,
+        overlap=declared.overlap,
+        catch_up=declared.catch_up,
+        jitter_ms=declared.jitter_ms,
+        paused=schedule.paused,
+        next_at=None if schedule.paused else next_at,
+        past=tuple(MomentView(firing.moment, firing.run_id, firing.why, firing.missed) for firing in schedule.past),
+        due_at=None if schedule.paused else due_at,
+        description=declared.cron and _describe_cron(declared.cron),
+        flow_path="" if plan is None else flow_path(plan),
+        is_dynamic=schedule.is_dynamic,
+        app="" if release is None else release.app,
+        params=params,
+        rule=schedule.rule.decode(),
+    )
+
+
+def invalid_schedules(view: StateView, schedules: Iterable[Schedule]) -> Iterator[InboxItem]:
+    """Yield an item for each flow whose current version conflicts with dynamic schedules."""
+    by_flow = defaultdict[str, list[Schedule]](list)
+    for schedule in schedules:
+        if schedule.is_dynamic and not schedule.paused:
+            by_flow[schedule.flow].append(schedule)
+    for flow, group in by_flow.items():
+        deployment = view.deployment(flow)
+        graph = None if deployment is None else view.plan(deployment.current.plan)
+        rules = () if deployment is None else deployment.current.schedules
+        declared = {decode_schedule(rule).name for rule in rules}
+        names = defaultdict[str, list[str]](list)
+        for schedule in group:
+            key = schedule.rule, "" if graph is None else graph.hash
+            problem = _problems.get(key)
+            if problem is None:
+                plan = None if graph is None else graph.plan
+                problem = _problems.put(key, schedule_problem(decode_schedule(schedule.rule), plan, schedule.last_time))
+            name = unqualified(schedule.name)
+            if problem or name in declared:
+                names[problem or _SHADOWS].append(name)
+        if names:
+            affected = sorted(name for same in names.values() for name in same)
+            text = f"{counted(len(affected), 'schedule')} ({join_names(affected)}): {min(names)}; {_REMEDY}"
+            since = min(schedule.last_time for schedule in group) if deployment is None else deployment.activated_at
+            yield InboxItem("", flow, unqualified(flow), "invalid_schedule", text, since)
