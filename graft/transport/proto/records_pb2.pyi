@@ -1234,7 +1234,7 @@ class ArtifactView(_message.Message):
     def __init__(self, path: _Optional[str] = ..., name: _Optional[str] = ..., size: _Optional[int] = ..., sha256: _Optional[str] = ..., mode: _Optional[int] = ...) -> None: ...
 
 class ScheduleView(_message.Message):
-    __slots__ = ("name", "flow", "cron", "tz", "every_ms", "overlap", "catch_up", "jitter_ms", "paused", "next_at", "past", "due_at", "description", "flow_path")
+    __slots__ = ("name", "flow", "cron", "tz", "every_ms", "overlap", "catch_up", "jitter_ms", "paused", "next_at", "past", "due_at", "description", "flow_path", "is_dynamic", "app", "params", "rule")
     NAME_FIELD_NUMBER: _ClassVar[int]
     FLOW_FIELD_NUMBER: _ClassVar[int]
     CRON_FIELD_NUMBER: _ClassVar[int]
@@ -1249,6 +1249,10 @@ class ScheduleView(_message.Message):
     DUE_AT_FIELD_NUMBER: _ClassVar[int]
     DESCRIPTION_FIELD_NUMBER: _ClassVar[int]
     FLOW_PATH_FIELD_NUMBER: _ClassVar[int]
+    IS_DYNAMIC_FIELD_NUMBER: _ClassVar[int]
+    APP_FIELD_NUMBER: _ClassVar[int]
+    PARAMS_FIELD_NUMBER: _ClassVar[int]
+    RULE_FIELD_NUMBER: _ClassVar[int]
     name: str
     flow: str
     cron: str
@@ -1263,7 +1267,25 @@ class ScheduleView(_message.Message):
     due_at: int
     description: str
     flow_path: str
-    def __init__(self, name: _Optional[str] = ..., flow: _Optional[str] = ..., cron: _Optional[str] = ..., tz: _Optional[str] = ..., every_ms: _Optional[int] = ..., overlap: _Optional[str] = ..., catch_up: _Optional[str] = ..., jitter_ms: _Optional[int] = ..., paused: _Optional[str] = ..., next_at: _Optional[int] = ..., past: _Optional[_Iterable[_Union[MomentView, _Mapping]]] = ..., due_at: _Optional[int] = ..., description: _Optional[str] = ..., flow_path: _Optional[str] = ...) -> None: ...
+    is_dynamic: bool
+    app: str
+    params: bytes
+    rule: str
+    def __init__(self, name: _Optional[str] = ..., flow: _Optional[str] = ..., cron: _Optional[str] = ..., tz: _Optional[str] = ..., every_ms: _Optional[int] = ..., overlap: _Optional[str] = ..., catch_up: _Optional[str] = ..., jitter_ms: _Optional[int] = ..., paused: _Optional[str] = ..., next_at: _Optional[int] = ..., past: _Optional[_Iterable[_Union[MomentView, _Mapping]]] = ..., due_at: _Optional[int] = ..., description: _Optional[str] = ..., flow_path: _Optional[str] = ..., is_dynamic: bool = ..., app: _Optional[str] = ..., params: _Optional[bytes] = ..., rule: _Optional[str] = ...) -> None: ...
+
+class ScheduleQuery(_message.Message):
+    __slots__ = ("name", "search", "after", "limit", "by_urgency")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    SEARCH_FIELD_NUMBER: _ClassVar[int]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    BY_URGENCY_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    search: str
+    after: str
+    limit: int
+    by_urgency: bool
+    def __init__(self, name: _Optional[str] = ..., search: _Optional[str] = ..., after: _Optional[str] = ..., limit: _Optional[int] = ..., by_urgency: bool = ...) -> None: ...
 
 class MomentView(_message.Message):
     __slots__ = ("at", "run_id", "why", "missed")
