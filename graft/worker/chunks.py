@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from graft.worker.logs.redaction import RedactedChunks, Redactor
 
 FLUSH_SECONDS: Final = 0.05
+PAUSE_SECONDS: Final = 1.0  # after which a chunk that ends like the first bytes of a secret is taken for ordinary text
 MAX_DELIVERY_BYTES: Final = 1 << 20  # which has to fit in a message of a worker host
 OVERHEAD_BYTES: Final = 16  # counted for each chunk, which bounds their number
 
@@ -65,6 +66,8 @@ class Emitter:
         self._chunks: list[bytes] = []
         self._redacted: RedactedChunks | None = None
         self._total_bytes = 0
+        self._idle_flushes = 0  # since the last chunk
+        self._is_scheduled = False
         self.is_closed = False
 
     def add(self, chunk: bytes, redactor: Redactor | None = None) -> None:
@@ -82,14 +85,23 @@ class Emitter:
                 from graft.worker.logs.redaction import RedactedChunks  # lazy: most flows have no secrets
 
                 self._redacted = RedactedChunks(redactor)
-            released = [chunk] if self._redacted is None else self._redacted.feed(chunk)
-            is_first = bool(released) and not self._chunks
-            self._chunks += released
-        if is_first:
+            self._chunks += [chunk] if self._redacted is None else self._redacted.feed(chunk)
+            self._idle_flushes = 0
+            was_scheduled = self._is_scheduled
+            self._is_scheduled = True
+        if not was_scheduled:
             self._timer.schedule(self)
 
     def flush(self) -> None:
         with self._lock:
+            self._is_scheduled = False
+            if self._redacted is not None and self._redacted.may_release:
+                self._idle_flushes += 1
+                if self._idle_flushes * FLUSH_SECONDS >= PAUSE_SECONDS:
+                    self._chunks += self._redacted.finish()
+                else:
+                    self._is_scheduled = True
+                    self._timer.schedule(self)
             chunks, self._chunks = self._chunks, []
         for part in _parts(chunks):
             self._deliver(part)

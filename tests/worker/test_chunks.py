@@ -3,10 +3,12 @@
 import json
 
 import pytest
+import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from graft.worker.logs.redaction import MIN_PART, RedactedChunks, Redactor
+from graft.worker.chunks import PAUSE_SECONDS, ChunkTimer, Emitter
+from graft.worker.logs.redaction import RedactedChunks, Redactor
 
 SECRET = "dummy-kéy-99887766"
 
@@ -18,7 +20,7 @@ def redact(chunks, secret=SECRET):
 
 
 @given(st.lists(st.integers(0, 50), max_size=30), st.booleans())
-def test_at_most_the_first_bytes_of_a_secret_escape(cuts, is_interleaved):
+def test_no_part_of_a_secret_escapes(cuts, is_interleaved):
     text = f"<{SECRET}|{SECRET}>"
     bounds = [0, *sorted(cuts), len(text)]
     chunks = [
@@ -26,13 +28,11 @@ def test_at_most_the_first_bytes_of_a_secret_escape(cuts, is_interleaved):
     ]
     released = redact(chunks)
     assert [item for item in released if isinstance(item, int)] == [item for item in chunks if isinstance(item, int)]
-    parts = "".join(item for item in released if isinstance(item, str)).strip("<>").split("|")
-    assert len(parts) == 2
-    assert set(parts) <= {f"{SECRET[:size]}***" for size in range(MIN_PART)}
+    assert "".join(item for item in released if isinstance(item, str)) == "<***|***>"
 
 
-def test_most_of_a_short_secret_is_hidden():
-    assert "".join(redact("pin 4711.", "4711")) == "pin 4***."
+def test_a_short_secret_is_hidden():
+    assert "".join(redact("pin 4711.", "4711")) == "pin ***."
 
 
 def test_other_chunks_keep_their_boundaries_and_order():
@@ -41,5 +41,22 @@ def test_other_chunks_keep_their_boundaries_and_order():
 
 
 @pytest.mark.parametrize(("chunk", "is_released"), [("loaded", True), ("a dummy", True), ("a dummy-", False)])
-def test_a_chunk_waits_only_if_it_ends_with_a_long_part_of_a_secret(chunk, is_released):
-    assert bool(RedactedChunks(Redactor([SECRET])).feed(json.dumps(chunk).encode())) == is_released
+def test_a_pause_releases_a_chunk_unless_it_ends_with_a_long_part_of_a_secret(chunk, is_released):
+    stream = RedactedChunks(Redactor([SECRET]))
+    assert stream.feed(json.dumps(chunk).encode()) == []
+    assert stream.may_release == is_released
+
+
+def test_only_the_chunks_with_a_part_of_a_secret_wait():
+    stream = RedactedChunks(Redactor([SECRET]))
+    assert [stream.feed(chunk) for chunk in (b'"read"', b"1", b'"loaded"')] == [[], [], [b'"read"', b"1"]]
+
+
+async def test_a_reader_gets_the_last_chunk_before_a_pause(nursery, autojump_clock):
+    delivered = []
+    emitter = Emitter(ChunkTimer(nursery), delivered.extend)
+    emitter.add(b'"loaded"', Redactor([SECRET]))
+    await trio.sleep(PAUSE_SECONDS / 2)
+    assert delivered == []
+    await trio.sleep(PAUSE_SECONDS)
+    assert delivered == [b'"loaded"']

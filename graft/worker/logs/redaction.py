@@ -239,8 +239,7 @@ class RedactedStream:
 class RedactedChunks:
     """A redactor for secrets that span the string chunks of a stream. Each chunk is JSON, and already redacted.
 
-    Unlike `RedactedStream`, it keeps the boundaries of chunks, and holds them back only once they end with several
-    bytes of a secret: nearly every text ends with the first byte of some pattern, and a reader may be waiting for it.
+    Unlike `RedactedStream`, it keeps the boundaries of chunks. It holds back those that end like the start of a secret.
     """
 
     def __init__(self, redactor: Redactor) -> None:
@@ -260,7 +259,19 @@ class RedactedChunks:
                 chunk = _encode(text.decode())
             self._tail = text[self._redactor.partial_match_start(text) :]
         self._held.append(chunk)
-        return self.finish() if len(self._tail) < self._min_held_bytes else []
+        count = len(self._held)
+        remaining = len(self._tail)
+        while count and remaining > 0:
+            count -= 1
+            remaining -= len(_json(self._held[count]).encode()) if self._held[count].startswith(b'"') else 0
+        released = self._held[:count]
+        del self._held[:count]
+        return released
+
+    @property
+    def may_release(self) -> bool:
+        """True if the held chunks end with only a few bytes of a secret, as ordinary text often does."""
+        return bool(self._held) and len(self._tail) < self._min_held_bytes
 
     def _drop_held_text(self, size: int) -> None:
         """Remove up to `size` bytes from the end of the withheld text."""
