@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final, TypedDict, get_args
 from uuid import UUID
@@ -23,6 +24,8 @@ if TYPE_CHECKING:
 
 MAX_RULE_BYTES: Final = 8 << 10  # small, because each firing rewrites its schedule
 
+_FLOW_NAME: Final = re.compile(r"[\w.-]{1,255}")  # in particular, without a namespace
+
 ScheduleName = str | int | UUID
 
 
@@ -41,6 +44,8 @@ class ScheduleKeys(TypedDict, total=False):
 
 def full_name(flow: str, name: ScheduleName) -> str:
     """Return `FLOW:NAME`. Raises UsageError."""
+    if not isinstance(flow, str) or not _FLOW_NAME.fullmatch(flow):
+        raise UsageError(f"{flow!r:.80} is not the name of a flow")
     if isinstance(name, bool) or not isinstance(name, ScheduleName) or not DYNAMIC_NAME.fullmatch(str(name)):
         hint = "use a number, a UUID, or up to 50 letters, digits, `_` or `-`"
         raise UsageError(f"{name!r:.80} is not a valid name for a schedule", hint=hint)

@@ -2,7 +2,16 @@
 
 import pytest
 
-from graft.engine.commands import CallPeer, FirstSignal, PeerStart, RemoveRuns, StartRun, SweepRun
+from graft.engine.commands import (
+    CallPeer,
+    DeployFlow,
+    FirstSignal,
+    PeerStart,
+    RegisterPlan,
+    RemoveRuns,
+    StartRun,
+    SweepRun,
+)
 from graft.engine.operations import answers, peers
 from graft.engine.records import REOPEN_TOPIC, STATE_TOPIC, PeerRun
 from graft.engine.registries import aliases
@@ -240,3 +249,13 @@ def test_sender_to_an_alias_waits_for_the_end_of_a_run_that_has_closed_the_signa
     assert runs.step(run=run).peer == PeerRun("collector", 1, topic=REOPEN_TOPIC)
     runs.activate()
     assert runs.step(run=run).status == "ready"
+
+
+@pytest.mark.parametrize("is_deployed", [False, True])
+def test_a_start_sets_the_retention_of_a_flow_unless_that_is_deployed(is_deployed):
+    runs = Runs()
+    runs.begin(call("start", plan=encode(CHILD).decode(), retention=(1, 0)))
+    if is_deployed:
+        runs.apply(DeployFlow(runs.apply(RegisterPlan(encode(CHILD))).result, **runs.stamp()))
+    assert runs.apply(runs.starting()).refused is None
+    assert bool(runs.state.retentions) != is_deployed

@@ -8,7 +8,8 @@ import pytest
 from attrs import evolve
 
 from graft.api.bundle_contents import single_file
-from graft.api.deployments import Deploy
+from graft.api.deployments import Deploy, ScheduleQuery
+from graft.api.dynamic_schedules import build_dynamic
 from graft.api.operations import Approve, Cancel, Upgrade
 from graft.api.plans import decode_untrusted_plan
 from graft.api.run_query import RunQuery
@@ -17,6 +18,7 @@ from graft.errors import PlanError, StoreCorrupt, UnknownRun, UsageError
 from graft.member.embedded.engine import open_embedded
 from graft.namespaces import stored_name
 from graft.plan import encode
+from graft.plan.deployment import DeclaredSchedule
 from graft.plan.spilled import INLINE_BYTES, spill
 from graft.service.local import LocalService
 from graft.service.maintenance.blob_claims import release_claims
@@ -114,6 +116,24 @@ async def test_schedules_and_triggers_are_separate(tmp_path):
         assert (await team.summary(await team.trigger_schedule("g"))).schedule == "g"
         assert [summary.name for summary in await team.list()] == ["g", "g", "f"]
         assert await default.list() == await default.schedules() == await default.deployments() == []
+
+
+async def test_dynamic_schedules_are_separate_and_hold_no_secret(tmp_path):
+    plan = flow("params.key = { type = 'string', secret = true, default = '' }\n" + VALUE).plan
+    async with services(tmp_path) as (engine, default, team):
+        for service in (default, team):
+            await service.deploy(Deploy(plan, ""))
+        with pytest.raises(UsageError, match="cannot set the secret param"):
+            await team.put_schedule(build_dynamic("f", 1, {"every": "1s", "params": {"key": "hunter2"}}))
+        with pytest.raises(UsageError, match="not the name of a flow"):
+            await default.put_schedule(DeclaredSchedule("team^g:1", "@daily"), "app:shop/v1")
+        await team.put_schedule(build_dynamic("f", 1, {"every": "1s"}))
+        engine.host.start_schedules()
+        await until(lambda: engine.host.engine.state.schedules["team^f:1"].past)
+        assert [view.name for view in await team.schedules("f")] == ["f:1"]
+        assert {run.schedule for run in await team.list()} == {"f:1"}
+        assert await default.list() == await default.schedules() == []
+        assert await default.schedules("", ScheduleQuery(name="team^f:1")) == []
 
 
 def test_a_plan_cannot_imitate_another_namespace():
