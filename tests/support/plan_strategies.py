@@ -135,6 +135,7 @@ concurrencies = st.none() | st.builds(
     limit=st.integers(1, 9),
     when_full=st.sampled_from(["queue", "reject", "cancel_running"]),
     max_queue=st.none() | st.integers(0, 9),
+    rate=st.none() | st.tuples(st.integers(1, 9), st.just(1000)),
 )
 pools = st.builds(DeclaredPool, name=names, limit=st.integers(0, 9), count=st.integers(0, 9), per_ms=st.just(1000))
 secrets = st.builds(DeclaredSecret, name=names, source=st.sampled_from(["env", "file"]), ref=short_texts)

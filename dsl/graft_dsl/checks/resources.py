@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from graft.plan import Concurrency, DeclaredPool
-from graft.plan.pools import CLUSTER_PREFIX, SHARED_PREFIX
+from graft.plan.pools import CLUSTER_PREFIX, NO_LIMIT, SHARED_PREFIX
 from graft.plan.quantities import CPU, MEMORY
 from graft_dsl.checks.expression_types import ExpressionTyper
 from graft_dsl.declarations import BlockDecl, Expr, FlowDecl, NodeDecl
@@ -179,11 +179,18 @@ def _check_concurrency(
             "`concurrency` is empty",
             at,
             part="key",
-            expected="`limit`, `key`, or both",
+            expected="`limit`, `rate` or `key`",
             suggestion="limit = 1",
         )
     if isinstance(options.get("key"), Expr):
         typing.expect_strings(block, node, [options["key"]], "a concurrency key")
+    if options.get("when_full") == "cancel_running" and "rate" in options and "limit" not in options:
+        flow.report.warning(
+            "GR212",
+            '`when_full = "cancel_running"` has no effect without a `limit`',
+            (*at, "when_full"),
+            suggestion="add limit = 1",
+        )
     if "max_queue" in options and options.get("when_full", "queue") != "queue":
         flow.report.warning(
             "GR212",
@@ -197,7 +204,9 @@ def _check_concurrency(
 
 
 def build_concurrency(options: dict[str, Any] | None) -> Concurrency | None:
-    return None if options is None else Concurrency(**{**options, "key": tree(options.get("key"))})
+    if options is None:
+        return None
+    return Concurrency(**{"limit": NO_LIMIT if "rate" in options else 1, **options, "key": tree(options.get("key"))})
 
 
 def build_uses(flow: FlowDecl, uses: dict[str, int]) -> tuple[tuple[str, int], ...]:

@@ -35,6 +35,7 @@ from graft_dsl.grammar.shapes import (
     Number,
     OneOf,
     PoolUnits,
+    Rate,
     Shape,
     TableOf,
     TemplateText,
@@ -126,11 +127,12 @@ _CACHE = Fields(
 
 CONCURRENCY = Fields(
     {
-        "key": KeySpec(TemplateText(), "apply the limit separately to each value of this key"),
-        "limit": KeySpec(Integer(1), "how many may be active at once (default: 1)"),
+        "key": KeySpec(TemplateText(), "apply the limits separately to each value of this key"),
+        "limit": KeySpec(Integer(1), "how many may be active at once (default: 1, or any number with a `rate`)"),
+        "rate": KeySpec(Rate(), "how often one may start"),
         "when_full": KeySpec(
             OneOf(("queue", "reject", "cancel_running"), "queue"),
-            "what to do at the limit: wait, reject the new one, or cancel the oldest",
+            "what to do at a limit: wait, reject the new one, or cancel the oldest",
         ),
         "max_queue": KeySpec(Integer(0), "the queue length beyond which new ones are rejected"),
     },

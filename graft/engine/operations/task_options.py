@@ -10,7 +10,7 @@ from __future__ import annotations
 from graft.engine import steps
 from graft.engine.graph import PlanGraph
 from graft.engine.records import NONE, Run, Step
-from graft.engine.scheduler import queue_timeout, shared_pools
+from graft.engine.scheduler import key_rates, queue_timeout, shared_pools
 from graft.engine.state import State
 from graft.namespaces import unqualified
 from graft.plan import Node
@@ -88,6 +88,7 @@ def _decided(node: Node) -> object:
 def _leave_changed_key(s: State, step: Step, old: Node, new: Node) -> None:
     if _key(old) != _key(new) and step.holds_key:
         s.keys.leave(step.concurrency_key, steps.key_of(step))
+        key_rates.record_start(s, step.concurrency_key, steps.key_of(step))
         step.holds_key = False
     if not step.holds_key:
         step.concurrency_key = ""

@@ -20,7 +20,7 @@ from graft.engine.operations import pause
 from graft.engine.records import FROM_START, NONE, Run, Step, coalesce_key, id_key, run_key, schedule_key
 from graft.engine.registries import aliases, quotas
 from graft.engine.replay_rules import CALL_KEY_RULES
-from graft.engine.scheduler import coalescing, concurrency, fairness, shared_pools
+from graft.engine.scheduler import coalescing, concurrency, fairness, key_rates, shared_pools
 from graft.engine.scheduler.concurrency import PROCEED, WAIT
 from graft.engine.scheduler.concurrency_keys import Owner, flow_key, run_owner
 from graft.engine.scheduler.key_limits import limit_of
@@ -85,7 +85,7 @@ def start(s: State, run: Run, command: StartRun, overlap: Concurrency | None) ->
     if policy is None or concurrency.check_key(s, run.concurrency_key, policy) == PROCEED:
         s.record_event(run.no, 0, NONE, "running", "", 1)
         if policy is not None:
-            s.keys.hold(run.concurrency_key, run_owner(run.no))
+            _hold_flow_key(s, run)
         scope = scopes.create_root(s, run, command.params)
         scopes.start_root(s, scope, dict(command.reused), frozenset(command.excluded), command.reused_updates)
         return
@@ -211,6 +211,7 @@ def _precedes_restart(s: State, step: Step) -> bool:
 
 def sections(s: State) -> Iterator[tuple[int, Callable[[], None]]]:
     """Yield a section for each run that a call has superseded, and each run or step that can now acquire its key."""
+    yield from key_rates.expiries(s)
     admitted = 0
     while True:
         if s.superseded_runs:
@@ -237,14 +238,25 @@ def _admit(s: State, owner: Owner) -> None:
     run = s.runs[run_no]
     assert run.status not in FINAL, f"the finished {run} is queued"
     s.keys.leave(run.waits_for, owner)
-    s.keys.hold(run.waits_for, owner)
     if run.lacks_coalesce_key or run.schedule_lock == "waits":
+        s.keys.hold(run.waits_for, owner)
         s.edit(run)
         run.lacks_coalesce_key = False
         run.schedule_lock = run.schedule_lock and "has"
         if not _acquire_flow_key(s, run):
             return
+    else:
+        _hold_flow_key(s, run)
     _start_queued(s, run)
+
+
+def _hold_flow_key(s: State, run: Run) -> None:
+    graph = s.plans[run.plan]
+    owner = run_owner(run.no)
+    s.keys.hold(run.concurrency_key, owner)
+    # A DAG may begin with a wait, whereas an async flow begins with an attempt of its function.
+    is_async = graph.blocks[0].is_async
+    key_rates.record_grant(s, run.concurrency_key, owner, graph.plan.root.concurrency, awaits_attempt=is_async)
 
 
 def _start_queued(s: State, run: Run) -> None:
@@ -260,7 +272,7 @@ def _acquire_flow_key(s: State, run: Run) -> bool:
         return True
     verdict = concurrency.check_key(s, run.concurrency_key, policy)
     if verdict == PROCEED:
-        s.keys.hold(run.concurrency_key, run_owner(run.no))
+        _hold_flow_key(s, run)
     elif verdict == WAIT:
         _enqueue(s, run, policy)
     else:

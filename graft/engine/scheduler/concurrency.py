@@ -1,7 +1,7 @@
 """Concurrency keys, which limit the runs or steps that share a key and queue the rest in FIFO order.
 
 A key belongs to a flow or a node, and is held until the run or step finishes, including during backoff. For runs, see
-also `graft.engine.scheduler.admission`.
+also `graft.engine.scheduler.admission`, and for rates `graft.engine.scheduler.key_rates`.
 
 A flow's key is shared by its runs and by the calls that async flows make to it. A call whose node has a key too
 acquires that one first, so that the `when_full` of the call applies before that of the flow. A call inside a run or a
@@ -23,8 +23,9 @@ from graft.engine.commands import Decision
 from graft.engine.graph import is_task, needs_decision
 from graft.engine.records import NONE, Run, Step
 from graft.engine.replay_rules import KEY_HANDOVER_RULES, NAMED_REPLACEMENT_RULES
+from graft.engine.scheduler import key_rates
 from graft.engine.scheduler.concurrency_keys import Owner, flow_key
-from graft.engine.scheduler.key_limits import called_flow, limit_of
+from graft.engine.scheduler.key_limits import called_flow, limit_of, policy_of
 from graft.engine.state import State
 from graft.plan import Concurrency
 from graft.statuses import KEY_WAIT, SUPERSEDED
@@ -36,7 +37,7 @@ WAIT: Final = "wait"
 def check_key(s: State, key: str, policy: Concurrency) -> str:
     """Return `PROCEED`, `WAIT` or a rejection reason for a new request for `key`."""
     waiting = s.keys.count_waiting(key)
-    if not waiting and s.keys.held(key) < policy.limit:
+    if not waiting and s.keys.held(key) < policy.limit and key_rates.admits_newcomer(s, key):
         return PROCEED
     if policy.when_full == "reject":
         return f"{describe_holders(s, key)}, and nothing may wait for it"
@@ -46,7 +47,9 @@ def check_key(s: State, key: str, policy: Concurrency) -> str:
 
 
 def describe_holders(s: State, key: str) -> str:
-    """Describe the holders of a key."""
+    """Describe the holders of a key, or its rate if only that is in the way."""
+    if (rate := key_rates.sole_obstacle(s, key)) is not None:
+        return key_rates.describe(rate)
     runs = sorted({owner[0] for owner in s.keys.all_holders(key)})
     more = f" and {len(runs) - 1} more" if len(runs) > 1 else ""
     first = s.unfinished_run(runs[0]) if runs else None
@@ -96,7 +99,7 @@ def _admissible(s: State, key: str) -> Owner | None:
         limit = limit_of(s, key, owner)
     else:
         return None
-    return owner if s.keys.held(key) < limit else None
+    return owner if s.keys.held(key) < limit and key_rates.is_open(s, key) else None
 
 
 def defer_admissions(s: State) -> None:
@@ -167,6 +170,7 @@ def _request(s: State, step: Step, policy: Concurrency, decision: Decision | Non
         step.holds_key = True
         s.keys.hold(step.concurrency_key, steps.key_of(step))
         steps.launch(s, step, s.node_of(step), decision)
+        _record_grant(s, step)
         return
     if verdict != WAIT:
         step.concurrency_key = ""
@@ -209,6 +213,14 @@ def admit(s: State, step: Step) -> None:
         steps.launch(s, step, node, None)
     else:
         s.effects.append(steps.decide(s, step))  # the first decision was not stored
+    _record_grant(s, step)
+
+
+def _record_grant(s: State, step: Step) -> None:
+    """Count a step that has just acquired its key against the key's rate."""
+    key = step.concurrency_key
+    owner = steps.key_of(step)
+    key_rates.record_grant(s, key, owner, policy_of(s, key, owner), awaits_attempt=step.status == "queued")
 
 
 def reserve_keys(s: State, step: Step, reserved: Counter[str]) -> bool:

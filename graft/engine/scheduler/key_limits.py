@@ -2,30 +2,35 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from graft.engine.graph import BlockGraph
 from graft.engine.records import NONE, Step, schedule_key
 from graft.engine.scheduler.concurrency_keys import Owner
 from graft.engine.state import State
-
-UNLIMITED: Final = 1 << 32
+from graft.plan import Concurrency
+from graft.plan.pools import NO_LIMIT
 
 
 def limit_of(s: State, key: str, owner: Owner) -> int:
     """Return a key's limit according to the owner's plan. A schedule's key has a limit of 1, except in a backfill."""
-    run, scope, ordinal = owner
+    run = owner[0]
     if key == s.runs[run].coalesce_key:
         return 1
     if key == schedule_key(s.runs[run].schedule, s.runs[run].backfill):
         return s.runs[run].backfill or 1
+    policy = policy_of(s, key, owner)
+    return NO_LIMIT if policy is None else policy.limit  # an upgrade removed the limit
+
+
+def policy_of(s: State, key: str, owner: Owner) -> Concurrency | None:
+    """Return the `concurrency` of the flow or the node whose key an owner needs."""
+    run, scope, ordinal = owner
     policy = s.plans[s.runs[run].plan].plan.root.concurrency
     if ordinal != NONE:
         step = s.steps[run, scope, ordinal]
         policy = s.node_of(step).concurrency
         if step.is_flow_key and key == step.concurrency_key:
             policy = called_flow(s, step).block.concurrency
-    return UNLIMITED if policy is None else policy.limit  # an upgrade removed the limit
+    return policy
 
 
 def called_flow(s: State, call: Step) -> BlockGraph:

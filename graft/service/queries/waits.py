@@ -11,6 +11,7 @@ from graft.engine.census import Topic
 from graft.engine.driver.state.paths import Paths
 from graft.engine.graph import PlanGraph
 from graft.engine.records import NONE, Lane, Pool, QueuePause, Run, Step
+from graft.engine.scheduler import key_rates
 from graft.engine.scheduler.concurrency_keys import Owner, run_owner
 from graft.engine.scheduler.deadlocks import MAX_VISITED, MAX_VISITED_IN_LIST, Deadlock, find_deadlock
 from graft.engine.scheduler.key_limits import limit_of
@@ -23,7 +24,7 @@ from graft.namespaces import belongs_to, namespace_of, unqualified
 from graft.plan.apps import release_of, start_worker_hint
 from graft.plan.calls import is_function
 from graft.plan.named_queues import DEFAULT_QUEUE, queue_key
-from graft.plan.pools import render_rate
+from graft.plan.pools import NO_LIMIT, render_rate
 from graft.service.queries.missing_workers import no_worker_reason
 from graft.statuses import INTERRUPTED, KEY_WAIT, POOL_WAIT
 
@@ -189,14 +190,18 @@ class WaitInspector:
         return self._key_reason(run.waits_for, run_owner(run.no), with_position=with_position)
 
     def key_holders(self, key: str) -> list[Owner]:
-        """Return the holders of a concurrency key in order, including shelved ones."""
-        return self.engine.state.keys.all_holders(key)
+        """Return the holders that keep a concurrency key from its waiters, in order and including shelved ones."""
+        s = self.engine.state
+        rate = key_rates.sole_obstacle(s, key)
+        return s.keys.all_holders(key) if rate is None else list(rate.unstarted)
 
     def _key_reason(self, key: str, owner: Owner, *, with_position: bool) -> str:
         keys = self.engine.state.keys
         owners = self.key_holders(key)
         holders = self._names(owners, owner[0])
         text = f"{KEY_WAIT}: the key `{key}` is held by {holders}" if holders else KEY_WAIT
+        if (rate := key_rates.sole_obstacle(self.engine.state, key)) is not None:
+            text = f"{KEY_WAIT}: {key_rates.describe(rate)}" + (f"; {holders} must start first" if holders else "")
         if self._find_deadlock(owner, is_thorough=with_position) is not None:
             waiter = "run" if owner[2] == NONE else "call"
             return f"{text}; deadlock: the holder waits for this {waiter}; {_BREAK_DEADLOCK}"
@@ -304,10 +309,12 @@ class WaitInspector:
             owner = queue.head(name)[1] if queue.has_line(name) else max(s.keys.holders[name])
             if not belongs_to(namespace, s.runs[owner[0]].id):
                 continue
-            holders = self.key_holders(name)
+            holders = s.keys.all_holders(name)
             waiting = s.keys.count_waiting(name)
             names = self._holders(holders, namespace)
-            yield ResourceView("key", name, limit_of(s, name, owner), len(holders), waiting, holders=names)
+            limit = limit_of(s, name, owner)
+            rate = render_rate(record.count, record.per_ms) if (record := s.key_rates.get(name)) else ""
+            yield ResourceView("key", name, None if limit == NO_LIMIT else limit, len(holders), waiting, rate, names)
 
     def _machines(self, namespace: str | None) -> Iterator[ResourceView]:
         from graft.api.resources import ResourceView

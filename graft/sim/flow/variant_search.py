@@ -23,6 +23,7 @@ from graft.expressions import Tree, walk
 from graft.plan import ForEach, Node, Param
 from graft.plan.actions import FailAction, FlowAction, ValueAction, WaitAction
 from graft.plan.params import limit_problems
+from graft.plan.pools import NO_LIMIT
 from graft.plan.sim_settings import Mock
 from graft.plan.tags import listed_items, view
 from graft.plan.types import Type, field_type, head, problems
@@ -576,5 +577,5 @@ def _limits(scenario: Scenario, name: str, for_each: ForEach) -> Iterator[int]:
         for pool, units in node.uses:
             if pool in pools:
                 yield from (pools[pool].limit // units, pools[pool].count // units)
-        if node.concurrency is not None:
+        if node.concurrency is not None and node.concurrency.limit != NO_LIMIT:
             yield from (node.concurrency.limit, node.concurrency.limit + (node.concurrency.max_queue or 0))

@@ -135,8 +135,12 @@ class Settler(MemberObserver):
         """Yield the timers in effect. Only the records of a run say which of them are timeouts."""
         view = self._orchestrator.view
         stamp = self._orchestrator.time.stamp()
-        if refill_at := self._host.engine.state.refill_at:
+        state = self._host.engine.state
+        if refill_at := state.refill_at:
             yield _Timer(refill_at - stamp["now"], is_timeout=False)
+        for key, rate in state.key_rates.items():
+            if not rate.unstarted and state.keys.count_waiting(key):
+                yield _Timer(rate.expires_at - stamp["wall"], is_timeout=False)
         for run in map(view.run, view.live_runs()):
             if run is not None and not run.paused:
                 yield from self._timers_of(run, **stamp)

@@ -166,6 +166,13 @@ APP_BUGS: Final[tuple[Bug, ...]] = (
         "Placement(self.scopes, self.queue_pauses)",
         "Placement(self.scopes, {})",
     ),
+    _bug(
+        "41",
+        "the rate of a key counts from the grant, so a backlog starts at once",
+        "scheduler.key_rates:record_grant",
+        "if not awaits_attempt:",
+        "if True:",
+    ),
 )
 """The bugs that only the trials of an app can find."""
 

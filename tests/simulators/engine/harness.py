@@ -88,6 +88,7 @@ from graft.reasons import parse_reason
 from graft.statuses import FINAL, ORPHAN_STOPPED, RECLAIMED
 from tests.simulators.engine import invariants
 from tests.simulators.engine.effects import EffectModel
+from tests.simulators.engine.rates import RateModel
 
 Stored = dict[tuple[str, bytes], bytes]
 
@@ -266,6 +267,7 @@ class EngineHarness:
         self.effects = EffectModel()
         self.results = CacheModel()
         self.affinity = AffinityModel()
+        self.rates = RateModel()
 
     # Driver
 
@@ -298,6 +300,7 @@ class EngineHarness:
                     self.effects.end(effect.run, effect.status, self.engine.state.runs[effect.run].reason)
         started = [effect.key for effect in applied.effects if isinstance(effect, StartAttempt)]
         self.affinity.observe(self.engine.state, [self.attempts[key] for key in started])
+        self.rates.observe(self.engine.state, applied)
         if started:
             self._check_limits(started)
             self._check_needs(started)

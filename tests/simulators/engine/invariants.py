@@ -264,9 +264,22 @@ def concurrency_keys_match_records(s: State) -> None:
             continue  # The first in line may be on disk.
         _, first = s.keys.queue.head(name)
         # Keys are granted in batches, so one may be free while the engine is behind.
-        assert s.meta.is_behind or s.keys.held(name) >= limit_of(s, name, first), (
+        is_throttled = name in s.key_rates and not s.key_rates[name].grants_left
+        assert s.meta.is_behind or is_throttled or s.keys.held(name) >= limit_of(s, name, first), (
             f"{first} waits for {name}, which is free"
         )
+
+
+def rates_of_keys_expire(s: State) -> None:
+    """Check that each record of a rate awaits the start of a holder, or else its timer, so that idle keys have none."""
+    for name, rate in s.key_rates.items():
+        assert rate.grants_left >= 0, f"{rate} has granted too much"
+        assert set(rate.unstarted) <= set(s.keys.all_holders(name)), f"{rate} waits for one that has left"
+        assert not any(s.steps[key].member for key in rate.unstarted if key in s.steps), f"{rate} has missed a start"
+        if not rate.unstarted:
+            assert (rate.expires_at, name) in s.rate_timers, f"{rate} never expires"
+            assert s.wakes[0][0] <= max(rate.expires_at, s.meta.wall), f"{rate} has no timer"
+            assert rate.expires_at - s.meta.wall <= rate.per_ms, f"{rate} lasts longer than its period"
 
 
 def flows_count_their_runs(s: State) -> None:
@@ -578,6 +591,7 @@ INVARIANTS: Final[tuple[Callable[[State], None], ...]] = (
     pool_usage_matches_attempts,
     shared_pools_obey_every_run,
     concurrency_keys_match_records,
+    rates_of_keys_expire,
     flows_count_their_runs,
     activities_match_steps,
     hook_index_matches_records,

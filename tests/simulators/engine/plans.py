@@ -24,6 +24,7 @@ from graft.plan.actions import (
 )
 from graft.plan.hooks import ANOMALY_EVENT, EVENTS
 from graft.plan.joins import JOINS
+from graft.plan.pools import NO_LIMIT
 from graft.sim.rng import SplitMix
 
 RATES: Final = (0, 0, 0, 100, 300, 600)  # per mille
@@ -60,6 +61,10 @@ SHARED: Final = "shared.both"
 POOLS: Final = (DeclaredPool("db", 2), DeclaredPool("api", 0, 3, 1000), DeclaredPool(SHARED, 2, 20, 1000))
 SUB_FLOW_POOLS: Final = (*POOLS[:-1], DeclaredPool(SHARED, 1, 30, 1000))
 USES: Final = ((("db", 1),), (("db", 2),), (("api", 1),), ((SHARED, 1), ("cluster.gpu", 1)), (("api", 1), ("db", 1)))
+KEY_LIMITS: Final = (
+    *((1, None), (2, None), (1, None), (2, None)),
+    *((1, (3, 1000)), (NO_LIMIT, (5, 1000)), (NO_LIMIT, (1, 1000)), (2, (45, 1000))),
+)
 PLACES: Final = ((("gpu", "*"),), (("gpu", "*"), ("zone", "eu")))
 COMPUTED: Final = ("var", "params.p")
 SIGNALS: Final = ("go", "stop")
@@ -356,9 +361,7 @@ class _PlanGenerator:
     def _concurrency(self) -> Concurrency | None:
         if not self.has("concurrency"):
             return None
-        return Concurrency(
-            self.rng.choice((None, ("const", "k"), COMPUTED)),
-            self.rng.between(1, 2),
-            self.rng.choice(("queue", "queue", "reject", "cancel_running")),
-            self.rng.choice((None, None, 0, 1)),
-        )
+        key = self.rng.choice((None, ("const", "k"), COMPUTED))
+        limit, rate = self.rng.choice(KEY_LIMITS)
+        when_full = self.rng.choice(("queue", "queue", "reject", "cancel_running"))
+        return Concurrency(key, limit, when_full, self.rng.choice((None, None, 0, 1)), rate)

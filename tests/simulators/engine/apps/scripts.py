@@ -65,7 +65,9 @@ def as_async(plan: Plan) -> Plan:
     root = evolve(plan.root, nodes=(function,), finals=(), state=())
     if root.concurrency is None and len(plan.root.nodes) % 2:
         # Few plans have a key, so their runs would rarely compete with calls for one.
-        root = evolve(root, concurrency=Concurrency(COMPUTED))
+        root = evolve(
+            root, concurrency=Concurrency(COMPUTED, rate=(2, 1000) if len(plan.root.nodes) % 4 == 1 else None)
+        )
     return evolve(plan, blocks=(root,))
 
 
