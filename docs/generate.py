@@ -274,7 +274,7 @@ def space_thresholds() -> str:
 OPTION_GROUPS = (
     ("location", "run", LOCATION_FLAGS),
     ("output", "run", ("--json", "--logs", "-q", "-v")),
-    ("filter", "cancel", ("--queue", "--error-type", "--where", "--search", "--since", "--until")),
+    ("filter", "cancel", ("--queue", "--tenant", "--error-type", "--where", "--search", "--since", "--until")),
     ("selection", "cancel", ("--flow", "--waiting", "--hooks", "--yes")),
     ("read", "inbox", ("--stale", "--json")),
 )

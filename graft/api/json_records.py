@@ -36,7 +36,7 @@ HEXADECIMAL: Final = frozenset({"incarnation", "state_hash"})  # too large for m
 NULL_IF_EMPTY: Final = frozenset(
     {"paused", "schedule", "member", "item", "cluster", "leader", "address", "zone", "region", "match", "started_by"}
     | {"placement", "error_line", "app", "release", "alias", "starter", "awaited_run", "other_run", "contested_signal"}
-    | {"failure_warning", "error_type"}
+    | {"failure_warning", "error_type", "tenant"}
 )
 OMITTED: Final = frozenset(
     {"idle", "is_left", "plan", "plan_hash", "flow_base", "steps", "counts"}  # run fields; steps are separate objects

@@ -134,6 +134,7 @@ FIELDS: Final[dict[str, tuple[Any, str, Callable[[CandidateRun], Any]]]] = {
     "app": ("string", "the app whose workers run it, or ''", lambda run: run.summary.app),
     "release": ("string", "the release of its app that it belongs to now, or ''", lambda run: run.summary.release),
     "queue": ("string", "the queue of an enqueued task, or '' for a flow", lambda run: run.details.queue),
+    "tenant": ("string", "the tenant that it was started for, or ''", lambda run: run.summary.tenant),
     "generation": ("int", "1, 2, …", lambda run: run.summary.generation),
     "started_at": ("string", "ISO 8601 in UTC", lambda run: iso(run.summary.started_at)),
     "ended_at": ("string", "'' until it finishes", lambda run: iso(run.summary.ended_at) or ""),

@@ -218,6 +218,7 @@ class RunSummary:
             cluster version 14.
         start_nonce: The `Start.nonce` of the start that created it, or 0.
         error_type: The type of its error, which filters compare as `error.type`.
+        tenant: The tenant that it was started for, if any.
     """
 
     run_id: str
@@ -248,6 +249,7 @@ class RunSummary:
     is_queued: bool = field(default=False, kw_only=True)
     start_nonce: int = field(default=0, kw_only=True)
     error_type: str = field(default="", kw_only=True)
+    tenant: str = field(default="", kw_only=True)
 
     @property
     def condition(self) -> str:

@@ -9,7 +9,7 @@ from typing import Any
 import click
 from attrs import asdict, fields_dict, frozen
 
-from graft.api.run_query import RunQuery
+from graft.api.run_query import RunQuery, comparison
 from graft.cli.options.runs import Utf8String
 from graft.cli.options.times import parse_when
 from graft.cli.render.terminal import warn
@@ -33,6 +33,7 @@ class Filters:
 
     flow: str | None = None
     queue: tuple[str, ...] = ()
+    tenant: tuple[str, ...] = ()
     error_type: tuple[str, ...] = ()
     where: str | None = None
     search: str | None = None
@@ -57,6 +58,7 @@ class Filters:
         for condition in (
             ended_before_filter(parse_when("--ended-before", self.ended_before, now)),
             queue_and_error_filter(self.queue, self.error_type),
+            comparison("tenant", "in", list(self.tenant)) if self.tenant else None,
             None if self.where is None else parse_filter(self.where),
         ):
             expression = combine_filters(expression, condition)
@@ -111,6 +113,9 @@ def _single_filter(name: str, *, metavar: str, help: str) -> Callable[[Callback]
 
 _FILTER_OPTIONS = (
     click.option("--queue", multiple=True, metavar="QUEUE", help="Only tasks that were enqueued in QUEUE. Repeatable."),
+    click.option(
+        "--tenant", multiple=True, type=Utf8String(), metavar="NAME", help="Only runs of a tenant. Repeatable."
+    ),
     click.option(
         "--error-type",
         multiple=True,

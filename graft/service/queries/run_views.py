@@ -213,6 +213,7 @@ def summary(run: Run, waiting: str | None = None, awaited_run: str = "", *, is_p
         is_queued=run.activity == QUEUED,
         start_nonce=run.nonce,
         error_type=error_type(run.error),
+        tenant=run.tenant,
     )
 
 

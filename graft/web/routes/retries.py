@@ -50,6 +50,7 @@ from graft.web.routes.runs import (
     RunFilters,
     RunNumber,
     Search,
+    TenantName,
     Timestamp,
     Where,
     naming_parameters,
@@ -283,6 +284,7 @@ async def count_retry_matching(
     until: Timestamp | None = None,
     queue: Queue | None = None,
     error_type: ErrorType | None = None,
+    tenant: TenantName | None = None,
     unsuccessful: Unsuccessful = False,
     cursor: Cursor = "",
 ) -> RetryMatches:
@@ -298,6 +300,7 @@ async def count_retry_matching(
         until=until,
         queue=queue,
         error_type=error_type,
+        tenant=tenant,
     )
     async with open_version_files(reader, StaleCheck()) as find_stale:
         action = retry_action("", lambda _: find_stale, StaleCheck(), unsuccessful=unsuccessful)

@@ -46,6 +46,7 @@ ErrorType = Annotated[
     str,
     Meta(min_length=1, max_length=MAX_FILTER_CHARS, description="The type of the error, such as `python.KeyError`."),
 ]
+TenantName = Annotated[str, Meta(min_length=1, max_length=MAX_FILTER_CHARS, description="The tenant of the run.")]
 RunNumber = Annotated[int, Meta(ge=1, le=1 << 62)]  # in a cursor
 
 
@@ -87,6 +88,7 @@ class RunFilters:
     until: Timestamp | None = None
     queue: Queue | None = None
     error_type: ErrorType | None = None
+    tenant: TenantName | None = None
 
     def query(self) -> RunQuery:
         """Convert the filters to a query. Raises UsageError."""
@@ -94,6 +96,8 @@ class RunFilters:
         queues = () if self.queue is None else (self.queue,)
         error_types = () if self.error_type is None else (self.error_type,)
         condition = combine_filters(condition, queue_and_error_filter(queues, error_types))
+        if self.tenant is not None:
+            condition = combine_filters(condition, comparison("tenant", "==", self.tenant))
         if self.where.strip():
             condition = combine_filters(condition, parse_filter(self.where))
         if self.status is not None:
@@ -126,6 +130,7 @@ async def list_runs(
     until: Timestamp | None = None,
     queue: Queue | None = None,
     error_type: ErrorType | None = None,
+    tenant: TenantName | None = None,
     sort: RunOrder = "newest",
     limit: Limit = 50,
     cursor: Cursor = "",
@@ -142,6 +147,7 @@ async def list_runs(
         until=until,
         queue=queue,
         error_type=error_type,
+        tenant=tenant,
     )
     with naming_parameters():
         query = filters.query()

@@ -177,7 +177,10 @@ def lines(runs: list[RunSummary], reasons: Mapping[str, str], *, waiting: bool) 
     waiting = waiting or any(run.status == "queued" or run.paused == MANUAL for run in runs)
     paint, unicode, now = Paint.of(sys.stdout), supports_unicode(sys.stdout), now_ms()
     rows = [run_row(run, now, waiting=waiting, unicode=unicode, reasons=reasons.get(run.run_id, "")) for run in runs]
-    for line in table(
-        RUN_COLUMNS + ("WAITS FOR",) * waiting, rows, width(sys.stdout), shrink_column=5 if waiting else 1
-    ):
+    head = [*RUN_COLUMNS, *("WAITS FOR",) * waiting]
+    if any(run.tenant for run in runs):
+        head.insert(2, "TENANT")
+        for row, run in zip(rows, runs, strict=True):
+            row.insert(2, (run.tenant, ""))
+    for line in table(head, rows, width(sys.stdout), shrink_column=len(head) - 1 if waiting else 1):
         yield styles.paint_line(line, paint).rstrip()

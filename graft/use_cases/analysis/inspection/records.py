@@ -47,7 +47,7 @@ class RunDetail:
         last_event: The `seq` of the latest event.
         cost: The cost of its finished attempts.
         app: The app whose workers run it, or "". `release` is the release that it belongs to now.
-        alias: The alias that it was started with, or "".
+        alias: The alias that it was started with, or "". `tenant` is the same for its tenant.
         starter: The run whose flow started it, or "". That may have been removed.
         awaited_run: If it only waits, and waits for other runs, the first of those. Otherwise "".
         is_parked: True if its code cannot replay or continue it. `status` is then usually `waiting`.
@@ -92,6 +92,7 @@ class RunDetail:
     app: str
     release: str
     alias: str
+    tenant: str
     starter: str
     awaited_run: str
     dismissed: str

@@ -67,6 +67,7 @@ def run_detail(outline: RunOutline, now: int) -> RunDetail:
         app=view.app,
         release=view.release,
         alias=view.alias,
+        tenant=view.tenant,
         starter=view.starter,
         awaited_run=view.awaited_run,
         dismissed=view.dismissed,
