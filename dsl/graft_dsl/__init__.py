@@ -9,10 +9,9 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from graft_dsl.codes import CODES, codes_page, explain
+    from graft_dsl.codes import CODES, explain
     from graft_dsl.compiler import Compiled, compile_documents, compile_file, compile_text
     from graft_dsl.diagnostics import Diagnostic, render
-    from graft_dsl.editor.key_tables import complete
     from graft_dsl.grammar.schema import json_schema
     from graft_dsl.graphs import render_graph
     from graft_dsl.params import coerce_params
@@ -25,14 +24,12 @@ _MODULES = {
     "compile_documents": "compiler",
     "compile_file": "compiler",
     "compile_text": "compiler",
-    "complete": "editor.key_tables",
     "TEMPLATES": "templates",
     "CODES": "codes",
     "coerce_params": "params",
     "format_text": "toml.formatter",
     "json_schema": "grammar.schema",
     "render_graph": "graphs",
-    "codes_page": "codes",
     "explain": "codes",
     "Diagnostic": "diagnostics",
     "render": "diagnostics",
@@ -44,12 +41,10 @@ __all__ = [
     "TEMPLATES",
     "Compiled",
     "Diagnostic",
-    "codes_page",
     "coerce_params",
     "compile_documents",
     "compile_file",
     "compile_text",
-    "complete",
     "explain",
     "format_text",
     "json_schema",

@@ -10,7 +10,6 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from graft.raft import election, leader, messages, reads, repair, repair_source, timing, transfer
-from graft.raft.buggify import Hook
 from graft.raft.config import Config
 from graft.raft.effects import AnswerRequest, Effect, RefuseProposal, RefuseRead
 from graft.raft.events import (
@@ -103,7 +102,7 @@ class Raft:
         entropy: Callable[[], int],
         now: float,
         tracer: Tracer | None = None,
-        buggify: Hook | None = None,
+        buggify: Callable[[str], bool] | None = None,
     ) -> None:
         self.state = s = RaftState(config, recovered, entropy, now, tracer, buggify)
         if recovered.staged is not None:

@@ -12,22 +12,6 @@ from typing import Annotated, Any, Literal, TypeVar, dataclass_transform
 
 import msgspec
 
-__all__ = [
-    "Configuration",
-    "Entry",
-    "EntryKind",
-    "HardState",
-    "Number",
-    "RaftMember",
-    "RaftRecord",
-    "RecoveredState",
-    "Role",
-    "SnapshotMeta",
-    "StagedSnapshot",
-    "from_table",
-    "to_table",
-]
-
 Number = Annotated[int, msgspec.Meta(ge=0)]
 """A non-negative integer. Decoding rejects messages with negative values."""
 

@@ -10,7 +10,6 @@ from collections import deque
 from collections.abc import Callable
 from typing import Concatenate, ParamSpec
 
-from graft.raft.buggify import Hook
 from graft.raft.config import Config
 from graft.raft.effects import DropHeld, Effect, Persist, ReadEntries, ReportRole, Send, Stop
 from graft.raft.leadership import Leadership
@@ -90,7 +89,7 @@ class RaftState:
         entropy: Callable[[], int],
         now: float,
         tracer: Tracer | None,
-        buggify: Hook | None = None,
+        buggify: Callable[[str], bool] | None = None,
     ) -> None:
         hard = recovered.hard_state
         self.config = config
@@ -180,7 +179,7 @@ class RaftState:
             self.tracer(topic, details)
 
     def should_inject(self, point: str) -> bool:
-        """Return whether the simulator triggers this injection point (`graft.raft.buggify`)."""
+        """Return whether the simulator forces the rare but legal behaviour that `point` names."""
         return self.buggify is not None and self.buggify(point)
 
     def stop(self, reason: str) -> None:

@@ -25,8 +25,6 @@ class SimulatedStore(MemoryStore):
         disk: An optional hook that receives each batch and a function that writes it, to model latency.
     """
 
-    purge_step = 3  # small, so that crashes often interrupt a purge
-
     def __init__(self, *, quota_bytes: int = DEFAULT_QUOTA_BYTES) -> None:
         super().__init__(quota_bytes=quota_bytes)
         self.pending_fault = ""

@@ -28,7 +28,6 @@ CHECKSUM_BYTES = 4
 
 _seeds = {table: crc32(table.encode() + b"\0") for table in ALL_TABLES}
 _U32 = Struct(">I")
-_U64 = Struct(">Q")
 _HEAD = Struct(">QQQQ")
 pack_checksum = _U32.pack
 

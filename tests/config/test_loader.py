@@ -15,9 +15,10 @@ import tomli
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from graft.config import ConfigProblem, Loaded, SecretText, Settings, load, reload
+from graft.config import ConfigProblem, Loaded, Settings, load, reload
 from graft.config.consistency import unfit_for_serving
 from graft.config.conversion import convert
+from graft.config.fields import SecretText
 from graft.config.loader import LEAVES, value_of
 from graft.config.namespaces import namespace_settings
 from graft.config.rendering import as_json, render
@@ -120,14 +121,14 @@ def test_variables_of_kubernetes_and_of_steps_are_not_settings() -> None:
 @example(3.2e-11)
 @example(2e-8)
 def test_duration_round_trip(seconds: float) -> None:
-    from graft.config import Seconds
+    from graft.config.fields import Seconds
 
     assert convert(Seconds, format_duration(seconds)) == pytest.approx(seconds, rel=1e-12, abs=1e-9)
 
 
 @given(st.integers(0, 2**49) | st.integers(0, 2**20).map(lambda n: n << 20))
 def test_size_round_trip(number: int) -> None:
-    from graft.config import Size
+    from graft.config.fields import Size
 
     assert convert(Size, format_size(number)) == number
 

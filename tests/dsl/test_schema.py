@@ -14,7 +14,7 @@ import tomli
 
 from graft.utilities.toml_parser import READS_TOML_1_1
 from graft_dsl import TEMPLATES, json_schema
-from graft_dsl.editor.key_tables import complete
+from graft_dsl.editor.key_tables import rows_at
 from graft_dsl.grammar.keys import MODIFIERS, keys_of
 from graft_dsl.kinds import KINDS
 
@@ -172,6 +172,10 @@ def test_key_examples_are_valid_toml() -> None:
     rows: list[Any] = [*KINDS.values(), *MODIFIERS.values()]
     for row in rows:
         assert row.name in str(tomli.loads(row.example)), row.name
+
+
+def complete(path, present=()):
+    return {name: row.doc for name, row in rows_at(path, present).items() if name not in present}
 
 
 def test_completion() -> None:

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from graft.raft.buggify import POINTS
 from tests.raft.cluster import Cluster
 from tests.raft.timing import quick
+from tests.simulators.raft.buggify import POINTS
 
 
 def _cluster(*points: str) -> tuple[Cluster, list[str]]:

@@ -32,16 +32,6 @@ class _NodeTable:
 _Table = Shape | _NodeTable | None
 
 
-def complete(path: Sequence[str], present: Sequence[str] = ()) -> dict[str, str]:
-    """Return the keys that can be added to a table, with their descriptions.
-
-    Args:
-        path: The table's key path, such as `("nodes", "fetch")`.
-        present: Its existing keys, which determine the node kind and are left out of the result.
-    """
-    return {name: row.doc for name, row in rows_at(path, present).items() if name not in present}
-
-
 def rows_at(path: Sequence[str | int], present: Sequence[str] = ()) -> Mapping[str, KeyRow]:
     """Return all keys allowed in the table at `path`. `present` determines a node's kind."""
     names = tuple(path)

@@ -1,12 +1,4 @@
-"""The discovery loop, which runs a peer source and publishes its changes.
-
-::
-
-    async with open_discovery(settings, address="10.0.0.1:7400") as discovery:
-        print(discovery.peers)
-        async for change in discovery.subscribe():
-            ...
-"""
+"""The discovery loop, which runs a peer source and retries it after a failure."""
 
 from __future__ import annotations
 
@@ -21,7 +13,7 @@ import trio
 from graft.config import Settings
 from graft.errors import DiscoveryError
 from graft.member.discovery.kinds import make_source
-from graft.member.discovery.records import DiscoveryContext, Peer, PeerChange, PeerSource
+from graft.member.discovery.records import DiscoveryContext, Peer, PeerSource
 
 INITIAL_BACKOFF_SECONDS = 0.2
 MAX_BACKOFF_SECONDS = 30.0
@@ -39,21 +31,12 @@ class RunningDiscovery:
         self.problem: str | None = None  # the last lookup's error, if any
         self._source = source
         self._replaced = trio.Event()
-        self._stopped = False
-        self._changed = trio.Event()
         self._first_lookup_done = trio.Event()
 
     async def first_look(self) -> frozenset[Peer]:
         """Wait for the first lookup to succeed or fail, and return the peers."""
         await self._first_lookup_done.wait()
         return self.peers
-
-    def subscribe(self) -> AsyncIterator[PeerChange]:
-        """Iterate over peer changes until discovery stops.
-
-        The first change contains the peers that are already known. Changes are coalesced for a slow subscriber.
-        """
-        return _Changes(self)
 
     def use(self, source: PeerSource) -> None:
         """Switch to `source`. The known peers remain until its first report."""
@@ -68,43 +51,12 @@ class RunningDiscovery:
         if current != self.peers:
             log.info("%s: %d peers (%s)", self.about, len(current), ", ".join(sorted(peer.address for peer in current)))
             self.peers = current
-            self._wake()
 
     def _record_failure(self, problem: str) -> None:
         if problem != self.problem:
             log.warning("%s: %s; keeping the known peers", self.about, problem)
         self.problem = problem
         self._first_lookup_done.set()
-
-    def _stop(self) -> None:
-        self._stopped = True
-        self._first_lookup_done.set()
-        self._wake()
-
-    def _wake(self) -> None:
-        self._changed.set()
-        self._changed = trio.Event()
-
-
-class _Changes:
-    """A subscription that diffs against the peers it last reported. It does not need closing."""
-
-    def __init__(self, discovery: RunningDiscovery) -> None:
-        self._discovery = discovery
-        self._reported: frozenset[Peer] = frozenset()
-
-    def __aiter__(self) -> _Changes:
-        return self
-
-    async def __anext__(self) -> PeerChange:
-        discovery = self._discovery
-        await trio.lowlevel.checkpoint()
-        while discovery.peers == self._reported:
-            if discovery._stopped:
-                raise StopAsyncIteration
-            await discovery._changed.wait()
-        previous, self._reported = self._reported, discovery.peers
-        return PeerChange(discovery.peers - previous, previous - discovery.peers, discovery.peers)
 
 
 @asynccontextmanager
@@ -137,7 +89,7 @@ async def open_discovery(
         try:
             yield discovery
         finally:
-            discovery._stop()
+            discovery._first_lookup_done.set()
             nursery.cancel_scope.cancel()
 
 

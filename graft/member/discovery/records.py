@@ -1,6 +1,6 @@
 """The interface that discovery methods implement.
 
-A `PeerSource` always reports the full set of peers. `RunningDiscovery` handles diffs, subscribers and retries.
+A `PeerSource` always reports the full set of peers. `RunningDiscovery` keeps it, and handles retries.
 
 Reports are only hints: they may include this member, dead members and members of other clusters. An address is
 identified when it is probed (see `graft.member.server.prober`).
@@ -16,7 +16,6 @@ from attrs import Factory, frozen
 
 from graft.config import Settings
 from graft.interfaces import Peer as Peer
-from graft.interfaces import PeerChange as PeerChange
 
 ReportPeers = Callable[[Iterable[Peer]], None]
 """A non-blocking callback that receives the full current set of peers."""

@@ -23,7 +23,6 @@ ID_BYTES: Final = 8
 NONCE_BYTES: Final = 12
 TAG_BYTES: Final = 16
 _PREFIX_BYTES: Final = ID_BYTES + NONCE_BYTES
-OVERHEAD_BYTES: Final = _PREFIX_BYTES + TAG_BYTES
 
 
 class _Nonces:

@@ -135,6 +135,7 @@ class TrioProcess:
             self.member = self._context.run(make)
         self.member.continues_flows = self.cluster.seed >= FIRST_CONTINUING_SEED
         store.disk = self.disk.take
+        store.purge_step = 3  # small, so that crashes often interrupt a purge
         self._observe_applies()
 
     def _create_core(

@@ -6,7 +6,6 @@ separate steps, with blobs in a directory or in memory between them.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from contextlib import aclosing, closing
 from typing import TYPE_CHECKING, Any
 
@@ -20,24 +19,11 @@ from graft.storage.blobs.payloads import BlobPayloads
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader
-    from graft.plan.python_types import ValuePath
 
 
 def payload_store(space: Blobs) -> BlobPayloads:
     """Return the store to pass to `graft.values.decode`."""
     return BlobPayloads(open_blobs(space))
-
-
-def encode_param(value: Any, space: Blobs, mapped: Iterable[ValuePath] = ()) -> msgspec.Raw:
-    """Encode a param that has no JSON form, and return a reference to it. Raises CodecError or StorageError.
-
-    Pass `space` to `Service.send_values` before the start. Even a small value is spilled, because a tag that
-    appears in a param itself is only data. `mapped` selects the arrays that the flow maps over.
-    """
-    from graft.programs.params import exact_param  # lazy: it imports the codecs
-
-    store = payload_store(space)
-    return msgspec.Raw(spill(msgspec.json.encode(exact_param(value, store, mapped)), store.write))
 
 
 def earlier_params(params: dict[str, Any], space: Blobs) -> dict[str, Any]:
@@ -55,7 +41,7 @@ def earlier_params(params: dict[str, Any], space: Blobs) -> dict[str, Any]:
 
 
 def load_params(params: dict[str, Any], space: Blobs) -> dict[str, Any]:
-    """Replace the references that `encode_param` has returned with their values in stored form."""
+    """Replace the references to spilled params with their values in stored form."""
     blobs = open_blobs(space)
     data = load(msgspec.json.encode(params), lambda sha256, _: b"".join(blobs.read(sha256)))
     return msgspec.json.decode(data, type=dict[str, Any])

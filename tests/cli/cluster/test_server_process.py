@@ -17,7 +17,8 @@ import pytest
 import trio
 from attrs import evolve
 
-from graft.config import Seconds, load
+from graft.config import load
+from graft.config.fields import Seconds
 from graft.errors import DiscoveryUnfit, GraftError, NoQuorum
 from graft.member.discovery.mdns import make as make_mdns
 from graft.member.discovery.records import DiscoveryContext

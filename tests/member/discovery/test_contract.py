@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 import trio
 
-from graft import interfaces
 from graft.errors import DiscoveryError
-from graft.member.discovery import GROUP, Peer, PeerChange
+from graft.member.discovery import GROUP, Peer
 from graft.member.discovery.discovery import RunningDiscovery, open_discovery
 from graft.member.discovery.kinds import KINDS
+from tests.support import waiting
 from tests.support.discovery import WORLDS, MdnsWorld, PluginWorld, World, has_multicast, settings
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS
 
@@ -63,19 +63,13 @@ def others(peers: frozenset[Any]) -> set[tuple[str, str]]:
 
 
 async def until(discovery: RunningDiscovery, *addresses: str) -> None:
-    with trio.fail_after(DEFAULT_TIMEOUT_SECONDS):
-        async for change in discovery.subscribe():
-            if {address for address, _ in others(change.peers)} == set(addresses):
-                return
-        raise AssertionError("the subscription ended")
+    await waiting.until(lambda: {address for address, _ in others(discovery.peers)} == set(addresses))
 
 
 @every_kind
 async def test_peers_are_added_and_removed(world: World) -> None:
     await world.add("a", "127.0.0.1:7401")
     async with world.open() as discovery:
-        seam: interfaces.Discovery = discovery  # a static protocol check
-        assert seam.peers == discovery.peers
         await until(discovery, "127.0.0.1:7401")
         await world.add("b", "127.0.0.1:7402")
         await until(discovery, "127.0.0.1:7401", "127.0.0.1:7402")
@@ -87,53 +81,6 @@ async def test_peers_are_added_and_removed(world: World) -> None:
         assert discovery.problem is None
 
 
-@quick_kinds
-async def test_subscribers_get_current_peers_and_then_changes(world: World) -> None:
-    seen: dict[str, list[PeerChange]] = {"early": [], "late": []}
-
-    async def follow(name: str, discovery: RunningDiscovery) -> None:
-        async for change in discovery.subscribe():
-            seen[name].append(change)
-
-    def rebuilt(name: str) -> set[Any]:
-        known: set[Any] = set()
-        for change in seen[name]:
-            assert not change.added & known
-            assert change.removed <= known
-            known = (known - change.removed) | change.added
-            assert known == change.peers
-        return known
-
-    async with trio.open_nursery() as nursery:
-        async with world.open() as discovery:
-            nursery.start_soon(follow, "early", discovery)  # noqa: ASYNC111 - must exit with the block
-            await world.add("a", "127.0.0.1:7401")
-            await until(discovery, "127.0.0.1:7401")
-            nursery.start_soon(follow, "late", discovery)  # noqa: ASYNC111
-            await world.add("b", "127.0.0.1:7402")
-            await until(discovery, "127.0.0.1:7401", "127.0.0.1:7402")
-            await trio.testing.wait_all_tasks_blocked()
-            assert rebuilt("early") == rebuilt("late") == set(discovery.peers)
-        with trio.fail_after(DEFAULT_TIMEOUT_SECONDS):  # both loops end with the block, or the nursery would hang
-            await trio.testing.wait_all_tasks_blocked()
-
-
-@quick_kinds
-async def test_changes_are_coalesced_for_a_slow_subscriber(world: World) -> None:
-    async with world.open() as discovery:
-        slow = discovery.subscribe()
-        await world.add("a", "127.0.0.1:7401")
-        await until(discovery, "127.0.0.1:7401")
-        await world.add("b", "127.0.0.1:7402")
-        await until(discovery, "127.0.0.1:7401", "127.0.0.1:7402")
-        await world.remove("a")
-        await until(discovery, "127.0.0.1:7402")
-        with trio.fail_after(DEFAULT_TIMEOUT_SECONDS):
-            change = await anext(slow)
-        assert change.peers == change.added == discovery.peers
-        assert change.removed == frozenset()
-
-
 @every_kind
 async def test_no_task_outlives_the_block(world: World) -> None:
     before = trio.lowlevel.current_statistics().tasks_living
@@ -141,7 +88,6 @@ async def test_no_task_outlives_the_block(world: World) -> None:
         async with world.open() as discovery:
             await discovery.first_look()
         assert trio.lowlevel.current_statistics().tasks_living == before
-    assert [change async for change in discovery.subscribe() if not change.peers] == []
 
 
 @every_kind

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from graft import raft
-from graft.config import DiscoverySettings
+from graft.config.settings import DiscoverySettings
 from graft.errors import StorageError, StoreCorrupt, UsageError
 from graft.member.server.identity import (
     DirectoryIdentity,

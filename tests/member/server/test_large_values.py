@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from contextlib import nullcontext
 
+import msgspec
 import numpy as np
 import pytest
 
 from graft.errors import NoRoom
 from graft.member.server.restore import restore
-from graft.use_cases.flows.values import download_payloads, encode_param, payload_store
+from graft.plan.spilled import spill
+from graft.programs.params import exact_param
+from graft.use_cases.flows.values import download_payloads, payload_store
 from graft.values import decode
 from graft_dsl import compile_file, compile_text
 from tests.member.server.harness import Field
@@ -119,7 +122,8 @@ async def test_payloads_travel_from_a_param_to_an_output_despite_member_loss(tmp
         field.client() as client,
     ):
         await until(lambda: all(member.has_joined for member in members.values()))
-        params = {"array": encode_param(array, tmp_path / "up")}
+        store = payload_store(tmp_path / "up")
+        params = {"array": msgspec.Raw(spill(msgspec.json.encode(exact_param(array, store, ())), store.write))}
         await client.send_values(tmp_path / "up")
         view = await client.wait(await client.start(plan, params, bundle=base))
         assert view.waiting, view.error

@@ -10,8 +10,8 @@ import trio
 from attrs import evolve
 
 from graft import Client
-from graft.config import SecretText
 from graft.config.encryption import EncryptionSettings
+from graft.config.fields import SecretText
 from graft.errors import GraftError, KeyUnavailable
 from graft.member.server.restore import restore
 from graft.security.keys.master import unwrap, wrap

@@ -9,8 +9,8 @@ from threading import Thread
 import pytest
 import trustme
 
-from graft.config import SecretText
 from graft.config.encryption import EncryptionSettings
+from graft.config.fields import SecretText
 from graft.config.oidc import OidcSettings
 from graft.config.sources import _fetch
 from graft.errors import Denied, KeyUnavailable, Unreachable

@@ -41,6 +41,8 @@ class DiskImage(SimulatedStore):
     Invariant: `terms[k]` belongs to entry `first + k`; `applied >= first - 1`; `torn <= corrupt`, all in the log.
     """
 
+    purge_step = 3  # small, so that crashes often interrupt a purge
+
     def __init__(self, *, quota_bytes: int = DEFAULT_QUOTA_BYTES) -> None:
         super().__init__(quota_bytes=quota_bytes)
         self.hard = HardState()

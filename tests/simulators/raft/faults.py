@@ -12,10 +12,10 @@ from typing import Any
 from attrs import asdict, evolve, field, frozen
 
 from graft.raft import Config
-from graft.raft.buggify import POINTS
 from graft.sim.faults import Fault
 from graft.sim.network import PARTITION_SHAPES, Rates
 from graft.sim.rng import SplitMix, stream
+from tests.simulators.raft.buggify import POINTS
 
 SECOND = 1_000_000
 

@@ -113,7 +113,7 @@ class SimulatedMember:
         self.process.call_later(SPACE_POLL_US, self._compact_early)
 
     def _buggify(self, point: str) -> bool:
-        """Decide whether a `graft.raft.buggify` point takes its rare path."""
+        """Decide whether a `tests.simulators.raft.buggify` point takes its rare path."""
         plan = self.context.plan
         if self.context.healing or point not in plan.points or not self._buggify_rng.chance(plan.buggify):
             return False

@@ -15,7 +15,6 @@ from graft.interfaces import WriteBatch
 from graft.raft import Config, Raft
 from graft.raft import effects as fx
 from graft.raft import events as ev
-from graft.raft.buggify import Hook
 from graft.raft.driver.actions import Action, BlockingCall, SendMessages
 from graft.raft.driver.lanes import Transaction, WriteLane
 from graft.raft.driver.replica import Replica
@@ -25,6 +24,7 @@ from graft.sim.faults import PowerOff
 from graft.sim.heap import Heap
 from graft.sim.rng import SplitMix
 from tests.simulators.clocks import MemberClock
+from tests.simulators.raft.buggify import Hook
 from tests.simulators.raft.checks.invariants import PROMISES, ShadowState, Violation
 from tests.simulators.raft.context import SimulationContext
 from tests.simulators.raft.disk import MemberDisk

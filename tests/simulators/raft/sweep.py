@@ -13,8 +13,8 @@ from functools import partial
 
 from attrs import Factory, define
 
-from graft.raft.buggify import POINTS
 from tests.simulators.raft.bugbank import BY_NAME, hunt
+from tests.simulators.raft.buggify import POINTS
 from tests.simulators.raft.chaos import FUSES, INJECTORS
 from tests.simulators.raft.faults import SimulationPlan, draw
 from tests.simulators.raft.phases import run
