@@ -100,8 +100,7 @@ class Hits(Stage):
         """Finish the leading hits among some queued steps, and return the first of those that is still queued."""
         host = self._host
         state = host.engine.state
-        receipts = first.assignment.receipts
-        assert receipts is not None, "its own receipt has proved a hit"
+        receipts: Receipts = first.assignment.receipts
         revision = state.runs[keys[0][0]].revision
         timeouts = (state.node_of(state.steps[key]).timeout_ms for key in keys)
         seconds = min([MAX_SECONDS, *(timeout_ms / 1000 for timeout_ms in timeouts if timeout_ms)])

@@ -25,8 +25,6 @@ from graft.worker.workspace import NO_WORKSPACE, Workspace
 
 if TYPE_CHECKING:
     from graft.expressions import ProgramCache
-    from graft.worker.attempt import RunningAttempt
-    from graft.worker.cache.receipts import Receipts
 
 MAX_DEPENDENCY_BYTES: Final = 512 << 10  # of a cached result, encoded
 MAX_SOURCE_CHARS: Final = 1000
@@ -138,8 +136,8 @@ class Assignment(msgspec.Struct, frozen=True, eq=False):
     is_preview: bool = False  # it only looks up its result for a dry run, and so must not write any file
     on_run_wait: Callable[[bool], None] | None = None  # passes `RunningAttempt.note_run_wait` on to the parent process
     # These are set only on the member, for a command that may have a receipt (`graft.dispatch.hits`).
-    receipts: Receipts | None = None
-    look_ahead: Callable[[RunningAttempt], Awaitable[None]] | None = None
+    receipts: Any = None  # `Receipts`, which the cores must not import
+    look_ahead: Callable[[Any], Awaitable[None]] | None = None  # takes the `RunningAttempt` of a hit
 
     def offered_function(self) -> Assignment:
         """Return a stand-in for the activation that `offer` allows, against which its outcome is validated."""

@@ -145,7 +145,8 @@ class _Candidate:
         return self.receipt.covered
 
     def writes(self, file: str) -> bool:
-        return any(FileReference(Path(path), "output", *rest).covers(file) for path, *rest in self.receipt.targets)
+        targets = self.receipt.targets
+        return any(FileReference(Path(path), "output", pattern, deep).covers(file) for path, pattern, deep in targets)
 
     def is_current(self, abandoned: AbandonFlag) -> bool:
         """Return whether the search would repeat its keys, and the entry needs no repair. It blocks."""
