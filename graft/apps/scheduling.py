@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any
+
+from attrs import frozen
 
 from graft.api.dynamic_schedules import ScheduleKeys, ScheduleName, build_dynamic, check_schedule_params, full_name
 from graft.errors import UsageError
@@ -17,71 +20,76 @@ from graft.sdk.calls import session_at
 from graft.sdk.django_tests import refuse_start_in_django_test
 from graft.sdk.in_steps import confine
 from graft.sdk.waiters import Waiter
-from graft.use_cases.connections.location import LocationArguments
+from graft.use_cases.connections.location import Location, LocationArguments
 from graft.usercode.task_params import task_params
 from graft_dsl.python.app_tasks import TaskFlow, as_flow
 from graft_dsl.python.references import Reference
 
 if TYPE_CHECKING:
-    from graft.api.deployments import ScheduleView
-    from graft.apps.app import App
+    from graft.api.deployments import Deploy, ScheduleView
     from graft.sdk.recorded_starts import RecordedSchedules
     from graft.sdk.session import CallerSession
+    from graft_dsl.python.steps import FlowFunction
 
 
-async def schedule(app: App, waiter: Waiter, flow: object, name: ScheduleName, keys: ScheduleKeys) -> None:
-    store = await _store(app, waiter)
-    flow_name = _name_of(app, flow)
-    if flow_name not in app.flows:
-        raise UsageError(f"the app {app.name} has no flow or task `{flow_name:.80}`")
-    rule, base = await waiter.compute(partial(_prepare, app, flow_name, name, keys))
-    await store.put_schedule(rule, base)
+@frozen
+class Scheduling:
+    """The dynamic schedules of an app, for one call. `deploy_of` compiles a flow, given its name."""
 
+    app: str
+    flows: Mapping[str, FlowFunction]
+    deploy_of: Callable[[str], Deploy]
+    location: Location
+    declared_location: LocationArguments
+    waiter: Waiter
 
-def _prepare(app: App, flow_name: str, name: ScheduleName, keys: ScheduleKeys) -> tuple[DeclaredSchedule, str]:
-    """Return a valid schedule and the app's base. This may trace the flow and call its validators, so it blocks."""
-    deploy = app._deploys.get(flow_name) or app._compile(flow_name)
-    rule = build_dynamic(deploy.plan.name, name, keys)
-    if any(declared.name == rule.name for declared in deploy.schedules):
-        raise UsageError(f"the schedule {rule.name} is declared by its flow", hint="choose another name")
-    check_schedule_params(rule, deploy.plan, now_ms())
-    flow = app.flows[flow_name]
-    annotations = task_params(flow.task.function if isinstance(flow, TaskFlow) else flow.function).annotations
-    given = keys.get("params") or {}
-    for param in deploy.plan.root.params:
-        if param.name in given and not isinstance(given[param.name], Reference):
-            check_as_json(param, annotations.get(param.name, Any), given[param.name])
-    return rule, str(deploy.base)
+    async def put(self, flow: object, name: ScheduleName, keys: ScheduleKeys) -> None:
+        store = await self._store()
+        flow_name = self._name_of(flow)
+        if flow_name not in self.flows:
+            raise UsageError(f"the app {self.app} has no flow or task `{flow_name:.80}`")
+        await store.put_schedule(*await self.waiter.compute(partial(self._prepare, flow_name, name, keys)))
 
+    def _prepare(self, flow_name: str, name: ScheduleName, keys: ScheduleKeys) -> tuple[DeclaredSchedule, str]:
+        """Return a valid schedule and the app's base. This may trace the flow and call its validators, so it blocks."""
+        deploy = self.deploy_of(flow_name)
+        rule = build_dynamic(deploy.plan.name, name, keys)
+        if any(declared.name == rule.name for declared in deploy.schedules):
+            raise UsageError(f"the schedule {rule.name} is declared by its flow", hint="choose another name")
+        check_schedule_params(rule, deploy.plan, now_ms())
+        flow = self.flows[flow_name]
+        annotations = task_params(flow.task.function if isinstance(flow, TaskFlow) else flow.function).annotations
+        given = keys.get("params") or {}
+        for param in deploy.plan.root.params:
+            if param.name in given and not isinstance(given[param.name], Reference):
+                check_as_json(param, annotations.get(param.name, Any), given[param.name])
+        return rule, str(deploy.base)
 
-async def unschedule(app: App, waiter: Waiter, flow: object, name: ScheduleName) -> bool:
-    store = await _store(app, waiter)
-    return await store.unschedule(full_name(_name_of(app, flow), name))
+    async def remove(self, flow: object, name: ScheduleName) -> bool:
+        store = await self._store()
+        return await store.unschedule(full_name(self._name_of(flow), name))
 
+    async def views(self, flow: object) -> list[ScheduleView]:
+        store = await self._store()
+        views = await store.schedules("" if flow is None else self._name_of(flow))
+        return [view for view in views if view.is_dynamic and view.app == self.app]
 
-async def list_schedules(app: App, waiter: Waiter, flow: object) -> list[ScheduleView]:
-    store = await _store(app, waiter)
-    views = await store.schedules("" if flow is None else _name_of(app, flow))
-    return [view for view in views if view.is_dynamic and view.app == app.name]
+    def _name_of(self, flow: object) -> str:
+        """Return the name of a flow or a task. A string stands for itself, since a release may have dropped it."""
+        if isinstance(flow, str):
+            return flow
+        for name, own in self.flows.items():
+            if own is as_flow(flow):
+                return name
+        hint = "declare it with `@app.flow` or `@app.task`"
+        raise UsageError(f"{flow!r:.80} is not a flow or a background task of the app {self.app}", hint=hint)
 
-
-def _name_of(app: App, flow: object) -> str:
-    """Return the name of one of an app's flows or tasks. A string stands for itself, since a release may drop one."""
-    if isinstance(flow, str):
-        return flow
-    function = as_flow(flow)
-    for name, own in app.flows.items():
-        if own is function:
-            return name
-    hint = "declare it with `@app.flow` or `@app.task`"
-    raise UsageError(f"{flow!r:.80} is not a flow or a background task of the app {app.name}", hint=hint)
-
-
-async def _store(app: App, waiter: Waiter) -> CallerSession | RecordedSchedules:
-    check_caller()
-    if (recorder := recorder_at(app.location)) is not None:
-        return recorder.schedules
-    if not apps_at(app.location):
-        refuse_start_in_django_test(is_app=True)
-    location = await confine(waiter, app.location, LocationArguments(None, None, None), app._location_arguments)
-    return session_at(location, waiter, is_app=True)
+    async def _store(self) -> CallerSession | RecordedSchedules:
+        check_caller()
+        if (recorder := recorder_at(self.location)) is not None:
+            return recorder.schedules
+        if not apps_at(self.location):
+            refuse_start_in_django_test(is_app=True)
+        given = LocationArguments(None, None, None)
+        location = await confine(self.waiter, self.location, given, self.declared_location)
+        return session_at(location, self.waiter, is_app=True)

@@ -3,7 +3,7 @@
 import json
 from contextlib import closing
 from dataclasses import dataclass
-from datetime import date
+from datetime import date, timedelta
 from decimal import Decimal
 from uuid import UUID
 
@@ -70,6 +70,28 @@ def test_create_replace_list_and_remove_in_a_test(record):
             app.advance("10s")
             assert app.runs() == []
         assert [app.unschedule("report", "acme") for _ in range(2)] == [True, False]
+
+
+def test_an_async_flow_and_a_dag_take_typed_params_and_a_task_may_schedule():
+    app = graft.App("site")
+
+    @app.flow
+    async def printed(format: Format, customer: UUID) -> None: ...
+
+    @app.flow
+    def planned(day: date, format: Format):
+        return graft.shell("true")
+
+    @app.task
+    def sign_up(customer: UUID) -> None:
+        app.schedule(printed, customer, every="1d", params={"format": Format(2), "customer": customer})
+
+    with app.testing():
+        sign_up.enqueue(CUSTOMER).result()
+        app.schedule(planned, 1, every=timedelta(days=1), params={"day": date(2024, 1, 1), "format": {"pages": 1}})
+        assert [view.params["format"] for view in app.schedules()] == [{"pages": 1}, {"pages": 2}]
+        with pytest.raises(UsageError, match="pages"):
+            app.schedule(printed, 2, every="1d", params={"format": {"pages": "many"}, "customer": CUSTOMER})
 
 
 async def test_the_async_forms():

@@ -96,7 +96,7 @@ async def test_a_program_creates_searches_and_backfills_schedules(api):
     await api.service.deploy(Deploy(api.compile(DAILY).plan, "/"))
     body = {"cron": "0 6 * * *", "computed_params": {"day": "schedule.date"}}
     for name in ("7", "acme", "acme", "bolt"):
-        assert (await api.put(f"/flows/f/schedules/{name}", json=body)).status_code == 204
+        assert (await api.put(f"/schedules/f:{name}", json=body)).status_code == 204
     page = await api.read("/schedules", flow="f", limit=2)
     assert [(item["name"], item["is_dynamic"]) for item in page["items"]] == [("f:7", True), ("f:acme", True)]
     assert [item["name"] for item in (await api.read("/schedules", cursor=page["next_cursor"]))["items"]] == ["f:bolt"]
@@ -105,8 +105,8 @@ async def test_a_program_creates_searches_and_backfills_schedules(api):
     assert (await api.service.get(run_id)).params == {"day": "2024-03-01"}
 
     for bad in ({"computed_params": {"day": "1 +"}}, {"computed_params": {}}, {"tz": "Mars"}, {"every": "1h"}):
-        assert (await api.put("/flows/f/schedules/7", json=body | bad)).status_code in (400, 422)
-    assert (await api.put("/flows/other/schedules/7", json=body)).status_code == 404
-    assert (await api.put("/flows/f/schedules/7", json=body, headers=as_user("bob", "viewer"))).status_code == 403
+        assert (await api.put("/schedules/f:7", json=body | bad)).status_code in (400, 422)
+    assert (await api.put("/schedules/other:7", json=body)).status_code == 404
+    assert (await api.put("/schedules/f:7", json=body, headers=as_user("bob", "viewer"))).status_code == 403
     await api.service.remove_deployment("f")
     assert (await api.read("/schedules"))["items"] == []

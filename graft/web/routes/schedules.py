@@ -141,8 +141,8 @@ async def get_schedule(reader: RunReader, name: str) -> ScheduleView:
         raise not_found(error.message, hint=error.hint) from None
 
 
-async def put_schedule(service: Service, name: str, schedule: str, body: ScheduleRequest) -> None:
-    """Create or replace a schedule that always starts the current version of a deployed flow."""
+async def put_schedule(service: Service, name: str, body: ScheduleRequest) -> None:
+    """Create or replace the schedule `FLOW:NAME`, which always starts the current version of a deployed flow."""
     from graft_dsl.python.references import Misuse
     from graft_dsl.python.scope_variables import expression
 
@@ -152,7 +152,8 @@ async def put_schedule(service: Service, name: str, schedule: str, body: Schedul
             keys["params"] = {**keys["params"], param: expression(text)}
         except Misuse as error:
             raise UsageError(f"`computed_params`: `{param}`: {error}") from None
-    await service.put_schedule(build_dynamic(name, schedule, keys))
+    flow, _, local_name = name.partition(":")
+    await service.put_schedule(build_dynamic(flow, local_name, keys))
 
 
 async def delete_schedule(service: Service, name: str) -> None:
@@ -282,7 +283,7 @@ async def _times(reader: RunReader, name: str, start: str, end: str | None) -> l
 ROUTES = (
     Route("GET", "/schedules", list_schedules, READ),
     Route("GET", "/schedules/{name}", get_schedule, READ),
-    Route("PUT", "/flows/{name}/schedules/{schedule}", put_schedule, "Workflows/PutSchedule"),
+    Route("PUT", "/schedules/{name}", put_schedule, "Workflows/PutSchedule"),
     Route("DELETE", "/schedules/{name}", delete_schedule, "Workflows/RemoveSchedules"),
     Route("POST", "/schedules/{name}/pause", pause_schedule, "Workflows/PauseSchedule"),
     Route("POST", "/schedules/{name}/unpause", unpause_schedule, "Workflows/PauseSchedule"),

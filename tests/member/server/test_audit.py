@@ -82,6 +82,7 @@ async def test_http_requests_logins_and_configured_quotas(tmp_path):
         await until(lambda: serving.member.host.engine.state.quotas)
         scheduled = compile_text(FLOW + SCHEDULE, filename="f.toml", base=tmp_path)
         await client.deploy_flow(scheduled, bundle=False)
+        await client.schedule("f", 7, cron="0 0 29 2 *", params={"x": "MARKER"})
         secret = (await client.create_token("ci", ["author"])).secret
         (url,) = (line.split()[-1] for line in field.lines if "serves the web UI" in line)
         async with httpx2.AsyncClient(base_url=f"{url}/api/v1", timeout=60, trust_env=False) as api:
@@ -95,9 +96,12 @@ async def test_http_requests_logins_and_configured_quotas(tmp_path):
             with pytest.raises(RunConflict, match="quota"):
                 await client.start(plan_in(tmp_path), {}, base=tmp_path, run_id="over")
             await api.post("/bulk/cancel", json={"run_ids": [run_id, "missing"]})
+            await api.put("/schedules/f:acme", json={"cron": "0 0 29 2 *", "params": {"x": "MARKER"}})
             await api.post("/bulk/dismiss", json={"run_ids": ["missing"]})
         expected = {
             "operator DeployFlow version=1 f: succeeded",
+            "operator PutSchedule f:7: succeeded",
+            "token:ci PUT /schedules/{name} f:acme: succeeded",
             "operator CreateToken roles=author ci: succeeded",
             "operator Start error=RunConflict over: failed",
             "DELETE /api/v1/flows/{name} without credentials: denied",
