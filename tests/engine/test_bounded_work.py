@@ -297,6 +297,7 @@ def change_registries(cluster):
     plan = cluster.register("other", flow(task("work")))
     cluster.accept(c.SetSchedules(plan, "", (SCHEDULE,)))
     cluster.accept(c.FireSchedule("other", DUE, plan, "scheduled"))
+    cluster.accept(c.PutSchedule("other", b'{"name":"other:7","cron":"@daily"}'))
     cluster.accept(c.PauseSchedule("other", paused=True))
     cluster.accept(c.RemoveSchedules(("other",)))
     cluster.accept(c.DeployFlow(plan, triggers=(encode_trigger(DeclaredTrigger("new", "file", "/in/*")),)))
