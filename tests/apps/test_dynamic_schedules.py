@@ -90,7 +90,7 @@ def test_an_async_flow_and_a_dag_take_typed_params_and_a_task_may_schedule():
         sign_up.enqueue(CUSTOMER).result()
         app.schedule(planned, 1, every=timedelta(days=1), params={"day": date(2024, 1, 1), "format": {"pages": 1}})
         assert [view.params["format"] for view in app.schedules()] == [{"pages": 1}, {"pages": 2}]
-        with pytest.raises(UsageError, match="pages"):
+        with pytest.raises(UsageError, match="expected int"):
             app.schedule(printed, 2, every="1d", params={"format": {"pages": "many"}, "customer": CUSTOMER})
 
 
