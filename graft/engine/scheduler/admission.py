@@ -9,7 +9,7 @@ A delayed run is `queued` too. It competes for its key only when it is due, and 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from datetime import UTC, datetime
 from functools import partial
 
@@ -24,7 +24,7 @@ from graft.engine.scheduler import coalescing, concurrency, fairness, key_rates,
 from graft.engine.scheduler.concurrency import PROCEED, WAIT
 from graft.engine.scheduler.concurrency_keys import Owner, flow_key, run_owner
 from graft.engine.scheduler.key_limits import limit_of
-from graft.engine.state import State
+from graft.engine.state import Section, State
 from graft.plan import Concurrency
 from graft.plan.apps import is_same_app
 from graft.statuses import DELAY_FORMAT, DELAYED, FINAL, KEY_WAIT
@@ -209,7 +209,7 @@ def _precedes_restart(s: State, step: Step) -> bool:
     return scope.history is not None and scope.is_call(step.ordinal) and step.ordinal < scope.history.first
 
 
-def sections(s: State) -> Iterator[tuple[int, Callable[[], None]]]:
+def sections(s: State) -> Iterator[Section]:
     """Yield a section for each run that a call has superseded, and each run or step that can now acquire its key."""
     yield from key_rates.expiries(s)
     admitted = 0

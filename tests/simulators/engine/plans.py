@@ -24,7 +24,7 @@ from graft.plan.actions import (
 )
 from graft.plan.hooks import ANOMALY_EVENT, EVENTS
 from graft.plan.joins import JOINS
-from graft.plan.pools import NO_LIMIT
+from graft.plan.pools import NO_LIMIT, WhenFull
 from graft.sim.rng import SplitMix
 
 RATES: Final = (0, 0, 0, 100, 300, 600)  # per mille
@@ -363,5 +363,5 @@ class _PlanGenerator:
             return None
         key = self.rng.choice((None, ("const", "k"), COMPUTED))
         limit, rate = self.rng.choice(KEY_LIMITS)
-        when_full = self.rng.choice(("queue", "queue", "reject", "cancel_running"))
+        when_full: WhenFull = self.rng.choice(("queue", "queue", "reject", "cancel_running"))
         return Concurrency(key, limit, when_full, self.rng.choice((None, None, 0, 1)), rate)
