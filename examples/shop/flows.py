@@ -10,7 +10,7 @@ from psycopg import AsyncConnection, Connection
 from pydantic import BaseModel, PositiveInt
 
 import graft
-from graft import Context, Retry, signal, task
+from graft import Context, Retry, expression, signal, task
 from graft.database import ahas_committed, atransact
 
 app = graft.App(
@@ -121,7 +121,7 @@ async def check_stock() -> list[str]:
     return items
 
 
-@app.task(retry=DATABASE_RETRY)
+@app.task(concurrency={"key": expression("params.supplier"), "rate": "1/m"}, retry=DATABASE_RETRY)
 async def report_stock(supplier: str, item: str) -> int:
     """Tell a supplier how many of its items are left. Each supplier chooses its own schedule."""
     async with await connect() as db:

@@ -104,6 +104,14 @@ def test_low_stock_is_reported(client):
     assert check_stock.enqueue().result() == ["kettle"]
 
 
+def test_one_supplier_does_not_throttle_another(client):
+    runs = [report_stock.enqueue(supplier, "mug") for supplier in ("acme", "acme", "bolt")]
+    app.settle()
+    assert [run.status() == "succeeded" for run in runs] == [True, False, True]
+    app.advance("1m")
+    assert runs[1].result() == 100
+
+
 def test_a_supplier_chooses_its_schedule(client):
     weekly = {"item": "mug", "cron": "0 6 * * 1", "tz": "Asia/Tokyo"}
     assert client.put("/suppliers/acme/report", json=weekly).status_code == 204

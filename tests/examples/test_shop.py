@@ -72,7 +72,7 @@ def wait_for(client, order, status):
 @pytest.mark.slow
 def test_its_own_tests_pass(shop):
     shop.variables["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
-    assert "7 passed" in shop.run("pytest", "--basetemp=.pytest")
+    assert "8 passed" in shop.run("pytest", "--basetemp=.pytest")
 
 
 @pytest.mark.release
