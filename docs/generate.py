@@ -63,13 +63,13 @@ from graft.transport.methods import METHODS, STANDARD_METHODS, allowed_roles
 from graft.use_cases.analysis.causes import CAUSE_CODES as CAUSES
 from graft.use_cases.analysis.time_spent import ACTIVITIES
 from graft.web.routing import PUBLIC, all_routes
-from graft.worker import WorkerSettings
 from graft.worker.failures import DETAIL_CHARS
 from graft.worker.files.access import MAX_DOWNLOAD_BYTES
 from graft.worker.heartbeat import MAX_VALUE_BYTES
 from graft.worker.hosts.environment import ALLOWED as INHERITED_VARIABLES
 from graft.worker.kinds.commands import TAIL_LINES
 from graft.worker.logs import store
+from graft.worker.settings import WorkerSettings
 from graft_dsl import CODES
 from graft_dsl.grammar import keys
 from graft_dsl.grammar.modifiers import LAYERS

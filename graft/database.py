@@ -50,9 +50,9 @@ from graft.sdk.database_drivers import (
     resolve,
 )
 from graft.sdk.outbox.table import create_table
-from graft.usercode import Context
 from graft.usercode.by_value.files import without_digests
 from graft.usercode.calling_step import running_step, thread_owner
+from graft.usercode.context import Context
 from graft.utilities.coroutines import run_sync
 from graft.values import CodecError, Decoder, Encoder
 from graft.values.encoding import exact_value

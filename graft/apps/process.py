@@ -31,8 +31,10 @@ from graft.plan.apps import REPLAY
 from graft.plan.task_runs import APP_MODULE
 from graft.plan.validators import is_validator
 from graft.statuses import LOST_MEMBER
-from graft.usercode import ArgumentProblem, Context, PythonFunction, TargetProblem
+from graft.usercode.context import Context
 from graft.usercode.forwarders import forwarding_check
+from graft.usercode.functions import ArgumentProblem, PythonFunction
+from graft.usercode.importer import TargetProblem
 from graft.values import CodecError
 from graft.values.classes import prefer_imported_modules
 from graft.worker.assignment import Outcome

@@ -35,8 +35,9 @@ from graft.service.replay_checks import judge_trials
 from graft.storage.blobs import BlobDirectory
 from graft.use_cases.bulk.live_checks import check_runs, unfinished_app_runs
 from graft.use_cases.flows.values import download_blob
-from graft.usercode import ArgumentProblem, PythonFunction, TargetProblem
 from graft.usercode.forwarders import forwarding_check
+from graft.usercode.functions import ArgumentProblem, PythonFunction
+from graft.usercode.importer import TargetProblem
 from graft.usercode.task_params import task_params
 from graft.worker.assignment import Assignment, Outcome
 from graft.worker.page_requests import follow_pages

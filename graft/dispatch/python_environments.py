@@ -42,10 +42,10 @@ from graft.usercode.environments.declarations import (
 )
 from graft.usercode.environments.flow_base import base_directory, base_file
 from graft.utilities.caches import BoundedDict
-from graft.worker import Assignment, HostedWorker, Outcome, Settle
+from graft.worker.assignment import Assignment, Outcome, Settle
 from graft.worker.hosts.caller import CallerEnvironment
 from graft.worker.hosts.groups import HostKey
-from graft.worker.hosts.pool import sharing_of
+from graft.worker.hosts.pool import HostedWorker, sharing_of
 from graft.worker.settings import HostSettings
 
 if TYPE_CHECKING:

@@ -20,7 +20,7 @@ from graft.dispatch.step_sync import StepSync
 from graft.engine.driver.host import AttemptRunner
 from graft.ids import StepKey
 from graft.plan import ErrorRecord
-from graft.worker import Assignment, Outcome, Settle
+from graft.worker.assignment import Assignment, Outcome, Settle
 from graft.worker.heartbeat import ProgressNote
 from graft.worker.hosts.caller import CallerEnvironment
 

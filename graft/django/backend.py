@@ -42,8 +42,8 @@ from graft.sdk.simulations import is_simulated
 from graft.sdk.waiters import BLOCKING, complete
 from graft.statuses import FINAL
 from graft.use_cases.connections.location import Location
-from graft.usercode import Context
 from graft.usercode.calling_step import running_step
+from graft.usercode.context import Context
 from graft.usercode.forwarders import forwarder
 from graft.usercode.start_warnings import call_site, called_from, warn_of_unfit_arguments
 

@@ -13,8 +13,8 @@ from django.utils.module_loading import import_string
 
 from graft.api.django_calls import DjangoCall
 from graft.django.frameworks import FRAMEWORKS, framework_of
-from graft.usercode import ArgumentProblem
 from graft.usercode.function_calls import CallDescription
+from graft.usercode.functions import ArgumentProblem
 
 _KEEP_PATH: Final = "if it has moved or been renamed, keep it importable under that path"
 _KEEP_PARAMETERS: Final = "keep old parameters while runs have them, and give new ones a default"

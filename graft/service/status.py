@@ -10,7 +10,7 @@ import trio
 from graft.api.membership import ClusterStatus
 from graft.engine.driver.host import Host
 from graft.interfaces import Clock
-from graft.raft.driver import RaftDriver
+from graft.raft.driver.driver import RaftDriver
 from graft.service.maintenance.early_removal import period_warnings
 from graft.service.maintenance.store_space import SpaceMonitor
 from graft.service.metrics import collect_metrics

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from graft.async_flows.templates import AppCode
     from graft.ids import KeyParts
     from graft.plan import Node
-    from graft.usercode import PythonFunction
+    from graft.usercode.functions import PythonFunction
     from graft.worker.python.current_step import PythonStep
 
 Resolver = Callable[[str], "PythonFunction"]

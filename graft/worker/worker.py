@@ -22,7 +22,8 @@ from graft.ids import StepKey
 from graft.plan import Node
 from graft.plan.actions import Action, ExecAction, PythonAction, RunAction
 from graft.plan.validators import is_validator
-from graft.usercode import Skip, TargetProblem
+from graft.usercode.importer import TargetProblem
+from graft.usercode.skip import Skip
 from graft.usercode.source_tracking import is_edited
 from graft.utilities.exception_groups import raise_unwrapped, unwrap_group
 from graft.worker.assignment import Assignment, Outcome, Settle

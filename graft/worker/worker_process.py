@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from graft.ids import KeyParts
     from graft.plan import Node
     from graft.plan.actions import PythonAction
-    from graft.usercode import PythonFunction
+    from graft.usercode.functions import PythonFunction
     from graft.worker.assignment import Outcome
     from graft.worker.attempt import RunningAttempt
     from graft.worker.python.current_step import PythonStep

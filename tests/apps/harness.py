@@ -9,7 +9,7 @@ from pathlib import Path
 from textwrap import dedent
 
 import graft
-from graft.storage import LOCK, read_lock_owner
+from graft.storage.lock import LOCK, read_lock_owner
 from graft.use_cases.connections.data_directory import has_owner
 from tests.support.forking import forked
 from tests.support.terminals import Program, environment, graft_process

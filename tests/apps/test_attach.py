@@ -21,7 +21,7 @@ from graft.plan.apps import NO_WORKER
 from graft.plan.codec import ADDED_FIELDS
 from graft.transport.channel import open_channel
 from graft.transport.proto import graft_pb2 as pb
-from graft.worker import Outcome
+from graft.worker.assignment import Outcome
 from graft.worker.hosts import app_wire, wire
 from tests.apps.attached import (
     finished,

@@ -5,7 +5,7 @@ import signal
 
 import pytest
 
-from graft.storage import LOCK, read_lock_owner
+from graft.storage.lock import LOCK, read_lock_owner
 from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.release

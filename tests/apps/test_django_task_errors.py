@@ -8,7 +8,7 @@ import trio
 
 import graft
 from graft import Retry
-from graft.usercode import Context
+from graft.usercode.context import Context
 from tests.apps.attached import finished
 from tests.apps.interfaces import open_cluster
 from tests.support.waiting import until

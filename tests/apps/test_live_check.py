@@ -14,8 +14,8 @@ from graft.apps.replay_check import check_app_runs
 from graft.cli.read_session import stored_runs
 from graft.client import Client
 from graft.errors import UnknownFlow, UnknownRun
-from graft.storage import open_reader
 from graft.storage.owner_socket import short_path
+from graft.storage.reader import open_reader
 from graft.use_cases.connections.stored_runs import StoredRuns
 from tests.apps.harness import release_directory
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until_sync

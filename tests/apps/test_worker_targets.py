@@ -18,7 +18,7 @@ from graft.errors import UsageError
 from graft.plan.actions import PythonAction
 from graft.plan.records import Cache
 from graft.use_cases.flows.flow_objects import compile_in_process
-from graft.usercode import TargetProblem
+from graft.usercode.importer import TargetProblem
 from graft.values import Encoder
 from graft.worker.assignment import CacheHit
 from tests.apps.worker_bench import open_app_bench

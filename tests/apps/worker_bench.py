@@ -16,7 +16,7 @@ from graft.apps.process import WorkerSpec
 from graft.apps.targets import Targets
 from graft.apps.worker import open_app_worker
 from graft.plan.actions import PythonAction
-from graft.worker import WorkerSettings
+from graft.worker.settings import WorkerSettings
 from tests.support.attempts import Bench, const
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS
 

@@ -17,7 +17,7 @@ from graft.engine.commands import ChooseKeys, ForceFailover
 from graft.errors import RunConflict
 from graft.member.server import restore as restoring
 from graft.raft.driver.bootstrap import version_at
-from graft.storage import open_reader
+from graft.storage.reader import open_reader
 from graft.use_cases.flows.loading import compile_flow
 from tests.cli import conftest as cli
 from tests.support.servers import open_services

@@ -122,7 +122,7 @@ def test_run_is_submitted_to_the_directory_owner(tmp_path: Path) -> None:
 HOLD = """
 import sys, time
 from pathlib import Path
-from graft.storage import open_store
+from graft.storage.store import open_store
 store = open_store(Path(".graft"), command="a tool of yours")
 print("held", file=sys.stderr, flush=True)
 time.sleep(300)

@@ -20,7 +20,8 @@ from pathlib import Path
 import lmdb
 
 from graft.interfaces import Change, LogEntry, WriteBatch
-from graft.storage import DiskStore, open_store, verify
+from graft.storage.check import verify
+from graft.storage.store import DiskStore, open_store
 from tests.bench.floor import sync_times
 
 ROUNDS = 200

@@ -17,7 +17,10 @@ import trio
 from msgspec.structs import replace
 
 from graft.plan.actions import PythonAction, RunAction
-from graft.worker import Assignment, HostSettings, Outcome, WorkerSettings, open_hosted_worker, open_worker
+from graft.worker.assignment import Assignment, Outcome
+from graft.worker.hosts.pool import open_hosted_worker
+from graft.worker.settings import HostSettings, WorkerSettings
+from graft.worker.worker import open_worker
 from tests.support.attempts import Bench, const
 
 STEPS = "async def nothing(x, y):\n    return None\n\ndef plain(x, y):\n    return None\n"

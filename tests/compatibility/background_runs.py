@@ -22,7 +22,7 @@ from contextlib import closing
 from pathlib import Path
 
 from graft.engine.driver.state.view import StateView
-from graft.storage import open_reader
+from graft.storage.reader import open_reader
 from tests.apps.harness import owner_of
 from tests.compatibility.app_runs import AppProject
 from tests.compatibility.make_fixture import pack

@@ -24,7 +24,7 @@ import trio
 
 from graft.engine.commands import AttemptSettled, SucceedAttempts
 from graft.service.queries.history import iter_commands
-from graft.storage import open_reader
+from graft.storage.reader import open_reader
 from tests.compatibility.make_fixture import pack
 from tests.compatibility.releases import (
     RELEASES,

@@ -14,15 +14,18 @@ import pytest
 
 from graft.errors import StoreCorrupt
 from graft.interfaces import TABLES, LogBounds
-from graft.storage import compact, open_reader, open_store, verify
+from graft.storage.check import verify
+from graft.storage.compaction import compact
 from graft.storage.lock import DirectoryLock
+from graft.storage.reader import open_reader
+from graft.storage.store import open_store
 from tests.compatibility.releases import V0_1_0_FORMAT_1, unpack_fixture
 from tests.support.terminals import Program, graft_process
 
 # Opens a directory and dies at the Nth write; a `pwrite` is torn in half.
 KILLED = """
 import os, sys
-from graft.storage import open_reader
+from graft.storage.reader import open_reader
 remaining = int(sys.argv[2])
 def intercept(name, original):
     def call(*args):
@@ -40,7 +43,7 @@ open_reader(sys.argv[1])
 """
 DISK_FULL = """
 import resource, sys
-from graft.storage import open_reader
+from graft.storage.reader import open_reader
 resource.setrlimit(resource.RLIMIT_FSIZE, (4096, 4096))
 open_reader(sys.argv[1])
 """

@@ -7,7 +7,7 @@ import pytest
 from graft.engine.commands import CLUSTER_VERSION, RULES
 from graft.member.embedded.engine import open_embedded
 from graft.raft.driver.bootstrap import version_at
-from graft.storage import open_reader
+from graft.storage.reader import open_reader
 from tests.compatibility.releases import CLUSTER_VERSIONS, unpack_fixture
 
 

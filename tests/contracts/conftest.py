@@ -9,7 +9,8 @@ import pytest
 
 from graft.interfaces import Store
 from graft.sim.store import SimulatedStore
-from graft.storage import DiskStore, MemoryStore, open_store
+from graft.storage.memory import MemoryStore
+from graft.storage.store import DiskStore, open_store
 
 
 class Stand:

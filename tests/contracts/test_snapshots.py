@@ -13,8 +13,9 @@ import pytest
 from graft import raft
 from graft.errors import StoreCorrupt, StoreFull
 from graft.interfaces import Dump, Snapshots
-from graft.storage import MemorySnapshots, SnapshotDirectory
+from graft.storage.memory_snapshots import MemorySnapshots
 from graft.storage.snapshot_format import BLOCK_BYTES, decode, encode
+from graft.storage.snapshots import SnapshotDirectory
 
 ROWS = [("runs", b"%05d" % n, b"v" * (n % 700)) for n in range(2000)] + [("meta", b"engine", b"x" * 3 * BLOCK_BYTES)]
 

@@ -8,7 +8,7 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from graft.dispatch.stages import Pipeline, Stage, Wait
-from graft.worker import Outcome
+from graft.worker.assignment import Outcome
 from tests.support.waiting import pause
 
 pytestmark = pytest.mark.pure

@@ -14,7 +14,7 @@ from graft.plan import plan_hash
 from graft.plan.flow_paths import without_flow_paths
 from graft.plan.joins import DEFAULT_JOIN, JOINS
 from graft.plan.state import REDUCERS
-from graft.usercode import signature
+from graft.usercode.signatures import signature
 from graft_dsl import compile_file
 from graft_dsl.grammar.keys import MODIFIERS, TOP_LEVEL_KEYS
 from graft_dsl.kinds import KINDS

@@ -9,7 +9,7 @@ import pytest
 from graft.errors import InvalidFlow
 from graft.plan import plan_hash
 from graft.plan.flow_paths import without_flow_paths
-from graft.usercode import signature
+from graft.usercode.signatures import signature
 from graft_dsl import Compiled, Diagnostic, compile_file
 from tests.support.python_flows import build_named, compile_python, exported, forget
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from graft.usercode import signature
+from graft.usercode.signatures import signature
 from graft_dsl import TEMPLATES, compile_file, format_text
 from tests.support.python_flows import compile_python
 

@@ -25,10 +25,10 @@ from graft.engine.records import MOCK_EXECUTOR, NONE
 from graft.plan import Catch, DeclaredPool, ErrorRecord, Node, Retry
 from graft.plan.actions import PythonAction
 from graft.platform.system import SystemClock, SystemEntropy
-from graft.raft.driver import Founding
+from graft.raft.driver.bootstrap import Founding
 from graft.raft.driver.overlay import Overlay
-from graft.storage import MemoryStore
-from graft.worker import Outcome
+from graft.storage.memory import MemoryStore
+from graft.worker.assignment import Outcome
 from tests.simulators.engine import invariants
 from tests.simulators.engine.harness import load, load_and_apply
 from tests.support.engines import EngineHarness, GroupAction, flow, group

@@ -14,9 +14,9 @@ from graft.dispatch.workspaces import unpack
 from graft.errors import StorageError
 from graft.platform import processes
 from graft.service.maintenance.directory_archive import extract_archive, write_archive
-from graft.storage import open_store
 from graft.storage.blobs import BlobDirectory
 from graft.storage.lock import DirectoryLock
+from graft.storage.store import open_store
 from graft.use_cases.connections.stored_runs import StoredRuns
 from graft_dsl import compile_file
 from tests.service.test_bundles import opened

@@ -28,11 +28,11 @@ from graft.ids import LOCAL_MEMBER
 from graft.member.embedded.engine import RAFT_CONFIG, SLOTS, _raise_version
 from graft.plan.apps import app_base
 from graft.platform.system import SystemClock, SystemEntropy
-from graft.raft.driver import Founding
+from graft.raft.driver.bootstrap import Founding
 from graft.security.encryption import SecretCipher
 from graft.service.local import LocalService
 from graft.service.runs import Runs
-from graft.storage import MemoryStore
+from graft.storage.memory import MemoryStore
 from graft.transport.calls import anonymous_caller
 from graft.transport.proto import graft_pb2 as pb
 from graft.worker.hosts import app_wire, wire

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from graft.storage import LOCK, read_lock_owner
+from graft.storage.lock import LOCK, read_lock_owner
 from tests.support.terminals import Program, graft_process
 from tests.support.waiting import until_sync
 

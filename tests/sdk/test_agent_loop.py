@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import graft
-from graft.storage import LOCK, read_lock_owner
+from graft.storage.lock import LOCK, read_lock_owner
 from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.slow

@@ -16,7 +16,7 @@ from graft.errors import ErrorCode, RunConflict, UnknownRun, UsageError
 from graft.sdk.arguments import resolve_location
 from graft.sdk.calls import session_at
 from graft.sdk.waiters import BLOCKING, complete
-from graft.storage import read_lock_owner
+from graft.storage.lock import read_lock_owner
 from tests.support.matrices import release_except
 from tests.support.waiting import until_sync
 

@@ -13,7 +13,7 @@ import pytest
 
 import graft
 from graft.errors import GraftError, InvalidFlow
-from graft.storage import LOCK, read_lock_owner
+from graft.storage.lock import LOCK, read_lock_owner
 from graft.use_cases.connections.data_directory import has_owner
 from tests.support.waiting import until_sync
 

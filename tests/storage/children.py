@@ -18,7 +18,8 @@ from typing import Any
 
 from graft.errors import StorageError
 from graft.interfaces import TABLES, LogEntry, WriteBatch
-from graft.storage import open_reader, open_store
+from graft.storage.reader import open_reader
+from graft.storage.store import open_store
 from tests.support.forking import start_forked
 
 ROOT = Path(__file__).resolve().parents[2]

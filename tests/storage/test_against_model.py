@@ -15,7 +15,9 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from graft.interfaces import Change, LogEntry, Store, Switch, WriteBatch
-from graft.storage import MemoryStore, open_store, verify
+from graft.storage.check import verify
+from graft.storage.memory import MemoryStore
+from graft.storage.store import open_store
 from tests.support.matrices import run_short_sample
 
 TABLES = ("runs", "steps", "events")

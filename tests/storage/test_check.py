@@ -13,10 +13,12 @@ import pytest
 
 from graft.errors import StorageError, StoreCorrupt
 from graft.interfaces import WriteBatch
-from graft.storage import open_reader, open_store, read_lock_owner, verify
-from graft.storage.check import BackgroundCheck
+from graft.storage.check import BackgroundCheck, verify
 from graft.storage.failures import RECOVERY_HINT
+from graft.storage.lock import read_lock_owner
 from graft.storage.meta_pages import read_newest
+from graft.storage.reader import open_reader
+from graft.storage.store import open_store
 from graft.storage.walk import Walk
 from tests.storage import children
 from tests.storage.test_corruption import flip

@@ -12,9 +12,11 @@ import pytest
 
 from graft.errors import StoreCorrupt, StoreFull, StoreHeld
 from graft.interfaces import WriteBatch
-from graft.storage import compact, open_store, verify
+from graft.storage.check import verify
+from graft.storage.compaction import compact
 from graft.storage.lock import LOCK, last_alive, read_lock_owner
 from graft.storage.meta_pages import read_newest
+from graft.storage.store import open_store
 from tests.storage import children
 
 ROWS = 400

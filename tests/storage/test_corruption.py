@@ -20,11 +20,14 @@ import pytest
 
 from graft.errors import StorageError, StoreCorrupt
 from graft.interfaces import LogBounds, LogEntry, Switch, WriteBatch
-from graft.storage import SnapshotDirectory, open_reader, open_store, verify
 from graft.storage.batches import SWEEP_STEP
+from graft.storage.check import verify
 from graft.storage.meta_pages import HEADER, read_newest
+from graft.storage.reader import open_reader
 from graft.storage.records import CHECKSUM_BYTES, HEAD_KEY
 from graft.storage.segment_log import SEGMENT_HEADER_BYTES, Frame, read_frame, read_segment_header
+from graft.storage.snapshots import SnapshotDirectory
+from graft.storage.store import open_store
 from graft.storage.walk import LEAF, Walk
 from tests.storage import children
 

@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from graft.storage import open_store, verify
+from graft.storage.check import verify
+from graft.storage.store import open_store
 from tests.storage import children
 from tests.support.waiting import pause_sync
 

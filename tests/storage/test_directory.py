@@ -14,9 +14,10 @@ from attrs import evolve
 from graft.errors import StorageError, StoreCorrupt, StoreFormatUnknown, StoreHeld
 from graft.interfaces import WriteBatch
 from graft.platform.processes import start_time
-from graft.storage import open_reader, open_store, read_lock_owner
 from graft.storage.directory import ENCRYPTED_FORMAT, FORMAT, Layout, run_migrations, write_format
-from graft.storage.lock import DirectoryLock, LockOwner
+from graft.storage.lock import DirectoryLock, LockOwner, read_lock_owner
+from graft.storage.reader import open_reader
+from graft.storage.store import open_store
 from tests.storage import children
 
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs to be root to become somebody else")

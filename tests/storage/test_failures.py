@@ -12,7 +12,8 @@ import pytest
 
 from graft.errors import StoreFull, StoreReadOnly
 from graft.interfaces import WriteBatch
-from graft.storage import open_store, verify
+from graft.storage.check import verify
+from graft.storage.store import open_store
 from tests.storage import children
 
 STRACE = shutil.which("strace")

@@ -9,8 +9,8 @@ import pytest
 
 from graft.errors import StoreFull
 from graft.platform import mounts
-from graft.storage import open_store
 from graft.storage.check import verify
+from graft.storage.store import open_store
 
 
 def fail_preallocation(monkeypatch, code):
@@ -34,7 +34,7 @@ def test_preallocation_still_reports_a_full_disk(tmp_path, monkeypatch):
 
 
 def test_the_default_lmdb_version_does_not_change_the_format(tmp_path):
-    code = "from graft.storage import open_store; open_store('data').close()"
+    code = "from graft.storage.store import open_store; open_store('data').close()"
     environment = os.environ | {"LMDB_DEFAULT_LIB_VERSION": "1"}
     subprocess.run([sys.executable, "-c", code], cwd=tmp_path, env=environment, check=True)
     assert not verify(tmp_path / "data").damages

@@ -14,11 +14,12 @@ import pytest
 
 from graft.errors import StorageError, StoreCorrupt, StoreFull, SyncFailed
 from graft.interfaces import LogBounds, LogEntry, WriteBatch
-from graft.storage import DiskStore, open_reader, open_store, segment_log
+from graft.storage import segment_log
 from graft.storage.directory import open_layout
 from graft.storage.files import DiskFile
-from graft.storage.reader import read_log
+from graft.storage.reader import open_reader, read_log
 from graft.storage.segment_log import SEGMENT_HEADER_BYTES, SegmentLog, Watermark
+from graft.storage.store import DiskStore, open_store
 from tests.storage.simulated_disk import SimulatedFiles
 from tests.storage.test_corruption import frames
 

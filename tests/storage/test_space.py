@@ -11,8 +11,8 @@ import pytest
 
 from graft.errors import StorageError
 from graft.interfaces import LogEntry, Usage, WriteBatch
-from graft.storage import open_store
 from graft.storage.space import DISK_THRESHOLDS, QUOTA_THRESHOLDS, Level, check_disk, describe, level_of
+from graft.storage.store import open_store
 
 MIB = 1 << 20
 

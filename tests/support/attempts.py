@@ -15,7 +15,10 @@ from graft.api.logs import RESTART_NOTE
 from graft.expressions import ProgramCache
 from graft.plan import DeclaredSecret, ErrorRecord, Node
 from graft.plan.actions import PythonAction, RunAction
-from graft.worker import Assignment, HostedWorker, LogStore, Outcome, Worker
+from graft.worker.assignment import Assignment, Outcome
+from graft.worker.hosts.pool import HostedWorker
+from graft.worker.logs.store import LogStore
+from graft.worker.worker import Worker
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS
 
 MIB = 1024 * 1024

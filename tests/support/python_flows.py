@@ -9,7 +9,7 @@ import pytest
 
 from graft.plan.signature import SignatureResolver
 from graft.programs.dag_builder import PythonTarget, build_in_process, inspection, python_target
-from graft.usercode import signature
+from graft.usercode.signatures import signature
 from graft_dsl import Compiled, compile_documents, to_toml
 from graft_dsl.python.locations import WrittenDocument
 from tests.support.signatures import fake_signatures

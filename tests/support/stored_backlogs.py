@@ -12,7 +12,7 @@ from graft.interfaces import WriteBatch
 from graft.plan import encode
 from graft.plan.apps import app_base
 from graft.raft.driver.overlay import Overlay
-from graft.storage import open_store
+from graft.storage.store import open_store
 
 BATCH = 2000
 

@@ -9,10 +9,11 @@ import weakref
 import pytest
 
 from graft.errors import UsageError
-from graft.usercode import TargetProblem, resolve
 from graft.usercode.by_value import run_copies
 from graft.usercode.by_value.files import task_file
 from graft.usercode.by_value.pickling import store_task
+from graft.usercode.functions import resolve
+from graft.usercode.importer import TargetProblem
 from graft.usercode.signatures import signature_of
 
 SCRIPT = """

@@ -3,8 +3,8 @@
 import re
 import sys
 
-from graft.usercode import resolve
 from graft.usercode.event_loops import uses_asyncio
+from graft.usercode.functions import resolve
 from graft.usercode.loaded_modules import unload_directory
 
 HELPERS = """

@@ -8,7 +8,7 @@ import weakref
 
 import pytest
 
-from graft.usercode import resolve
+from graft.usercode.functions import resolve
 from graft.usercode.loaded_modules import unload_directory, unload_if_changed
 from graft.usercode.path_prediction import may_return_paths
 

@@ -11,11 +11,12 @@ import pytest
 
 from graft.plan.python_types import parse_python_type
 from graft.plan.signature import Signature
-from graft.usercode import ArgumentProblem, CannotStart, TargetProblem, resolve, signature
-from graft.usercode.functions import PythonFunction, inspect_function
+from graft.usercode.functions import ArgumentProblem, PythonFunction, inspect_function, resolve
+from graft.usercode.importer import TargetProblem
 from graft.usercode.registry import registered_nodes
 from graft.usercode.secret import Secret
-from graft.usercode.signatures import signature_of
+from graft.usercode.signatures import signature, signature_of
+from graft.usercode.skip import CannotStart
 
 
 @attrs.frozen

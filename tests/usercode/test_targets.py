@@ -14,7 +14,11 @@ import pytest
 
 from graft.plan.python_types import parse_python_type
 from graft.plan.signature import Signature
-from graft.usercode import Context, TargetProblem, importer, resolve, signature
+from graft.usercode import importer
+from graft.usercode.context import Context
+from graft.usercode.functions import resolve
+from graft.usercode.importer import TargetProblem
+from graft.usercode.signatures import signature
 from tests.support.attempts import for_release
 
 
@@ -34,7 +38,7 @@ def name() -> str:
 
 def test_signature(tmp_path: Path, name: str) -> None:
     (tmp_path / f"{name}.py").write_text('''
-from graft.usercode import Context
+from graft.usercode.context import Context
 async def charge(ctx: Context, cents: int, note: str | None = None) -> dict[str, int]:
     """Take the money.
 
@@ -56,7 +60,7 @@ def bare(a, ctx, *more, **rest): pass
 @pytest.mark.parametrize("future", ["", "from __future__ import annotations\n"])
 @pytest.mark.parametrize("hint", ["Context | None", "Optional[Context]", "Annotated[Context, 1]", "Any", '"Context"'])
 def test_optional_context_parameter(tmp_path: Path, name: str, future: str, hint: str) -> None:
-    names = "from typing import Annotated, Any, Optional\nfrom graft.usercode import Context\n"
+    names = "from typing import Annotated, Any, Optional\nfrom graft.usercode.context import Context\n"
     (tmp_path / f"{name}.py").write_text(f"{future}{names}def scan(file: str, ctx: {hint} = None): pass\n")
     described = signature(f"{name}:scan", str(tmp_path))
     assert (described.context, [param[0] for param in described.params]) == ("ctx", ["file"])
@@ -195,7 +199,7 @@ def test_flow_module_cannot_shadow_stdlib_or_dependencies(tmp_path: Path, name: 
     (tmp_path / "innocent.py").write_text(f"import {name}\ndef f():\n    return {name}.__file__\n")
     code = (
         "import sys, pathlib\n"
-        "from graft.usercode import TargetProblem\n"
+        "from graft.usercode.importer import TargetProblem\n"
         "from graft.usercode.importer import import_target\n"
         "base = pathlib.Path(sys.argv[1])\n"
         "assert not import_target('innocent:f', base)().startswith(str(base))\n"

@@ -13,7 +13,7 @@ import trio
 from graft.config import load
 from graft.errors import GraftError, UsageError
 from graft.member.server.process import open_member_process
-from graft.storage import LOCK, read_lock_owner
+from graft.storage.lock import LOCK, read_lock_owner
 from graft.use_cases.connections.data_directory import has_owner
 from graft.use_cases.connections.location import Location
 from graft.web.local import open_backend, open_local_web

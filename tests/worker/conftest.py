@@ -11,7 +11,9 @@ import pytest
 from httpx2 import create_ssl_context
 from trio.testing import MockClock
 
-from graft.worker import HostSettings, WorkerSettings, open_hosted_worker, open_worker
+from graft.worker.hosts.pool import open_hosted_worker
+from graft.worker.settings import HostSettings, WorkerSettings
+from graft.worker.worker import open_worker
 from tests.support.attempts import Bench
 from tests.worker.limits import MEMBER_LIMITS, WORKER_LIMITS, host_arguments
 

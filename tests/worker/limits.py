@@ -17,7 +17,7 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from graft.plan.actions import PythonAction
-from graft.worker import Worker
+from graft.worker.worker import Worker
 from tests.support.attempts import Bench, const, value
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS
 

@@ -9,7 +9,7 @@ import pytest
 from graft.plan import Plan
 from graft.plan.actions import PythonAction
 from graft.plan.added_nodes import NextNode, read_added
-from graft.worker import Outcome
+from graft.worker.assignment import Outcome
 from tests.support.attempts import Bench, const, everywhere, everywhere_in_ci
 
 STEPS = """

@@ -18,8 +18,7 @@ from graft.ids import KeyParts
 from graft.plan import Cache, ForEach, Repeat, StateField
 from graft.plan.actions import ExecAction, PythonAction, RunAction
 from graft.storage.blobs import BlobDirectory
-from graft.worker import Outcome
-from graft.worker.assignment import CacheHit
+from graft.worker.assignment import CacheHit, Outcome
 from graft.worker.cache.digests import FileDigests
 from graft.worker.cache.keys import CacheKey
 from graft.worker.files.access import AbandonFlag

@@ -16,10 +16,12 @@ import trio
 
 from graft.plan.actions import RunAction
 from graft.platform.clocks import boottime
-from graft.worker import HostedWorker, WorkerSettings, open_worker
+from graft.worker.hosts.pool import HostedWorker
 from graft.worker.kinds.commands import BACKGROUND_KILLED
 from graft.worker.processes.supervisor import KEEPS_ZOMBIES
 from graft.worker.processes.supervisor_client import SupervisedProcess, open_supervisor
+from graft.worker.settings import WorkerSettings
+from graft.worker.worker import open_worker
 from tests.support.attempts import Bench, Pending, const, everywhere, everywhere_in_ci, long_grace
 from tests.support.processes import gone, marked, state
 from tests.support.waiting import never, until
@@ -247,7 +249,8 @@ DRIVER = """
 import sys, trio
 from pathlib import Path
 from graft.plan.actions import RunAction
-from graft.worker import WorkerSettings, open_worker
+from graft.worker.settings import WorkerSettings
+from graft.worker.worker import open_worker
 from tests.support.attempts import Bench, const
 
 async def main():

@@ -15,7 +15,7 @@ import trio
 
 from graft.plan import ErrorRecord
 from graft.plan.actions import ExecAction, RunAction
-from graft.worker import Outcome
+from graft.worker.assignment import Outcome
 from graft.worker.kinds.commands import default_shell
 from graft.worker.logs.store import MAX_BYTES
 from graft.worker.processes.supervisor_client import INHERITED_FILES_LIMIT
@@ -345,7 +345,8 @@ GIBIBYTE_DRIVER = """
 import resource, sys, trio
 from pathlib import Path
 from graft.plan.actions import RunAction
-from graft.worker import WorkerSettings, open_worker
+from graft.worker.settings import WorkerSettings
+from graft.worker.worker import open_worker
 from tests.support.attempts import Bench
 
 async def main():

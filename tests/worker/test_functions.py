@@ -10,7 +10,7 @@ import trio
 import trio.testing
 
 from graft.plan.actions import PythonAction
-from graft.worker import Assignment, Outcome
+from graft.worker.assignment import Assignment, Outcome
 from tests.support.attempts import Bench, const, error, everywhere, everywhere_in_ci, for_release, long_grace, value
 from tests.support.step_functions import STEPS, start_step
 from tests.support.waiting import never, until

@@ -14,8 +14,10 @@ from msgspec.structs import replace
 from trio.testing import MockClock
 
 from graft.plan.actions import Action, ExecAction, PythonAction, RunAction
-from graft.worker import Outcome, WorkerSettings, open_worker
+from graft.worker.assignment import Outcome
 from graft.worker.heartbeat import MAX_PARTIAL, MAX_TEXT, STALL_SECONDS, HeartbeatMonitor
+from graft.worker.settings import WorkerSettings
+from graft.worker.worker import open_worker
 from tests.support.attempts import Bench, const, everywhere, everywhere_in_ci
 from tests.support.processes import gone
 from tests.support.waiting import never, until

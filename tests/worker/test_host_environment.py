@@ -11,8 +11,9 @@ import pytest
 
 import graft
 from graft.errors import UsageError
-from graft.worker import HostSettings, open_hosted_worker
 from graft.worker.hosts.environment import HostUser, host_environment, resolve_user
+from graft.worker.hosts.pool import open_hosted_worker
+from graft.worker.settings import HostSettings
 
 OURS = {
     "PATH": "/bin",

@@ -5,9 +5,11 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from graft.worker import HostedWorker, HostSettings, Outcome
+from graft.worker.assignment import Outcome
 from graft.worker.hosts import pool
 from graft.worker.hosts.groups import HostKey
+from graft.worker.hosts.pool import HostedWorker
+from graft.worker.settings import HostSettings
 
 
 def idle_host():

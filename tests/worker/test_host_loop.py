@@ -17,7 +17,7 @@ from graft.ids import StepKey
 from graft.plan import Node
 from graft.plan.actions import PythonAction
 from graft.plan.codec import encode_node
-from graft.worker import Assignment, Outcome
+from graft.worker.assignment import Assignment, Outcome
 from graft.worker.hosts import loop as host_loop
 from graft.worker.hosts import wire
 from graft.worker.hosts.loop import FULL_BYTES, HostLoop

@@ -27,8 +27,10 @@ from graft.errors import AbsentValue
 from graft.plan import DeclaredSecret, ForEach
 from graft.plan.actions import HttpAction, PythonAction, RunAction
 from graft.statuses import HOST_LOST
-from graft.worker import HostedWorker, HostSettings, Outcome, WorkerSettings, open_hosted_worker
+from graft.worker.assignment import Outcome
+from graft.worker.hosts.pool import HostedWorker, open_hosted_worker
 from graft.worker.hosts.process import ACCEPT_SECONDS, MAX_UNSENT
+from graft.worker.settings import HostSettings, WorkerSettings
 from tests.support.attempts import Bench, Pending, const, for_release
 from tests.support.http_server import open_server
 from tests.support.processes import marked

@@ -23,7 +23,7 @@ from graft.plan.actions import PythonAction, RunAction
 from graft.plan.artifacts import stored_file
 from graft.plan.calls import Activation, encode_activation
 from graft.plan.codec import decode_node, encode_node
-from graft.worker import Assignment, Outcome
+from graft.worker.assignment import Assignment, Outcome
 from graft.worker.hosts import wire
 from graft.worker.hosts.process import HostedAttempt, HostProcess
 from graft.worker.inputs import names_read

@@ -10,7 +10,7 @@ from graft.api.starts import Start
 from graft.errors import StorageError
 from graft.member.embedded.engine import open_embedded
 from graft.plan import ErrorRecord
-from graft.worker import Outcome
+from graft.worker.assignment import Outcome
 from graft.worker.kinds.functions import FORK_EXIT_CODE
 from graft_dsl import compile_text
 from tests.support.attempts import Bench, everywhere

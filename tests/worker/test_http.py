@@ -18,11 +18,12 @@ from trio.testing import MockClock
 
 from graft.plan import DeclaredSecret
 from graft.plan.actions import HttpAction
-from graft.worker import Outcome, Worker
+from graft.worker.assignment import Outcome
 from graft.worker.kinds import handlers
 from graft.worker.kinds.decompression import CHUNK_BYTES, Decoder
 from graft.worker.kinds.http import retry_after_ms
 from graft.worker.kinds.http_client import HttpClient
+from graft.worker.worker import Worker
 from tests.support.attempts import Bench, const, error, everywhere_in_ci, value
 from tests.support.http_server import Received, Server, answer, open_server
 from tests.support.waiting import until

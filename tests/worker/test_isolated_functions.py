@@ -93,7 +93,7 @@ DRIVER = """
 import trio
 from pathlib import Path
 from graft.plan.actions import PythonAction
-from graft.worker import open_worker
+from graft.worker.worker import open_worker
 from tests.support.attempts import Bench, const
 
 async def main():

@@ -23,7 +23,7 @@ from graft.plan.actions import RunAction
 from graft.platform import LINUX
 from graft.platform.files import SHORTAGE_ERRNOS
 from graft.platform.processes import processes
-from graft.worker import Outcome
+from graft.worker.assignment import Outcome
 from graft.worker.processes.open_files import AMPLE_FILES, file_slots
 from graft.worker.processes.supervisor_client import SpawnFailed, open_supervisor
 from tests.support.attempts import Bench, Pending, everywhere, everywhere_in_ci
@@ -191,7 +191,8 @@ MANY = """
 import trio
 from pathlib import Path
 from graft.plan.actions import RunAction
-from graft.worker import WorkerSettings, open_worker
+from graft.worker.settings import WorkerSettings
+from graft.worker.worker import open_worker
 from tests.support.attempts import Bench
 
 async def main():

@@ -25,7 +25,8 @@ DRIVER = """
 import os, signal, sys, trio
 from pathlib import Path
 from graft.plan.actions import PythonAction, RunAction
-from graft.worker import HostSettings, WorkerSettings, open_hosted_worker
+from graft.worker.hosts.pool import open_hosted_worker
+from graft.worker.settings import HostSettings, WorkerSettings
 from graft.platform.clocks import boottime
 from tests.support.attempts import Bench, const
 from tests.support.waiting import until

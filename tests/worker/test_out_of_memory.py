@@ -7,7 +7,8 @@ import pytest
 from graft.config.settings import Settings
 from graft.member.server.configuration import host_settings
 from graft.platform import LINUX, limits
-from graft.worker import HostSettings, open_hosted_worker
+from graft.worker.hosts.pool import open_hosted_worker
+from graft.worker.settings import HostSettings
 from tests.support.attempts import Bench, error, value
 
 pytestmark = pytest.mark.skipif(not LINUX, reason="only Linux has these scores and counters")

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from graft.plan import StateField
 from graft.plan.actions import PythonAction, RunAction
 from graft.plan.state import MAX_STATE_BYTES
-from graft.worker import Outcome
+from graft.worker.assignment import Outcome
 from tests.support.attempts import Bench, const, everywhere, everywhere_in_ci
 
 FIELDS = (StateField("total", "int", "add", "0"), StateField("seen", ("list", "string"), "append", "[]"))

@@ -13,8 +13,10 @@ import trio
 from trio.testing import MockClock
 
 from graft.plan.actions import PythonAction
-from graft.worker import HostedWorker, WorkerSettings, open_worker
+from graft.worker.hosts.pool import HostedWorker
 from graft.worker.processes.step_processes import StepProcesses
+from graft.worker.settings import WorkerSettings
+from graft.worker.worker import open_worker
 from tests.support.attempts import Bench, Pending, const, everywhere, everywhere_in_ci, for_release, value
 from tests.support.processes import gone, marked
 from tests.support.waiting import never, pause, until
@@ -260,7 +262,7 @@ DRIVER = """
 import sys, trio
 from pathlib import Path
 from graft.plan.actions import PythonAction
-from graft.worker import open_worker
+from graft.worker.worker import open_worker
 from tests.support.attempts import Bench, const
 
 async def main():

@@ -15,8 +15,9 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from graft.plan.actions import PythonAction, RunAction
-from graft.worker import WorkerSettings, open_worker
 from graft.worker.attempt import RunningAttempt
+from graft.worker.settings import WorkerSettings
+from graft.worker.worker import open_worker
 from tests.support.attempts import Bench, const, everywhere, everywhere_in_ci, value
 from tests.support.waiting import never
 
@@ -183,7 +184,7 @@ async def test_stop_settles_nothing_and_ignores_new_attempts(bench: Bench) -> No
 
 
 def test_items_have_distinct_log_files(tmp_path: Path) -> None:
-    from graft.worker import LogStore
+    from graft.worker.logs.store import LogStore
 
     logs = LogStore(tmp_path)
     paths = [f"pick[{item}]/{name}" for item, name in itertools.product((0, 1, "a/b", "ü", ".."), ("a", "b"))]

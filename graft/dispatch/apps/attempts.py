@@ -10,7 +10,7 @@ from graft.dispatch.apps.names import kind_of
 from graft.engine.records import Custody
 from graft.plan import ErrorRecord
 from graft.plan.hooks import flow_of
-from graft.worker import Assignment, Outcome, Settle
+from graft.worker.assignment import Assignment, Outcome, Settle
 from graft.worker.hosts.exchange import SentAttempt
 
 

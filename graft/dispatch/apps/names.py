@@ -5,7 +5,7 @@ from __future__ import annotations
 from graft.namespaces import namespace_of, qualify
 from graft.plan.apps import slot_kind
 from graft.plan.calls import is_function
-from graft.worker import Assignment
+from graft.worker.assignment import Assignment
 
 
 def stored_app(assignment: Assignment) -> str:

@@ -28,11 +28,10 @@ from graft.plan.artifacts import named_hashes, stored_hashes
 from graft.storage.blobs import BlobDirectory
 from graft.storage.directory import FILES, LOGS
 from graft.storage.failures import translate
-from graft.worker import Assignment, HostSettings, Outcome
-from graft.worker.assignment import CacheHit, CacheLookup, without_files
+from graft.worker.assignment import Assignment, CacheHit, CacheLookup, Outcome, without_files
 from graft.worker.hosts.environment import HostUser, resolve_user
 from graft.worker.logs.store import safe_name
-from graft.worker.settings import LOCAL
+from graft.worker.settings import LOCAL, HostSettings
 
 T = TypeVar("T")
 SWEEP_SECONDS: Final = 60.0

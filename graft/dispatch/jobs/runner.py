@@ -53,8 +53,7 @@ from graft.usercode.environments.flow_base import base_directory
 from graft.utilities.caches import LruCache
 from graft.utilities.exception_groups import unwrap_group
 from graft.utilities.safe_text import shorten
-from graft.worker import Assignment, Outcome, Settle
-from graft.worker.assignment import JobHandle
+from graft.worker.assignment import Assignment, JobHandle, Outcome, Settle
 from graft.worker.failures import DETAIL_CHARS, TITLE_CHARS, AttemptLost
 from graft.worker.heartbeat import ProgressNote
 from graft.worker.hosts.caller import CallerEnvironment

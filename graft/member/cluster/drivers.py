@@ -18,7 +18,7 @@ from graft.interfaces import Clock
 from graft.member.cluster.lease_times import LeaseTimes
 from graft.member.cluster.leases import Lease, LeaseGrantor
 from graft.member.cluster.submission import REQUEST_SECONDS, SubmissionQueue
-from graft.raft.driver import RaftDriver
+from graft.raft.driver.driver import RaftDriver
 from graft.transport.calls import claim_lone_request
 from graft.transport.rpc import PeerRpc
 

@@ -20,7 +20,7 @@ from graft.raft.driver.proposals import ErrorCallback, ResultCallback
 
 
 class RaftLog(Protocol):
-    """The non-blocking subset of `graft.raft.driver.RaftDriver`."""
+    """The non-blocking subset of `graft.raft.driver.driver.RaftDriver`."""
 
     @property
     def leader(self) -> str | None: ...

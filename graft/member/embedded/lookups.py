@@ -38,18 +38,18 @@ from graft.plan.computed_limits import MAX_PARALLEL
 from graft.plan.spilled import value_blobs
 from graft.plan.validators import is_validator
 from graft.platform.system import SystemClock, SystemEntropy
-from graft.raft.driver import Founding
+from graft.raft.driver.bootstrap import Founding
 from graft.security.encryption import SecretCipher
-from graft.storage import MemoryStore
 from graft.storage.blobs import BlobDirectory
 from graft.storage.directory import FILES
+from graft.storage.memory import MemoryStore
 from graft.utilities.exception_groups import raise_unwrapped
-from graft.worker import Assignment, Outcome, Settle, WorkerSettings, open_hosted_worker
-from graft.worker.assignment import CacheHit, CacheLookup
+from graft.worker.assignment import Assignment, CacheHit, CacheLookup, Outcome, Settle
 from graft.worker.cache.digests import DIGESTS
 from graft.worker.files.access import AbandonFlag
 from graft.worker.heartbeat import ProgressNote
-from graft.worker.settings import HostSettings
+from graft.worker.hosts.pool import open_hosted_worker
+from graft.worker.settings import HostSettings, WorkerSettings
 
 POLL_SECONDS: Final = 0.005
 UNLIMITED: Final = Capacity((("*", 1 << 30),))  # Attempts that would run never release their slots.

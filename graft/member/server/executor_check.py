@@ -20,7 +20,7 @@ from graft.plan import Plan
 from graft.plan.apps import split_app_base
 from graft.plan.placement import EXECUTOR_NAME, external_executors, has_local_tasks
 from graft.usercode.environments.flow_base import base_directory
-from graft.worker import HostSettings
+from graft.worker.settings import HostSettings
 
 
 @frozen

@@ -24,8 +24,8 @@ from graft.member.server.configuration import host_settings
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.platform.launcher import python_command
 from graft.statuses import HOSTS_FAIL
-from graft.worker import HostedWorker
 from graft.worker.hosts.environment import host_environment, resolve_user
+from graft.worker.hosts.pool import HostedWorker
 
 POLL_SECONDS: Final = 0.25
 PROBE_SECONDS: Final = 10.0

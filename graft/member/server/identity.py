@@ -23,7 +23,7 @@ from graft.interfaces import Store
 from graft.platform.disks import sync_file
 from graft.platform.files import sync_directory
 from graft.platform.system import SystemEntropy
-from graft.raft.driver import adopt, is_of_many, sole_member
+from graft.raft.driver.bootstrap import adopt, is_of_many, sole_member
 from graft.storage.failures import translate
 
 FILE: Final = "member.json"

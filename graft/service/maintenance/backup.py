@@ -27,9 +27,9 @@ from graft.raft.driver.bootstrap import version_at
 from graft.service.maintenance.backup_format import MAGIC, BackupEncoder, FileWriter
 from graft.service.maintenance.blob_collector import ROOT_TABLES, VALUE_TABLES, FileCollector, run_number
 from graft.service.queries.history import replay_unapplied
-from graft.storage import open_reader
 from graft.storage.blobs import BlobDirectory
 from graft.storage.directory import FILES
+from graft.storage.reader import open_reader
 from graft.storage.snapshot_format import encode
 from graft.version import __version__
 

@@ -13,11 +13,11 @@ from attrs import frozen
 from graft.engine.driver.state.view import StateView
 from graft.errors import StorageError, StoreCorrupt
 from graft.plan.artifacts import stored_hashes
-from graft.raft.driver import is_of_many
+from graft.raft.driver.bootstrap import is_of_many
 from graft.service.maintenance.blob_collector import read_roots
-from graft.storage import open_reader
 from graft.storage.blobs import BlobDirectory
 from graft.storage.directory import FILES
+from graft.storage.reader import open_reader
 from graft.storage.walk import Damage
 
 SHORT_HASH_LENGTH: Final = 12

@@ -34,7 +34,7 @@ from graft.member.server import lifecycle
 from graft.member.server.identity import DirectoryIdentity
 from graft.plan.calls import is_function
 from graft.raft import Raft
-from graft.raft.driver import Founding
+from graft.raft.driver.bootstrap import Founding
 from graft.raft.messages import Message
 from graft.sim.flow.cluster import FIRST_CONTINUING_SEED, FlowCluster
 from graft.sim.flow.process import ELECTION_SECONDS
@@ -45,14 +45,15 @@ from graft.sim.heap import MICRO
 from graft.sim.patches import patched
 from graft.sim.rng import SplitMix
 from graft.sim.store import SimulatedStore
-from graft.storage import MemorySnapshots
 from graft.storage.blobs.memory import MemoryBlobs
+from graft.storage.memory_snapshots import MemorySnapshots
 from graft.transport.rpc_endpoint import RpcMessage
 from graft.utilities.exception_groups import unwrap_group
-from graft.worker import Assignment, Outcome, WorkerSettings, open_worker
+from graft.worker.assignment import Assignment, Outcome
 from graft.worker.attempt import RunningAttempt
 from graft.worker.python.exceptions import classify_exception
-from graft.worker.worker import Worker
+from graft.worker.settings import WorkerSettings
+from graft.worker.worker import Worker, open_worker
 
 SETTINGS: Final = WorkerSettings(capture_print=False)
 LATE_SECONDS: Final = 0.5  # steps are killed this long after the lease expires

@@ -45,7 +45,7 @@ from graft.use_cases.analysis.recorded_history import (
     recorded_operations,
     step_histories,
 )
-from graft.worker import Outcome
+from graft.worker.assignment import Outcome
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader

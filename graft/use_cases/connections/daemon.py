@@ -23,8 +23,7 @@ from graft.member.embedded.socket_calls import SocketCalls
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.plan.apps import split_app_base
 from graft.statuses import INTERRUPTED
-from graft.storage import LOCK, read_lock_owner
-from graft.storage.lock import SOCKET_NAME
+from graft.storage.lock import LOCK, SOCKET_NAME, read_lock_owner
 from graft.use_cases.connections.connection import (
     POLL_SECONDS,
     cancel_on_interrupt,

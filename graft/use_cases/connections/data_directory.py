@@ -55,7 +55,7 @@ def is_served(data: str) -> bool:
 
 def owner_command(data: str) -> list[str]:
     """Return the words after `graft` in the command that owns the data directory; empty if there is no owner."""
-    from graft.storage import LOCK, read_lock_owner
+    from graft.storage.lock import LOCK, read_lock_owner
 
     owner = read_lock_owner(Path(data) / LOCK)
     return owner.command.split()[1:] if owner is not None and has_owner(data) else []
@@ -63,7 +63,7 @@ def owner_command(data: str) -> list[str]:
 
 def stopped_at(data: str) -> int | None:
     """Return when the last owner stopped, as Unix time in milliseconds, or None if there is an owner."""
-    from graft.storage import LOCK, last_alive
+    from graft.storage.lock import LOCK, last_alive
 
     return None if has_owner(data) else last_alive(Path(data) / LOCK) or 0
 

@@ -13,7 +13,8 @@ from graft.errors import GraftError
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.platform.wall_clock import now_ms
 from graft.service.queries.history import RunReader, history_of, replay_unapplied, share_caches
-from graft.storage import LOCK, DiskReader, open_reader, read_lock_owner
+from graft.storage.lock import LOCK, read_lock_owner
+from graft.storage.reader import DiskReader, open_reader
 from graft.use_cases.connections.data_directory import require_data_directory
 from graft.use_cases.connections.stored_runs import (
     POLL_SECONDS,
@@ -29,7 +30,7 @@ if TYPE_CHECKING:
     from graft.api.inspection import LogSlice
     from graft.api.runs import StepProgress
     from graft.engine import Engine
-    from graft.raft.driver import Overlay
+    from graft.raft.driver.overlay import Overlay
 
 FLUSH_TIMEOUT_SECONDS: Final = 10.0
 FLUSH_POLL_SECONDS: Final = 0.01

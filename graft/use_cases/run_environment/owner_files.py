@@ -18,7 +18,7 @@ from graft.api.file_identities import FileIdentity, identify_files
 from graft.client.calls import ClientCalls
 from graft.errors import Denied, UsageError
 from graft.plan import Plan
-from graft.storage import LOCK, read_lock_owner
+from graft.storage.lock import LOCK, read_lock_owner
 from graft.transport.proto import graft_pb2 as pb
 from graft.usercode.environments.flow_base import base_directory
 

@@ -66,7 +66,7 @@ from graft.use_cases.simulation.other_flows import OtherRun, compile_other_flow,
 from graft.use_cases.simulation.played_apps import PlayedApp
 from graft.use_cases.simulation.scripted_answers import Answer, Approval, ScriptedAnswers, microseconds
 from graft.use_cases.simulation.service_literals import valid_services
-from graft.usercode import Context
+from graft.usercode.context import Context
 from graft.usercode.event_loops import uses_asyncio
 from graft.usercode.functions import PythonFunction, inspect_function
 from graft.utilities.coroutines import run_sync

@@ -124,7 +124,7 @@ def _is_stateless(cls: type) -> bool:
 
 
 if TYPE_CHECKING:
-    from graft.usercode import PythonFunction
+    from graft.usercode.functions import PythonFunction
     from graft.worker.assignment import Assignment
     from graft.worker.python.current_step import PythonStep
 

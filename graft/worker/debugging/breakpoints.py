@@ -10,8 +10,8 @@ import trio
 
 from graft.async_flows import current as current_flow
 from graft.platform.terminal import POST_MORTEM, Terminal
-from graft.usercode import Skip
 from graft.usercode.raised_exceptions import as_raised
+from graft.usercode.skip import Skip
 from graft.utilities.exception_groups import first_error
 from graft.worker.attempt import RunningAttempt
 from graft.worker.failures import StepFailure

@@ -39,7 +39,7 @@ from graft.worker.inputs import field_values
 from graft.worker.workspace import MissingFile, Workspace
 
 if TYPE_CHECKING:
-    from graft.usercode import PythonFunction
+    from graft.usercode.functions import PythonFunction
     from graft.worker.attempt import RunningAttempt
 
 MAX_NAMED: Final = 3

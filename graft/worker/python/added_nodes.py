@@ -17,7 +17,7 @@ from graft.plan.added_nodes import MAX_ADDED_BYTES, NextNode, encode_next
 from graft.plan.signature import Signature
 from graft.plan.tags import escape_json
 from graft.plan.types import convert
-from graft.usercode import Next, NodeResult
+from graft.usercode.node_result import Next, NodeResult
 from graft.usercode.signatures import resolved_signature
 from graft.values.encoding import has_part
 from graft.values.hints import is_easily_lost

@@ -26,8 +26,8 @@ from typing import Any, Final
 import outcome
 import trio
 
-from graft.usercode import PythonFunction
 from graft.usercode.event_loops import is_user_module, package_of
+from graft.usercode.functions import PythonFunction
 from graft.worker.attempt import RunningAttempt
 
 MAX_THREADS: Final = 64  # concurrent `asyncio.to_thread` calls

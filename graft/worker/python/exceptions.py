@@ -12,8 +12,8 @@ from types import FrameType, TracebackType
 from graft.errors import import_hint
 from graft.plan import ErrorRecord
 from graft.plan.error_types import classes_of
-from graft.usercode import CannotStart, Skip
 from graft.usercode.raised_exceptions import as_raised
+from graft.usercode.skip import CannotStart, Skip
 from graft.worker.failures import StepDeferred, StepFailure, StepSkipped
 from graft.worker.logs.tracebacks import user_traceback
 

@@ -27,7 +27,7 @@ from typing import Any, NamedTuple
 
 import outcome
 
-from graft.usercode import Context
+from graft.usercode.context import Context
 from graft.worker.python.loop_calls import Call, EventLoop, start_in_thread
 
 AroundStep = Callable[[Context], AbstractContextManager[object] | AbstractAsyncContextManager[object]]

@@ -31,8 +31,9 @@ from graft.plan.python_types import (
     part_type,
 )
 from graft.plan.signature import Signature
-from graft.usercode import NodeResult, PythonFunction
+from graft.usercode.functions import PythonFunction
 from graft.usercode.losses import Loss, ambiguous_parts, find_losses, is_untyped, members_of, part_annotation
+from graft.usercode.node_result import NodeResult
 from graft.usercode.signatures import resolved_signature, result_annotation, result_type
 from graft.usercode.structuring import IsInstance, has_hooks, is_changed_by_hook
 from graft.worker.code_provider import Resolver

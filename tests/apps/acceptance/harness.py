@@ -11,7 +11,7 @@ import httpx2
 import trio
 
 import graft
-from graft.storage import LOCK, read_lock_owner
+from graft.storage.lock import LOCK, read_lock_owner
 from graft.storage.owner_socket import short_path
 from tests.apps.harness import kill_owner, owner_of
 from tests.chaos.fleet import free_port, open_fleet, poll

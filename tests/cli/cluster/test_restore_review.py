@@ -15,7 +15,7 @@ from graft.member.embedded.socket import open_socket
 from graft.member.server.restore import restore
 from graft.raft.driver.bootstrap import version_at
 from graft.service.maintenance.backup_format import is_encrypted_backup
-from graft.storage import open_reader
+from graft.storage.reader import open_reader
 from graft.use_cases.connections.location import Location
 from graft.web.backends.directory import DirectoryBackend
 from tests.compatibility.releases import RELEASES, unpack_fixture

@@ -10,8 +10,9 @@ import pytest
 
 from graft.errors import StorageError
 from graft.platform import system
-from graft.storage import open_reader, open_store
 from graft.storage.lock import DirectoryLock
+from graft.storage.reader import open_reader
+from graft.storage.store import open_store
 from tests.support.terminals import COMMAND, Program
 
 

@@ -11,7 +11,7 @@ import pytest
 from graft.cli.options import deployed_flow
 from graft.errors import InvalidParams, UnknownFlow
 from graft.sdk import functions as library
-from graft.storage import LOCK, read_lock_owner
+from graft.storage.lock import LOCK, read_lock_owner
 from graft.use_cases.connections.data_directory import has_owner
 from tests.support.background import background_server
 from tests.support.waiting import until_sync

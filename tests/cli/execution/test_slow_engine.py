@@ -6,7 +6,7 @@ import pytest
 
 from graft.cli.commands.cluster import backup
 from graft.errors import Unreachable
-from graft.storage import open_store
+from graft.storage.store import open_store
 
 
 def test_run_waits_for_an_overdue_timeout_to_be_recorded(graft, write, monkeypatch):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from graft.worker import LogStore
+from graft.worker.logs.store import LogStore
 from tests.support.terminals import graft_process
 
 pytestmark = pytest.mark.slow

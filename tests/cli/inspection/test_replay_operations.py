@@ -18,7 +18,7 @@ from graft.member.embedded.engine import open_embedded
 from graft.service.runs import Runs
 from graft.sim.flow.replay import RecordedAttempt, RunRecording
 from graft.use_cases.analysis.recordings import read_recording
-from graft.worker import Outcome
+from graft.worker.assignment import Outcome
 from graft_dsl import compile_text
 from tests.support.commands import Graft
 from tests.support.forking import start_forked

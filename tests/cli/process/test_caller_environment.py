@@ -12,7 +12,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from graft.storage import read_lock_owner
+from graft.storage.lock import read_lock_owner
 from tests.support.matrices import release_except
 from tests.support.terminals import Program, environment, graft_process
 from tests.support.waiting import until_sync

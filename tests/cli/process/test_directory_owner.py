@@ -18,8 +18,7 @@ from trio.testing import MockClock
 
 from graft.api.protocol import Service
 from graft.errors import GraftError
-from graft.storage import read_lock_owner
-from graft.storage.lock import DirectoryLock
+from graft.storage.lock import DirectoryLock, read_lock_owner
 from graft.use_cases.connections import connection
 from graft.use_cases.connections.connection import DAEMON_ATTEMPTS, LOG, START_SECONDS, with_detached
 from graft.use_cases.connections.location import Location

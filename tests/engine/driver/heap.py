@@ -28,14 +28,13 @@ from graft.engine.driver.orders import (
     SubmitCommand,
 )
 from graft.raft import effects as fx
-from graft.raft.driver import Founding
 from graft.raft.driver.actions import Action as RaftOrder
 from graft.raft.driver.actions import SendMessages
-from graft.raft.driver.bootstrap import open_member
+from graft.raft.driver.bootstrap import Founding, open_member
 from graft.raft.driver.replica import Replica
 from graft.raft.driver.requests import StateRead
-from graft.storage import MemoryStore
-from graft.worker import Assignment, Outcome
+from graft.storage.memory import MemoryStore
+from graft.worker.assignment import Assignment, Outcome
 from tests.raft.driver.members import SplitMix64
 
 LINK_SECONDS = 0.001

@@ -14,8 +14,7 @@ from graft.engine.registries.cache import node_prefix
 from graft.ids import KeyParts
 from graft.member.embedded.engine import open_embedded
 from graft.plan import encode, plan_hash
-from graft.worker import Assignment, Outcome
-from graft.worker.assignment import CacheHit
+from graft.worker.assignment import Assignment, CacheHit, Outcome
 from graft_dsl import compile_text
 from tests.engine.driver.heap import Process, World
 from tests.support.waiting import pause

@@ -19,7 +19,7 @@ from graft.raft import EntryKind
 from graft.service.queries.history import open_history
 from graft.service.queries.run_views import summary
 from graft.statuses import STORE_FULL
-from graft.storage import open_store
+from graft.storage.store import open_store
 from graft_dsl import compile_text
 from tests.support.engines import EngineHarness, flow, task
 

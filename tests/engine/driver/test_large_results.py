@@ -13,7 +13,9 @@ from graft.api.starts import Start
 from graft.engine.driver import attempts, host
 from graft.member.embedded import engine as embedded
 from graft.member.embedded.engine import Embedded, open_embedded
-from graft.worker import Worker, WorkerSettings, spill_file
+from graft.worker import spill_file
+from graft.worker.settings import WorkerSettings
+from graft.worker.worker import Worker
 from graft_dsl import compile_text
 from tests.support.waiting import until
 

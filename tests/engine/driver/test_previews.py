@@ -31,7 +31,7 @@ from graft.plan import Block, Node, Plan, encode, plan_hash
 from graft.plan.actions import ValueAction
 from graft.raft.driver import driver
 from graft.raft.driver.overlay import Overlay
-from graft.storage import MemoryStore
+from graft.storage.memory import MemoryStore
 from tests.simulators.engine.runner import run_world
 from tests.simulators.engine.trial import draw
 from tests.simulators.engine.world import EngineWorld

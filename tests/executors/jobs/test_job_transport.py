@@ -22,8 +22,8 @@ from graft.plan import DeclaredSecret
 from graft.plan.actions import PythonAction, RunAction
 from graft.plan.spilled import decode_stored
 from graft.storage.blobs import BlobDirectory
-from graft.worker import LogStore
 from graft.worker.files.file_clock import wait_for_file_clock
+from graft.worker.logs.store import LogStore
 from graft.worker.workspace import Workspace
 from graft_dsl.compiler import compile_text
 from tests.support.attempts import Bench, const, error, value

@@ -26,13 +26,17 @@ from graft.member.cluster.member import ClusterMember
 from graft.member.cluster.shared_files import SharedFiles
 from graft.member.cluster.standby import Standbys
 from graft.plan import DeclaredPool
-from graft.raft.driver import Founding
+from graft.raft.driver.bootstrap import Founding
 from graft.service.maintenance.blob_collector import FileCollector
 from graft.statuses import FINAL
-from graft.storage import MemorySnapshots, MemoryStore, SnapshotDirectory, open_store
 from graft.storage.blobs import BlobDirectory
 from graft.storage.blobs.objects import ObjectBlobs
-from graft.worker import WorkerSettings, open_worker
+from graft.storage.memory import MemoryStore
+from graft.storage.memory_snapshots import MemorySnapshots
+from graft.storage.snapshots import SnapshotDirectory
+from graft.storage.store import open_store
+from graft.worker.settings import WorkerSettings
+from graft.worker.worker import open_worker
 from graft_dsl import compile_text
 from tests.raft.driver.members import HASTY, Clock, SplitMix64
 from tests.support.memory_network import MemoryNetwork

@@ -34,7 +34,7 @@ from graft.storage.blobs import BlobDirectory, MemoryBlobs
 from graft.storage.blobs.objects import ObjectBlobs
 from graft.transport.proto import graft_pb2 as pb
 from graft.transport.server import open_server
-from graft.worker import Assignment, Outcome, Settle
+from graft.worker.assignment import Assignment, Outcome, Settle
 from tests.member.cluster.members import Cluster, Node, open_cluster
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, never, pause, until
 

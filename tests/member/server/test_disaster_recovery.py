@@ -145,7 +145,7 @@ async def test_interrupted_recovery_cannot_cause_split_brain(
             if step == "save":
                 patch.setattr("graft.member.server.recovery.save_identity", killed_here)
             else:
-                patch.setattr(f"graft.raft.driver.RaftDriver.{step}", killed)
+                patch.setattr(f"graft.raft.driver.driver.RaftDriver.{step}", killed)
             with pytest.RaisesGroup(KeyError, flatten_subgroups=True, allow_unwrapped=True):
                 await recover(tmp_path / "a")
         if step == "save":

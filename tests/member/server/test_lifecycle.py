@@ -29,13 +29,14 @@ from graft.member.server import configuration, process
 from graft.member.server import identity as identity_module
 from graft.member.server.identity import ensure_identity, load_identity
 from graft.member.server.process import open_member_process
-from graft.raft.driver import RaftDriver, sole_member
-from graft.storage import open_store
+from graft.raft.driver.bootstrap import sole_member
+from graft.raft.driver.driver import RaftDriver
+from graft.storage.store import open_store
 from graft.use_cases.cluster.members import member_health, wait_until_ready
 from graft.use_cases.cluster.server_process import root_cause
 from graft.use_cases.connections.data_directory import has_owner
 from graft.use_cases.connections.location import Location
-from graft.worker import open_hosted_worker
+from graft.worker.hosts.pool import open_hosted_worker
 from graft_dsl import compile_text
 from tests.member.server.harness import FLOW, Field
 from tests.support.forking import graft_command

@@ -27,7 +27,7 @@ from graft.member.server.restore import restore
 from graft.platform.wall_clock import now_ms
 from graft.raft.driver.bootstrap import version_at
 from graft.service.local import LocalService
-from graft.storage import open_reader
+from graft.storage.reader import open_reader
 from graft.use_cases.cluster.backups import back_up_offline
 from tests.cli.conftest import graft  # noqa: F401
 from tests.engine.test_backlog import ASYNC, HOUR

@@ -13,8 +13,9 @@ from typing import Any
 
 import trio
 
-from graft.raft.driver import Founding, RaftDriver
-from graft.storage import open_store
+from graft.raft.driver.bootstrap import Founding
+from graft.raft.driver.driver import RaftDriver
+from graft.storage.store import open_store
 from tests.raft.driver.members import Clock, KeyValues, SplitMix64
 from tests.support.forking import start_forked
 

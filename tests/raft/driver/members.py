@@ -15,8 +15,12 @@ from graft import raft
 from graft.engine import Applied, Change, LazyChange
 from graft.errors import GraftError
 from graft.interfaces import Snapshots, Store, WriteBatch
-from graft.raft.driver import Founding, RaftDriver
-from graft.storage import MemorySnapshots, MemoryStore, SnapshotDirectory, open_store
+from graft.raft.driver.bootstrap import Founding
+from graft.raft.driver.driver import RaftDriver
+from graft.storage.memory import MemoryStore
+from graft.storage.memory_snapshots import MemorySnapshots
+from graft.storage.snapshots import SnapshotDirectory
+from graft.storage.store import open_store
 from tests.support.memory_network import MemoryNetwork
 from tests.support.waiting import until
 

@@ -25,9 +25,11 @@ from attrs import evolve
 from graft import raft
 from graft.errors import Rejected
 from graft.interfaces import Store
-from graft.raft.driver import Founding, RaftDriver
+from graft.raft.driver.bootstrap import Founding
+from graft.raft.driver.driver import RaftDriver
 from graft.raft.messages import Message
-from graft.storage import SnapshotDirectory, open_store
+from graft.storage.snapshots import SnapshotDirectory
+from graft.storage.store import open_store
 from tests.raft.driver.members import HASTY, Clock, KeyValues, SplitMix64
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until
 

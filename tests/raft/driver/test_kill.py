@@ -11,8 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from graft.raft.driver import Founding, RaftDriver
-from graft.storage import open_store, verify
+from graft.raft.driver.bootstrap import Founding
+from graft.raft.driver.driver import RaftDriver
+from graft.storage.check import verify
+from graft.storage.store import open_store
 from tests.raft.driver import child
 from tests.raft.driver.members import Clock, KeyValues, SplitMix64
 from tests.support.waiting import pause_sync

@@ -16,7 +16,8 @@ from attrs import evolve
 
 from graft.errors import Rejected
 from graft.raft.driver.hard_state import decode_hard_state
-from graft.storage import open_store, verify
+from graft.storage.check import verify
+from graft.storage.store import open_store
 from tests.raft.driver.processes import CONFIG, Gone, Process, Processes, open_processes
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, pause, until
 

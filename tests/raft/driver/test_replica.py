@@ -19,7 +19,8 @@ from graft.raft.driver.bootstrap import Founding, open_member
 from graft.raft.driver.hard_state import to_stored
 from graft.raft.driver.replica import Replica
 from graft.raft.driver.requests import Requests, StateRead
-from graft.storage import MemorySnapshots, MemoryStore
+from graft.storage.memory import MemoryStore
+from graft.storage.memory_snapshots import MemorySnapshots
 from tests.raft.driver.members import Clock, KeyValues, SplitMix64
 
 AB = (raft.RaftMember("a", 1), raft.RaftMember("b", 1))

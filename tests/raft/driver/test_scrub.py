@@ -8,7 +8,7 @@ from trio.testing import MockClock
 
 from graft.interfaces import LogEntry, WriteBatch
 from graft.raft.driver.driver import SCRUB_BYTES, Scrubber
-from graft.storage import MemoryStore
+from graft.storage.memory import MemoryStore
 
 COUNT = 1100
 

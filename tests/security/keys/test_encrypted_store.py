@@ -15,8 +15,12 @@ from graft.security.keys.cipher import Cipher
 from graft.security.keys.streams import CHUNK_BYTES, decrypt_stream, encrypt_stream
 from graft.service.maintenance.backup_format import BackupEncoder, open_backup
 from graft.service.maintenance.key_rotation import key_status, rotate_offline
-from graft.storage import SnapshotDirectory, compact, open_reader, open_store, verify
+from graft.storage.check import verify
+from graft.storage.compaction import compact
 from graft.storage.encryption import StoreCipher
+from graft.storage.reader import open_reader
+from graft.storage.snapshots import SnapshotDirectory
+from graft.storage.store import open_store
 from graft.use_cases.connections.connection import CallerEnvironment, open_as_owner, with_detached
 from graft.use_cases.connections.location import Location
 

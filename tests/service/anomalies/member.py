@@ -9,11 +9,11 @@ from graft.engine.driver.environment import Capacity, MemberEnvironment
 from graft.engine.driver.host import Host
 from graft.plan import ErrorRecord
 from graft.platform.system import SystemEntropy
-from graft.raft.driver import Founding
+from graft.raft.driver.bootstrap import Founding
 from graft.service.local import LocalService
 from graft.service.runs import Runs
-from graft.storage import MemoryStore
-from graft.worker import Outcome
+from graft.storage.memory import MemoryStore
+from graft.worker.assignment import Outcome
 from tests.support.servers import plan_of
 from tests.support.waiting import until
 

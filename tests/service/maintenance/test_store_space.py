@@ -27,8 +27,8 @@ from graft.platform.system import SystemClock
 from graft.raft import Configuration
 from graft.service.maintenance.store_space import SpaceMonitor
 from graft.statuses import STORE_FULL
-from graft.storage import MemoryStore
 from graft.storage.batches import Quota
+from graft.storage.memory import MemoryStore
 from graft.storage.space import Level, level_of
 from graft_dsl import compile_text
 from tests.member.cluster.members import CONFIG, Cluster, Node, is_final, open_cluster

@@ -16,8 +16,8 @@ from graft.plan.artifacts import stored_file, stored_hashes
 from graft.raft.driver.overlay import Overlay
 from graft.service.maintenance import blob_collector
 from graft.service.maintenance.blob_collector import CHUNK_BYTES, THROTTLE_FACTOR, missing_files
-from graft.storage import MemoryStore
 from graft.storage.blobs.memory import MemoryBlobs
+from graft.storage.memory import MemoryStore
 
 SIZES = [0] * 70 + [CHUNK_BYTES // 4] * 20 + [0] * 70
 

@@ -11,7 +11,7 @@ from graft.plan import Node
 from graft.plan.actions import PythonAction
 from graft.service.queries.history import RunReader
 from graft.statuses import POSSIBLE_EFFECT
-from graft.storage import MemoryStore
+from graft.storage.memory import MemoryStore
 from tests.engine.test_orphans import REFUND, deny, lost, started
 from tests.support.engines import EngineHarness, flow
 

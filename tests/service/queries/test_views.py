@@ -18,11 +18,11 @@ from graft.engine.driver.state.view import StateView
 from graft.engine.records import Step
 from graft.interfaces import WriteBatch
 from graft.member.embedded.engine import open_embedded
-from graft.raft.driver import Overlay
+from graft.raft.driver.overlay import Overlay
 from graft.service.queries import run_views
 from graft.service.queries.history import RunReader, open_history
 from graft.statuses import FINAL
-from graft.storage import MemoryStore
+from graft.storage.memory import MemoryStore
 from graft_dsl import compile_text
 from tests.support.waiting import until
 

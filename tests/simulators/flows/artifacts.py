@@ -23,7 +23,7 @@ from graft.member.cluster.files import FileExchange
 from graft.plan.artifacts import stored_file, stored_hashes
 from graft.service.maintenance.blob_collector import FileCollector
 from graft.sim.rng import SplitMix
-from graft.worker import Assignment, Outcome
+from graft.worker.assignment import Assignment, Outcome
 from graft.worker.worker import Worker
 
 if TYPE_CHECKING:

@@ -369,7 +369,7 @@ class SimulatedProcess:
         self.maybe_crash("apply")
         self._execute(orders)
 
-    # `graft.raft.driver.StateMachine`, with bytes as commands
+    # `graft.raft.driver.state_machine.StateMachine`, with bytes as commands
 
     @property
     def is_urgent(self) -> bool:

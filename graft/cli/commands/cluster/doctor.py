@@ -111,7 +111,7 @@ def _accept(data: str) -> bool:
     if has_owner(data):
         note(f"{data} is in use, so there is nothing to accept")
         return False
-    from graft.storage import open_store
+    from graft.storage.store import open_store
 
     open_store(Path(data), inline_check_bytes=1 << 62).close()
     return True
@@ -127,8 +127,8 @@ def compact(data: str, as_json: bool) -> None:
     while the rest of the cluster keeps running. Compaction needs enough free space for a copy of the live data.
     """
     from graft.service.queries.run_index import IndexFailed, compact_index
-    from graft.storage import compact
     from graft.storage.batches import mebibytes
+    from graft.storage.compaction import compact
 
     root = require_data_directory(data)
     done = compact(root)

@@ -29,7 +29,7 @@ from graft.errors import UsageError
 from graft.formatting import timestamp
 from graft.service.maintenance.log_replay import LogReplay, replay_log
 from graft.sim.flow.replay import Breakpoint, RunReplayer
-from graft.storage import open_reader
+from graft.storage.reader import open_reader
 from graft.use_cases.analysis.outline import has_async_flow
 from graft.use_cases.analysis.recordings import read_recording
 from graft.use_cases.analysis.replay_diff import compare

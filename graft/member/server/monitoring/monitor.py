@@ -27,7 +27,7 @@ from graft.plan import ErrorRecord
 from graft.reasons import parse_reason
 from graft.service.anomalies import AnomalyCounter, AnomalyHooks
 from graft.statuses import BAD
-from graft.worker import Assignment
+from graft.worker.assignment import Assignment
 
 if TYPE_CHECKING:
     from graft.member.server.monitoring.otlp import OtlpExporter
