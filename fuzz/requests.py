@@ -24,19 +24,19 @@ from graft.errors import GraftError
 from graft.ids import LOCAL_MEMBER, StepKey
 from graft.plan import ErrorRecord, encode
 from graft.plan.deployment import encode_schedule, encode_trigger
-from graft.raft.driver import Founding
+from graft.raft.driver.bootstrap import Founding
 from graft.raft.driver.syncer import Syncer
 from graft.service.grpc_adapter import workflow_handlers
 from graft.service.local import LocalService
 from graft.service.runs import Runs
 from graft.sim.patches import patched
 from graft.sim.rng import SplitMix
-from graft.storage import MemoryStore
 from graft.storage.blobs.memory import MemoryBlobs
+from graft.storage.memory import MemoryStore
 from graft.transport.calls import anonymous_caller
 from graft.transport.methods import METHODS
 from graft.transport.proto import graft_pb2 as pb
-from graft.worker import Assignment, Outcome
+from graft.worker.assignment import Assignment, Outcome
 from graft_dsl import Compiled, compile_text
 
 REQUEST_METHODS: Final = {

@@ -20,8 +20,7 @@ from graft.namespaces import namespace_of
 from graft.plan.artifacts import stored_bytes, stored_hashes
 from graft.plan.spilled import value_blobs
 from graft.service.maintenance.blob_claims import release_claims_periodically
-from graft.worker import Assignment, Outcome
-from graft.worker.assignment import CacheHit, CacheLookup, without_files
+from graft.worker.assignment import Assignment, CacheHit, CacheLookup, Outcome, without_files
 from graft.worker.inputs import names_read, selected_inputs
 
 STOP_SECONDS: Final = 5.0  # grace period for a cancelled attempt to replicate its files

@@ -27,7 +27,7 @@ from graft.errors import GraftError
 from graft.ids import StepKey
 from graft.plan.records import DEFAULT_PARTS
 from graft.utilities.caches import BoundedDict
-from graft.worker import Assignment
+from graft.worker.assignment import Assignment
 from graft.worker.attempt import RunningAttempt
 from graft.worker.cache.footprint_recorder import has_footprint
 

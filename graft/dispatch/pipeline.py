@@ -45,8 +45,10 @@ from graft.dispatch.stages import Attempt, Pipeline, Stage, Wait
 from graft.dispatch.step_sync import StepSync
 from graft.dispatch.workspaces import Workspaces
 from graft.engine.driver.host import Host
-from graft.worker import Assignment, HostedWorker, Outcome, open_worker
+from graft.worker.assignment import Assignment, Outcome
 from graft.worker.hosts.caller import CallerEnvironment
+from graft.worker.hosts.pool import HostedWorker
+from graft.worker.worker import open_worker
 
 
 class Tracing(Stage):

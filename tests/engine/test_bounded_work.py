@@ -22,9 +22,9 @@ from graft.plan.actions import PeerAction, UntilAction, WaitAction
 from graft.plan.apps import REPLAY, app_base, grace_slot, slot_kind
 from graft.plan.deployment import DeclaredSchedule, DeclaredTrigger, encode_schedule, encode_trigger
 from graft.platform.system import SystemEntropy
-from graft.raft.driver import Founding
+from graft.raft.driver.bootstrap import Founding
 from graft.raft.driver.overlay import Overlay
-from graft.storage import MemoryStore
+from graft.storage.memory import MemoryStore
 from tests.simulators.engine import invariants
 from tests.support.engines import flow, task
 from tests.support.operation_counts import assert_bounded, count_operations

@@ -21,10 +21,11 @@ from graft.plan.actions import PythonAction
 from graft.plan.spilled import decode_stored, load, spill
 from graft.plan.tags import TAG, make_tag, view
 from graft.security.encryption import SecretCipher
-from graft.worker import Worker, spilled_inputs
+from graft.worker import spilled_inputs
 from graft.worker.hosts import wire
 from graft.worker.inputs import names_read
 from graft.worker.spilled_inputs import InputLoader
+from graft.worker.worker import Worker
 from graft_dsl import compile_text
 from graft_dsl.expressions.parser import parse_expression
 from tests.worker.test_spilled_inputs import Blobs

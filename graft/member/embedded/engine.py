@@ -42,8 +42,8 @@ from graft.plan.apps import split_app_base
 from graft.plan.peers import DESCENDANTS_VARIABLE, MAX_DESCENDANTS
 from graft.plan.types import convert
 from graft.platform.system import SystemClock, SystemEntropy
-from graft.raft.driver import Founding, RaftDriver, sole_member
-from graft.raft.driver.driver import STANDALONE_CONFIG
+from graft.raft.driver.bootstrap import Founding, sole_member
+from graft.raft.driver.driver import STANDALONE_CONFIG, RaftDriver
 from graft.security.encryption import KEY_FILE, SecretCipher
 from graft.service.anomalies import AnomalyHooks
 from graft.service.maintenance.blob_collector import FileCollector
@@ -58,14 +58,16 @@ from graft.service.maintenance.sweeper import Sweeper
 from graft.service.runs import Runs
 from graft.service.triggers.watcher import POLLED_KINDS, TriggerWatcher
 from graft.statuses import FINAL, MANUAL
-from graft.storage import LOCK, MemoryStore, keep_alive, last_alive, open_store
 from graft.storage.blobs import BlobDirectory
 from graft.storage.directory import FILES, LOGS
+from graft.storage.lock import LOCK, keep_alive, last_alive
+from graft.storage.memory import MemoryStore
 from graft.storage.space import check_disk
+from graft.storage.store import open_store
 from graft.utilities.exception_groups import raise_unwrapped, unwrap_group
-from graft.worker import WorkerSettings, open_hosted_worker
 from graft.worker.hosts.caller import CallerEnvironment
-from graft.worker.settings import HostSettings
+from graft.worker.hosts.pool import open_hosted_worker
+from graft.worker.settings import HostSettings, WorkerSettings
 
 ALIVE_SECONDS: Final = 1.0
 SYNC_VARIABLE: Final = "GRAFT_STORAGE__SYNC_STEPS"

@@ -44,9 +44,8 @@ from graft.platform.system import tune_memory, user_name
 from graft.security.keys import awaits_encryption
 from graft.service.local import LocalService
 from graft.statuses import INTERRUPTED
-from graft.storage import LOCK, held_by, read_lock_owner
 from graft.storage.failures import translate
-from graft.storage.lock import SOCKET_NAME
+from graft.storage.lock import LOCK, SOCKET_NAME, held_by, read_lock_owner
 from graft.storage.owner_socket import has_socket, short_path
 from graft.use_cases.connections.data_directory import has_owner
 from graft.use_cases.connections.interrupts import Interrupts

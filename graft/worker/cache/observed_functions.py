@@ -20,7 +20,7 @@ from graft.worker.cache.values import digest_of
 from graft.worker.files.access import AbandonFlag
 
 if TYPE_CHECKING:
-    from graft.usercode import PythonFunction
+    from graft.usercode.functions import PythonFunction
     from graft.worker.attempt import RunningAttempt
     from graft.worker.python.current_step import PythonStep
 

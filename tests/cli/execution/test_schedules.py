@@ -13,8 +13,7 @@ from typing import Any
 
 import pytest
 
-from graft.storage import read_lock_owner
-from graft.storage.lock import LockOwner
+from graft.storage.lock import LockOwner, read_lock_owner
 from tests.support.background import background_server
 from tests.support.commands import Graft
 from tests.support.terminals import graft_process

@@ -29,10 +29,11 @@ from graft.engine.registries.schedules import SKIPPED
 from graft.plan import encode, plan_hash
 from graft.plan.apps import VACANCY_MS, slot_kind
 from graft.plan.deployment import encode_schedule
-from graft.raft.driver import Founding, Overlay
+from graft.raft.driver.bootstrap import Founding
+from graft.raft.driver.overlay import Overlay
 from graft.service.queries.history import RunReader
 from graft.statuses import INTERRUPTED, MANUAL
-from graft.storage import MemoryStore
+from graft.storage.memory import MemoryStore
 from graft_dsl import compile_text
 from tests.calendars.test_moments import DAY, END, HOUR, MINUTE, START_MS, by_hand
 from tests.engine.driver.heap import World

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 from attrs import frozen
 from playwright.sync_api import BrowserContext, expect, sync_playwright
 
-from graft.storage import LOCK, read_lock_owner
+from graft.storage.lock import LOCK, read_lock_owner
 from tests.support.forking import SCRIPT, start_forked
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until_sync
 
