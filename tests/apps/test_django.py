@@ -256,7 +256,7 @@ def test_pytest_django(site):
 
 
 @pytest.mark.release
-def test_a_test_that_starts_a_run_outside_testing_gets_a_warning(site):
+def test_a_test_that_starts_a_run_outside_testing_is_refused(site):
     tests = """
         from django.test import TestCase
 
@@ -265,7 +265,7 @@ def test_a_test_that_starts_a_run_outside_testing_gets_a_warning(site):
 
         class Tests(TestCase):
             def test_start(self):
-                with self.assertWarnsRegex(RuntimeWarning, "real database. Start it inside `with app.testing"):
+                with self.assertRaisesRegex(graft.errors.UsageError, "test database is active"):
                     graft.start(mixed)
     """
     assert "Ran 1 test" in run_tests(site, tests)
