@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, TypedDict, get_args
 from uuid import UUID
 
-from graft.api.deployments import ScheduleQuery
+from graft.api.deployments import ScheduleQuery, ScheduleView
 from graft.api.validation import given_params, validate_values
-from graft.calendars import check_schedule
-from graft.errors import GraftError, InvalidParams, UsageError
+from graft.calendars import check_schedule, describe_cron, scheduled_times
+from graft.errors import ExpressionError, GraftError, InvalidParams, UsageError
 from graft.plan import Plan
-from graft.plan.deployment import DYNAMIC_NAME, CatchUp, DeclaredSchedule, Overlap, encode_schedule
+from graft.plan.apps import split_app_base
+from graft.plan.deployment import DYNAMIC_NAME, CatchUp, DeclaredSchedule, Overlap, decode_schedule, encode_schedule
 from graft.plan.durations import Duration, to_seconds
 from graft.plan.python_types import Placeholder
 from graft.plan.quantities import MAX_DURATION_MS
@@ -139,6 +141,37 @@ def schedule_problem(schedule: DeclaredSchedule, plan: Plan | None, now: int) ->
     except InvalidParams as error:
         return " ".join(error.message.replace("\n  - ", " ", 1).replace("\n  - ", "; ").split())
     return ""
+
+
+def describe_rule(rule: bytes, base: str, paused: str, last_time: int, now: int) -> ScheduleView:
+    """Describe an encoded schedule as a dynamic one without a history. It has handled the times up to `last_time`."""
+    declared = decode_schedule(rule)
+    due_at = next_at = next(scheduled_times(declared, last_time), None)
+    if due_at is not None and due_at <= now:
+        next_at = next(scheduled_times(declared, now), None)
+    params = {}
+    with suppress(ExpressionError):  # Its history reports that.
+        params = given_params(declared, next_at or now)
+    release = split_app_base(base)
+    return ScheduleView(
+        name=declared.name,
+        flow=declared.name.partition(":")[0],
+        cron=declared.cron,
+        tz=declared.tz,
+        every_ms=declared.every_ms,
+        overlap=declared.overlap,
+        catch_up=declared.catch_up,
+        jitter_ms=declared.jitter_ms,
+        paused=paused,
+        next_at=None if paused else next_at,
+        past=(),
+        due_at=None if paused else due_at,
+        description=declared.cron and describe_cron(declared.cron),
+        is_dynamic=True,
+        app="" if release is None else release.app,
+        params=params,
+        rule=rule.decode(),
+    )
 
 
 async def remove_dynamic(service: Service, name: str) -> bool:

@@ -19,12 +19,11 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 from attrs import evolve, frozen
 
-from graft.api.deployments import ScheduleView
 from graft.api.starts import StartOutcome
 from graft.api.validation import check_app_executors, validate_params
 from graft.errors import RunConflict
 from graft.expressions.dataflow import uses_pickle
-from graft.plan.deployment import DeclaredSchedule, encode_schedule
+from graft.plan.deployment import BY_PROGRAM, DeclaredSchedule, encode_schedule
 from graft.plan.spilled import is_spilled, load
 from graft.platform.wall_clock import now_ms
 from graft.programs.task_defaults import default_digests
@@ -33,6 +32,7 @@ from graft.use_cases.flows.values import payload_store
 from graft.values import Decoder
 
 if TYPE_CHECKING:
+    from graft.api.deployments import ScheduleView
     from graft.plan.queueing import Queueing
     from graft.programs.records import Program
     from graft.sdk.arguments import RunName
@@ -78,15 +78,10 @@ class RecordedSchedules:
         self._views: dict[str, ScheduleView] = {}
 
     async def put_schedule(self, schedule: DeclaredSchedule, app_base: str) -> None:
-        from graft.engine.records import Schedule
-        from graft.engine.registries.schedules import BY_PROGRAM
-        from graft.service.queries.schedules import schedule_view
+        from graft.api.dynamic_schedules import describe_rule
 
-        flow = schedule.name.partition(":")[0]
-        record = Schedule(name=schedule.name, flow=flow, base=app_base, rule=encode_schedule(schedule))
-        record.last_time = now_ms()
-        record.paused = BY_PROGRAM if schedule.paused else ""
-        self._views[schedule.name] = schedule_view(record, None, record.last_time)
+        paused = BY_PROGRAM if schedule.paused else ""
+        self._views[schedule.name] = describe_rule(encode_schedule(schedule), app_base, paused, now_ms(), now_ms())
 
     async def unschedule(self, name: str) -> bool:
         return self._views.pop(name, None) is not None

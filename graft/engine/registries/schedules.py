@@ -31,6 +31,7 @@ from graft.namespaces import namespace_of, qualify, unqualified
 from graft.plan import Concurrency
 from graft.plan.apps import declared_schedules, release_key, release_of
 from graft.plan.deployment import (
+    BY_PROGRAM,
     LATE_MS,
     MAX_SCHEDULES,
     DeclaredSchedule,
@@ -48,7 +49,6 @@ CHANGED: Final = "the schedule was changed in the meantime"
 ALREADY_FIRED: Final = "this moment is over"
 PAUSED: Final = "the schedule is paused"
 BY_FILE: Final = "by its flow"  # `paused = true`
-BY_PROGRAM: Final = "by its program"  # the same for a dynamic schedule
 IS_DECLARED: Final = "its flow declares a schedule with that name"
 TOO_MANY: Final = f"there are already {MAX_SCHEDULES:,} schedules, which is the limit"
 UNDECLARED: Final = "because no connected worker declares it"

@@ -9,22 +9,19 @@ import heapq
 import math
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
-from functools import lru_cache
 from typing import Final
 
+from attrs import evolve
+
 from graft.api.deployments import MomentView, ScheduleQuery, ScheduleView
-from graft.api.dynamic_schedules import schedule_problem
+from graft.api.dynamic_schedules import describe_rule, schedule_problem
 from graft.api.runs import InboxItem
-from graft.api.validation import given_params
-from graft.calendars import describe_cron, next_start, scheduled_times
+from graft.calendars import next_start
 from graft.engine.driver.state.view import StateView
 from graft.engine.records import Schedule
-from graft.errors import ExpressionError
 from graft.formatting import counted, join_names
 from graft.namespaces import belongs_to, unqualified
 from graft.plan import Plan
-from graft.plan.apps import split_app_base
 from graft.plan.deployment import MAX_SCHEDULES, decode_schedule
 from graft.plan.flow_paths import flow_path
 from graft.utilities.caches import LruCache
@@ -34,7 +31,6 @@ _REMEDY: Final = "roll back, or replace or remove the schedules"
 
 # By rule and plan hash. The inbox is polled, and evaluating all params each time would take too long.
 _problems: Final = LruCache[tuple[bytes, str], str](2 * MAX_SCHEDULES)
-_describe_cron: Final = lru_cache(maxsize=1024)(describe_cron)
 
 
 def select_schedules(schedules: Iterable[Schedule], namespace: str, flow: str, query: ScheduleQuery) -> list[Schedule]:
@@ -61,33 +57,13 @@ def _due_order(schedule: Schedule) -> tuple[float, str]:
 
 def schedule_view(schedule: Schedule, plan: Plan | None, now: int) -> ScheduleView:
     """Describe a schedule, with its next time after `now` (wall ms). `plan` is its own, if it has one."""
-    declared = decode_schedule(schedule.rule)
-    due_at = next_at = next(scheduled_times(declared, schedule.last_time), None)
-    if due_at is not None and due_at <= now:
-        next_at = next(scheduled_times(declared, now), None)
-    params = {}
-    with suppress(ExpressionError):  # Its history reports that.
-        params = given_params(declared, next_at or now)
-    release = split_app_base(schedule.base)
-    return ScheduleView(
+    return evolve(
+        describe_rule(schedule.rule, schedule.base, schedule.paused, schedule.last_time, now),
         name=schedule.name,
         flow=schedule.flow,
-        cron=declared.cron,
-        tz=declared.tz,
-        every_ms=declared.every_ms,
-        overlap=declared.overlap,
-        catch_up=declared.catch_up,
-        jitter_ms=declared.jitter_ms,
-        paused=schedule.paused,
-        next_at=None if schedule.paused else next_at,
         past=tuple(MomentView(firing.moment, firing.run_id, firing.why, firing.missed) for firing in schedule.past),
-        due_at=None if schedule.paused else due_at,
-        description=declared.cron and _describe_cron(declared.cron),
         flow_path="" if plan is None else flow_path(plan),
         is_dynamic=schedule.is_dynamic,
-        app="" if release is None else release.app,
-        params=params,
-        rule=schedule.rule.decode(),
     )
 
 

@@ -26,7 +26,6 @@ import trio
 from attrs import evolve
 
 from graft.api import exit_codes
-from graft.api.deployments import ScheduleQuery
 from graft.api.operations import Operation, Resume, operation_name
 from graft.api.protocol import Service
 from graft.api.starts import Start, StartOutcome, new_run_id
@@ -472,9 +471,11 @@ async def with_detached(
     while True:
         try:
             async with _connect_to_owner(location, caller, notify, for_schedules=for_schedules) as client:
-                is_plain = child is not None and not (for_schedules or for_app)
-                if is_plain and await client.schedules("", ScheduleQuery(limit=1)):
-                    notify(BASIC_ENVIRONMENT)
+                if child is not None and not (for_schedules or for_app):
+                    from graft.api.deployments import ScheduleQuery  # lazy: `graft run` does not need it
+
+                    if await client.schedules("", ScheduleQuery(limit=1)):
+                        notify(BASIC_ENVIRONMENT)
                 return await body(client)
         except Unreachable:
             # The deadline moves while the directory has no owner, so it limits only an owner that does not respond.
