@@ -14,11 +14,14 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
+from graft.dispatch.hits import Hits
 from graft.engine import hits
+from graft.engine.driver.attempts import SETTLED, SETTLED_BY_KIND
 from graft.platform import file_tracing
 from graft.worker.cache import probes, project, receipts
 from graft.worker.cache.footprint_recorder import FootprintRecorder
 from graft.worker.cache.keys import CacheKey
+from graft.worker.cache.local_store import LocalStore
 from graft.worker.cache.observed_commands import CommandObservation
 
 pytestmark = pytest.mark.skipif(bool(file_tracing.find_obstacle()), reason=file_tracing.find_obstacle())
@@ -76,6 +79,17 @@ def test_unchanged_items_need_no_search_and_queued_ones_no_slot(run, wide):
     again = run()
     assert (len(again.hits), again.searched, sorted(again.bulk)) == (WIDTH, set(), [2, 3, 4, 5])
     assert not run(jobs="1").bulk
+
+
+def test_bulk_hits_count_as_attempts(run, wide, monkeypatch):
+    wide()
+    run()
+    stages = []
+    prepare = Hits.prepare
+    monkeypatch.setattr(Hits, "prepare", lambda stage, attempt: stages.append(stage) or prepare(stage, attempt))
+    assert run().bulk
+    totals = stages[0]._host.environment.instruments.totals
+    assert (totals[SETTLED], totals[SETTLED_BY_KIND]) == ({("succeeded",): WIDTH}, {("run",): WIDTH})
 
 
 def test_an_edit_sends_only_its_item_to_the_ordinary_lookup(run, wide, write):
@@ -196,6 +210,15 @@ def test_receipts_have_no_values_in_the_clear(run, wide, monkeypatch):
     assert not run().searched
     stored = b"".join(file.read_bytes() for file in RECEIPTS.iterdir())
     assert not any(word in stored for word in (b"hunter2", b"swordfish", b"timbuktu"))
+
+
+def test_receipts_need_the_key_of_their_data_directory(run, wide, monkeypatch):
+    wide()
+    monkeypatch.setattr(LocalStore, "encryption_key", lambda store: b"1" * 32)
+    run()
+    assert not run().searched
+    monkeypatch.setattr(LocalStore, "encryption_key", lambda store: b"2" * 32)
+    assert len(run().searched) == WIDTH
 
 
 def test_a_receipt_cannot_confirm_a_guessed_credential(run, wide, monkeypatch):
