@@ -8,6 +8,7 @@ from typing import Any
 
 from graft.engine.driver.state.evaluation import concurrency_key
 from graft.plan import Plan
+from graft.plan.pools import NO_LIMIT
 
 
 def max_runs_per_key(plan: Plan) -> int | None:
@@ -15,7 +16,7 @@ def max_runs_per_key(plan: Plan) -> int | None:
     policy = plan.root.concurrency
     if policy is None or (policy.when_full == "queue" and policy.max_queue is None):
         return None
-    return policy.limit
+    return None if policy.limit == NO_LIMIT else policy.limit
 
 
 def limit_parallel(plan: Plan, runs: Iterable[tuple[str, Mapping[str, Any]]], parallel: int, now: int) -> int:

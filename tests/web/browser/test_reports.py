@@ -242,3 +242,37 @@ def test_a_killed_run_is_listed_as_interrupted(browser, page, tmp_path):
             ui.open(page, path)
             expect(region(page, "Needs a resume")).to_contain_text("killed")
             expect(page.locator(".stats > div", has_text="Running").locator("dd").first).to_have_text("0")
+
+
+def test_the_runs_of_a_tenant_are_shown_filtered_and_cancelled(ui, page):
+    for run_id, tenant in (("acme-1", "acme"), ("acme-2", "acme"), ("globex-1", "globex")):
+        ui.post("/flows/ask/runs", run_id=run_id, tenant=tenant)
+    ui.open(page, "/run/acme-1")
+    page.locator(".run-summary").get_by_role("link", name="acme", exact=True).click()
+    expect(page.locator("tbody .name")).to_have_text(["acme-2", "acme-1"])
+    expect(page.get_by_label("Tenant")).to_have_value("acme")
+    check_accessibility(page)
+    page.goto(f"{page.url}&limit=1")  # The second run is on another page.
+    button(page, "Cancel all matching").click()
+    expect(button(page, "Cancel 2 runs")).to_be_visible()
+    confirm(page, "Cancel 2 runs")
+    for run_id, status in (("acme-1", "cancelled"), ("acme-2", "cancelled"), ("globex-1", "waiting")):
+        wait_for_status(ui, run_id, status)
+    ui.post("/runs/globex-1/cancel")
+
+
+def test_the_schedules_of_a_program_are_searched_paged_and_deleted(ui, page):
+    names = [f"customer-{number:02}" for number in range(12)]
+    for name in names:
+        ui.send("PUT", f"/schedules/talk:{name}", {"cron": "0 6 1 1 *", "paused": True})
+    ui.open(page, "/flows/talk/schedules")
+    titles = page.get_by_role("tabpanel").get_by_role("heading")
+    expect(titles).to_have_text([f"talk:{name}" for name in names[:10]])
+    button(page, "Next page").click()
+    expect(titles).to_have_text([f"talk:{name}" for name in names[10:]])
+    page.get_by_label("Search schedules").fill("-07")
+    expect(titles).to_have_text(["talk:customer-07"])
+    check_accessibility(page)
+    button(page, "Delete talk:customer-07").click()
+    confirm(page, "Delete schedule")
+    expect(page.get_by_text("No matching schedules")).to_be_visible()

@@ -15,6 +15,9 @@ import { StartDialog } from "./StartDialog";
 import { Triggers } from "./Triggers";
 import { VersionBadge, Versions } from "./Versions";
 
+/** A flow that lists this many schedules may have more. */
+const MAX_LISTED_SCHEDULES = 100;
+
 function Actions({ name, app = "" }: { name: string; app?: string }) {
   // The flow of an app can be removed only while the app has no worker.
   const isAppStopped = useApp(app)?.releases.every((release) => !hasWorker(release));
@@ -51,10 +54,11 @@ function Actions({ name, app = "" }: { name: string; app?: string }) {
 function Views({ flow }: { flow: Flow }) {
   const navigate = useNavigate();
   const { tab } = useParams();
+  const scheduleCount = flow.schedules.length < MAX_LISTED_SCHEDULES ? flow.schedules.length : undefined;
   const tabs = [
     { id: "", label: "Activity", view: <Activity flow={flow} /> },
     { id: "runs", label: "Runs", view: <RunList flow={flow.name} /> },
-    { id: "schedules", label: "Schedules", count: flow.schedules.length, view: <Schedules flow={flow} /> },
+    { id: "schedules", label: "Schedules", count: scheduleCount, view: <Schedules flow={flow} /> },
   ];
   if (flow.deployment)
     tabs.push({ id: "triggers", label: "Triggers", count: flow.triggers.length, view: <Triggers flow={flow} /> });

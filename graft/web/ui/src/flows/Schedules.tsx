@@ -1,8 +1,12 @@
-import { CalendarClock, History, Pause, Play } from "lucide-react";
+import { keepPreviousData, useQuery } from "@tanstack/react-query";
+import { CalendarClock, History, Pause, Play, SearchX, Trash2 } from "lucide-react";
+import { useState } from "react";
 import { Link, useNavigate } from "react-router";
 import { api, type Schemas, unwrap, useIdempotencyKey } from "../api/client";
+import { LIVE } from "../api/queries";
 import {
   ActionDialog,
+  Async,
   Badge,
   Card,
   type Column,
@@ -16,9 +20,13 @@ import {
 } from "../components";
 import { formatDuration, formatTime, humanize } from "../lib/format";
 import { displayReason } from "../lib/reasons";
+import { useDebounced, useQueryParam } from "../lib/search";
 import { runUrl } from "../lib/urls";
+import { Pager, SearchInput, usePaging } from "../run/paging";
 import { BackfillDialog } from "./BackfillDialog";
 import type { Flow } from "./queries";
+
+const PAGE_SIZE = 10;
 
 type Schedule = Schemas["ScheduleView"];
 
@@ -104,8 +112,34 @@ function RunNowDialog({ name, onClose }: { name: string; onClose: () => void }) 
       onDone={(run) => navigate(runUrl(run.run_id))}
       onClose={onClose}
     >
-      <p>This starts an extra run with the schedule's params, unless an active run of the schedule would overlap it.</p>
+      <p>
+        This starts an extra run with the schedule's params, unless one of its runs is active. With the overlap policy
+        “queue”, it then waits its turn.
+      </p>
     </ActionDialog>
+  );
+}
+
+function DeleteButton({ name }: { name: string }) {
+  const remove = () => unwrap(api.DELETE("/api/v1/schedules/{name}", { params: { path: { name } } }));
+  return (
+    <DialogButton
+      small
+      icon={Trash2}
+      aria-label={`Delete ${name}`}
+      dialog={(onClose) => (
+        <ActionDialog
+          danger
+          title={`Delete ${name}?`}
+          confirm="Delete schedule"
+          action={remove}
+          success={`Deleted ${name}`}
+          onClose={onClose}
+        >
+          <p>Its runs continue, and a program can create it again.</p>
+        </ActionDialog>
+      )}
+    />
   );
 }
 
@@ -122,6 +156,7 @@ function ScheduleCard({ schedule }: { schedule: Schedule }) {
       <DialogButton small icon={Play} dialog={(onClose) => <RunNowDialog name={name} onClose={onClose} />}>
         Run now
       </DialogButton>
+      {schedule.is_dynamic && <DeleteButton name={name} />}
     </>
   );
   return (
@@ -141,6 +176,8 @@ function ScheduleCard({ schedule }: { schedule: Schedule }) {
                 {formatTime(next_at)} (<Time at={next_at} />)
               </>
             ),
+            Source: schedule.is_dynamic && "Created by a program",
+            Params: Object.keys(schedule.params).length > 0 && <code>{JSON.stringify(schedule.params)}</code>,
             Overlap: humanize(schedule.overlap),
             "Catch-up": humanize(schedule.catch_up),
             Jitter: schedule.jitter_ms > 0 && formatDuration(schedule.jitter_ms),
@@ -154,7 +191,46 @@ function ScheduleCard({ schedule }: { schedule: Schedule }) {
   );
 }
 
-export function Schedules({ flow: { schedules, deployment } }: { flow: Flow }) {
+/** A program may create thousands of schedules, so they are read a page at a time. */
+function SchedulePages({ flow, isSearchable }: { flow: string; isSearchable: boolean }) {
+  const [initial, saveSearch] = useQueryParam("search", { replace: true });
+  const [text, setText] = useState(initial);
+  const search = useDebounced(text);
+  const paging = usePaging(search);
+  const request = { flow, search, cursor: paging.cursor, limit: PAGE_SIZE };
+  const query = useQuery({
+    ...LIVE,
+    queryKey: ["schedules", request],
+    placeholderData: keepPreviousData,
+    queryFn: () => unwrap(api.GET("/api/v1/schedules", { params: { query: request } })),
+  });
+  function onSearch(value: string) {
+    setText(value);
+    saveSearch(value);
+  }
+  return (
+    <>
+      {(isSearchable || text) && (
+        <div className="row">
+          <SearchInput label="Search schedules" value={text} onChange={onSearch} />
+        </div>
+      )}
+      <Async query={query}>
+        {({ items, next_cursor }) => (
+          <>
+            {items.map((schedule) => (
+              <ScheduleCard key={schedule.name} schedule={schedule} />
+            ))}
+            {!items.length && <Empty icon={SearchX} title="No matching schedules" />}
+            <Pager paging={paging} next={next_cursor} />
+          </>
+        )}
+      </Async>
+    </>
+  );
+}
+
+export function Schedules({ flow: { name, schedules, deployment } }: { flow: Flow }) {
   if (!schedules.length)
     return (
       <Card>
@@ -167,9 +243,7 @@ export function Schedules({ flow: { schedules, deployment } }: { flow: Flow }) {
   return (
     <>
       <SchedulerWarning schedules={schedules} app={deployment?.app} />
-      {schedules.map((schedule) => (
-        <ScheduleCard key={schedule.name} schedule={schedule} />
-      ))}
+      <SchedulePages flow={name} isSearchable={schedules.length > 1} />
     </>
   );
 }

@@ -19,6 +19,7 @@ const KINDS: Record<string, [string, Tone, LucideIcon]> = {
   paused: ["Paused run", "warning", Pause],
   quarantined: ["Internal error", "danger", OctagonAlert],
   schedule: ["Paused schedule", "warning", Pause],
+  invalid_schedule: ["Invalid schedule", "danger", OctagonAlert],
   trigger: ["Paused trigger", "warning", Pause],
   unplaceable: ["No member can run it", "warning", CircleHelp],
   no_worker: ["No worker is connected", "warning", CircleHelp],

@@ -6,6 +6,7 @@ import { ErrorBoundary } from "../layout/ErrorBoundary";
 import { formatCost, formatDuration } from "../lib/format";
 import { flowUrl, runUrl } from "../lib/urls";
 import { DismissalNotice } from "../overview/Dismissal";
+import { TenantLink } from "../runs/cells";
 import { RunActions } from "./actions/RunActions";
 import { Anomalies, AssessmentContext, TimeRemaining, useAssessment } from "./Assessment";
 import { Attention } from "./Attention";
@@ -80,6 +81,11 @@ function Summary({ run, receivedAt }: { run: Run; receivedAt: number }) {
       {run.up_to.length > 0 && <span>Up to {run.up_to.join(", ")}</span>}
       {run.generation > 1 && <span>Generation {run.generation}</span>}
       {run.alias && <span>Alias @{run.alias}</span>}
+      {run.tenant && (
+        <span>
+          Tenant <TenantLink tenant={run.tenant} />
+        </span>
+      )}
       <RelatedRun label="Hook of" runId={run.parent} />
       <RelatedRun label="Started from" runId={run.starter} />
       <RelatedRun label="Waiting for" runId={run.awaited_run} />

@@ -1,23 +1,71 @@
+import { useQuery } from "@tanstack/react-query";
 import { Ban, RotateCw, X } from "lucide-react";
 import { type ComponentProps, useState } from "react";
 import { api, describeProblem, type Schemas, unwrap, useIdempotencyKey } from "../api/client";
-import { ActionDialog, Button, Code, Dialog, Notice, toast } from "../components";
+import { ActionDialog, Async, Button, Code, Dialog, DialogButton, Notice, toast } from "../components";
 import { humanize, plural } from "../lib/format";
 import { isFinal, isRetryable } from "../lib/statuses";
 import { BulkRetryDialog } from "../run/actions/BulkRetryDialog";
 import { readReason, ReasonField } from "../run/actions/forms";
+import { ONCE } from "../run/actions/RetryPreview";
+import { fetchUnfinishedIds, type RunFilter, startOfRange } from "./queries";
+
+const BATCH_SIZE = 100;
+const MAX_LISTED_IDS = 100;
 
 function BulkCancelDialog({ ids, ...handlers }: ComponentProps<typeof BulkRetryDialog>) {
-  const headers = useIdempotencyKey();
+  const key = useIdempotencyKey()["Idempotency-Key"];
   const label = `Cancel ${plural(ids.length, "run")}`;
-  const submit = (form: FormData) =>
-    unwrap(api.POST("/api/v1/bulk/cancel", { headers, body: { run_ids: ids, reason: readReason(form) } }));
+  async function submit(form: FormData) {
+    const total: Schemas["BulkResult"] = { succeeded: [], failed: [] };
+    for (let start = 0; start < ids.length; start += BATCH_SIZE) {
+      const headers = { "Idempotency-Key": `${key}-${start}` };
+      const body = { run_ids: ids.slice(start, start + BATCH_SIZE), reason: readReason(form) };
+      const { succeeded, failed } = await unwrap(api.POST("/api/v1/bulk/cancel", { headers, body }));
+      total.succeeded.push(...succeeded);
+      total.failed.push(...failed);
+    }
+    return total;
+  }
   return (
-    <ActionDialog danger title={`${label}?`} confirm={label} action={submit} {...handlers}>
+    <ActionDialog danger title={`${label}?`} confirm={label} disabled={!ids.length} action={submit} {...handlers}>
       <p>Running steps stop, and cleanup steps run.</p>
-      <Code>{ids.join("\n")}</Code>
+      {ids.length > 0 && ids.length <= MAX_LISTED_IDS && <Code>{ids.join("\n")}</Code>}
       <ReasonField />
     </ActionDialog>
+  );
+}
+
+interface MatchingProps {
+  filter: RunFilter;
+  range: string;
+}
+
+/** The runs are listed once, so that the user confirms exactly those that are counted. */
+function CancelMatchingDialog({ filter, range, onClose }: MatchingProps & { onClose: () => void }) {
+  const query = useQuery({
+    ...ONCE,
+    queryKey: ["unfinished-ids", filter, range],
+    queryFn: ({ signal }) => fetchUnfinishedIds({ ...filter, since: startOfRange(filter, range) }, signal),
+  });
+  function report({ succeeded, failed }: Schemas["BulkResult"]) {
+    toast(`Cancelling ${plural(succeeded.length, "run")}`);
+    if (failed[0])
+      toast(`The request failed for ${plural(failed.length, "run")}: ${describeProblem(failed[0].error)}`, "danger");
+  }
+  if (query.data) return <BulkCancelDialog ids={query.data} onDone={report} onClose={onClose} />;
+  return (
+    <Dialog title="Cancel all matching runs" onClose={onClose}>
+      <Async query={query}>{() => null}</Async>
+    </Dialog>
+  );
+}
+
+export function CancelMatchingButton(props: MatchingProps) {
+  return (
+    <DialogButton icon={Ban} dialog={(onClose) => <CancelMatchingDialog {...props} onClose={onClose} />}>
+      Cancel all matching
+    </DialogButton>
   );
 }
 

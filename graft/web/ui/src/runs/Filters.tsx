@@ -1,5 +1,5 @@
-import { ListFilter } from "lucide-react";
-import { type ReactNode, useEffect, useRef } from "react";
+import { ListFilter, Users } from "lucide-react";
+import { type ReactNode, useEffect, useRef, useState } from "react";
 import { useNamedQueues } from "../apps/queries";
 import { SearchBox } from "../components";
 import { useFlows } from "../flows/queries";
@@ -58,6 +58,24 @@ function QueueChoice() {
   return <Choice isOptional param="queue" label="Queue" options={names.toSorted()} />;
 }
 
+function TenantFilter({ isInUse }: { isInUse: boolean }) {
+  const [tenant, setTenant] = useQueryParam("tenant", { replace: true });
+  // Once shown, it stays while the user clears it or a search finds nothing.
+  const [isShown, setIsShown] = useState(false);
+  if (!isShown && (isInUse || tenant)) setIsShown(true);
+  return (
+    isShown && (
+      <SearchBox
+        icon={Users}
+        aria-label="Tenant"
+        placeholder="Any tenant"
+        value={tenant}
+        onChange={(event) => setTenant(event.target.value)}
+      />
+    )
+  );
+}
+
 function Order() {
   const [sort, setSort] = useQueryParam("sort");
   return (
@@ -97,10 +115,11 @@ interface Props {
   flow?: string;
   /** The error types of the listed runs. */
   errorTypes: string[];
+  hasTenants: boolean;
   action: ReactNode;
 }
 
-export function Filters({ flow, errorTypes, action }: Props) {
+export function Filters({ flow, errorTypes, hasTenants, action }: Props) {
   const failingTypes = useErrorTypes(flow);
   const [search, setSearch] = useQueryParam("search", { replace: true });
   return (
@@ -118,6 +137,7 @@ export function Filters({ flow, errorTypes, action }: Props) {
       <div className="row wrap">
         {!flow && <FlowChoice />}
         {!flow && <QueueChoice />}
+        <TenantFilter isInUse={hasTenants} />
         <Choice param="status" label="Status" options={STATUSES} format={humanize} />
         <Choice
           isOptional

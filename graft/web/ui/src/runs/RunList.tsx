@@ -7,9 +7,9 @@ import { useCanWrite } from "../api/session";
 import { Async, Badge, Button, Card, Empty, Notice, shownStatus, StatusBadge, Table, Time } from "../components";
 import { formatCost, formatCount, formatDuration, plural } from "../lib/format";
 import { useDebounced } from "../lib/search";
-import { isRetryable } from "../lib/statuses";
-import { BulkActions } from "./BulkActions";
-import { Details, Params, RunName } from "./cells";
+import { isFinal, isRetryable } from "../lib/statuses";
+import { BulkActions, CancelMatchingButton } from "./BulkActions";
+import { Details, Params, RunName, TenantLink } from "./cells";
 import { Filters } from "./Filters";
 import { type RunFilter, startOfRange, statusFilter, useRuns } from "./queries";
 import type { RetryFilter } from "./retry/matching";
@@ -73,6 +73,11 @@ function RunTable({ runs, selected, onSelect, showFlow }: TableProps) {
               {run.tolerated > 0 && <Badge tone="warning">{formatCount(run.tolerated)} failed</Badge>}
             </div>
           ),
+        },
+        runs.some((run) => run.tenant) && {
+          title: "Tenant",
+          className: "truncate wide-only",
+          cell: ({ tenant }) => tenant && <TenantLink tenant={tenant} />,
         },
         runs.some((run) => Object.keys(run.params).length) && {
           title: "Params",
@@ -149,7 +154,8 @@ export function RunList({ flow }: { flow?: string }) {
   const status = params.get("status");
   const range = params.get("range") ?? "";
   const words = useDebounced(search ?? "");
-  const filter = { name: flow ?? name, queue, error_type, where, search: words, since, until, hooks };
+  const tenant = useDebounced(params.get("tenant") ?? "") || undefined;
+  const filter = { name: flow ?? name, queue, tenant, error_type, where, search: words, since, until, hooks };
   const query = useRuns({ ...filter, ...statusFilter(status), sort, cursor, limit }, range);
   const runs = (!query.error && query.data?.items) || [];
   const canRetry = useCanWrite() && (!status || isRetryable(status));
@@ -171,7 +177,19 @@ export function RunList({ flow }: { flow?: string }) {
   const select = (runs: Run[]) => setIds(runs.map((run) => run.run_id));
   return (
     <>
-      <Filters flow={flow} errorTypes={runs.map((run) => run.error_type)} action={retryButton} />
+      <Filters
+        flow={flow}
+        errorTypes={runs.map((run) => run.error_type)}
+        hasTenants={runs.some((run) => run.tenant)}
+        action={
+          <>
+            {retryButton}
+            {tenant && (!status || !isFinal(status)) && (
+              <CancelMatchingButton filter={{ ...filter, ...statusFilter(status) }} range={range} />
+            )}
+          </>
+        }
+      />
       {typeof sortedAmong === "number" && (
         <Notice tone="warning">
           Only the newest {plural(sortedAmong, "matching run")} were sorted. Narrow the time range to reach older ones.

@@ -76,6 +76,14 @@ export function Params({ params }: Pick<Run, "params">) {
   );
 }
 
+export function TenantLink({ tenant }: { tenant: string }) {
+  return (
+    <Link className="link" to={`/runs?${new URLSearchParams({ tenant })}`}>
+      {tenant}
+    </Link>
+  );
+}
+
 /** A run's error, or else what it waits for. */
 export function Details({ run }: { run: Run }) {
   const text = [runDetails(run), run.error_line].filter(Boolean).join("\n");

@@ -7,6 +7,7 @@ import { countPage } from "./retry/matching";
 export type RunFilter = NonNullable<paths["/api/v1/runs"]["get"]["parameters"]["query"]>;
 
 const HOUR_MS = 3_600_000;
+const MAX_PAGE_SIZE = 1000;
 
 /** The recent periods, by their name in the URL. */
 export const RANGES = new Map([
@@ -31,6 +32,18 @@ async function fetchRuns(query: RunFilter, signal: AbortSignal) {
     if (page.items.length || !page.next_cursor) return page;
     query = { ...query, cursor: page.next_cursor };
   }
+}
+
+/** Fetch the ids of all the unfinished runs that match a filter. */
+export async function fetchUnfinishedIds(filter: RunFilter, signal: AbortSignal) {
+  const ids: string[] = [];
+  let cursor: string | undefined;
+  do {
+    const page = await fetchRuns({ ...filter, live: true, limit: MAX_PAGE_SIZE, cursor }, signal);
+    ids.push(...page.items.map((run) => run.run_id));
+    cursor = page.next_cursor ?? undefined;
+  } while (cursor);
+  return ids;
 }
 
 /** Return the earliest start time that a filter allows. `range` names a period that ends now. */
@@ -59,6 +72,7 @@ export function useRuns(filter: RunFilter, range = "") {
     filter.status ||
     filter.parked ||
     filter.queue ||
+    filter.tenant ||
     filter.error_type ||
     filter.since ||
     filter.until ||
