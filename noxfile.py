@@ -99,7 +99,7 @@ def generated(session: nox.Session) -> None:
     (target / protos).mkdir(parents=True, exist_ok=True)
     if not write:
         shutil.copy(protos / "records.proto", target / protos)  # fields keep their numbers
-    session.run("python", "-m", "graft.api.schema", str(target / protos / "records.proto"))
+    session.run("python", "-m", "tests.api.proto_schema", str(target / protos / "records.proto"))
     kinds = [f"--{kind}_out={target}" for kind in ("python", "pyi")]
     session.run(*PROTOC, "-I.", *kinds, *map(str, sorted(protos.glob("*.proto"))))
     for file in [protos / "records.proto", *sorted(protos.glob("*_pb2.py*"))]:

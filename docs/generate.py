@@ -60,7 +60,6 @@ from graft.sim.flow.invariants import RULES as SIM_RULES
 from graft.statuses import PAUSES, REJECTION_REASONS, STATUSES
 from graft.storage.space import DISK_THRESHOLDS, QUOTA_THRESHOLDS
 from graft.transport.methods import METHODS, STANDARD_METHODS, allowed_roles
-from graft.use_cases.analysis.causes import CAUSE_CODES as CAUSES
 from graft.use_cases.analysis.time_spent import ACTIVITIES
 from graft.web.routing import PUBLIC, all_routes
 from graft.worker.failures import DETAIL_CHARS
@@ -706,7 +705,6 @@ def exceptions() -> str:
 
 PARTS: dict[str, Callable[[], str]] = {
     "budgets": budgets,
-    "causes": lambda: table(("value", "meaning"), [(f"`{name}`", text) for name, text in CAUSES.items()]),
     "command-line": command_line,
     "cluster-rules": cluster_rules,
     "deploy-systemd": systemd_unit,

@@ -1,6 +1,6 @@
 """Conversion between attrs records and protobuf messages, derived from the records' type annotations.
 
-A record and its message share their name and field names. `graft.api.schema` uses the same mapping:
+A record and its message share their name and field names. The generator of `records.proto` uses the same mapping:
 
 - Scalars map to scalars. Integers are unsigned.
 - `X | None` maps to `optional X`, and `tuple[X, ...]` to `repeated X`.

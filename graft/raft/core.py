@@ -41,7 +41,7 @@ from graft.raft.pending import IncomingSnapshot
 from graft.raft.records import Configuration, RaftRecord, RecoveredState
 from graft.raft.replication import apply, commit, proposals, receiver, retention, sender, snapshot_install, snapshots
 from graft.raft.roles import become_follower
-from graft.raft.state import RaftState, Tracer
+from graft.raft.state import RaftState
 
 
 class Follower(RaftRecord):
@@ -101,10 +101,9 @@ class Raft:
         recovered: RecoveredState,
         entropy: Callable[[], int],
         now: float,
-        tracer: Tracer | None = None,
         buggify: Callable[[str], bool] | None = None,
     ) -> None:
-        self.state = s = RaftState(config, recovered, entropy, now, tracer, buggify)
+        self.state = s = RaftState(config, recovered, entropy, now, buggify)
         if recovered.staged is not None:
             s.incoming_snapshot = IncomingSnapshot(
                 recovered.staged.meta, recovered.staged.offset, recovered.staged.offset
@@ -359,7 +358,7 @@ def handle_entries_read(s: RaftState, event: EntriesRead) -> None:
 
 
 def handle_starved(s: RaftState, event: Starved) -> None:
-    election.handle_starved(s, event.seconds)
+    election.handle_starved(s)
 
 
 def handle_applied(s: RaftState, event: EntriesApplied) -> None:

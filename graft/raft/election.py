@@ -57,13 +57,12 @@ def handle_timeout(s: RaftState) -> None:
         start_election(s)
 
 
-def handle_starved(s: RaftState, seconds: float) -> None:
+def handle_starved(s: RaftState) -> None:
     """Extend timeouts after an event loop stall, during which messages went unread.
 
     A follower restarts its election timeout. A leader gets half a timeout, once, to read queued replies. If another
     leader was elected in the meantime, those messages carry its term.
     """
-    s.trace("election", f"event loop stalled for {seconds:.3f} s")
     if s.role == "leader":
         if s.lead.quorum_contact > s.lead.starved_at:
             s.lead.starved_at = s.now
@@ -130,7 +129,6 @@ def start_election(s: RaftState, is_transfer: bool = False) -> None:
     s.vote = s.id
     s.votes = {}
     timing.reset_deadline(s)
-    s.trace("election", f"starting an election in term {s.term}; last entry is {s.log.last}/{s.log.last_term}")
     request_votes(s, s.term, transfer=is_transfer)
 
 
@@ -152,7 +150,6 @@ def request_votes(s: RaftState, term: int, *, pre_vote: bool = False, transfer: 
 def handle_timeout_now(s: RaftState, m: TimeoutNow) -> None:
     """Take over leadership at the current leader's request."""
     if s.role == "follower" and s.leader == m.source and s.view.is_voter and not corruption.blocks_leadership(s):
-        s.trace("transfer", f"taking over from {m.source}")
         s.handed_over = (s.term + 1, m.source)
         start_transfer_election(s)
 

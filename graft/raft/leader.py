@@ -17,7 +17,6 @@ def tick(s: RaftState) -> None:
     """Check for quorum loss, send heartbeats, and retransmit overdue messages."""
     s.lead.heartbeat_due = s.now + s.config.heartbeat_seconds
     if s.config.check_quorum and not s.view.is_only_voter and rounds.lost_quorum(s):
-        s.trace("election", "lost quorum; stepping down")
         become_follower(s, "stepped_down", s.term, None)
         return
     rounds.broadcast_heartbeat(s)
@@ -125,8 +124,7 @@ def handle_append_reply(s: RaftState, m: AppendReply) -> None:
 
 def handle_append_accepted(s: RaftState, p: Progress, match: int) -> None:
     if match > s.log.last:
-        s.trace("replication", f"{p.id} acknowledged {match}, which was never sent")
-        return
+        return  # it acknowledges an entry that was never sent
     advanced = p.record_ack(match, s.now)
     if advanced:
         p.match_round = s.lead.round
@@ -170,8 +168,7 @@ def handle_chunk_read(s: RaftState, event: ChunkRead) -> None:
     p = s.lead.progress.get(event.target)
     if p is None or p.snapshot is None or p.snapshot.id != event.id:
         return
-    if event.data is None:
-        s.trace("snapshot", f"{event.id} cannot be read")
+    if event.data is None:  # the snapshot cannot be read
         s.snapshots = [meta for meta in s.snapshots if meta.id != event.id]
         s.emit(DropSnapshot(event.id))
         for other in s.lead.progress.values():

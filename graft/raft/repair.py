@@ -32,7 +32,6 @@ def mark_corrupt(s: RaftState, index: int) -> None:
     log = s.log
     if not log.first <= index <= log.durable or index in log.corrupt:
         return
-    s.trace("repair", f"entry {index}/{log.term_at(index)} is damaged")
     log.corrupt[index] = log.term_at(index)
     if index >= log.window_first:
         log.repaired.append(log.window[index - log.window_first])  # a good copy is in memory
@@ -87,7 +86,6 @@ def start_repair_term(s: RaftState) -> None:
     assert s.role != "leader", s.term
     s.set_term(s.term + 1)
     s.vote = s.id
-    s.trace("repair", f"requesting copies in term {s.term}")
     request_copy(s)
     if s.repair is not None:
         s.repair.in_term = s.term
@@ -100,7 +98,7 @@ def tick(s: RaftState) -> None:
     if s.repair is not None and s.now >= s.repair.due:
         s.repair.rounds += 1
         if s.role == "leader" and s.repair.rounds >= MAX_LEADER_ROUNDS and corruption.blocks_leadership(s):
-            s.trace("repair", f"cannot replicate entry {s.repair.index}: no reachable member has a copy")
+            # No reachable member has a copy, so this leader cannot replicate the entry.
             become_follower(s, "stepped_down", s.term, None)
         request_copy(s)
 
@@ -119,7 +117,6 @@ def handle_repair_reply(s: RaftState, m: RepairReply) -> None:
     if m.entry is not None:
         if m.entry.index == search.index and m.entry.term == search.term:
             s.log.repaired.append(m.entry)
-            s.trace("repair", f"received entry {m.index} from {m.source}")
             s.repair = None
         return
     if m.purged:
@@ -145,7 +142,6 @@ def cannot_be_committed(s: RaftState, index: int, absent: set[str]) -> bool:
 def truncate_uncommitted(s: RaftState, index: int) -> None:
     """Truncate the log at a corrupt entry that was never committed."""
     assert index > s.commit, (index, s.commit)
-    s.trace("repair", f"truncating entry {index}, which was never committed")
     s.log.truncate(index)
     configurations.roll_back(s, index)
     versions.roll_back(s, index)

@@ -42,10 +42,7 @@ TRANSITIONS: dict[tuple[str, str], str] = {
 
 def transition(s: RaftState, cause: str) -> None:
     """Apply the role transition for `cause`. Raises KeyError if it is illegal."""
-    role = TRANSITIONS[s.role, cause]
-    if role != s.role:
-        s.trace("role", f"{s.role} -> {role} ({cause}) term {s.term}")
-    s.role = role
+    s.role = TRANSITIONS[s.role, cause]
 
 
 def become_follower(s: RaftState, cause: str, term: int, leader: str | None) -> None:

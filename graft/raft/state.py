@@ -22,9 +22,6 @@ from graft.raft.view import View
 
 P = ParamSpec("P")
 
-Tracer = Callable[[str, str], None]
-"""A callback that receives `(topic, details)` for each notable decision."""
-
 
 class RaftState:
     """A member's mutable state. An index or term of 0 means none; times are seconds on the driver's clock."""
@@ -73,7 +70,6 @@ class RaftState:
         "taking_snapshot",
         "term",
         "ticket",
-        "tracer",
         "version",
         "versions",
         "view",
@@ -88,7 +84,6 @@ class RaftState:
         recovered: RecoveredState,
         entropy: Callable[[], int],
         now: float,
-        tracer: Tracer | None,
         buggify: Callable[[str], bool] | None = None,
     ) -> None:
         hard = recovered.hard_state
@@ -96,7 +91,7 @@ class RaftState:
         self.id, self.incarnation = config.id, config.incarnation
         self.entropy = entropy
         self.now = now
-        self.tracer, self.buggify = tracer, buggify
+        self.buggify = buggify
         self.stopped = ""  # the reason, once stopped
 
         # Persistent state on all servers (figure 2)
@@ -173,10 +168,6 @@ class RaftState:
     ) -> None:
         """Queue a message with an explicit term, as needed for pre-votes."""
         self.outbox.append(kind(self.id, target, self.incarnation, term, *args, **body))
-
-    def trace(self, topic: str, details: str) -> None:
-        if self.tracer is not None:
-            self.tracer(topic, details)
 
     def should_inject(self, point: str) -> bool:
         """Return whether the simulator forces the rare but legal behaviour that `point` names."""

@@ -21,7 +21,6 @@ def handle_transfer_request(s: RaftState, event: TransferRequested) -> None:
         return
     s.lead.transfer = Transfer(event.request, target, s.now + s.config.election_timeout_seconds)
     s.lead.lease_until = None
-    s.trace("transfer", f"to {target}")
     advance(s)
     s.lead.needs_replication = True
 

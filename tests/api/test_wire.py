@@ -12,11 +12,11 @@ import pytest
 
 from graft.api.codec import wire_fields
 from graft.api.runs import Idle, RunView, StepView
-from graft.api.schema import render
 from graft.api.wire import CODEC, RECORDS, pack, unpack
 from graft.plan import ErrorRecord, Plan
 from graft.plan.deployment import DeclaredSchedule, DeclaredTrigger
 from graft.transport.proto import graft_pb2, records_pb2
+from tests.api.proto_schema import render
 from tests.support.servers import plan_of
 
 PROTO = Path(records_pb2.__file__).with_name("records.proto")

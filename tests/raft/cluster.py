@@ -67,7 +67,6 @@ class Server:
         self.auto_apply = True
         self.files: dict[str, bytes] = {}
         self.exports = 0
-        self.trace: list[str] = []
         self.started = 0
         self.boot(now, restarted=False)
 
@@ -102,7 +101,6 @@ class Server:
             recovered,
             make_rng(sum(self.config.id.encode()) * 1000 + self.started),
             now,
-            lambda what, details: self.trace.append(f"{what}: {details}"),
         )
 
     def crash(self) -> None:

@@ -178,7 +178,7 @@ def test_a_leader_that_cannot_apply_hands_over_to_one_that_can() -> None:
     c.advance(8)
     assert c["a"].state == c["b"].state == ["x", "y", "z"]
     assert c.leader("a")
-    assert any(line.startswith("role: candidate -> leader") for line in c["b"].trace)
+    assert any(isinstance(effect, fx.ReportRole) and effect.role == "leader" for effect in c["b"].effects)
     assert not c["b"].raft.state.log.corrupt
 
 

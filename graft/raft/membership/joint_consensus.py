@@ -137,7 +137,6 @@ def _finish_change(s: RaftState) -> None:
 def step_down(s: RaftState) -> None:
     """Step down after committing a configuration in which this leader is not a voter (thesis 4.2.2)."""
     target = transfer.best_target(s, s.view.voters[0])
-    s.trace("membership", "removed from the voters; stepping down")
     # In a failover under load, the last entries are still in flight. They normally arrive before this message does.
     is_failover = s.view.role_of(s.id) == "standby"
     if target is not None and (is_failover or s.lead.progress[target].match == s.log.last):

@@ -29,7 +29,6 @@ def handle_recovery_request(s: RaftState, event: QuorumRecoveryRequested) -> Non
     configurations.adopt(s, index, event.configuration)
     assert s.view.is_only_voter, s.view.configuration
     s.recovery_request = (event.request, index)
-    s.trace("recovery", f"sole voter from term {s.term}")
     # The term was already advanced, and the election needs only this member's vote.
     transition(s, "timeout_now")
     s.vote = s.id

@@ -29,7 +29,6 @@ def detect(s: RaftState, p: Progress, round: int, last: int) -> bool:
     if p.loss_reported_at is None:
         if last >= p.match or round <= p.match_round:
             return False
-        s.trace("rollback", f"{p.id} acknowledged {p.match} and has {last}")
         _exclude(p)
     elif s.now - p.loss_reported_at < s.config.election_timeout_seconds:
         return True

@@ -58,7 +58,6 @@ def merge_entries(s: RaftState, prev: int, entries: tuple[Entry, ...]) -> None:
         return
     if conflict <= log.last:
         assert conflict > s.commit, f"term {s.term}: the leader's log conflicts with committed entry {conflict}"
-        s.trace("log", f"truncating entries {conflict} to {log.last}")
         log.truncate(conflict)
         configurations.roll_back(s, conflict)
         versions.roll_back(s, conflict)

@@ -81,7 +81,6 @@ def handle_chunk_written(s: RaftState, event: ChunkWritten) -> None:
 def handle_staging_failed(s: RaftState, event: SnapshotFailed) -> None:
     arrival = s.incoming_snapshot
     if arrival is not None and arrival.meta.id == event.id:
-        s.trace("snapshot", f"staging {event.id} failed: {event.reason}")
         s.incoming_snapshot = None
         if s.leader is not None and s.role == "follower":
             _reply(s, event.id, s.leader, restart=True)
@@ -108,7 +107,6 @@ def switch(s: RaftState, meta: SnapshotMeta) -> None:
     The core continues immediately, because later writes are ordered after the switch.
     """
     assert meta.index > s.applied, (meta, s.applied)
-    s.trace("snapshot", f"installing {meta.id} at {meta.index}/{meta.term}")
     keep = s.log.matches(meta.index, meta.term)
     if keep:
         s.emit_write()  # persist the retained suffix first, while the terms of all stored entries are known

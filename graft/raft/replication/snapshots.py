@@ -32,7 +32,6 @@ def start_transfer(s: RaftState, p: Progress) -> None:
     """Start a snapshot transfer to a follower whose next entry is unavailable."""
     p.transition("behind", s.now)
     p.held_since = s.log.appended_bytes
-    s.trace("snapshot", f"{p.id} needs a snapshot: next index is {p.next}, log starts at {s.log.first}")
     provide(s, p)
 
 

@@ -50,52 +50,14 @@ if TYPE_CHECKING:
     from graft.api.runs import EventView, StepView
     from graft.plan import ErrorRecord
 
-CAUSE_CODES: Final = {
-    "need": "a dependency is unfinished, or did not finish with the required status",
-    "slot": "waiting for a free slot on a member",
-    "host": "waited for a private worker host, because other runs occupied them all",
-    "pool": "waiting for capacity in a pool",
-    "key": "waiting for its `concurrency` key",
-    "queue": "its named queue is paused",
-    "member": "no live member can run it",
-    "worker": "no worker of its app is connected",
-    "release": "the release of its app cannot continue it",
-    "placement": "why it was placed on its member",
-    "job": "its job is pending or running on an external executor",
-    "timer": "waiting for a timer",
-    "signal": "waiting for a signal",
-    "run": "waiting for another run, or the reason why that run is not finished",
-    "person": "waiting for a user, or decided by one",
-    "paused": "the run is paused or interrupted",
-    "doubt": "the step may run only once, and its outcome is uncertain",
-    "when": "its `when` condition was false",
-    "itself": "the step skipped itself",
-    "selection": "not selected by `--from` or `--only`",
-    "failure": "another step failed",
-    "timeout": "a timeout expired",
-    "race": "another step won the race",
-    "stopped": "stopped by its worker or by a newer run",
-    "retry": "an attempt failed and was retried",
-    "lost": "an attempt was lost with its process",
-    "answer": "its `check` or a user reported that it had not taken effect",
-    "generation": "the run was retried",
-    "cache": "a cache miss",
-    "round": "a later iteration of a loop",
-    "undone": "its undo has run or is pending",
-    "undoes": "it is the undo of another step",
-    "call": "the function of an async flow is waiting for one of its calls",
-    "flow": "its async flow cancelled it, or handled its failure",
-}
-"""The stable cause codes and their meanings."""
-
 
 @frozen
 class Cause:
     """One reason for a step's state.
 
-    `code` is a key of `CAUSE_CODES`, and `steps` holds the paths of the other steps involved. `at` is when it happened
-    and `until` is when the wait ends, both in Unix milliseconds. `terminal_text`, if set, is displayed instead of
-    `text`, which is what JSON has.
+    `code` is stable, and listed in docs/reference/inspection.md. `steps` holds the paths of the other steps involved.
+    `at` is when it happened and `until` is when the wait ends, both in Unix milliseconds. `terminal_text`, if set, is
+    displayed instead of `text`, which is what JSON has.
     """
 
     code: str

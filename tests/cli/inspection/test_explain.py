@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import signal
 from pathlib import Path
 from typing import Any
@@ -14,7 +15,7 @@ from graft.api.runs import RunView, StepView
 from graft.cli.render.explanations import MAX_LINKS, MAX_STEPS, run_explanation_lines
 from graft.plan import Block, Catch, ErrorRecord, Node
 from graft.plan.undo_blocks import undo_paths
-from graft.use_cases.analysis.causes import CAUSE_CODES, Cause, find_causes, upstream_causes
+from graft.use_cases.analysis.causes import Cause, find_causes, upstream_causes
 from graft.use_cases.analysis.explanation import explain_run
 from graft.use_cases.analysis.run_tree import RunTree
 from graft.use_cases.analysis.time_spent import ACTIVITIES
@@ -23,6 +24,8 @@ from tests.support.plans import START, History, error, group, mapped, plan_of, r
 from tests.support.terminals import Program
 from tests.support.waiting import until_sync
 
+REFERENCE = (Path(__file__).resolve().parents[3] / "docs/reference/inspection.md").read_text()
+DOCUMENTED_CAUSES = set(re.findall(r"(?m)^\| `(\w+)` \|", REFERENCE.partition("### Causes")[2].partition("\n#")[0]))
 STOPPED = "a step failed: exit.1: it exited with 1"
 BAD = step("bad", "failed", reason="exit.1: it exited with 1", error=error("bad"), started_at=START)
 
@@ -30,7 +33,7 @@ BAD = step("bad", "failed", reason="exit.1: it exited with 1", error=error("bad"
 def explain_step(view: RunView, path: str, *events: Any, **more: Any) -> list[tuple[str, str]]:
     tree = RunTree(view)
     causes = find_causes(tree, tree.steps[path], events, **more)
-    assert {diagnostic.code for diagnostic in causes} <= CAUSE_CODES.keys()
+    assert {diagnostic.code for diagnostic in causes} <= DOCUMENTED_CAUSES
     return [(diagnostic.code, diagnostic.text) for diagnostic in causes]
 
 

@@ -1,4 +1,4 @@
-"""The generator for `records.proto`: `python -m graft.api.schema FILE`.
+"""The generator for `records.proto`: `python -m tests.api.proto_schema FILE`.
 
 Existing fields keep their numbers, and the numbers of removed fields are reserved. `nox -s generated -- --write` runs
 this before protoc.
