@@ -257,6 +257,7 @@ class EffectLedger:
 
     def __init__(self) -> None:
         self.all: list[SideEffect] = []
+        self._times = Counter[tuple[str, str]]()  # of `all`, by name and key
         self.failover_at: int | None = None  # the length of `all` at a forced failover
         self.attempt_counts = Counter[str]()
         self.names: dict[str, str] = {}  # by path
@@ -264,6 +265,16 @@ class EffectLedger:
         self.peaks = Counter[str]()  # the most concurrent attempts, by step name
         self.overlaps = set[str]()
         self.overlap_keys: dict[str, dict[str, Any]] = {}
+
+    def add(self, effect: SideEffect) -> None:
+        self.all.append(effect)
+        self._times[effect.name, effect.key] += 1
+
+    def is_repeated(self, effect: SideEffect) -> bool:
+        """Return whether an effect is among the `current` ones more than once."""
+        if self._times[effect.name, effect.key] < 2:  # The usual case must not scan them all.
+            return False
+        return sum((other.name, other.key) == (effect.name, effect.key) for other in self.current()) > 1
 
     def count(self, name: str) -> int:
         """Count a step's effects with distinct idempotency keys."""
@@ -550,7 +561,7 @@ class MockWorker:
                 return
             key, undoes, node = assignment.idempotency_key, assignment.undoes_key, assignment.node
             flags = self.shape(attempt.name, node).is_declared, attempt.name in self.called
-            self.effects.all.append(
+            self.effects.add(
                 SideEffect(assignment.run_id, attempt.name, attempt.path, key, attempt.process.id, undoes, node, *flags)
             )
         self.observer.took_effect(attempt)
