@@ -87,7 +87,9 @@ class Reads:
         return selection
 
 
-reads_of: Final = cache_by_identity(lambda tree: Reads([tree]))
+@cache_by_identity
+def reads_of(tree: Tree) -> Reads:
+    return Reads([tree])
 
 
 def selecting(reads: Reads, lookup: Lookup, source: Lookup | None = None, *, is_portable: bool = False) -> Lookup:
