@@ -65,6 +65,9 @@ def count(frame, event, function):
         return
     key = ("calls", owner.co_filename, owner.co_qualname)
     counts[key] = counts.get(key, 0) + 1
+    if event == "call" and owner.co_qualname == "decode_stored" and frame.f_code is owner:
+        key = ("decoded", frame.f_back.f_code.co_filename, frame.f_back.f_code.co_qualname)
+        counts[key] = counts.get(key, 0) + len(frame.f_locals["data"])
     if kind == "syncs" and owner.co_filename.endswith("/platform/disks.py"):
         owner = find_owner(frame, skipped=owner.co_filename)  # The caller shows which file it is.
     if kind is not None:

@@ -20,6 +20,16 @@ def fan_out():
     return increment.map([0] * 200)
 
 
+@graft.task
+async def send(row: dict, subject: str) -> int:
+    return row["id"]
+
+
+@graft.flow
+def mail(rows: list[dict], subject: str = "News"):
+    return send.map(rows, subject=subject)
+
+
 @graft.flow
 def five_steps(number: int):
     for _ in range(4):
@@ -36,6 +46,10 @@ async def awaits(number: int):
 
 def run_fan_out() -> None:
     assert graft.run(fan_out) == [1] * 200
+
+
+def run_mail() -> None:
+    assert graft.run(mail, {"rows": [{"id": number, "name": "A reader"} for number in range(200)]}) == [*range(200)]
 
 
 def run_awaits() -> None:
