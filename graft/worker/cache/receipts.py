@@ -207,7 +207,7 @@ class Receipts:
             await in_batch(check_inputs, abandoned)
 
         outcomes: list[Outcome] = []
-        with trio.move_on_after(seconds), suppress(StepFailure):  # The ordinary lookup reports that.
+        with trio.move_on_after(seconds), suppress(OSError, StepFailure):  # The ordinary lookup reports those.
             for candidate in current.copy():
                 if (outcome := await _adopt(candidate)) is None:
                     break
