@@ -83,6 +83,9 @@ def test_last_nights_failures_are_retried_in_bulk_on_the_fixed_version(browser, 
         dialog = page.get_by_role("dialog")
         expect(dialog.get_by_role("radio", name="v2, the current version")).to_be_checked()
         expect(dialog).to_contain_text("v1 → v2")
+        if kind == "dag":
+            expect(dialog).to_contain_text("rates.py, which fetch runs, has changed")
+            dialog.get_by_role("radio", name="Keep their results").check()
         expect(listed(dialog, "Results kept")).to_have_text(["fetch"])
         expect(listed(dialog, "Will run").filter(has_text="to_euros")).to_be_visible()
         check_accessibility(page)

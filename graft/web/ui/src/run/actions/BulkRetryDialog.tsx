@@ -8,9 +8,11 @@ import { readReason, ReasonField } from "./forms";
 import {
   canUpgrade,
   ONCE,
+  type OnStale,
   type Preview,
   Refusal,
   RetryEffects,
+  StaleChoice,
   upgradesByDefault,
   VersionChoice,
 } from "./RetryPreview";
@@ -20,17 +22,26 @@ type Result = Schemas["BulkResult"];
 
 const reveal = (element: HTMLElement | null) => element?.scrollIntoView({ block: "nearest" });
 
-function usePreviews(ids: string[], version?: number) {
+function usePreviews(ids: string[], version?: number, on_stale?: OnStale) {
   return useQuery({
     ...ONCE,
     enabled: ids.length > 0,
-    queryKey: ["bulk-retry-preview", ids, version],
+    queryKey: ["bulk-retry-preview", ids, version, on_stale],
     async queryFn(): Promise<Item[]> {
-      const query = { run_id: ids, version };
+      const query = { run_id: ids, version, on_stale };
       const { items, failed } = await unwrap(api.GET("/api/v1/bulk/retry-preview", { params: { query } }));
       return [...items, ...failed];
     },
   });
+}
+
+/** Preview the runs on their own versions, except for those in `upgradedIds`. */
+function usePlan(ids: string[], upgradedIds: string[], onStale?: OnStale) {
+  const own = usePreviews(ids, undefined, onStale);
+  const upgraded = usePreviews(upgradedIds, 0, onStale);
+  const replacement = (item: Item) => upgraded.data?.find(({ run_id }) => run_id === item.run_id);
+  const items = upgradedIds.length && !upgraded.data ? undefined : own.data?.map((item) => replacement(item) ?? item);
+  return { items, error: own.error ?? upgraded.error };
 }
 
 function groupBy<T, Key>(items: readonly T[], keyOf: (item: T) => Key) {
@@ -57,10 +68,7 @@ function Group({ items }: { items: Item[] }) {
       {preview && <RetryEffects preview={preview} />}
       {preview?.refusal && <Refusal text={preview.refusal} />}
       {!!preview?.stale.length && (
-        <Notice tone="danger">
-          <strong>Skipped, because steps are stale:</strong> {preview.stale.join("; ")}. Retry each of these runs from
-          its own page.
-        </Notice>
+        <Notice tone="danger">These runs are skipped, unless you choose what to do with their stale steps.</Notice>
       )}
       {error && <Notice tone="danger">{describeProblem(error)}</Notice>}
     </section>
@@ -76,14 +84,15 @@ interface Props {
 export function BulkRetryDialog({ ids, ...handlers }: Props) {
   const key = useIdempotencyKey()["Idempotency-Key"];
   const [choice, setChoice] = useState<boolean>();
+  const [staleChoice, setStaleChoice] = useState<OnStale>();
   const { waiting, repeat } = useRepeatBlocked();
   const own = usePreviews(ids);
   const outdated = own.data?.filter(({ preview }) => preview && canUpgrade(preview)) ?? [];
   const upgrade = outdated.length > 0 && (choice ?? outdated.every(({ preview }) => upgradesByDefault(preview!)));
-  const upgraded = usePreviews(upgrade ? outdated.map((item) => item.run_id) : [], 0);
-  const replacement = (item: Item) => upgraded.data?.find(({ run_id }) => run_id === item.run_id);
-  const items = upgrade && !upgraded.data ? undefined : own.data?.map((item) => replacement(item) ?? item);
-  const error = own.error ?? upgraded.error;
+  const upgradedIds = upgrade ? outdated.map((item) => item.run_id) : [];
+  const stale = usePlan(ids, upgradedIds).items?.flatMap(({ preview }) => (preview?.stale.length ? preview : [])) ?? [];
+  const on_stale = stale.length ? staleChoice : undefined;
+  const { items, error } = usePlan(ids, upgradedIds, on_stale);
 
   /** Name the version that was previewed. A run without a preview must not fall back to its old code. */
   const versionFor = ({ preview }: Item) =>
@@ -93,7 +102,7 @@ export function BulkRetryDialog({ ids, ...handlers }: Props) {
     const result: Result = { succeeded: [], failed: [] };
     for (const [version, group] of groupBy(batch, versionFor)) {
       const generations = Object.fromEntries(group.map((item) => [item.run_id, item.preview?.current_generation ?? 0]));
-      const body = { run_ids: group.map((item) => item.run_id), version, generations, reason };
+      const body = { run_ids: group.map((item) => item.run_id), version, on_stale, generations, reason };
       const headers = { "Idempotency-Key": `${key}-${round}-${version}` };
       const { succeeded, failed } = await unwrap(api.POST("/api/v1/bulk/retry", { headers, body }));
       result.succeeded.push(...succeeded);
@@ -124,6 +133,14 @@ export function BulkRetryDialog({ ids, ...handlers }: Props) {
           onChange={setChoice}
           current={current ? `${current}, the current version` : "The current versions"}
           own="Each run’s own version"
+        />
+      )}
+      {!waiting.length && (
+        <StaleChoice
+          stale={[...new Set(stale.flatMap((preview) => preview.stale))]}
+          canRerun={stale.every((preview) => preview.can_rerun_stale)}
+          value={on_stale}
+          onChange={setStaleChoice}
         />
       )}
       {error ? <Notice tone="danger">{error.message}</Notice> : !items && <Loading rows={3} />}
