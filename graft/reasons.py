@@ -188,10 +188,6 @@ class Reason(msgspec.Struct, frozen=True):
         """Whether a run has ended without undoing the steps that a forced failover may have lost."""
         return self.text.endswith(statuses.NOT_UNDONE)
 
-    @property
-    def without_skipped_undos(self) -> str:
-        return self.text.removesuffix(f"; {statuses.NOT_UNDONE}")
-
     def with_status(self, status: str) -> str:
         """Return the reason after a status, unless it starts with that status."""
         return self.text if self.text.startswith(status) else f"{status} {self.text}"

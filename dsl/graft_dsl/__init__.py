@@ -5,8 +5,9 @@ Names are imported lazily to keep start-up fast.
 
 from __future__ import annotations
 
-from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
+
+from graft.utilities.lazy_imports import lazy_exports
 
 if TYPE_CHECKING:
     from graft_dsl.codes import CODES, explain
@@ -19,22 +20,6 @@ if TYPE_CHECKING:
     from graft_dsl.toml.formatter import format_text
     from graft_dsl.toml.writer import to_toml
 
-_MODULES = {
-    "Compiled": "compiler",
-    "compile_documents": "compiler",
-    "compile_file": "compiler",
-    "compile_text": "compiler",
-    "TEMPLATES": "templates",
-    "CODES": "codes",
-    "coerce_params": "params",
-    "format_text": "toml.formatter",
-    "json_schema": "grammar.schema",
-    "render_graph": "graphs",
-    "explain": "codes",
-    "Diagnostic": "diagnostics",
-    "render": "diagnostics",
-    "to_toml": "toml.writer",
-}
 
 __all__ = [
     "CODES",
@@ -54,12 +39,21 @@ __all__ = [
 ]
 
 
-def __getattr__(name: str) -> Any:
-    module = _MODULES.get(name)
-    if module is None:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(f"{__name__}.{module}"), name)
+__getattr__ = lazy_exports(
+    __name__,
+    {
+        "codes": ["CODES", "explain"],
+        "compiler": ["Compiled", "compile_documents", "compile_file", "compile_text"],
+        "diagnostics": ["Diagnostic", "render"],
+        "grammar.schema": ["json_schema"],
+        "graphs": ["render_graph"],
+        "params": ["coerce_params"],
+        "templates": ["TEMPLATES"],
+        "toml.formatter": ["format_text"],
+        "toml.writer": ["to_toml"],
+    },
+)
 
 
 def __dir__() -> list[str]:
-    return sorted([*globals(), *_MODULES])
+    return sorted([*globals(), *__all__])

@@ -14,8 +14,8 @@ from typing import Any, Protocol
 
 from attrs import evolve
 
-from graft.api.bundle_contents import BundleContents, SentBundle, collect_files, single_file
-from graft.api.bundles import absolute_base, bundle_base, reads_files, split_base
+from graft.api.bundle_contents import BundleContents, collect_files, single_file
+from graft.api.bundles import absolute_base, bundle_base, reads_files
 from graft.api.deployments import Deploy
 from graft.api.operations import Request, Resume, Signal
 from graft.api.protocol import RunReader, Service
@@ -68,14 +68,6 @@ def package_flow(flow: CompiledFlow, *, bundle: bool = True) -> tuple[Deploy, Bu
     else:
         base = with_flow_file(absolute_base(directory), file) if file else absolute_base(directory)
     return Deploy(flow.plan, base, source, flow.schedules, flow.triggers, flow.retention), contents
-
-
-def with_bundle(request: Deploy, sent: SentBundle) -> Deploy:
-    """Refer to the bundle that was really sent, which lacks directory entries on an older cluster."""
-    source, bundle = split_base(request.source), split_base(sent.base)
-    if not sent.directories or bundle is None:
-        return request
-    return evolve(request, base=sent.base, source=bundle_base(bundle[0], source[1]) if source else "")
 
 
 async def deployed_start(reader: RunReader, name: str, params: Mapping[str, Any], run_id: str | None = None) -> Start:

@@ -45,7 +45,7 @@ KEYS_FIXED: Final = (
 
 
 def protection_for(s: State, stopped_at: int, *, is_restore: bool = False, **stamp: int) -> ForceFailover:
-    """Return the command for a state. Without a backlog or a `stopped_at`, it suits older cluster versions."""
+    """Return the command for a state."""
     return ForceFailover(is_restore, bool(s.lanes), stopped_at, **stamp)
 
 

@@ -4,32 +4,14 @@
 type checking are in `graft_dsl.expressions`; plans hold only trees.
 """
 
-from graft.expressions.budget import DEFAULT_BUDGET, Budget
-from graft.expressions.functions import FUNCTIONS, Function, FunctionParameter
+from graft.expressions.budget import Budget
+from graft.expressions.functions import FUNCTIONS
 from graft.expressions.program import Program, ProgramCache, compile_tree, evaluate
-from graft.expressions.trees import (
-    FORMS,
-    MAX_DEPTH,
-    NODE_FIELDS,
-    ROOTS,
-    Tree,
-    brief,
-    free_vars,
-    node_text,
-    render,
-    walk,
-)
+from graft.expressions.trees import Tree, brief, free_vars, render, walk
 
 __all__ = [
-    "DEFAULT_BUDGET",
-    "FORMS",
     "FUNCTIONS",
-    "MAX_DEPTH",
-    "NODE_FIELDS",
-    "ROOTS",
     "Budget",
-    "Function",
-    "FunctionParameter",
     "Program",
     "ProgramCache",
     "Tree",
@@ -37,7 +19,6 @@ __all__ = [
     "compile_tree",
     "evaluate",
     "free_vars",
-    "node_text",
     "render",
     "walk",
 ]

@@ -116,10 +116,6 @@ class BackgroundCheck:
         )
         self.report: WalkReport | None = None
 
-    @property
-    def is_running(self) -> bool:
-        return self._child is not None
-
     def poll(self) -> StoreCorrupt | None:
         """Return any corruption found, without blocking. `report` stays None if the child failed."""
         if self._child is None or self._child.poll() is None:

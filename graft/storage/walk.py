@@ -101,10 +101,6 @@ class Walk:
             pass
         return tuple(self._damages)
 
-    def is_live(self, page: int) -> bool:
-        """Return whether the completed walk found `page` in use."""
-        return page < self._count and bool(self._live[page])
-
     def _walk_top(self, meta: MetaPage) -> None:
         if not self._read(self._count * self._size - 1, 1):
             return self._walk_all(meta)

@@ -6,7 +6,7 @@ prevents the consumer from batching its writes.
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Iterator
+from collections.abc import AsyncGenerator
 from typing import TypeVar
 
 import trio
@@ -38,15 +38,6 @@ async def items(channel: trio.MemoryReceiveChannel[T]) -> AsyncGenerator[T, None
         except trio.EndOfChannel:
             return
         yield item
-
-
-def items_in_thread(channel: trio.MemoryReceiveChannel[T]) -> Iterator[T]:
-    """Yield items in a Trio worker thread until all senders have closed."""
-    while True:
-        try:
-            yield trio.from_thread.run(channel.receive)
-        except trio.EndOfChannel:
-            return
 
 
 async def acquire(semaphore: trio.Semaphore) -> None:

@@ -12,6 +12,7 @@ from graft.engine.records import ClusterConfig
 from graft.plan import ErrorRecord, Node, Retry
 from graft.plan.actions import RunAction
 from graft.statuses import HOST_LOST
+from tests.simulators.engine.invariants import cluster_limit, cluster_used
 from tests.support.engines import EngineHarness, flow, task
 
 
@@ -384,7 +385,7 @@ def test_quotas_bound_the_cluster() -> None:
     driven.configure()
     assert len(driven.attempts) == 11
     driven.down("a")
-    assert driven.engine.state.ledger.cluster_used() == len(driven.attempts) == 10
+    assert cluster_used(driven.engine.state.ledger) == len(driven.attempts) == 10
 
 
 def test_queue_is_fifo_across_node_kinds() -> None:
@@ -437,7 +438,7 @@ def test_the_configuration_survives_a_restart(config: dict[str, Any]) -> None:
     driven.reload()
     assert driven.engine.state.meta.config == stored
     assert driven.apply(StartRun("r", "0" * 64, b"{}")).refused is not None
-    assert driven.engine.state.ledger.cluster_limit() == (config.get("total") or None)
+    assert cluster_limit(driven.engine.state.ledger) == (config.get("total") or None)
 
 
 def test_apply_failure_during_member_loss_affects_only_one_run(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -11,6 +11,7 @@ from graft.engine.records import ClusterConfig, Member
 from graft.engine.scheduler.placement import SLACK, Eligibility, choose, explain_queued, pick
 from graft.engine.scheduler.queue import ReadyQueue
 from graft.engine.scheduler.slot_ledger import TOTAL, SlotLedger
+from tests.simulators.engine.invariants import cluster_limit, cluster_used
 from tests.support.engines import EngineHarness, flow, task
 from tests.support.images import image
 from tests.support.matrices import sampled
@@ -82,12 +83,12 @@ def test_cluster_usage_is_sum_of_member_usage(moves: list[tuple[str, str, str, i
             model[member].append(kind)
             assert len(model[member]) <= 3
             assert model[member].count("run") <= 2
-            limit = ledger.cluster_limit(kind)
-            assert limit is None or ledger.cluster_used(kind) <= limit
+            limit = cluster_limit(ledger, kind)
+            assert limit is None or cluster_used(ledger, kind) <= limit
         for line in (*LINES, TOTAL):
             counts = {who: len(out) if line == TOTAL else out.count(line) for who, out in model.items()}
             assert {who: ledger.used(who, line) for who in model} == counts
-            assert ledger.cluster_used(line) == sum(counts.values())
+            assert cluster_used(ledger, line) == sum(counts.values())
 
 
 members = st.builds(

@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 from graft.errors import AbsentValue, BudgetExceeded, ExpressionError
-from graft.expressions import MAX_DEPTH, Budget, Program, ProgramCache, compile_tree, evaluate, free_vars, render, walk
+from graft.expressions import Budget, Program, ProgramCache, compile_tree, evaluate, free_vars, render, walk
+from graft.expressions.trees import MAX_DEPTH
 
 N = ("var", "n")
 ABSENT = ("var", "gone.out")

@@ -101,7 +101,7 @@ def test_interrupted_check_runs_again_on_next_open(path: Path, tmp_path: Path, m
     monkeypatch.setattr(sys, "executable", str(slow))
     store = open_store(path, inline_check_bytes=0)
     assert store.check is not None
-    assert store.check.is_running
+    assert store.check._child is not None
     started = time.monotonic()
     store.close()
     assert time.monotonic() - started < 300

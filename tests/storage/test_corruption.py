@@ -144,7 +144,7 @@ def records(content: bytes) -> Iterator[tuple[int, bytes]]:
     for page in range(2, len(content) // PAGE):
         base = page * PAGE
         _number, _pad, flags, lower, _upper = HEADER.unpack_from(content, base)
-        if not walk.is_live(page) or flags != LEAF:
+        if not (page < walk._count and walk._live[page]) or flags != LEAF:
             continue
         for (pointer,) in struct.iter_unpack("=H", content[base + HEADER.size : base + lower]):
             low, high, node_flags, key_size = struct.unpack_from("=HHHH", content, base + pointer)

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Coroutine, Iterable, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, Protocol, TypeVar, overload
 
@@ -15,10 +15,9 @@ from graft.plan.task_runs import STAR_ARGS, STAR_KWARGS
 from graft_dsl.grammar.foreign_syntax import SYNONYMS
 from graft_dsl.grammar.names import flow_name
 from graft_dsl.python.options import DJANGO_OPTIONS, RunOptions, StepOptions
-from graft_dsl.python.prepared_calls import PreparedCall
 from graft_dsl.python.recording import Argument, Recording, call_site
 from graft_dsl.python.references import Misuse
-from graft_dsl.python.steps import FlowFunction, Task
+from graft_dsl.python.steps import Enqueueable, FlowFunction, Task
 from graft_dsl.suggest import closest
 
 if TYPE_CHECKING:
@@ -35,42 +34,12 @@ _KEEP_ALL: Final = {"keep": 2**31 - 1}
 """The policy for `retention={}`. Without any, the runs of a task expire."""
 
 
-class AppTask(Task[P, R]):
+class AppTask(Task[P, R], Enqueueable):
     """A function decorated with `App.task`: a task that can also be started alone."""
 
     flow: TaskFlow
     is_enqueueable = True
     is_app_task = True
-
-    def enqueue(self, /, *args: Any, **kwargs: Any) -> Any:
-        """Start a run of the task with these arguments, and return its `Run` as soon as the start is durable."""
-        return self.using().enqueue(*args, **kwargs)
-
-    def aenqueue(self, /, *args: Any, **kwargs: Any) -> Any:
-        """Start a run like `enqueue`, under asyncio or Trio, or in an async flow."""
-        return self.using().aenqueue(*args, **kwargs)
-
-    def prepare(self, /, *args: Any, **kwargs: Any) -> Any:
-        """Return a call with these arguments for `enqueue_many`. This starts nothing."""
-        return self.using().prepare(*args, **kwargs)
-
-    def enqueue_many(self, calls: Iterable[PreparedCall[Any]], /) -> Any:
-        """Start a run for each result of `prepare`, and return their handles in order once all are durable.
-
-        Every call is validated before the first is sent.
-
-        Raises:
-            IncompleteBatch: If a call was refused, or Graft became unavailable. It has the calls to repeat.
-
-        Example::
-
-            runs = send.enqueue_many(send.prepare(user.id, "Welcome") for user in users)
-        """
-        return self.using().enqueue_many(calls)
-
-    def aenqueue_many(self, calls: Iterable[PreparedCall[Any]], /) -> Any:
-        """Start runs like `enqueue_many`, under asyncio or Trio, or in an async flow."""
-        return self.using().aenqueue_many(calls)
 
 
 class TaskFlow(FlowFunction):

@@ -540,7 +540,45 @@ class FlowOwner(Protocol):
     async def _start_batch(self, waiter: Any, flow: FlowFunction, calls: Any, connection: object) -> Any: ...
 
 
-class FlowFunction:
+class Enqueueable:
+    """The methods that start a run of an app's flow or task."""
+
+    if TYPE_CHECKING:
+
+        def using(self) -> Any: ...
+
+    def enqueue(self, /, *args: Any, **kwargs: Any) -> Any:
+        """Start a run with these arguments, and return its `Run` as soon as the start is durable."""
+        return self.using().enqueue(*args, **kwargs)
+
+    def aenqueue(self, /, *args: Any, **kwargs: Any) -> Any:
+        """Start a run like `enqueue`, under asyncio or Trio, or in an async flow."""
+        return self.using().aenqueue(*args, **kwargs)
+
+    def prepare(self, /, *args: Any, **kwargs: Any) -> Any:
+        """Return a call with these arguments for `enqueue_many`. This starts nothing."""
+        return self.using().prepare(*args, **kwargs)
+
+    def enqueue_many(self, calls: Iterable[PreparedCall[Any]], /) -> Any:
+        """Start a run for each result of `prepare`, and return their handles in order once all are durable.
+
+        Every call is validated before the first is sent.
+
+        Raises:
+            IncompleteBatch: If a call was refused, or Graft became unavailable. It has the calls to repeat.
+
+        Example::
+
+            runs = send.enqueue_many(send.prepare(user.id, "Welcome") for user in users)
+        """
+        return self.using().enqueue_many(calls)
+
+    def aenqueue_many(self, calls: Iterable[PreparedCall[Any]], /) -> Any:
+        """Start runs like `enqueue_many`, under asyncio or Trio, or in an async flow."""
+        return self.using().aenqueue_many(calls)
+
+
+class FlowFunction(Enqueueable):
     """A function decorated with `flow`. Calling it runs it, or declares a sub-flow inside another flow."""
 
     app: FlowOwner | None = None  # set by `@app.flow`
@@ -585,36 +623,6 @@ class FlowFunction:
     @property
     def is_enqueueable(self) -> bool:
         return self.app is not None
-
-    def enqueue(self, /, *args: Any, **kwargs: Any) -> Any:
-        """Start a run of an app's flow with these arguments, and return its `Run` as soon as the start is durable."""
-        return self.using().enqueue(*args, **kwargs)
-
-    def aenqueue(self, /, *args: Any, **kwargs: Any) -> Any:
-        """Start a run like `enqueue`, under asyncio or Trio, or in an async flow."""
-        return self.using().aenqueue(*args, **kwargs)
-
-    def prepare(self, /, *args: Any, **kwargs: Any) -> Any:
-        """Return a call with these arguments for `enqueue_many`. This starts nothing."""
-        return self.using().prepare(*args, **kwargs)
-
-    def enqueue_many(self, calls: Iterable[PreparedCall[Any]], /) -> Any:
-        """Start a run for each result of `prepare`, and return their handles in order once all are durable.
-
-        Every call is validated before the first is sent.
-
-        Raises:
-            IncompleteBatch: If a call was refused, or Graft became unavailable. It has the calls to repeat.
-
-        Example::
-
-            runs = send.enqueue_many(send.prepare(user.id, "Welcome") for user in users)
-        """
-        return self.using().enqueue_many(calls)
-
-    def aenqueue_many(self, calls: Iterable[PreparedCall[Any]], /) -> Any:
-        """Start runs like `enqueue_many`, under asyncio or Trio, or in an async flow."""
-        return self.using().aenqueue_many(calls)
 
     def map(self, items: Any = _NO_ITEMS, /, *args: Any, **kwargs: Any) -> Planned[list[Any]]:
         """Run the sub-flow once per item. See `Task.map`."""

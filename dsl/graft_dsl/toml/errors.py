@@ -32,7 +32,7 @@ def report_parse_error(source: TomlSource, report: DiagnosticReport, error: Recu
     elif not isinstance(error, TomlError):
         _report_unreadable_integer(source, report)
     elif (repeated := source.index.duplicates) and repeated[0][1][0] <= error.offset:  # tomli stops at the first error
-        _report_repeated(source, report, repeated)
+        _report_repeated(report, repeated)
     else:
         _report_syntax(source, report, error)
 
@@ -54,9 +54,7 @@ def _too_deep(text: str) -> tuple[int, int]:
     return 0, 1
 
 
-def _report_repeated(
-    source: TomlSource, report: DiagnosticReport, repeated: Iterable[tuple[At, tuple[int, int]]]
-) -> None:
+def _report_repeated(report: DiagnosticReport, repeated: Iterable[tuple[At, tuple[int, int]]]) -> None:
     repeated = list(repeated)
     paths = {path for path, _ in repeated}
     for path, span in repeated:

@@ -7,7 +7,6 @@ steps that do not fit are summarized as counts (see `graft.cli.render.board`).
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
 from types import TracebackType
 from typing import IO
 
@@ -39,13 +38,11 @@ class LiveTree:
         *,
         color: bool,
         unicode: bool,
-        now: Callable[[], float] = time.time,
     ) -> None:
         self.footer: list[Span] = []
         self._board = board
         self._run_id = run_id
         self._unicode = unicode
-        self._now = now
         self._handovers = terminal.handovers
         self._console = Console(
             file=stream, no_color=not color, color_system="standard" if color else None, highlight=False, markup=False
@@ -88,7 +85,7 @@ class LiveTree:
         self._console.print(*map(_whole, lines), sep="\n", soft_wrap=True)
 
     def frame(self, columns: int, lines: int) -> Group:
-        now = int(self._now() * 1000)
+        now = int(time.time() * 1000)
         footer = list(_whole(self.footer).wrap(self._console, columns)) if self.footer else []
         rows = self._board.rows(min(MAX_ROWS, max(MIN_ROWS, lines - MARGIN - len(footer[1:]))))
         labels = [len(label_of(row.line)) + 2 * row.depth for row in rows if row.line is not None]

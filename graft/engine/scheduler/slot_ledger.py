@@ -130,14 +130,6 @@ class SlotLedger:
         """Return the number that a member with an open account has registered for a kind, or 0."""
         return self._limits[member].get(kind, 0)
 
-    def cluster_used(self, kind: str = TOTAL) -> int:
-        return self._all.get(kind, 0)
-
-    def cluster_limit(self, kind: str = TOTAL) -> int | None:
-        """Return the cluster-wide limit, or None."""
-        default = 0 if kind == TOTAL else self._default_quota
-        return self._quotas.get(kind, default) or None
-
     def members(self) -> list[str]:
         return list(self._limits)
 

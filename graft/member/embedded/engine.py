@@ -18,7 +18,7 @@ from graft.dispatch.jobs.settings import JobSettings
 from graft.dispatch.pipeline import open_pipeline
 from graft.dispatch.run_environments import RunEnvironments
 from graft.engine.commands import CLUSTER_VERSION
-from graft.engine.driver.environment import MAX_RESULT_BYTES, Capacity, MemberEnvironment, machine_capacity
+from graft.engine.driver.environment import Capacity, MemberEnvironment, machine_capacity
 from graft.engine.driver.host import Host
 from graft.engine.driver.leader_tasks import run_forever
 from graft.engine.driver.observer import MemberObserver
@@ -151,7 +151,6 @@ async def open_embedded(
     data: Path,
     *,
     ephemeral: bool = False,
-    max_result_bytes: int = MAX_RESULT_BYTES,
     notify: Callable[[str], None] = lambda text: None,
     caller: CallerEnvironment | None = None,
 ) -> AsyncIterator[Embedded]:
@@ -170,7 +169,7 @@ async def open_embedded(
         StorageError: If the store cannot be opened, or fails while the block is running.
     """
     with _step_directory(data, ephemeral) as directory:
-        async with _open_engine(data, directory, ephemeral, max_result_bytes, notify, caller) as engine:
+        async with _open_engine(data, directory, ephemeral, notify, caller) as engine:
             yield engine
 
 
@@ -209,12 +208,7 @@ def _step_directory(data: Path, ephemeral: bool) -> Iterator[Path | None]:
 
 @asynccontextmanager
 async def _open_engine(
-    data: Path,
-    directory: Path | None,
-    ephemeral: bool,
-    max_result_bytes: int,
-    notify: Callable[[str], None],
-    caller: CallerEnvironment | None,
+    data: Path, directory: Path | None, ephemeral: bool, notify: Callable[[str], None], caller: CallerEnvironment | None
 ) -> AsyncIterator[Embedded]:
     lock = data / LOCK
     sync_steps = _syncs_steps() and not ephemeral
@@ -231,7 +225,7 @@ async def _open_engine(
         environment = MemberEnvironment(
             Founding(member), store, SystemClock(), SystemEntropy(), config=RAFT_CONFIG, log_directory=logs, blobs=blobs
         )
-        host = Host(environment, Capacity(SLOTS, resources=machine_capacity()), max_result_bytes=max_result_bytes)
+        host = Host(environment, Capacity(SLOTS, resources=machine_capacity()))
         host.orchestrator.peer_calls.max_descendants = _max_descendants()
         host.observers.append(_Observer(notify, log_audit_record if ephemeral else file_audit_sink(data / AUDIT_FILE)))
         host.values.cipher = (

@@ -11,9 +11,9 @@ import pytest
 import trio
 
 from graft.errors import DiscoveryError
-from graft.member.discovery import GROUP, Peer
+from graft.member.discovery import Peer
 from graft.member.discovery.discovery import RunningDiscovery, open_discovery
-from graft.member.discovery.kinds import KINDS
+from graft.member.discovery.kinds import GROUP, KINDS
 from tests.support import waiting
 from tests.support.discovery import WORLDS, MdnsWorld, PluginWorld, World, has_multicast, settings
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS

@@ -13,9 +13,9 @@ import trio
 import graft.member.discovery
 from graft.config import Settings, load
 from graft.errors import DiscoveryError
-from graft.member.discovery import DiscoveryContext, Peer, choose
+from graft.member.discovery import DiscoveryContext, Peer
 from graft.member.discovery.discovery import open_discovery
-from graft.member.discovery.kinds import KINDS, make_source
+from graft.member.discovery.kinds import KINDS, choose, make_source
 from graft.member.discovery.mdns import Announcement, Mdns, _run_in_asyncio, parse_peer
 from graft.member.discovery.mdns import make as make_mdns
 from graft.member.discovery.static import parse

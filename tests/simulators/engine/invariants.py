@@ -21,7 +21,7 @@ from graft.engine.scheduler.placement import choose, pick
 from graft.engine.scheduler.pool_ledger import DeclarationIndex, wait_ms
 from graft.engine.scheduler.pools import has_capacity, is_as_declared
 from graft.engine.scheduler.shared_pools import declarations_of, strictest
-from graft.engine.scheduler.slot_ledger import TOTAL
+from graft.engine.scheduler.slot_ledger import TOTAL, SlotLedger
 from graft.engine.scheduler.wait_index import group_of
 from graft.engine.state import BLOCKED, REFILL_TIMER, State
 from graft.ids import StepKey
@@ -150,7 +150,7 @@ def slot_usage_matches_attempts(s: State) -> None:
         assert s.ledger.used(member) == total, f"total of {member}"
     for kind in {kind for _, kind in used} | {TOTAL}:
         cluster_total = sum(count for (_, used_kind), count in used.items() if used_kind == kind)
-        assert s.ledger.cluster_used(kind) == cluster_total, f"{kind} slots of the cluster"
+        assert cluster_used(s.ledger, kind) == cluster_total, f"{kind} slots of the cluster"
 
 
 def machine_usage_matches_attempts(s: State) -> None:
@@ -611,3 +611,13 @@ INVARIANTS: Final[tuple[Callable[[State], None], ...]] = (
     apps_have_a_current_release,
     app_runs_follow_their_releases,
 )
+
+
+def cluster_used(ledger: SlotLedger, kind: str = TOTAL) -> int:
+    return ledger._all.get(kind, 0)
+
+
+def cluster_limit(ledger: SlotLedger, kind: str = TOTAL) -> int | None:
+    """Return the cluster-wide limit, or None."""
+    default = 0 if kind == TOTAL else ledger._default_quota
+    return ledger._quotas.get(kind, default) or None

@@ -340,26 +340,15 @@ class StateView:
     def lanes(self) -> list[Lane]:
         return [self._decoded("meta", data) for _, data in self.scan("meta", b"lane:", b"lane;")]
 
-    def shelved_runs(
-        self, lane: str = "", *, low: int = 0, below: int | None = None, reverse: bool = False
-    ) -> Iterator[int]:
-        """Yield the shelved runs with low <= number < below lazily, oldest first: those of a lane, or all."""
+    def shelved_runs(self, lane: str = "", *, below: int | None = None, reverse: bool = False) -> Iterator[int]:
+        """Yield the shelved runs with number < below lazily, oldest first: those of a lane, or all."""
         prefix = backlog_rows.by_age(lane) if lane else backlog_rows.SHELVED
         stop = backlog_rows.END if below is None else run_key(below)
-        return map(backlog_rows.run_of, self.index(prefix, run_key(low), stop, reverse=reverse))
-
-    def unfinished_runs(self, *, low: int = 0, below: int | None = None, reverse: bool = False) -> Iterator[int]:
-        """Yield the unfinished runs with low <= number < below lazily, oldest first, whether shelved or not.
-
-        A run may move between the two indexes with any entry, so start a new iteration after a checkpoint.
-        """
-        rows = self.pages("live", run_key(low), None if below is None else run_key(below), reverse=reverse)
-        resident = (int.from_bytes(key, "big") for key, mark in rows if mark != REMOVED)
-        yield from heapq.merge(resident, self.shelved_runs(low=low, below=below, reverse=reverse), reverse=reverse)
+        return map(backlog_rows.run_of, self.index(prefix, run_key(0), stop, reverse=reverse))
 
     def live_runs(self) -> list[int]:
-        """Return all unfinished runs. This reads a row for each, so prefer `unfinished_runs`."""
-        return list(self.unfinished_runs())
+        """Return all unfinished runs, oldest first, whether shelved or not. This reads a row for each."""
+        return list(heapq.merge(self.resident_runs(), self.shelved_runs()))
 
     def resident_runs(self) -> list[int]:
         """Return the unfinished runs that are not shelved."""
