@@ -7,7 +7,6 @@ definition of "the same failure" and any further simplifications of its cases.
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Iterable
 from typing import Generic, TypeVar
 
@@ -20,27 +19,18 @@ class Shrinker(Generic[CaseT, ResultT]):
     """A greedy search that keeps the result of the smallest failing case in `best`."""
 
     def __init__(
-        self,
-        failure: ResultT,
-        run: Callable[[CaseT], ResultT],
-        is_same_failure: Callable[[ResultT], bool],
-        max_runs: float = math.inf,
-        on_progress: Callable[[CaseT], None] = lambda case: None,
+        self, failure: ResultT, run: Callable[[CaseT], ResultT], is_same_failure: Callable[[ResultT], bool]
     ) -> None:
         self.best = failure
-        self._run, self._is_same_failure, self._on_progress = run, is_same_failure, on_progress
-        self._runs_left = max_runs
+        self._run = run
+        self._is_same_failure = is_same_failure
 
     def try_cases(self, cases: Iterable[CaseT]) -> bool:
         """Adopt the first case that reproduces the failure, and return whether there was one."""
         for case in cases:
-            if self._runs_left <= 0:
-                break
-            self._runs_left -= 1
             result = self._run(case)
             if self._is_same_failure(result):
                 self.best = result
-                self._on_progress(case)
                 return True
         return False
 
@@ -57,11 +47,3 @@ class Shrinker(Generic[CaseT, ResultT]):
                 if not self.try_cases([make_case(self.best, faults[:start] + faults[start + size :])]):
                     start += size
             size //= 2
-
-    def repeat(self, shrink_pass: Callable[[Shrinker[CaseT, ResultT]], None]) -> ResultT:
-        """Repeat a pass until it makes no progress, and return the best result."""
-        while True:
-            previous = self.best
-            shrink_pass(self)
-            if self.best is previous:
-                return self.best

@@ -21,6 +21,7 @@ from tests.simulators.engine.bugs import APP_BUGS, BUGS, STREAM_BUGS, find_bug
 from tests.simulators.engine.regions import draw_regional
 from tests.simulators.engine.runner import TrialResult, run_trial
 from tests.simulators.engine.trial import KINDS, Trial, draw, draw_with_hits, draw_with_placement, loads
+from tests.simulators.shrinking import BoundedShrinker
 from tests.simulators.sweeps import (
     BLOCK,
     add_budget_options,
@@ -51,7 +52,7 @@ DRAWS = {
 
 def shrink_trial(result: TrialResult, runs: int = 2000) -> TrialResult:
     """Return the smallest trial found in `runs` runs that fails the same check as `result`."""
-    return Shrinker(result, run_trial, lambda other: other.rule == result.rule, runs).repeat(_shrink_pass)
+    return BoundedShrinker(result, run_trial, lambda other: other.rule == result.rule, runs).repeat(_shrink_pass)
 
 
 def _shrink_pass(shrinker: Shrinker[Trial, TrialResult]) -> None:

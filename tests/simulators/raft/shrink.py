@@ -12,6 +12,7 @@ from graft.sim.network import Rates
 from graft.sim.shrinking import Shrinker
 from tests.simulators.raft.faults import SimulationPlan
 from tests.simulators.raft.phases import Result, run
+from tests.simulators.shrinking import BoundedShrinker
 
 _IN_ORDER = Rates(delay_us=0, floor_us=500)  # lossless and FIFO
 
@@ -23,7 +24,7 @@ def shrink(result: Result, *, runs: int = 600, show: Callable[[SimulationPlan], 
     """
     if result.ok:
         raise ValueError("there is nothing to shrink: the run did not fail")
-    return Shrinker(result, run, lambda other: other.rule == result.rule, runs, show).repeat(_shrink_pass)
+    return BoundedShrinker(result, run, lambda other: other.rule == result.rule, runs, show).repeat(_shrink_pass)
 
 
 def _shrink_pass(shrinker: Shrinker[SimulationPlan, Result]) -> None:
