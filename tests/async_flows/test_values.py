@@ -57,6 +57,15 @@ async def test_cached_rows_keep_their_fields_across_a_crash(local):
     assert local.steps("b")["query"].reason.startswith("taken from a/query")
 
 
+@flow
+async def cached_calls():
+    return [await echo(number, cache="1h") for number in range(4)]
+
+
+async def test_cached_calls_follow_each_other_as_the_graph_grows(local):
+    assert await local.run(cached_calls) == [0, 1, 2, 3]
+
+
 @task
 async def echo(value):
     return value
