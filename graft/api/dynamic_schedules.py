@@ -50,6 +50,9 @@ def full_name(flow: str, name: ScheduleName) -> str:
         raise UsageError(f"{flow!r:.80} is not the name of a flow")
     if isinstance(name, bool) or not isinstance(name, ScheduleName) or not DYNAMIC_NAME.fullmatch(str(name)):
         hint = "use a number, a UUID, or up to 50 letters, digits, `_` or `-`"
+        if str(name).startswith(f"{flow}:"):
+            # Accepting it would let `if view.name not in customers: unschedule(…)` delete every schedule.
+            hint = "leave out the flow, as the `local_name` of a listed schedule does"
         raise UsageError(f"{name!r:.80} is not a valid name for a schedule", hint=hint)
     return f"{flow}:{name}"
 

@@ -23,6 +23,7 @@ from graft.sdk.waiters import Waiter
 from graft.use_cases.connections.location import Location, LocationArguments
 from graft.usercode.task_params import task_params
 from graft_dsl.python.app_tasks import TaskFlow, as_flow
+from graft_dsl.python.options import Configured
 from graft_dsl.python.references import Reference
 
 if TYPE_CHECKING:
@@ -81,8 +82,11 @@ class Scheduling:
         for name, own in self.flows.items():
             if own is as_flow(flow):
                 return name
+        if isinstance(flow, Configured):
+            raise UsageError("a schedule takes no options of a start", hint="pass the flow or the task without `using`")
+        label = getattr(flow, "__name__", None) or repr(flow)
         hint = "declare it with `@app.flow` or `@app.task`"
-        raise UsageError(f"{flow!r:.80} is not a flow or a background task of the app {self.app}", hint=hint)
+        raise UsageError(f"`{label:.80}` is not a flow or a background task of the app {self.app}", hint=hint)
 
     async def _store(self) -> CallerSession | RecordedSchedules:
         check_caller()

@@ -111,6 +111,7 @@ GOOD = {"cron": LEAP_DAY, "params": {"customer": CUSTOMER, "day": date(2024, 1, 
     [
         ("house", {}, "is declared by its flow"),
         ("a b", {}, "not a valid name"),
+        ("invoice:1", {}, "`local_name`"),
         (True, {}, "not a valid name"),
         (None, {}, "not a valid name"),
         (1, {"cron": None}, "exactly one of"),
@@ -146,6 +147,10 @@ def test_only_the_flows_of_the_app_can_be_scheduled():
         for flow in ("other", site().flows["report"], report):
             with pytest.raises(UsageError, match="the app site"):
                 app.schedule(flow, 1, cron=LEAP_DAY)
+        with pytest.raises(UsageError, match=r"^`report` is not a flow"):
+            app.schedule(site().flows["report"], 1, cron=LEAP_DAY)
+        with pytest.raises(UsageError, match="takes no options"):
+            app.schedule(app.flows["report"].using(tenant="acme"), 1, cron=LEAP_DAY)
 
 
 async def test_releases_keep_a_schedule_and_the_inbox_reports_those_that_break_it(tmp_path):
