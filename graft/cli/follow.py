@@ -7,13 +7,16 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, aclosing, contextmanager, nullcontext, suppress
 from functools import partial
-from typing import IO, TYPE_CHECKING, Any, Protocol, cast
+from typing import IO, Any, Protocol, cast
 
 import trio
 
 from graft.api import exit_codes
 from graft.api.json_records import event_record, exit_code, log_record, walk_steps
+from graft.api.logs import LogLine
 from graft.api.operations import Cancel
+from graft.api.protocol import Service
+from graft.api.runs import EventView, RunSummary, RunView, StepProgress
 from graft.cli.options.verbosity import ALL, Verbosity
 from graft.cli.other_runs import OtherRuns
 from graft.cli.render import styles
@@ -38,11 +41,6 @@ from graft.platform.wall_clock import now_ms
 from graft.reasons import parse_reason
 from graft.statuses import FINAL, MANUAL
 from graft.use_cases.connections.interrupts import Interrupts
-
-if TYPE_CHECKING:
-    from graft.api.logs import LogLine
-    from graft.api.protocol import Service
-    from graft.api.runs import EventView, RunSummary, RunView, StepProgress
 
 FRAME_SECONDS = 0.1
 PROGRESS_SECONDS = 0.5  # poll interval for step progress

@@ -7,20 +7,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable
 from contextlib import aclosing
-from typing import TYPE_CHECKING
 
 from graft.api import exit_codes
 from graft.api.json_records import exit_code, walk_steps
+from graft.api.protocol import Service
+from graft.api.runs import RunView
 from graft.cli.render.board import Board
 from graft.engine.driver.state.reason_formatting import display_reason
 from graft.plan.calls import is_async
 from graft.platform.wall_clock import now_ms
 from graft.statuses import FINAL, MANUAL
 from graft.use_cases.cooperation.related_runs import RelatedRuns, awaited_ids, resume_all
-
-if TYPE_CHECKING:
-    from graft.api.protocol import Service
-    from graft.api.runs import RunView
 
 
 class OtherRuns:

@@ -6,15 +6,13 @@ import shutil
 import sys
 from collections.abc import Awaitable, Callable, Iterable
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from graft.api.protocol import RunReader
 from graft.cli.read_session import open_sources, run_until_interrupted
 from graft.cli.render.terminal import Paint, clear, flush, is_terminal, out
 from graft.errors import NoQuorum, Unreachable, UsageError
 from graft.use_cases.connections.location import Location
-
-if TYPE_CHECKING:
-    from graft.api.protocol import RunReader
 
 REFRESH_SECONDS: Final = 1.0
 

@@ -10,7 +10,7 @@ import inspect
 import sys
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 from attrs import frozen
@@ -20,7 +20,16 @@ from graft.expressions.dataflow import PlanDataflow, uses_pickle
 from graft.plan import Param
 from graft.plan.calls import is_async
 from graft.plan.defaults import encode_summary, with_changed_fields
-from graft.plan.python_types import STORED_AS, class_kind, field_values, is_array, is_model, is_zoned, value_type
+from graft.plan.python_types import (
+    STORED_AS,
+    ValuePath,
+    class_kind,
+    field_values,
+    is_array,
+    is_model,
+    is_zoned,
+    value_type,
+)
 from graft.plan.spilled import INLINE_BYTES, spill
 from graft.plan.tags import HINT, PARAM, escape, escape_input, has_tags, make_tag, tags_in
 from graft.plan.types import convert
@@ -44,9 +53,6 @@ from graft_dsl.python.app_tasks import TaskFlow
 from graft_dsl.python.declared_types import resolved_hints
 from graft_dsl.python.recording import iter_nodes
 from graft_dsl.python.steps import FlowFunction
-
-if TYPE_CHECKING:
-    from graft.plan.python_types import ValuePath
 
 MAX_SUMMARY_BYTES: Final = 1024  # of each typed argument of a task
 

@@ -27,7 +27,7 @@ from graft.plan.tags import has_tags, is_hint, tag_body
 from graft.usercode.typed_arguments import convert_typed
 from graft.values import Decoder
 from graft_dsl.python.declared_types import resolved_hints
-from graft_dsl.python.recording import NodeField, Recording
+from graft_dsl.python.recording import NodeField, Recording, iter_nodes
 from graft_dsl.python.references import Reference
 from graft_dsl.python.steps import FlowFunction, Planned, is_table
 
@@ -195,8 +195,6 @@ def _exact_annotation(reference: Reference, params: dict[str, Any]) -> Any:
 
 def _annotations(root: Recording) -> list[Any]:
     """Return the annotations of a flow, its sub-flows and their tasks, and the classes of their literals."""
-    from graft_dsl.python.recording import iter_nodes
-
     flows = [flow for flow in root.flows.values() if flow is not None]
     nodes = [node for flow in flows for node in iter_nodes(flow.root)]
     functions = {flow.flow.function for flow in flows} | {

@@ -7,7 +7,7 @@ pyarrow is needed only for columns that it already backs.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, BinaryIO, Final
+from typing import Any, BinaryIO, Final
 
 import numpy as np
 import pandas as pd
@@ -15,14 +15,12 @@ from pandas.api.extensions import ExtensionArray, ExtensionDtype
 from pandas.tseries.frequencies import to_offset
 
 from graft.plan.tags import Body, make_tag
+from graft.values.decoding import Decoder
+from graft.values.encoding import Encoder
 from graft.values.registry import CodecError, codecs_of
 from graft.values.sections import SectionReader, SectionWriter
 from graft.values.standard_codecs import decode_zone, encode_zone
 from graft.values.summaries import shape_fields
-
-if TYPE_CHECKING:
-    from graft.values.decoding import Decoder
-    from graft.values.encoding import Encoder
 
 _SCALARS: Final = (pd.Timestamp, pd.Timedelta, pd.Period, pd.Interval, type(pd.NaT), type(pd.NA))
 _MASKED: Final = (pd.arrays.IntegerArray, pd.arrays.FloatingArray, pd.arrays.BooleanArray)

@@ -11,7 +11,7 @@ from decimal import Decimal
 from fractions import Fraction
 from importlib import import_module
 from pathlib import PosixPath, PurePosixPath, PureWindowsPath
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -19,11 +19,9 @@ import msgspec
 
 from graft.plan.tags import Body, make_tag
 from graft.values import record_codecs
+from graft.values.decoding import Decoder
+from graft.values.encoding import Encoder
 from graft.values.sets import BUILT_IN_SETS, stable_set
-
-if TYPE_CHECKING:
-    from graft.values.decoding import Decoder
-    from graft.values.encoding import Encoder
 
 _NETWORKING: Final = [getattr(ipaddress, f"IPv{n}{kind}") for n in "46" for kind in ("Address", "Network", "Interface")]
 _STRINGS: Final = (Decimal, UUID, PosixPath, PurePosixPath, PureWindowsPath, *_NETWORKING)

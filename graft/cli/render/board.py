@@ -11,16 +11,17 @@ from collections import Counter, defaultdict, deque
 from collections.abc import Iterable, Mapping
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING
 
 import msgspec
 
 from graft import formatting
-from graft.api.runs import WIDE_MAP, CallView, EventView, Idle, ItemsSucceeded, work_ms
+from graft.api.runs import WIDE_MAP, CallView, EventView, Idle, ItemsSucceeded, MapView, RunView, StepProgress, work_ms
 from graft.cli.render import styles
 from graft.cli.render.styles import Span
 from graft.engine.driver.state.reason_formatting import display_reason
+from graft.plan import Block, ErrorRecord, Node, Plan
 from graft.plan.calls import FUNCTION_NAME, is_function
+from graft.plan.records import Layer
 from graft.plan.undo_blocks import SUFFIX
 from graft.platform.wall_clock import now_ms
 from graft.reasons import parse_reason
@@ -41,11 +42,6 @@ from graft.statuses import (
 )
 from graft.use_cases.analysis.failures import error_title
 from graft.use_cases.analysis.outline import layer_depth, run_calls
-
-if TYPE_CHECKING:
-    from graft.api.runs import MapView, RunView, StepProgress
-    from graft.plan import Block, ErrorRecord, Node, Plan
-    from graft.plan.records import Layer
 
 # Event names that differ from the resulting status.
 STATUS_OF_EVENT: dict[str, str] = {"retrying": "backing_off", "started": "running", "stopping": "cancelling"}

@@ -4,17 +4,14 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from attrs import asdict
 
 from graft.cli.render.terminal import supports_unicode, width
 from graft.formatting import cost, duration
-from graft.sim.capacity import CapacityResult
+from graft.sim.capacity import CapacityResult, Load
 from graft.sim.flow.cluster import ClusterSetup
-
-if TYPE_CHECKING:
-    from graft.sim.capacity import Load
 
 COLUMNS: Final = 60  # plot width
 BARS: Final = (" ▁▂▃▄▅▆▇█", " .:-=+*#@")

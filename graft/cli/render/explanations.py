@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from graft import formatting
+from graft.api.runs import RunView, StepView
 from graft.cli.render import styles
 from graft.cli.render.styles import Span
 from graft.engine.driver.state.reason_formatting import display_reason
@@ -15,9 +16,6 @@ from graft.use_cases.analysis.causes import Cause
 from graft.use_cases.analysis.explanation import RunExplanation, StepExplanation, unfinished_ms
 from graft.use_cases.analysis.failures import error_title, failure_reason
 from graft.use_cases.analysis.time_spent import ACTIVITIES
-
-if TYPE_CHECKING:
-    from graft.api.runs import RunView, StepView
 
 MAX_STEPS: Final = 50
 MAX_LINKS: Final = 12

@@ -8,13 +8,10 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING
 
+from graft.plan import ErrorRecord
 from graft.use_cases.analysis.failures import error_title
 from graft.utilities.safe_text import one_line
-
-if TYPE_CHECKING:
-    from graft.plan import ErrorRecord
 
 
 def group(title: str, lines: Iterable[str]) -> Iterator[str]:

@@ -13,10 +13,9 @@ expire. `verbose` shows every change.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from graft import formatting
-from graft.api.runs import WIDE_MAP, Idle, work_ms
+from graft.api.runs import WIDE_MAP, EventView, Idle, StepProgress, work_ms
 from graft.cli.render import styles
 from graft.cli.render.board import Board, Line, label_of
 from graft.cli.render.styles import Span
@@ -24,9 +23,6 @@ from graft.engine.driver.state.reason_formatting import display_reason
 from graft.reasons import parse_reason
 from graft.statuses import BETWEEN_ITERATIONS, CANCELLED_BY_FLOW, EXPIRED, FINAL, NOTHING_TO_UNDO, RESTARTED
 from graft.use_cases.analysis.outline import has_async_flow
-
-if TYPE_CHECKING:
-    from graft.api.runs import EventView, StepProgress
 
 SELF_EXPLANATORY = frozenset({("cancelled", CANCELLED_BY_FLOW), ("succeeded", RESTARTED), ("succeeded", EXPIRED)})
 QUIET = frozenset({"pending", "ready", "queued"})

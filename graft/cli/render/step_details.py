@@ -5,10 +5,11 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Sequence
 from shlex import quote
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from graft import formatting
 from graft.api.json_records import log_record, step_record
+from graft.api.runs import RunView, StepResult, StepView
 from graft.api.timestamps import iso
 from graft.cli.render import styles
 from graft.cli.render.styles import Span
@@ -18,9 +19,6 @@ from graft.plan.tags import displayed
 from graft.statuses import PEER, STATUSES
 from graft.use_cases.analysis.failures import error_title
 from graft.use_cases.analysis.step_details import AttemptView, StepDetails
-
-if TYPE_CHECKING:
-    from graft.api.runs import RunView, StepResult, StepView
 
 VALUE_LINES = 40
 ITEMS = 50

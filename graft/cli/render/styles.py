@@ -9,20 +9,17 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from functools import cached_property
-from typing import TYPE_CHECKING
 
 from graft.api.json_records import walk_steps
+from graft.api.runs import StepView
 from graft.cli.render.terminal import Paint, out
 from graft.engine.driver.state.reason_formatting import display_title
 from graft.formatting import status_label
 from graft.ids import LOCAL_MEMBER
+from graft.plan import ErrorRecord
 from graft.statuses import STATUSES
 from graft.use_cases.analysis.failures import error_title
 from graft.utilities.safe_text import one_line, plain_text
-
-if TYPE_CHECKING:
-    from graft.api.runs import StepView
-    from graft.plan import ErrorRecord
 
 Span = tuple[str, str]
 """(text, style), where the style is a key of `terminal.CODES` or ""."""

@@ -7,11 +7,13 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Literal
+from typing import Final, Literal
 
 import trio
 from attrs import evolve, frozen
 
+from graft.api.runs import StepView
+from graft.api.starts import Start
 from graft.engine.driver.state.cache_misses import (
     APPEARED,
     CHANGED,
@@ -25,26 +27,21 @@ from graft.engine.driver.state.cache_misses import (
     nearest_result,
 )
 from graft.engine.driver.state.cached_results import MAX_SEARCHED, NEEDS, NeededKeys, find_result
+from graft.engine.driver.state.view import StateView
 from graft.engine.registries.cache import CachedResult, node_prefix
 from graft.member.embedded.lookups import Lookup, LookupRunner, open_lookup_engine, without_limits
 from graft.namespaces import qualify
+from graft.plan import Node
 from graft.service.local import LocalService
-from graft.service.queries.history import open_history
+from graft.service.queries.history import RunReader, open_history
 from graft.service.runs import Runs
 from graft.statuses import FINAL
 from graft.use_cases.analysis.outline import plan_path, walk
 from graft.use_cases.connections.data_directory import require_data_directory
+from graft.use_cases.connections.location import Location
 from graft.worker.cache.dependencies import changed_paths
 from graft.worker.cache.footprints import MISSING, Footprint, content_digest
 from graft.worker.files.access import AbandonFlag
-
-if TYPE_CHECKING:
-    from graft.api.runs import StepView
-    from graft.api.starts import Start
-    from graft.engine.driver.state.view import StateView
-    from graft.plan import Node
-    from graft.service.queries.history import RunReader
-    from graft.use_cases.connections.location import Location
 
 RESTORED: Final = "its output files would be restored"
 MAX_NEW_FILES: Final = 1000  # counted in one directory

@@ -7,14 +7,16 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from shlex import quote
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from attrs import evolve, frozen
 
 from graft import formatting
-from graft.api.runs import is_in_step
+from graft.api.runs import EventView, StepView, is_in_step
 from graft.engine.driver.state.reason_formatting import lacks_only_result
 from graft.engine.jobs import UNCONFIRMED
+from graft.engine.retries import find_catch
+from graft.plan import ErrorRecord
 from graft.plan.apps import FIX_RELEASE_HINT, start_worker_hint
 from graft.plan.calls import MAX_CAUSES, choose_keys_hint, parked_by_exception_hint, sending_command
 from graft.plan.error_types import PREEMPTED
@@ -45,10 +47,6 @@ from graft.statuses import (
 from graft.use_cases.analysis.failures import error_title
 from graft.use_cases.analysis.run_tree import RunTree, is_item
 from graft.use_cases.analysis.step_details import describe_retry
-
-if TYPE_CHECKING:
-    from graft.api.runs import EventView, StepView
-    from graft.plan import ErrorRecord
 
 
 @frozen
@@ -308,8 +306,6 @@ def _not_caught(tree: RunTree, step: StepView, error: ErrorRecord) -> Iterator[C
     node = tree.node(step)
     if node is None or not node.catch or is_item(step):
         return
-    from graft.engine.retries import find_catch  # lazy: most explanations do not need the engine
-
     if find_catch(node.catch, error) is None:
         kinds = sorted({leaf.type for leaf in error.leaves()})
         yield Cause("failure", f"no `catch` matches all of its errors: {formatting.join_names(kinds)}")

@@ -7,18 +7,14 @@ each link down by activity.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Sequence
 
 from attrs import frozen
 
+from graft.api.runs import StepView
 from graft.plan.undo_blocks import undone_path
 from graft.statuses import DEADLINE
 from graft.use_cases.analysis.run_tree import RunTree, is_item
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from graft.api.runs import StepView
 
 
 @frozen

@@ -3,19 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from graft.api.json_records import walk_steps
-from graft.api.runs import error_line
+from graft.api.runs import RunView, StepView, error_line
 from graft.engine.driver.state.reason_formatting import plain_reason
+from graft.plan import ErrorRecord
 from graft.plan.undo_blocks import undone_path
 from graft.statuses import BAD
 from graft.use_cases.analysis.outline import node_at, plan_path, run_nodes
 from graft.utilities.safe_text import plain_text
-
-if TYPE_CHECKING:
-    from graft.api.runs import RunView, StepView
-    from graft.plan import ErrorRecord
 
 
 def error_title(error: ErrorRecord) -> str:

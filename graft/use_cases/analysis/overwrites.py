@@ -6,10 +6,11 @@ from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 from shlex import quote
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import trio
 
+from graft.api.protocol import RunReader
 from graft.api.repairs import STALE_VARIABLE, OnStale
 from graft.errors import Denied, ErrorCode, RunConflict, UnknownRun
 from graft.use_cases.analysis.run_records import RunRecords, read_records, step_directories, step_directory
@@ -17,9 +18,6 @@ from graft.use_cases.analysis.stale_steps import stale_in_answer
 from graft.worker.cache.footprints import MISSING, content_digest, decode_footprint
 from graft.worker.files.access import AbandonFlag
 from graft.worker.files.shared_results import SHARED_BY_DESIGN
-
-if TYPE_CHECKING:
-    from graft.api.protocol import RunReader
 
 MAX_RUNS: Final = 200  # The newest ones are searched.
 

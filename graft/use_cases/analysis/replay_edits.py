@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from graft.api.json_records import walk_steps
+from graft.api.runs import RunView
 from graft.engine.driver.state.answers import check_data, form_answer
 from graft.errors import UsageError
 from graft.formatting import truncate
@@ -18,9 +19,6 @@ from graft.sim.flow.replay import StepEdit
 from graft.sim.flow.steps import ERRORS
 from graft.use_cases.analysis.outline import plan_path, run_nodes
 from graft.utilities.suggestions import closest
-
-if TYPE_CHECKING:
-    from graft.api.runs import RunView
 
 _EDIT: Final = re.compile(r"((?:[^=\[]|\[[^\]]*\])+)=(.*)", re.DOTALL)  # an item key may contain `=`
 MAX_SHOWN: Final = 60  # characters of invalid input to quote

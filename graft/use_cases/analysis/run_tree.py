@@ -8,6 +8,8 @@ from typing import TYPE_CHECKING, Final
 from attrs import evolve
 
 from graft.api.json_records import walk_steps
+from graft.api.runs import RunView, StepView
+from graft.plan import Node
 from graft.plan.calls import is_function
 from graft.plan.types import problems, render_type
 from graft.plan.undo_blocks import undone_path
@@ -16,10 +18,6 @@ from graft.statuses import BAD
 from graft.use_cases.analysis.failures import undone_steps
 from graft.use_cases.analysis.inspection.nurseries import Nursery, nest
 from graft.use_cases.analysis.outline import layer_depth, plan_path, run_calls, run_nodes, walk, walk_call
-
-if TYPE_CHECKING:
-    from graft.api.runs import RunView, StepView
-    from graft.plan import Node
 
 REASON_PREFIX_LENGTH: Final = 150  # characters to compare, because a scope truncates the reason of a failure
 

@@ -20,17 +20,19 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from enum import IntEnum
 from pathlib import Path
 from shlex import quote
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from attrs import Factory, evolve, frozen
 
 from graft.api.bundles import split_base
 from graft.api.inspection import RetryEffect, RetryQuery
 from graft.api.json_records import walk_steps
+from graft.api.protocol import RunReader
 from graft.api.repairs import StaleCheck, has_local_files, may_be_stale
+from graft.api.runs import RunView
 from graft.errors import Denied, ErrorCode, RunConflict, UnknownRun
 from graft.formatting import MAX_LISTED, counted
-from graft.plan import encode
+from graft.plan import Node, Plan, encode
 from graft.plan.actions import PythonAction, ValueAction
 from graft.plan.calls import is_async
 from graft.plan.targets import with_same_targets
@@ -44,11 +46,6 @@ from graft.use_cases.analysis.run_records import RunRecords, read_records
 from graft.use_cases.analysis.upgrade_preview import check_same_flow, upgrade_effects
 from graft.use_cases.run_environment.changes import task_variables
 from graft.worker.cache.inherited_variables import counts
-
-if TYPE_CHECKING:
-    from graft.api.protocol import RunReader
-    from graft.api.runs import RunView
-    from graft.plan import Node, Plan
 
 _BOUNDARY: Final = re.compile(r"\[[^\]]*\]|/")
 _SCRATCH: Final = "$GRAFT_SCRATCH"

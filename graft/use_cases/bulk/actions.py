@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from shlex import quote
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from graft.api.inspection import RetryQuery
 from graft.api.operations import Cancel, Dismiss, Pause, Resolve, Resume, Retry, Unpause
+from graft.api.protocol import RunReader, Service
+from graft.api.repairs import StaleCheck
 from graft.api.run_query import FAILING, IS_PAUSED, IS_SUSPECT, comparison
+from graft.api.runs import RunSummary
 from graft.errors import RunConflict, UnknownRun, UsageError
 from graft.reasons import parse_reason
 from graft.service.resolution import ADD_RESULT_HINT, DID, DID_NOT, REMAINING_STEPS
@@ -18,11 +21,6 @@ from graft.use_cases.analysis.rewind_warnings import read_rewind_warnings
 from graft.use_cases.analysis.stale_steps import retry_warnings
 from graft.use_cases.bulk.runner import DONE, LEFT_TO_STARTER, BulkAction, RunResult
 from graft.use_cases.repairs.retries import FindStale, plan_on_version, retry_on_version
-
-if TYPE_CHECKING:
-    from graft.api.protocol import RunReader, Service
-    from graft.api.repairs import StaleCheck
-    from graft.api.runs import RunSummary
 
 UNSUCCESSFUL: Final = sorted({*BAD, "cancelled"})
 

@@ -4,23 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from attrs import frozen
 
+from graft.api.protocol import Service
+from graft.api.repairs import OnStale
+from graft.api.runs import RunView
 from graft.errors import Denied, ErrorCode, GraftError, UnknownRun
+from graft.plan import Plan
 from graft.plan.apps import split_app_base
 from graft.statuses import FINAL
 from graft.use_cases.bulk.live_checks import FATAL_ERRORS
+from graft.use_cases.connections.location import Location
 from graft.use_cases.repairs.recovery import check_upgrade, upgrade_run
 from graft.use_cases.run_environment.checks import environment_warning, stale_check
-
-if TYPE_CHECKING:
-    from graft.api.protocol import Service
-    from graft.api.repairs import OnStale
-    from graft.api.runs import RunView
-    from graft.plan import Plan
-    from graft.use_cases.connections.location import Location
 
 UPGRADED: Final = "upgraded"
 UNCHANGED: Final = "unchanged"

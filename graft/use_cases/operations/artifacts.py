@@ -9,16 +9,12 @@ from fnmatch import fnmatchcase
 from hashlib import file_digest, sha256
 from itertools import count
 from pathlib import Path, PurePosixPath
-from typing import TYPE_CHECKING
 
 from graft.api.protocol import RunReader
-from graft.api.runs import is_in_step
+from graft.api.runs import ArtifactView, is_in_step
 from graft.errors import Denied, StoreCorrupt, UsageError
 from graft.plan.artifacts import PERMISSIONS, below_scratch
 from graft.platform.files import temporary_sibling
-
-if TYPE_CHECKING:
-    from graft.api.runs import ArtifactView
 
 
 async def list_final_files(source: RunReader, run_id: str, artifacts: Sequence[ArtifactView]) -> list[ArtifactView]:

@@ -8,20 +8,16 @@ from __future__ import annotations
 from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING
 
 from attrs import evolve
 
 from graft.api.operations import Resume, Retry, Upgrade
-from graft.api.protocol import run_id_of
+from graft.api.protocol import Service, run_id_of
 from graft.api.repairs import OnStale, StaleCheck, has_local_files, may_be_stale
 from graft.api.validation import check_generation, check_upgrade_base
 from graft.errors import Denied, UnknownRun
 from graft.plan.calls import is_async
 from graft.statuses import FINAL
-
-if TYPE_CHECKING:
-    from graft.api.protocol import Service
 
 
 async def retry(service: Service, request: Retry, policy: OnStale | None) -> None:

@@ -5,11 +5,13 @@ The check and the upgrade submit the same `Upgrade` as `graft upgrade`, so its r
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Literal
+from typing import Literal
 
 from attrs import evolve, frozen
 
 from graft.api.operations import Resume
+from graft.api.protocol import Service
+from graft.api.runs import RunView
 from graft.errors import RunConflict
 from graft.plan.apps import split_app_base
 from graft.plan.calls import is_async
@@ -20,10 +22,6 @@ from graft.use_cases.analysis.stale_steps import describe_changes, retry_warning
 from graft.use_cases.analysis.upgrade_preview import describe_upgrade
 from graft.use_cases.repairs.recovery import check_upgrade, upgrade_run
 from graft.use_cases.repairs.retries import FindStale, Target, read_target
-
-if TYPE_CHECKING:
-    from graft.api.protocol import Service
-    from graft.api.runs import RunView
 
 
 @frozen

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 import sys
-from typing import TYPE_CHECKING
+from collections.abc import Iterable
 
 import click
 
@@ -30,9 +30,6 @@ from graft.use_cases.analysis.explanation import (
 from graft.use_cases.connections.data_directory import find_step
 from graft.use_cases.connections.location import Location
 from graft.use_cases.operations.runs import find_target
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
 
 CODE = re.compile(r"[Gg][Rr]\d+")
 USAGE = (

@@ -20,6 +20,7 @@ from graft.cli.options.timeouts import parse_timeout
 from graft.cli.render.terminal import note, out_json
 from graft.errors import RunConflict, UsageError
 from graft.plan.calls import choose_keys_hint
+from graft.plan.types import read_json
 from graft.reasons import parse_reason
 from graft.statuses import FINAL, MANUAL
 from graft.use_cases.connections.data_directory import find_step
@@ -368,8 +369,6 @@ def _is_busy(run: RunSummary) -> bool:
 
 
 def _is_json(text: str) -> bool:
-    from graft.plan.types import read_json
-
     try:
         read_json(text)
     except ValueError:
@@ -378,8 +377,6 @@ def _is_json(text: str) -> bool:
 
 
 def _read(content: str | None, noun: str = "signal") -> Any:
-    from graft.plan.types import read_json
-
     try:
         return None if content is None else read_json(content)
     except ValueError as error:

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 import click
 from attrs import evolve
 
 from graft.api import exit_codes
 from graft.api.operations import Dismiss
+from graft.api.protocol import Service
 from graft.cli.options.common import reason_option
 from graft.cli.options.location import location_options
 from graft.cli.options.run_filters import (
@@ -24,9 +23,6 @@ from graft.errors import RunConflict
 from graft.use_cases.connections.interrupts import Interrupts
 from graft.use_cases.connections.location import Location
 from graft.use_cases.operations.runs import resolve_run_id
-
-if TYPE_CHECKING:
-    from graft.api.protocol import Service
 
 
 @click.command("dismiss")

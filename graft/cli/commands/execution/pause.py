@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 import click
 from attrs import evolve
 
 from graft.api import exit_codes
 from graft.api.operations import Cancel, ChooseKeys, Pause, Unpause
+from graft.api.protocol import Service
 from graft.cli.options.common import reason_option
 from graft.cli.options.location import location_options
 from graft.cli.options.run_filters import Selector, json_option, reject_bulk_options, selector_options
@@ -23,9 +23,6 @@ from graft.use_cases.connections.data_directory import find_step
 from graft.use_cases.connections.interrupts import Interrupts
 from graft.use_cases.connections.location import Location
 from graft.use_cases.operations.runs import check_cancellable, check_pausable, find_target, resolve_run_id
-
-if TYPE_CHECKING:
-    from graft.api.protocol import Service
 
 
 def apply_to_runs(

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from shlex import quote
-from typing import TYPE_CHECKING
 
 import click
 
 from graft import formatting
 from graft.api.json_records import inbox_record
-from graft.api.runs import APP_KINDS, UPGRADE_KIND
+from graft.api.runs import APP_KINDS, UPGRADE_KIND, InboxItem
 from graft.cli.options.location import location_options
 from graft.cli.options.params import metavar
 from graft.cli.options.stale import stale_option
@@ -27,9 +26,6 @@ from graft.plan.types import parse_type
 from graft.platform.wall_clock import now_ms
 from graft.statuses import MAY_BE_UNDONE, NEEDS_KEYS, POSSIBLE_EFFECT, UNUSED_RESULT
 from graft.use_cases.connections.location import Location
-
-if TYPE_CHECKING:
-    from graft.api.runs import InboxItem
 
 
 @click.command("inbox")

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING
 
 import click
 
 from graft.api import exit_codes
+from graft.api.protocol import Service
 from graft.cli.options.common import reason_option
 from graft.cli.options.location import location_options
 from graft.cli.options.stale import stale_option
@@ -17,9 +17,6 @@ from graft.cli.render.terminal import note, out_json
 from graft.errors import UsageError
 from graft.use_cases.connections.interrupts import Interrupts
 from graft.use_cases.connections.location import Location
-
-if TYPE_CHECKING:
-    from graft.api.protocol import Service
 
 name_argument = click.argument("name", metavar="NAME")
 app_option = click.option("--app", default="", metavar="APP", help="The queue's app, if several have this queue.")

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import sys
 from contextlib import closing
-from typing import TYPE_CHECKING
 
 import click
 from attrs import evolve
 
 from graft.api import exit_codes
+from graft.api.protocol import RunReader
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import run_argument
 from graft.cli.options.stale import stale_option
@@ -28,20 +28,15 @@ from graft.cli.render.terminal import Paint, out, out_json, supports_unicode
 from graft.errors import UsageError
 from graft.formatting import timestamp
 from graft.service.maintenance.log_replay import LogReplay, replay_log
-from graft.sim.flow.replay import Breakpoint, RunReplayer
+from graft.sim.flow.replay import Breakpoint, RunRecording, RunReplayer
 from graft.storage.reader import open_reader
 from graft.use_cases.analysis.outline import has_async_flow
 from graft.use_cases.analysis.recordings import read_recording
-from graft.use_cases.analysis.replay_diff import compare
+from graft.use_cases.analysis.replay_diff import Comparison, compare
 from graft.use_cases.analysis.replay_edits import parse_edit, resolve_step_name
 from graft.use_cases.connections.data_directory import require_data_directory
 from graft.use_cases.connections.location import Location
 from graft.use_cases.operations.runs import find_run
-
-if TYPE_CHECKING:
-    from graft.api.protocol import RunReader
-    from graft.sim.flow.replay import RunRecording
-    from graft.use_cases.analysis.replay_diff import Comparison
 
 
 @click.command("replay")

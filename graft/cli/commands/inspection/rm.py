@@ -3,23 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 import click
 
 from graft.api import exit_codes
+from graft.api.protocol import Service
 from graft.cli.options.common import reason_option
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import runs_argument
 from graft.cli.render.terminal import note, out, out_json
 from graft.errors import UsageError
+from graft.plan.quantities import duration_ms
 from graft.platform.wall_clock import now_ms
 from graft.use_cases.connections.interrupts import Interrupts
 from graft.use_cases.connections.location import Location
 from graft.use_cases.operations.runs import check_removable, prune_runs, remove_runs, resolve_run_id, runs_to_prune
-
-if TYPE_CHECKING:
-    from graft.api.protocol import Service
 
 
 @click.command("rm")
@@ -92,8 +90,6 @@ def prune(
 
 def _milliseconds(text: str) -> int:
     """Parse a duration. The unit is required, because misreading a bare `30` would delete runs irreversibly."""
-    from graft.plan.quantities import duration_ms
-
     try:
         return int(duration_ms(text))
     except ValueError as error:

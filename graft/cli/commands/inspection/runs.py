@@ -6,13 +6,15 @@ import sys
 from collections.abc import AsyncGenerator, Iterator, Mapping
 from contextlib import aclosing
 from functools import partial
-from typing import TYPE_CHECKING, get_args
+from typing import get_args
 
 import click
 from attrs import evolve
 
 from graft.api.json_records import summary_record
+from graft.api.protocol import RunReader
 from graft.api.run_query import FIELDS, RunQuery
+from graft.api.runs import RunSummary
 from graft.cli.options.location import location_options
 from graft.cli.options.run_filters import Filters, filter_options
 from graft.cli.options.stale import stale_option
@@ -34,10 +36,6 @@ from graft.use_cases.analysis.run_filter import (
     waiting_reasons,
 )
 from graft.use_cases.connections.location import Location
-
-if TYPE_CHECKING:
-    from graft.api.protocol import RunReader
-    from graft.api.runs import RunSummary
 
 
 @click.command(

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 import click
 
 from graft.api.inspection import RunAssessment
 from graft.api.json_records import run_record, step_records, walk_steps
 from graft.api.protocol import RunReader
+from graft.api.runs import RunView, StepProgress
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import StepName, run_argument
 from graft.cli.options.stale import stale_option
@@ -27,9 +27,6 @@ from graft.use_cases.analysis.step_details import StepDetails, fetch_step_detail
 from graft.use_cases.connections.data_directory import find_step
 from graft.use_cases.connections.location import Location
 from graft.use_cases.operations.runs import find_target
-
-if TYPE_CHECKING:
-    from graft.api.runs import RunView, StepProgress
 
 
 @click.command("show")

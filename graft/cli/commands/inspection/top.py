@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 import click
 
+from graft.api.protocol import RunReader
 from graft.cli.options.location import location_options
 from graft.cli.render import styles
 from graft.cli.render.activity import Section, sections
@@ -16,9 +16,6 @@ from graft.cli.render.terminal import Paint, supports_unicode, width
 from graft.cli.watch import watch_screen
 from graft.platform.wall_clock import now_ms
 from graft.use_cases.connections.location import Location
-
-if TYPE_CHECKING:
-    from graft.api.protocol import RunReader
 
 
 @click.command("top")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import click
 
@@ -11,8 +11,10 @@ from graft import formatting
 from graft.api import exit_codes
 from graft.api.access import DEFAULT_LIFETIME_SECONDS, SECRET_PREFIX, USER_PREFIX, TokenView, token_id
 from graft.api.json_records import token_record
+from graft.api.protocol import Service
 from graft.cli.options.location import location_options
 from graft.cli.read_session import read
+from graft.cli.render.styles import Span
 from graft.cli.render.table import print_table
 from graft.cli.render.terminal import note, out, out_json
 from graft.config.units import format_duration
@@ -23,10 +25,6 @@ from graft.security.grants import are_within, is_grant
 from graft.security.roles import USER_ROLES
 from graft.use_cases.connections.interrupts import Interrupts
 from graft.use_cases.connections.location import Location
-
-if TYPE_CHECKING:
-    from graft.api.protocol import Service
-    from graft.cli.render.styles import Span
 
 HEAD: Final = ("ID", "USER", "ROLES", "CREATED BY", "EXPIRES")
 SHORT_ID_LENGTH: Final = 12
