@@ -6,7 +6,7 @@ import queue
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -23,9 +23,7 @@ from graft.sdk.loading import already_loaded, load_flow
 from graft.sdk.outbox import table
 from graft.sdk.outbox.payloads import decode_payload
 from graft_dsl.python.app_tasks import TaskFlow
-
-if TYPE_CHECKING:
-    from graft_dsl.python.steps import FlowFunction
+from graft_dsl.python.steps import FlowFunction
 
 SILENCE_SECONDS: Final = 10.0
 """The time for which the check waits for each batch of rows. A large outbox may take longer in total."""

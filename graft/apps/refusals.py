@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Final
 
 from graft.errors import UsageError
@@ -23,8 +22,9 @@ _CACHE_HINT: Final = (
 
 def check_plan(plan: Plan) -> None:
     """Raise UsageError if a flow, or the template of a step, has an option that an app cannot honour."""
-    for node in nodes_of(plan):
-        check_node(node)
+    nodes = (node for block in plan.blocks for node in (*block.nodes, *block.finals))
+    for node in (*nodes, *plan.hooks):
+        _check_with_attached(node)
 
 
 def check_node(node: Node) -> None:
@@ -38,21 +38,12 @@ def check_node(node: Node) -> None:
         raise _refusal(node, "a `cache` whose key includes `code`, as the default key does", _CACHE_HINT)
 
 
-def nodes_of(plan: Plan) -> Iterator[Node]:
-    """Yield all nodes of a plan, including its hooks, checks and undos."""
-    for block in plan.blocks:
-        for node in (*block.nodes, *block.finals):
-            yield from with_attached(node)
-    for hook in plan.hooks:
-        yield from with_attached(hook)
-
-
-def with_attached(node: Node) -> Iterator[Node]:
-    """Yield a node, and then its check and its undo."""
-    yield node
-    for attached in (node.check, node.undo):
-        if attached is not None:
-            yield from with_attached(attached)
+def _check_with_attached(node: Node | None) -> None:
+    """Check a node, and then its check and its undo."""
+    if node is not None:
+        check_node(node)
+        _check_with_attached(node.check)
+        _check_with_attached(node.undo)
 
 
 def _refusal(node: Node, option: str, hint: str) -> UsageError:

@@ -44,6 +44,7 @@ from graft.usercode.environments.flow_base import base_directory, base_file
 from graft.utilities.caches import BoundedDict
 from graft.worker.assignment import Assignment, Outcome, Settle
 from graft.worker.hosts.caller import CallerEnvironment
+from graft.worker.hosts.environment import host_environment
 from graft.worker.hosts.groups import HostKey
 from graft.worker.hosts.pool import HostedWorker, sharing_of
 from graft.worker.settings import HostSettings
@@ -199,8 +200,6 @@ class PythonEnvironments(Stage):
         done.set()
 
     def _default_environment(self, namespace: str) -> CallerEnvironment:
-        from graft.worker.hosts.environment import host_environment
-
         own, settings = CallerEnvironment.capture(), self._hosts.settings.for_namespace(namespace)
         if not self._is_server:
             return own

@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING
 
 from graft.django.transactions import Address, Starts, fix_address
+from graft.programs.records import Program
 from graft.sdk.batches.calls import Calls, at_position
 from graft.sdk.batches.starting import convert_call, draw_ids, start_batch
-
-if TYPE_CHECKING:
-    from graft.programs.records import Program
-    from graft.sdk.handles import AsyncRun
-    from graft.sdk.waiters import Waiter
-    from graft.use_cases.connections.location import Location
-    from graft_dsl.python.steps import FlowFunction
+from graft.sdk.handles import AsyncRun
+from graft.sdk.waiters import Waiter
+from graft.use_cases.connections.location import Location
+from graft_dsl.python.steps import FlowFunction
 
 
 @dataclass(frozen=True)

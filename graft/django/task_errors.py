@@ -2,8 +2,7 @@
 
 A run keeps only its latest error, with a summary of the traceback. So a worker emits each exception to the run's
 stream, which is recorded before the outcome, is redacted, and is deleted with the run. The run's history decides which
-executions have failed, and the stream only adds their details. A timeout has none, and neither has a failure on a
-worker of version 0.5 or earlier.
+executions have failed, and the stream only adds their details. A timeout has none.
 """
 
 from __future__ import annotations

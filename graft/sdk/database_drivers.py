@@ -125,7 +125,7 @@ async def _enter(stack: AsyncExitStack, manager: Any) -> Any:
     return await stack.enter_async_context(manager) if hasattr(manager, "__aenter__") else stack.enter_context(manager)
 
 
-class _Sqlite:
+class _Sqlite(Driver):
     """A sqlite3 connection. The claim begins the transaction, so it holds no lock while it waits for one."""
 
     is_postgresql = False
@@ -151,11 +151,8 @@ class _Sqlite:
         cursor.row_factory = None
         return cursor.execute(statement, parameters)
 
-    async def flush(self) -> None:
-        pass
 
-
-class _Psycopg:
+class _Psycopg(Driver):
     """A psycopg connection. Its transaction block makes `commit()` and `rollback()` raise."""
 
     is_postgresql = True
@@ -188,11 +185,8 @@ class _Psycopg:
         with _unprepared(self.connection):
             return await resolve(cursor.execute(_to_pyformat(statement), parameters or None))
 
-    async def flush(self) -> None:
-        pass
 
-
-class _Session:
+class _Session(Driver):
     """A SQLAlchemy session. Its `begin` block refuses statements after a rollback, and listeners refuse the rest."""
 
     def __init__(self, connection: Any, is_async: bool) -> None:
@@ -245,7 +239,7 @@ class _Session:
         await resolve(self.connection.flush())
 
 
-class _Core:
+class _Core(Driver):
     """A SQLAlchemy connection. Its `begin` block refuses statements after a rollback, and a listener a commit."""
 
     def __init__(self, connection: Any, is_async: bool) -> None:
@@ -310,7 +304,7 @@ async def _execute_text(link: Any, statement: str, parameters: dict[str, Any]) -
         return await resolve(link.execute(sqlalchemy.text(statement), parameters))
 
 
-class _Django:
+class _Django(Driver):
     """A Django connection. Its `atomic` block turns autocommit off, and makes `commit()` and `rollback()` raise."""
 
     is_async = False
@@ -337,9 +331,6 @@ class _Django:
         with _unprepared(self.connection.connection):
             cursor.execute(_to_pyformat(statement), parameters or None)
         return cursor
-
-    async def flush(self) -> None:
-        pass
 
 
 _DRIVERS: Final[tuple[tuple[str, str, Callable[[Any, bool], Driver]], ...]] = (

@@ -9,14 +9,11 @@ from contextlib import suppress
 from importlib.util import module_from_spec, spec_from_file_location
 from pathlib import Path
 from types import ModuleType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from graft.usercode.importer import source_of
 from graft.usercode.source_tracking import is_project_code
 from graft.values import Decoder
-
-if TYPE_CHECKING:
-    pass
 
 
 def restore_exception(stored: Any, decoder: Decoder) -> BaseException | None:

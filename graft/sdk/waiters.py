@@ -122,18 +122,14 @@ class _EventLoop:
             import trio
 
             send, receive = trio.open_memory_channel[Any](math.inf)
-            schedule, local = (
-                trio.lowlevel.current_trio_token().run_sync_soon,
-                Mailbox(send.send_nowait, receive.receive),
-            )
+            schedule = trio.lowlevel.current_trio_token().run_sync_soon
+            local = Mailbox(send.send_nowait, receive.receive)
         else:
             import asyncio
 
             messages: asyncio.Queue[Any] = asyncio.Queue()
-            schedule, local = (
-                asyncio.get_running_loop().call_soon_threadsafe,
-                Mailbox(messages.put_nowait, messages.get),
-            )
+            schedule = asyncio.get_running_loop().call_soon_threadsafe
+            local = Mailbox(messages.put_nowait, messages.get)
 
         def put(message: object) -> None:
             with suppress(RuntimeError):  # the loop has closed

@@ -120,23 +120,6 @@ def explain_partial_map(
     rejection: str,
 ) -> RunConflict:
     """Return the error for a `rejection` that ends with `KEEP_OR_WAIT`, with advice that works."""
-    hint = "wait until the run has ended, or start a new one"
-    if paths := _find_nodes_to_keep(view, values, run, plan, command, keep, stale):
-        options = " ".join(f"--keep {path}" for path in paths)
-        hint = f"add `{options}` to change only the steps that have yet to start, or {hint}"
-    return RunConflict(f"run {run.id}: {rejection.removesuffix(KEEP_OR_WAIT)}", hint=hint)
-
-
-def _find_nodes_to_keep(
-    view: StateView,
-    values: Values,
-    run: Run,
-    plan: Plan,
-    command: UpgradeRun,
-    keep: Sequence[str],
-    stale: Sequence[str],
-) -> list[str]:
-    """Return the nodes that a rejected upgrade must also keep in order to be accepted, or [] if that cannot help."""
     old = values.plan(run.no).plan
 
     def is_accepted(more: Sequence[str]) -> bool:
@@ -144,14 +127,18 @@ def _find_nodes_to_keep(
         rerun, inside = nodes_to_rerun(changes)
         return find_rejection(view, run, plan, replace(command, rerun=rerun, inside=inside)) is None
 
+    hint = "wait until the run has ended, or start a new one"
     paths = [change.path for change in compare_plans(old, plan, keep, stale) if change.fate == "changed"]
-    if not is_accepted(paths):
-        return []
+    if not is_accepted(paths):  # Keeping nodes cannot help.
+        paths = []
     for path in list(paths):
         fewer = [other for other in paths if other != path]
         if is_accepted(fewer):
             paths = fewer
-    return paths
+    if paths:
+        options = " ".join(f"--keep {path}" for path in paths)
+        hint = f"add `{options}` to change only the steps that have yet to start, or {hint}"
+    return RunConflict(f"run {run.id}: {rejection.removesuffix(KEEP_OR_WAIT)}", hint=hint)
 
 
 def as_selected(values: Values, run: Run, flow: Plan) -> Plan:

@@ -16,7 +16,7 @@ from graft.ids import KeyParts, StepKey
 from graft.plan import DeclaredSecret, ErrorRecord, Node, StateField
 from graft.plan.actions import PythonAction
 from graft.plan.apps import AppRelease
-from graft.plan.artifacts import stored_hashes
+from graft.plan.artifacts import named_hashes, stored_hashes
 from graft.plan.calls import FUNCTION_NAME, is_function
 from graft.plan.spilled import INLINE_BYTES
 from graft.plan.start_context import StoredContext
@@ -207,6 +207,11 @@ class Outcome(msgspec.Struct, frozen=True, eq=False, omit_defaults=True):
         """Return the hashes of the stored files that recording it would reference."""
         results = (self.value, self.state, self.adds) if self.status in ("succeeded", SUSPENDED) else (self.value,)
         return {sha256 for data in (self.artifacts, *results) if data for sha256 in stored_hashes(data)}
+
+    def named_hashes(self) -> set[str]:
+        """Return the hashes that it names. Some may be the user's own checksums."""
+        parts = (self.value, self.state, self.artifacts, self.adds)
+        return {sha256 for data in parts if data for sha256 in named_hashes(data)}
 
     def with_heartbeat(self, value: bytes | None) -> Outcome:
         """Add the value of the attempt's last known heartbeat, unless it has succeeded or reported one itself."""

@@ -413,10 +413,7 @@ async def open_worker(
         async with _open_worker(settings or WorkerSettings(), mock_handler, process) as worker:
             yield worker
     except BaseExceptionGroup as group:
-        error = unwrap_group(group)
-        if error is group:
-            raise
-        raise_unwrapped(error)
+        raise_unwrapped(unwrap_group(group))
 
 
 @contextlib.asynccontextmanager

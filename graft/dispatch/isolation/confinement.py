@@ -24,7 +24,7 @@ from graft.errors import StorageError, UsageError
 from graft.ids import KeyParts, StepKey
 from graft.namespaces import namespace_of
 from graft.plan import ErrorRecord
-from graft.plan.artifacts import named_hashes, stored_hashes
+from graft.plan.artifacts import stored_hashes
 from graft.storage.blobs import BlobDirectory
 from graft.storage.directory import FILES, LOGS
 from graft.storage.failures import translate
@@ -151,7 +151,7 @@ class Confinement(Stage):
             return outcome
         # A retry through the member would open the files that a footprint names, with privileges that the run lacks.
         outcome = replace(outcome, footprint=b"")
-        if outcome.lacks or _output_hashes(outcome):
+        if outcome.lacks or outcome.named_hashes():
             return Wait(partial(self._transfer, self._accounts[user.uid], assignment, outcome), inf)
         self._accounts[user.uid].started_at.pop((assignment.key, assignment.token), None)
         return outcome
@@ -183,7 +183,7 @@ class Confinement(Stage):
 
 async def _collect(account: _Account, assignment: Assignment, outcome: Outcome) -> Outcome:
     """Store an attempt's outputs. It fails if it refers to a blob that it neither may read nor has produced."""
-    hashes = _output_hashes(outcome)
+    hashes = outcome.named_hashes()
     foreign = {sha256 for sha256 in hashes if not assignment.may_read(sha256)}
     if foreign and (assignment.job is None or outcome.source):  # the outputs of a job are verified on download
         foreign -= await account.call(account.blobs.verify, foreign)
@@ -206,11 +206,6 @@ def _check_executor(assignment: Assignment, allowed: Sequence[str], user: HostUs
     where = "on members" if assignment.job is None else f"on the executor `{executor}`"
     title = f"the namespace {namespace_of(assignment.run_id)} may not run steps {where} (allowed: {', '.join(allowed)})"
     return Outcome("failed", error=_error(assignment, "executor.rejected", title))
-
-
-def _output_hashes(outcome: Outcome) -> set[str]:
-    parts = (outcome.value, outcome.state, outcome.artifacts, outcome.adds)
-    return {sha256 for data in parts if data for sha256 in named_hashes(data)}
 
 
 def _after_failed_transfer(assignment: Assignment, outcome: Outcome, error: StorageError) -> Outcome:

@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from graft.executors.interface import JobStore
 from graft.executors.jobs.paths import chunks_of, relocate
-from graft.plan.artifacts import named_hashes
 from graft.plan.spilled import INLINE_BYTES, spill
 from graft.storage.blobs import BlobDirectory
 from graft.storage.blobs.payloads import BlobPayloads
@@ -26,12 +25,6 @@ def download_blob(store: JobStore, name: str, sha256: str, blobs: BlobDirectory)
             raise FileNotFoundError(f"{name} is missing from the job store") from None
         with path.open("rb") as file:
             blobs.put(chunks_of(file), sha256)
-
-
-def outcome_hashes(outcome: Outcome) -> set[str]:
-    """Return the hashes that an outcome names. Some may be the user's own checksums."""
-    parts = (outcome.value, outcome.state, outcome.artifacts, outcome.adds)
-    return {sha256 for data in parts if data for sha256 in named_hashes(data)}
 
 
 def relocate_outcome(outcome: Outcome, moves: Mapping[bytes, bytes], blobs: BlobDirectory | None) -> Outcome:

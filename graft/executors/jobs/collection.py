@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from graft.errors import StorageError
 from graft.executors.interface import JobRejected, JobStore
-from graft.executors.jobs.blobs import download_blob, outcome_hashes, relocate_outcome
+from graft.executors.jobs.blobs import download_blob, relocate_outcome
 from graft.executors.jobs.logs import LogReceiver
 from graft.executors.jobs.records import Report, decode, failure, output_name
 from graft.executors.jobs.run_files import RunFiles
@@ -68,7 +68,7 @@ class Collector:
     def _collect(self, assignment: Assignment, report: Report) -> Outcome:
         self.log.finish(report.log_chunks, report.log_tail)
         outcome, workspace = validate_outcome(report.outcome, assignment), assignment.workspace
-        stored = outcome_hashes(outcome)
+        stored = outcome.named_hashes()
         foreign = {sha256 for sha256 in stored if sha256 not in report.blobs and not assignment.may_read(sha256)}
         if not foreign.isdisjoint(outcome.stored_hashes()):
             raise JobRejected("they refer to a stored file that the namespace does not have")

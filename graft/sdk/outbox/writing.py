@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 from graft.api.starts import TOKEN_PREFIX
 from graft.api.validation import validate_params
@@ -12,19 +12,17 @@ from graft.errors import UsageError
 from graft.plan.queueing import Queueing
 from graft.plan.spilled import is_spilled
 from graft.sdk.app_tests import active_tests, recorder_at
+from graft.sdk.arguments import RunName
 from graft.sdk.database_drivers import Driver, adapt
+from graft.sdk.handles import AsyncRun
 from graft.sdk.outbox.payloads import Payload, encode_payload
 from graft.sdk.outbox.table import Row, create_in_transaction, insert, recipient_at
 from graft.sdk.outbox.tokens import new_token
 from graft.sdk.params import check_no_secrets, prepare_params, prepare_plain_params
 from graft.sdk.recorded_starts import PreparedStart
 from graft.sdk.waiters import BLOCKING, Waiter
-
-if TYPE_CHECKING:
-    from graft.sdk.arguments import RunName
-    from graft.sdk.handles import AsyncRun
-    from graft.use_cases.connections.location import Location
-    from graft_dsl.python.steps import FlowFunction
+from graft.use_cases.connections.location import Location
+from graft_dsl.python.steps import FlowFunction
 
 _ASYNC_HINT: Final = "`aenqueue` takes an async connection or session, and `enqueue` takes the others"
 

@@ -160,7 +160,8 @@ class RunIndex:
             run("insert into runs (rowid, terms) values (?, ?)", [(e.run, self._stored(e.terms)) for e in entries])
             run("insert into reopened values (?, ?)", [(e.run, e.generation) for e in entries if e.generation > 1])
             if coverage is not None:
-                _write_coverage(connection, coverage)
+                row = (coverage.applied, coverage.floor, coverage.next_run)
+                connection.execute("insert or replace into coverage values (1, ?, ?, ?)", row)
 
     def compact(self) -> None:
         with self._locked() as connection:
@@ -179,11 +180,6 @@ class RunIndex:
         with self._locked() as connection:
             numbers = [run for (run,) in connection.execute(query, (expression, below, floor, PAGE_SIZE))]
         return CandidatePage(numbers[-1] if len(numbers) == PAGE_SIZE else floor, numbers)
-
-
-def _write_coverage(connection: sqlite3.Connection, coverage: Coverage) -> None:
-    row = (coverage.applied, coverage.floor, coverage.next_run)
-    connection.execute("insert or replace into coverage values (1, ?, ?, ?)", row)
 
 
 def compact_index(data: Path) -> None:

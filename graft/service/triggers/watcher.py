@@ -4,17 +4,14 @@ from __future__ import annotations
 
 import math
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import trio
 
 from graft.engine.driver.host import Host
 from graft.engine.registries.triggers import RECEIPTS, names_of, receipt_prefix
 from graft.errors import Rejected
-from graft.service.triggers.firing import EXPIRY_INTERVAL_SECONDS, expire_receipts
-
-if TYPE_CHECKING:
-    from graft.service.triggers.firing import ActiveTrigger
+from graft.service.triggers.firing import EXPIRY_INTERVAL_SECONDS, ActiveTrigger, expire_receipts
 
 POLLED_KINDS: Final = ("file", "flow")
 CHECK_SECONDS: Final = 1.0

@@ -654,7 +654,4 @@ async def open_hosted_worker(
                 with trio.CancelScope(shield=True):
                     await worker.close()
     except BaseExceptionGroup as group:
-        error = unwrap_group(group)
-        if error is group:
-            raise
-        raise_unwrapped(error)
+        raise_unwrapped(unwrap_group(group))
