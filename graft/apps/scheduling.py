@@ -24,7 +24,9 @@ from graft.use_cases.connections.location import Location, LocationArguments
 from graft.usercode.task_params import task_params
 from graft_dsl.python.app_tasks import TaskFlow, as_flow
 from graft_dsl.python.options import Configured
+from graft_dsl.python.recording import in_async_flow
 from graft_dsl.python.references import Reference
+from graft_dsl.python.runtime import get_runtime
 
 if TYPE_CHECKING:
     from graft.api.deployments import Deploy, ScheduleView
@@ -89,7 +91,9 @@ class Scheduling:
         raise UsageError(f"`{label:.80}` is not a flow or a background task of the app {self.app}", hint=hint)
 
     async def _store(self) -> CallerSession | RecordedSchedules:
-        check_caller()
+        if in_async_flow():
+            get_runtime().refuse("a flow function cannot read or change schedules", "move the call into a task")
+        check_caller("reads or changes schedules")
         if (recorder := recorder_at(self.location)) is not None:
             return recorder.schedules
         if not apps_at(self.location):

@@ -78,7 +78,7 @@ def run_name(id: object, alias: object, coalesce: object = None) -> RunName:
     return RunName(alias=validate_alias(str(alias)))
 
 
-def check_caller() -> None:
+def check_caller(operation: str = "starts a run") -> None:
     """Raise UsageError if Graft itself is executing the calling code, so that a run would start more runs."""
     if in_async_flow():
         get_runtime().refuse(
@@ -92,7 +92,7 @@ def check_caller() -> None:
     while frame is not None:
         if frame.f_globals.get("__name__") == "graft.usercode.importer":
             raise UsageError(
-                "this module starts a run when it is imported, and Graft imports it to load its tasks",
+                f"this module {operation} when it is imported, and Graft imports it to load its tasks",
                 hint='move the call under `if __name__ == "__main__":`',
             )
         frame = frame.f_back

@@ -94,6 +94,17 @@ def test_an_async_flow_and_a_dag_take_typed_params_and_a_task_may_schedule():
             app.schedule(printed, 2, every="1d", params={"format": {"pages": "many"}, "customer": CUSTOMER})
 
 
+def test_a_flow_function_is_told_to_schedule_in_a_task():
+    app = site()
+
+    @app.flow
+    async def sign_up() -> None:
+        await app.aschedule("report", 1, cron=LEAP_DAY, params={"customer": "a"})
+
+    with app.testing(), pytest.raises(graft.RunFailed, match="move the call into a task"):
+        sign_up.enqueue().result()
+
+
 async def test_the_async_forms():
     app = site()
     async with app.testing():

@@ -182,7 +182,8 @@ class Scheduler:
             key = concurrency_key(graph.plan, run_id, params, firing.scheduled_at, self._values.new_run_strictness)
             encrypted = msgspec.json.encode(self._values.encrypt_params(run_id, graph.plan.root, params))
         except GraftError as error:
-            return FireSchedule(*args, reason=f"not started: {error.message}"[:MAX_REASON_LENGTH], **options)
+            problem = " ".join(error.message.split())  # A history has one line for each time.
+            return FireSchedule(*args, reason=f"not started: {problem}"[:MAX_REASON_LENGTH], **options)
         return FireSchedule(*args, run_id, encrypted, key, **options)
 
 

@@ -205,6 +205,12 @@ def test_invalid_params_are_reported_without_blocking_schedule() -> None:
     assert leader.past()[0].why.startswith("not started: ")
 
 
+def test_rejected_params_are_reported_on_one_line() -> None:
+    leader = Leaders('every = "1h"\nparams = { day = "${ schedule.name }" }')
+    leader.go_on(HOUR)
+    assert "invalid params: - `day`" in leader.past()[0].why
+
+
 def test_interrupted_scheduled_run_resumes_automatically() -> None:
     """The run is unattended, and blocks the next one."""
     leader = Leaders('every = "1h"', nodes='[nodes.a]\nrun = "true"')
