@@ -9,8 +9,10 @@ from attrs import evolve
 
 import graft
 from graft.api.starts import Start
-from graft.errors import InvalidParams
+from graft.errors import InvalidParams, RunConflict
+from graft.service.triggers.firing import ActiveTrigger, Event
 from tests.apps.attached import Workers, open_standalone, result_of
+from tests.support.forking import graft_command
 from tests.support.waiting import pause, until
 
 
@@ -141,6 +143,56 @@ async def test_a_worker_with_fewer_imports_removes_no_schedule_and_gets_only_its
         await work(complete)
         assert await result_of(client, run_id) == "saved"
         assert not state.schedules["backup"].paused
+
+
+async def test_resume_says_that_an_undeclared_schedule_stays_paused(tmp_path):
+    async with open_standalone(tmp_path) as member, trio.open_nursery() as nursery:
+        worker = await Workers(shop("v1", has_backup=True), tmp_path, nursery).start(member.connect(), release="v1")
+        await Workers(shop("v1"), tmp_path, nursery).start(member.connect(), release="v1")
+        await worker.leave(0)
+        await until(lambda: member.engine.apps.host.engine.state.schedules["backup"].paused)
+        command = [*graft_command(), "schedule", "resume", "backup", "--server", member.address]
+        done = await trio.run_process(command, capture_stderr=True, check=False)
+        assert b"backup is still paused because no connected worker declares it" in done.stderr
+        assert done.returncode == 2
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_trigger_waits_while_the_workers_have_its_flow_but_do_not_declare_it(tmp_path):
+    def importer(**options):
+        app = shop("v1")
+        app.flow(**options)(backup)
+        return app
+
+    async def fire(event_id):
+        return await ActiveTrigger(host, "backup:file").fire(Event(event_id, event_id, {}))
+
+    declaring = importer(triggers=[{"file": str(tmp_path / "*.csv")}])
+    async with open_standalone(tmp_path) as member, trio.open_nursery() as nursery:
+        host = member.engine.apps.host
+
+        async def work(app):
+            return await Workers(app, tmp_path, nursery).start(member.connect(), release="v1")
+
+        async def stop(worker):
+            slots = host.engine.state.members[host.member].slots
+            await worker.leave(0)
+            await until(lambda: host.engine.state.members[host.member].slots != slots)
+
+        await stop(await work(declaring))
+        assert (await fire("no worker")).outcome == "started"
+        await work(shop("v1"))
+        assert (await fire("only a web server")).outcome == "started"
+
+        await work(importer())
+        worker = await work(declaring)
+        assert (await fire("both versions")).outcome == "started"
+        await stop(worker)
+        with pytest.raises(RunConflict, match="no connected worker declares it"):
+            await fire("removed")
+        await work(declaring)
+        assert (await fire("removed")).outcome == "started"
+        nursery.cancel_scope.cancel()
 
 
 async def has_reason(client, run_id, text):

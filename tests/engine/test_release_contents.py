@@ -41,7 +41,7 @@ def with_backup():
 
 def test_no_worker_removes_a_schedule_or_a_trigger_of_its_release():
     shop = with_backup()
-    assert "does not declare: the trigger backup:after" in register(shop, "A").result
+    assert register(shop, "A").result is None
     shop.connect("A", (ReleaseFlow(backup_flow(shop).plan),))
     assert (list(shop.state.schedules), list(shop.state.triggers)) == (["backup"], ["backup:after"])
     assert set(shop.state.deployments) == {shop.name, "backup"}

@@ -10,6 +10,7 @@ displaced release can reclaim its place for the rest of `VACANCY_MS`, so the eve
 The workers of a release may have imported different modules, so a release is the union of what they have registered.
 Refusing an incomplete worker was rejected: it would stop a web server, and the first to connect could not be judged.
 A schedule fires only while a connected worker declares it, if there is any (`schedules.follow_workers`).
+Triggers have a similar rule (`triggers.is_undeclared`).
 
 `graft.engine.operations.releases` moves runs between releases.
 """
@@ -23,7 +24,7 @@ from graft.engine.commands import DeployFlow, RegisterRelease, RemoveDeployment
 from graft.engine.effects import PlansReleased, ReleaseReduced
 from graft.engine.records import App, DeployedVersion, Deployment, Release, ReleaseFlow
 from graft.engine.registries import deployments, schedules
-from graft.engine.replay_rules import STRICT_RULES, WHOLE_RELEASE_RULES
+from graft.engine.replay_rules import WHOLE_RELEASE_RULES
 from graft.engine.scheduler import fairness, pools
 from graft.engine.state import State
 from graft.errors import PlanError
@@ -93,7 +94,7 @@ def register(s: State, command: RegisterRelease) -> str | None:
         return warning
     s.edit(app)
     app.is_connecting = not release.has_workers
-    return warning or _describe_undeclared(s, command)
+    return warning
 
 
 def _known_flows(s: State, command: RegisterRelease) -> tuple[ReleaseFlow, ...]:
@@ -125,7 +126,7 @@ def _latest_rules(
     return tuple({decode(rule).name: rule for rule in rules}.values())
 
 
-def _rule_names(flow: str, version: ReleaseFlow | DeployedVersion) -> set[str]:
+def _rule_names(flow: str, version: DeployedVersion) -> set[str]:
     """Return the schedules and triggers of a flow, as a message names them."""
     names = {f"the schedule {decode_schedule(rule).name}" for rule in version.schedules}
     return names | {f"the trigger {unqualified(flow)}:{decode_trigger(rule).name}" for rule in version.triggers}
@@ -137,21 +138,6 @@ def _deployed_rules(s: State, app: str) -> set[str]:
         if deployments.app_of(deployment) == app:
             names |= _rule_names(flow, deployment.current)
     return names
-
-
-def _describe_undeclared(s: State, command: RegisterRelease) -> str | None:
-    """Describe what stays active although a worker lacks it. Its author may have meant to remove it."""
-    undeclared = _deployed_rules(s, command.app)
-    for name, flow in _by_name(s, command.flows).items():
-        undeclared -= _rule_names(name, flow)
-    if s.meta.rules >= STRICT_RULES:
-        undeclared = {rule for rule in undeclared if not rule.startswith("the schedule")}
-    if not undeclared:
-        return None
-    return (
-        f"the release {command.release} of {command.app} keeps what this worker does not declare: "
-        f"{', '.join(sorted(undeclared))}; only a release with another id removes that"
-    )
 
 
 def _is_idle(s: State, app: App) -> bool:

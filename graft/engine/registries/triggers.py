@@ -19,10 +19,11 @@ from msgspec.structs import replace
 
 from graft.engine.commands import FireTrigger, ReportTrigger, StartRun, UpdateReceipts
 from graft.engine.records import Completion, Run, Trigger, TriggerFiring, id_key
-from graft.engine.replay_rules import FIRING_EVICTION_RULES
+from graft.engine.replay_rules import FIRING_EVICTION_RULES, STRICT_RULES
 from graft.engine.state import State
 from graft.engine.suspects import PAUSED, retain_pause
 from graft.namespaces import namespace_of, unqualified
+from graft.plan.apps import declared_schedules, missing_flow_slot, release_of, split_slot_kind, trigger_entry
 from graft.plan.deployment import decode_trigger
 
 MAX_PAST: Final = 20  # firings remembered per trigger
@@ -75,6 +76,26 @@ def _source(rule: bytes) -> tuple[str, str]:
 def names_of(s: State, *kinds: str) -> set[str]:
     """Return the names of all triggers of these kinds."""
     return {name for name, trigger in s.triggers.items() if decode_trigger(trigger.rule).kind in kinds}
+
+
+def is_undeclared(s: State, flow: str, name: str) -> bool:
+    """Return whether connected workers have an app's flow, but none of them declares this trigger of it.
+
+    Workers that lack the whole flow do not count: they cannot execute the run, so it may as well wait for one that can,
+    whereas a refused webhook may never be sent again.
+    """
+    deployment = s.deployments.get(flow)
+    release = None if deployment is None else release_of(flow, deployment.current.base)
+    if release is None or s.meta.rules < STRICT_RULES:  # Older members do not report what their workers declare.
+        return False
+    offers = [member.slots for member in s.members.values() if member.live and not member.standby]
+    if any((release, trigger_entry(unqualified(flow), name)) in declared_schedules(slots) for slots in offers):
+        return False
+    return any(
+        count and split_slot_kind(kind) == release and missing_flow_slot(kind, unqualified(flow)) not in slots
+        for slots in offers
+        for kind, count in slots
+    )
 
 
 def pending(s: State, trigger: str) -> list[Completion]:
