@@ -9,12 +9,12 @@ from hypothesis import strategies as st
 
 from graft.engine import Applied
 from graft.engine.commands import Command
+from graft.sim.flow.cluster import accepted_results
 from graft.sim.flow.scenarios import draw_trial
 from graft.sim.flow.sweep import FlowSimulator
 from graft.sim.flow.world import FlowTrial, FlowWorld
 from graft.sim.tiers import CORE, FULL, make_tier
 from graft_dsl import compile_text
-from tests.simulators.flows.engine_checks import accepted_results
 from tests.support.matrices import sampled
 
 FLOW = """

@@ -70,6 +70,7 @@ class MockExecutors:
         job.process, job.assignment = process, assignment
         job.is_cancelled |= bool(process.orchestrator.engine.state.steps[assignment.key].ending)
         self._assigned[assignment.key, assignment.token] = job
+        self._steps.cluster.attempt_started(assignment.key, assignment.token)
         self._advance(job)
 
     def stop(self, process: FlowMember, key: StepKey, token: int) -> None:

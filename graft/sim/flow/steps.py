@@ -393,6 +393,7 @@ class MockWorker:
     def start(self, process: AttemptHost, assignment: Assignment) -> None:
         path, node = self.cluster.labels.path(assignment.run_id, assignment.path), assignment.node
         name, effects = known_name(path, self._simulation.results), self.effects
+        self.cluster.attempt_started(assignment.key, assignment.token)
         if self.functions is not None and needs_coroutine(node):
             activation = MockAttempt(process, assignment, path, name, 1, assignment.lookup, is_activation=True)
             if self._activate(activation, self.functions):

@@ -24,12 +24,12 @@ from graft.engine.commands import AttemptSettled
 from graft.engine.driver.host import Host
 from graft.errors import GraftError, NoQuorum, Rejected, UnknownRun, UsageError
 from graft.member.cluster.lease_times import LeaseTimes
+from graft.sim.flow.cluster import accepted_results
 from graft.statuses import FINAL
 from tests.member.cluster.dump import describe
 from tests.member.cluster.members import CONFIG, Cluster, Node, open_cluster
 from tests.member.cluster.pulse import Pulse
 from tests.simulators.engine import invariants
-from tests.simulators.flows.engine_checks import accepted_results
 from tests.support.waiting import pause, until
 
 MODULE = "chaoticsteps"

@@ -17,7 +17,7 @@ from graft.sim.patches import patched
 from graft.sim.rng import SplitMix, stream
 from graft.sim.store import SimulatedStore
 from tests.simulators.flows.client import replacements, watch_run
-from tests.simulators.flows.engine_checks import EngineChecks
+from tests.simulators.flows.engine_checks import check_engines
 from tests.simulators.flows.guards import guard_adapters, unguarded
 from tests.simulators.flows.process import CheckedProcess
 from tests.simulators.flows.raft_monitor import initial_ledger
@@ -56,8 +56,9 @@ class CheckedTier(TrioTier):
             rng.u64()  # the election timeout
             rng.u64()  # lease reads
             self._stores_artifacts = rng.chance(ARTIFACT_RATE)
-        with EngineChecks(world.cluster).watching(), super().supervise(world):
+        with super().supervise(world):
             yield
+        check_engines(world.cluster)
 
     @contextmanager
     def isolate(self) -> Iterator[None]:
