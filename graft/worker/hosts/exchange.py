@@ -69,10 +69,6 @@ class AttemptSender(Generic[A, M]):
         self._node_count = 0
         self._count = 0
 
-    def _frame(self, message: wire.Message) -> bytes:
-        """Encode a message in the form that the other side reads."""
-        return wire.frame(message)
-
     def _queue(self, frame: bytes) -> None:
         """Add a frame to the output."""
         raise NotImplementedError
@@ -81,7 +77,7 @@ class AttemptSender(Generic[A, M]):
         """Start sending the output, if the transport does not do that by itself."""
 
     def send(self, message: wire.Message) -> None:
-        self._queue(self._frame(message))
+        self._queue(wire.frame(message))
         self.flush()
 
     def cancel(self, attempt: A) -> None:
@@ -96,7 +92,7 @@ class AttemptSender(Generic[A, M]):
         node = self._define_node(assignment.node, has_state=bool(assignment.state))
         self._count += 1
         start = wire.make_start(self._count, node.node_id, node.inputs, assignment, deadline, self.is_portable)
-        frame = self._frame(start)
+        frame = wire.frame(start)
         attempt.number = self._count
         self.attempts[self._count] = attempt
         self._frames.limit = max(self._frames.limit, assignment.max_inline_bytes + wire.FRAME_MARGIN)
@@ -107,11 +103,11 @@ class AttemptSender(Generic[A, M]):
         if id(node) not in self._nodes:
             self._node_count += 1
             defined = _DefinedNode(self._node_count, node, names_read(node, has_state=has_state))
-            self._queue(self._frame(wire.DefineNode(defined.node_id, encode_node(node))))
+            self._queue(wire.frame(wire.DefineNode(defined.node_id, encode_node(node))))
             self._nodes[id(node)] = defined
             if len(self._nodes) > MAX_CACHED_NODES:
                 _, evicted = self._nodes.popitem(last=False)
-                self._queue(self._frame(wire.ForgetNode(evicted.node_id)))
+                self._queue(wire.frame(wire.ForgetNode(evicted.node_id)))
         self._nodes.move_to_end(id(node))
         return self._nodes[id(node)]
 
