@@ -32,6 +32,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import cached_property
+from operator import attrgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 from urllib.parse import quote, unquote
@@ -403,7 +404,8 @@ class LogStore:
         if self.directory is None:
             return iter(())
         paths = self.paths(run_id) if path is None else [path]
-        return heapq.merge(*(self._lines(run_id, step) for step in paths))
+        # Only with a key do the lines of one millisecond keep the order of their paths, as in a reverse read.
+        return heapq.merge(*(self._lines(run_id, step) for step in paths), key=attrgetter("time"))
 
     def read_block(self, run_id: str, path: str, offset: int, max_bytes: int) -> bytes:
         """Return a step's complete lines from `offset` on. Only a single line can exceed `max_bytes`."""
