@@ -52,6 +52,8 @@ def package_flow(flow: CompiledFlow, *, bundle: bool = True) -> tuple[Deploy, Bu
 
     Without `bundle`, runs use the flow's directory, and only the flow file is stored, for display.
     """
+    from graft.api.repositories import identify_repository  # lazy: a start by name needs no subprocess
+
     directory = flow.base.resolve()
     file = flow.path.parent.resolve() / flow.path.name if flow.path and flow.path.is_file() else None
     name = file.name if file else ""
@@ -67,7 +69,8 @@ def package_flow(flow: CompiledFlow, *, bundle: bool = True) -> tuple[Deploy, Bu
         base = bundle_base(digest, contents.subdirectory)
     else:
         base = with_flow_file(absolute_base(directory), file) if file else absolute_base(directory)
-    return Deploy(flow.plan, base, source, flow.schedules, flow.triggers, flow.retention), contents
+    plan = identify_repository(flow.plan, directory)
+    return Deploy(plan, base, source, flow.schedules, flow.triggers, flow.retention), contents
 
 
 async def deployed_start(reader: RunReader, name: str, params: Mapping[str, Any], run_id: str | None = None) -> Start:

@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -166,3 +167,25 @@ def test_files_that_an_async_flow_calls_or_starts_have_their_own_entries(graft, 
     first = producers(graft)
     assert image(graft, "caller.py") == ["api", "web"]
     assert producers(graft) == first
+
+
+def git(*arguments):
+    subprocess.run(["git", "-c", "user.name=a", "-c", "user.email=a@example.com", *arguments], check=True)
+
+
+@pytest.mark.parametrize("command", ["deploy", "schedule add"])
+def test_only_a_copy_of_the_same_repository_replaces_its_flow(graft, services, tmp_path, command):
+    for service in ("api", "web"):
+        git("init", "-q", service)
+        git("-C", service, "add", ".")
+        for message in (service, "second"):
+            git("-C", service, "commit", "-q", "--allow-empty", "-m", message)
+    git("clone", "-q", "--depth=1", (tmp_path / "api").as_uri(), "job-17")
+    git("clone", "-q", "api", "clone")
+    Path("api").rename("moved")
+
+    for copy in ("job-17", "clone", "moved"):
+        assert graft(*command.split(), f"{copy}/flow.toml").code == 0
+    result = graft(*command.split(), "web/flow.toml")
+    assert result.code == 2
+    assert "would replace flow.toml of another repository" in result.err
