@@ -44,10 +44,12 @@ from graft.engine.commands import (
     ForgetJobs,
     InheritedFiles,
     MoveRun,
+    PutSchedule,
     RecordFiles,
     RecordLateResult,
     ReleaseClaims,
     RemoveDeployment,
+    RemoveSchedules,
     ReportAnomalies,
     ResumeFirings,
     RetryRun,
@@ -392,6 +394,19 @@ async def hits(base: Path) -> None:
     harness.settle((1, 0, 0))
 
 
+async def dynamic_schedules(base: Path) -> None:
+    """Create a schedule, replace it, ignore a delayed duplicate of the creation, and remove it."""
+    await trio.lowlevel.checkpoint()
+    harness = EngineHarness()
+    harness.register("a")
+    daily, hourly = (b'{"name":"report:7","cron":"@%b"}' % period for period in (b"daily", b"hourly"))
+    for command in (PutSchedule("report", daily), PutSchedule("report", hourly, daily), PutSchedule("report", daily)):
+        harness.apply(command)
+    assert harness.engine.state.schedules["report:7"].rule == hourly
+    harness.apply(PutSchedule("report", daily.replace(b":7", b":8")))
+    harness.apply(RemoveSchedules(("report:7",)))
+
+
 async def costs(base: Path) -> None:
     """Place a step in the leader's region, lose it there, and finish it on the cheaper of the other members."""
     await trio.lowlevel.checkpoint()
@@ -677,6 +692,7 @@ TOGETHER: Final = {
     "backlog": backlog,
     "handover": handover,
     "hits": hits,
+    "dynamic_schedules": dynamic_schedules,
     "joint_retries": joint_retries,
     "parking": parking,
     "predictions": predictions,

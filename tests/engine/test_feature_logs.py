@@ -27,6 +27,7 @@ STATES = {
     "deployments": (8, "750a88722aa16ea9"),
     "dismissal": (10, "9ff3f3b69d70254c"),
     "doubts": (15, "af58b3a57539833c"),
+    "dynamic_schedules": (6, "e38647c5d9c30022"),
     "expiry": (22, "7e1e2cd1a30576a6"),
     "failover": (11, "2491a68330a2d12d"),
     "files": (9, "061fac133d24a49a"),
