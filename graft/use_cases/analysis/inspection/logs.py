@@ -97,24 +97,30 @@ async def read_log_page(
 async def read_last_lines(
     reader: RunReader, run_id: str, path: str, count: int, matches: Callable[[LogLine], bool]
 ) -> list[LogLine] | None:
-    """Read backwards to the last `count` matching lines. Return None if pages would omit or shorten any of them."""
+    """Read backwards to the last `count` matching lines. Return None if pages would omit or shorten any of them.
+
+    A line that is stored in several chunks counts once.
+    """
     found: list[LogLine] = []
     offsets: dict[str, int] = {}
     replays = ReplayFilter()
     limit = count
-    while len(found) < count:
+    while count:
         slices = await reader.log_slices(LogQuery(run_id, path, offsets, END_OF_LOG, reverse=True, limit=limit))
         newest_first = heapq.merge(*(part.lines for part in slices[::-1]), key=attrgetter("line.time"), reverse=True)
         page, has_more = take_page(newest_first, limit)
         if _warnings(slices) or any(located.end - located.start > MAX_LINE for located in page):
             return None
-        found += (located.line for located in page if replays.is_new(located.line) and matches(located.line))
+        for located in page:
+            if count and replays.is_new(located.line) and matches(located.line):
+                found.append(located.line)
+                count -= not located.line.continues
         if not (has_more or any(part.has_more for part in slices)):
             break
         offsets = {file: offset for part in slices for file, offset in part.offsets.items()}
         offsets |= {located.file: located.start for located in page}
         limit = MAX_PAGE
-    return found[:count][::-1]
+    return found[::-1]
 
 
 async def search_logs(
