@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -215,8 +216,6 @@ def choose_screen(
     """
     if as_json:
         return JsonScreen(run_id, event_count), nullcontext()
-    import os
-
     if is_terminal(sys.stderr) and os.environ.get("TERM") != "dumb" and not verbosity.quiet:
         live = LiveScreen(board, run_id, origin_ms, verbosity)
         return live, live.show()

@@ -20,6 +20,7 @@ from graft.api.wire import decode_value, unpack
 from graft.client.failover import is_transient
 from graft.client.link import Link
 from graft.errors import ExpressionError, GraftError, Rejected, UsageError
+from graft.plan.codec import frozen as without_lists
 from graft.statuses import FINAL
 from graft.transport.channel import Channel
 from graft.transport.proto import graft_pb2 as pb
@@ -175,7 +176,6 @@ def _reading_fields_first(where: Any) -> Any:
     Once a member has found a param or a label to be missing, it takes any error for a run that does not match.
     """
     from graft.expressions import free_vars
-    from graft.plan.codec import frozen as without_lists
 
     try:
         names = free_vars(without_lists(where)).intersection(FIELDS)

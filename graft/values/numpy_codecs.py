@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, BinaryIO
+from typing import Any, BinaryIO
 
 import numpy as np
 
 from graft.plan.tags import Body, make_tag, wrap
+from graft.values.decoding import Decoder
+from graft.values.encoding import Encoder
 from graft.values.sections import SectionReader, SectionWriter
-
-if TYPE_CHECKING:
-    from graft.values.decoding import Decoder
-    from graft.values.encoding import Encoder
 
 
 def supports(cls: type) -> bool:

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, BinaryIO
+from typing import Any, BinaryIO
 
 import polars as pl
 
 from graft.plan.tags import Body
+from graft.values.decoding import Decoder
+from graft.values.encoding import Encoder
 from graft.values.summaries import shape_fields
-
-if TYPE_CHECKING:
-    from graft.values.decoding import Decoder
-    from graft.values.encoding import Encoder
 
 
 def supports(cls: type) -> bool:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import copy
 from collections.abc import Callable
 from functools import lru_cache, partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pydantic
 from pydantic_core import PydanticCustomError, PydanticKnownError, PydanticUndefined
@@ -19,14 +19,12 @@ from graft.plan.python_types import is_model
 from graft.plan.tags import Body, escape, make_tag
 from graft.values.class_descriptions import resolve_type, type_expression
 from graft.values.classes import class_reference, subclasses
+from graft.values.decoding import Decoder
 from graft.values.defaults import default_fields
+from graft.values.encoding import Encoder
 from graft.values.pydantic_json import customizes_json
 from graft.values.record_codecs import constant_default, removed_field, required_field, without_unknown_defaults
 from graft.values.sets import with_stable_sets
-
-if TYPE_CHECKING:
-    from graft.values.decoding import Decoder
-    from graft.values.encoding import Encoder
 
 
 def supports(cls: type) -> bool:

@@ -14,7 +14,7 @@ from collections.abc import Callable, Container
 from contextlib import suppress
 from enum import Enum, Flag
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import attrs
 import msgspec
@@ -23,12 +23,10 @@ from graft.plan.defaults import DEFAULTS
 from graft.plan.python_types import field_annotations, is_model
 from graft.plan.tags import Body, make_tag
 from graft.values.classes import class_reference, slots_of
+from graft.values.decoding import Decoder
 from graft.values.defaults import default_fields
+from graft.values.encoding import Encoder
 from graft.values.registry import CodecError
-
-if TYPE_CHECKING:
-    from graft.values.decoding import Decoder
-    from graft.values.encoding import Encoder
 
 CODECS: Final = ("enum", "namedtuple", "record")
 _CACHED_HASH: Final = "_attrs_cached_hash"

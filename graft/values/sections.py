@@ -4,18 +4,15 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, BinaryIO, Final
+from typing import Any, BinaryIO, Final
 
 import msgspec
 import numpy as np
 from numpy.lib.format import descr_to_dtype, dtype_to_descr
 
-from graft.values.encoding import JSON_SCALARS
+from graft.values.decoding import Decoder
+from graft.values.encoding import JSON_SCALARS, Encoder
 from graft.values.registry import codecs_of
-
-if TYPE_CHECKING:
-    from graft.values.decoding import Decoder
-    from graft.values.encoding import Encoder
 
 PREFIX_BYTES: Final = 8
 

@@ -1,4 +1,4 @@
-"""Connection and output helpers for the cluster administration commands."""
+"""Connection and output helpers for the commands that do not follow a run."""
 
 from __future__ import annotations
 
@@ -6,14 +6,18 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
+from graft.api import exit_codes
 from graft.cli.read_session import run_async
 from graft.cli.render.terminal import out, out_json
 from graft.errors import Unreachable
+from graft.storage.lock import SOCKET_NAME
+from graft.use_cases.connections.interrupts import Interrupts
 from graft.use_cases.connections.location import Location
 from graft.utilities.safe_text import plain_text
 
 if TYPE_CHECKING:
     from graft.api.membership import ChangeResult
+    from graft.api.protocol import Service
     from graft.client import Client
 
 T = TypeVar("T")
@@ -30,7 +34,6 @@ def call_cluster(location: Location, body: Callable[[Client], Awaitable[T]]) -> 
             async with location.client() as client:
                 return await body(client)
         from graft.client import Client
-        from graft.storage.lock import SOCKET_NAME
         from graft.storage.owner_socket import has_socket, short_path
 
         data = Path(location.data)
@@ -46,6 +49,17 @@ def call_cluster(location: Location, body: Callable[[Client], Awaitable[T]]) -> 
                 return await body(client)
 
     return run_async(main)
+
+
+def call_service(location: Location, body: Callable[[Service], Awaitable[int | None]], *, create: bool = False) -> int:
+    """Run `body` like `run_with_service`, and return its exit code. None stands for success."""
+    from graft.cli.session import run_with_service
+
+    async def main(service: Service) -> int:
+        return await body(service) or exit_codes.SUCCEEDED
+
+    with Interrupts() as interrupts:
+        return run_with_service(location, interrupts, main, create=create)
 
 
 def print_change(change: ChangeResult, done: str, *, as_json: bool) -> None:

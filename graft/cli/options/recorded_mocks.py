@@ -9,8 +9,9 @@ import click
 
 from graft.cli.options.location import F, location_options
 from graft.errors import UsageError
+from graft.statuses import FINAL
 from graft.use_cases.connections.location import Location
-from graft.use_cases.simulation.recorded_mocks import RecordedMocks, load_mocks
+from graft.use_cases.simulation.recorded_mocks import RecordedMocks, extract_mocks, load_mocks
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader
@@ -44,10 +45,8 @@ def resolve_recording(run: str | None, file: str | None, location: Location) -> 
 
 def _read_run(run: str, location: Location) -> tuple[str, RecordedMocks]:
     from graft.cli.read_session import read
-    from graft.statuses import FINAL
     from graft.use_cases.analysis.recordings import read_recording
     from graft.use_cases.operations.runs import find_run
-    from graft.use_cases.simulation.recorded_mocks import extract_mocks
 
     async def body(source: RunReader) -> tuple[str, RecordedMocks]:
         view = await find_run(source, run)

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from graft.api.json_records import walk_steps
 from graft.api.repairs import STALE_VARIABLE
 from graft.errors import GraftError
 from graft.namespaces import DEFAULT_NAMESPACE
@@ -131,7 +132,6 @@ class StepName(TextType):
 
 
 def _steps_before(ctx: click.Context) -> list[str]:
-    from graft.api.json_records import walk_steps
     from graft.cli.options.flow_command import COMPILED
     from graft.cli.read_session import read
     from graft.use_cases.operations.runs import find_run

@@ -34,6 +34,7 @@ from graft.use_cases.analysis.changes import FileChange
 from graft.use_cases.analysis.outline import plan_path, walk_nodes
 from graft.use_cases.analysis.run_records import Record, RunRecords, step_directories, step_directory
 from graft.use_cases.analysis.unrecorded_files import CLOCK_TICK_MS, changed_by_time, literal_inputs, named_references
+from graft.worker.cache.dependencies import changed_observations
 from graft.worker.cache.digests import DIGESTS, fresh_digests
 from graft.worker.cache.file_references import FileReference, normalize, with_write_ahead_log
 from graft.worker.cache.footprints import (
@@ -44,6 +45,7 @@ from graft.worker.cache.footprints import (
     decode_footprint,
     tree_digest,
 )
+from graft.worker.cache.imported_modules import target_modules
 from graft.worker.files.access import AbandonFlag
 from graft.worker.files.shared_results import SHARED_BY_DESIGN
 
@@ -218,8 +220,6 @@ class _Comparison:
 
     def _observed_changes(self, step: str, record: Record) -> Iterator[FileChange]:
         """Yield the changes to the `observed` entries, which the cache's own check compares all at once."""
-        from graft.worker.cache.dependencies import changed_observations
-
         directory = self._directory(record)
         footprint = self._decode(record.footprint)
         created = {parent for path in self._written for parent in _with_parents(path)}
@@ -423,8 +423,6 @@ class _Comparison:
 
     def _find_changed_module(self, use: FileUse, directory: Path) -> str:
         """Return "" if a function's code is unchanged, and otherwise the module that was edited last."""
-        from graft.worker.cache.imported_modules import target_modules
-
         target = os.fsdecode(use.pattern)
         try:
             modules = target_modules(target, directory)

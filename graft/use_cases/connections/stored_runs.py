@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 from attrs import evolve
 
 from graft.api.protocol import OnMemberLost, ignore_lost
+from graft.engine.commands import RULES
 from graft.errors import GraftError, RunConflict
 from graft.namespaces import DEFAULT_NAMESPACE, namespace_of
 from graft.platform import LINUX
@@ -246,7 +247,6 @@ async def open_owner(data: Path, namespace: str = DEFAULT_NAMESPACE) -> AsyncIte
 
 def would_upgrade(data: str) -> bool:
     """Return whether opening an engine would lock out the earlier release that last wrote to a directory."""
-    from graft.engine.commands import RULES
     from graft.service.queries.history import open_history
 
     if has_owner(data):

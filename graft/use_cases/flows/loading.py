@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from attrs import evolve
 
 from graft.errors import InvalidFlow, UsageError
+from graft.plan.actions import PythonAction
 from graft.plan.calls import is_async
 from graft.programs.dag_builder import python_target
 from graft.programs.flow_files import TESTS_SUFFIX, find_flow
@@ -129,7 +130,6 @@ def with_diagnostics(compiled: Compiled, diagnostics: list[Diagnostic]) -> Compi
 
 
 def _has_python(plan: Plan) -> bool:
-    from graft.plan.actions import PythonAction
     from graft.plan.migration import nodes_of
 
     return any(isinstance(node.action, PythonAction) for block in plan.declared_blocks for node in nodes_of(block))

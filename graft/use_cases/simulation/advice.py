@@ -11,7 +11,7 @@ import os
 import re
 from collections.abc import Generator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from attrs import evolve
 
@@ -27,6 +27,8 @@ from graft.sim.flow.verdict.invented import describe_failure
 from graft.sim.flow.world import FlowResult, Scenario
 from graft.sim.full.protection import PYTHON_SERVICES_HINT
 from graft.use_cases.simulation.app_settings import FILE, table_header
+from graft_dsl.declarations import FlowDecl as FlowDecl  # for `graft.testing`
+from graft_dsl.diagnostics import SourceLocation
 
 _SIM_SETTING: Final = re.compile(
     r'\[(?P<array>\[)?sim(?P<tables>(?:\.(?:\w+|"[^"]*"))*)\]\]? '
@@ -77,10 +79,6 @@ def _sim_argument(setting: re.Match[str]) -> str:
         value = f'{{"{bare or quoted}": {value}}}'
     return f"@flow(sim={value})"
 
-
-if TYPE_CHECKING:
-    from graft_dsl.declarations import FlowDecl as FlowDecl  # for `graft.testing`
-    from graft_dsl.diagnostics import SourceLocation
 
 SETTINGS: Final = {
     "repeated": "effect",

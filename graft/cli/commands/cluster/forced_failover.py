@@ -10,13 +10,12 @@ from typing import TYPE_CHECKING, Any, cast
 import click
 from click.core import ParameterSource
 
-from graft.api import exit_codes
 from graft.cli.commands.cluster.serve import parse_assignments
+from graft.cli.options.cluster import call_service
 from graft.cli.options.recovery import STOPPED_AT_HINT, ProgressNotes, stopped_at_option
 from graft.cli.render.terminal import note, out, out_json
 from graft.errors import UsageError
 from graft.formatting import timestamp
-from graft.use_cases.connections.interrupts import Interrupts
 from graft.use_cases.connections.location import DEFAULT_DATA_DIRECTORY, Location
 from graft.utilities.safe_text import plain_text
 
@@ -153,15 +152,11 @@ def _rejoin(settings: Settings, regions: tuple[str, ...], as_json: bool) -> None
 
 
 def _resume(location: Location, as_json: bool) -> None:
-    from graft.cli.session import run_with_service
-
-    async def body(service: Service) -> int:
+    async def body(service: Service) -> None:
         text = (await cast("Client", service).resume_firings()).text  # a directory's owner has this method too
         if as_json:
             out_json({"text": text})
         else:
             out(plain_text(text))
-        return exit_codes.SUCCEEDED
 
-    with Interrupts() as interrupts:
-        run_with_service(location, interrupts, body)
+    call_service(location, body)

@@ -7,11 +7,10 @@ from typing import TYPE_CHECKING
 import attrs
 import click
 
-from graft.api import exit_codes
+from graft.cli.options.cluster import call_service
 from graft.cli.options.location import location_options
 from graft.cli.render.terminal import out, out_json
 from graft.plan.quantities import render_size
-from graft.use_cases.connections.interrupts import Interrupts
 from graft.use_cases.connections.location import Location
 
 if TYPE_CHECKING:
@@ -23,9 +22,8 @@ if TYPE_CHECKING:
 @location_options
 def command(as_json: bool, location: Location) -> int:
     """Show a namespace's usage and quotas."""
-    from graft.cli.session import run_with_service
 
-    async def body(service: Service) -> int:
+    async def body(service: Service) -> None:
         quota = await service.quota()
         if as_json:
             out_json({"type": "quota"} | attrs.asdict(quota))
@@ -34,7 +32,5 @@ def command(as_json: bool, location: Location) -> int:
             out(f"namespace    {quota.namespace}")
             out(f"active runs  {quota.active_runs} of {quota.max_active_runs or 'unlimited'}")
             out(f"stored       {render_size(quota.stored_bytes)} of {max_stored}")
-        return exit_codes.SUCCEEDED
 
-    with Interrupts() as interrupts:
-        return run_with_service(location, interrupts, body)
+    return call_service(location, body)

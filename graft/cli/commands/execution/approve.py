@@ -14,6 +14,7 @@ from attrs import evolve
 from graft.api import exit_codes
 from graft.api.operations import Approve, Reject, Request, Resume, Signal, answer_id
 from graft.api.protocol import last_event
+from graft.cli.options.cluster import call_service
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import StepName, Utf8String, run_argument, waiting_options
 from graft.cli.options.timeouts import parse_timeout
@@ -26,6 +27,7 @@ from graft.statuses import FINAL, MANUAL
 from graft.use_cases.connections.data_directory import find_step
 from graft.use_cases.connections.interrupts import Interrupts
 from graft.use_cases.connections.location import DEFAULT_DATA_DIRECTORY, Location
+from graft.use_cases.cooperation.related_runs import resume_interrupted
 from graft.use_cases.operations.runs import find_target, only_pending_approval, resolve_run_id
 
 if TYPE_CHECKING:
@@ -316,9 +318,6 @@ def request(
     """
     import trio
 
-    from graft.cli.session import run_with_service
-    from graft.use_cases.cooperation.related_runs import resume_interrupted
-
     if seconds <= 0:
         raise UsageError("--timeout must be greater than zero")
     operation = Request(run, name, _read(content, "request"), id or secrets.token_hex(8))
@@ -348,8 +347,7 @@ def request(
         reply.result()
         return exit_codes.SUCCEEDED
 
-    with Interrupts() as interrupts:
-        return run_with_service(location, interrupts, body)
+    return call_service(location, body)
 
 
 async def _wait_for_reply(engine: Service, run_id: str, id: str, location: Location) -> ReplyView:

@@ -8,6 +8,7 @@ from attrs import evolve
 from graft.api import exit_codes
 from graft.api.operations import Dismiss
 from graft.api.protocol import Service
+from graft.cli.options.cluster import call_service
 from graft.cli.options.common import reason_option
 from graft.cli.options.location import location_options
 from graft.cli.options.run_filters import (
@@ -20,7 +21,6 @@ from graft.cli.options.run_filters import (
 from graft.cli.options.runs import runs_argument
 from graft.cli.render.terminal import note
 from graft.errors import RunConflict
-from graft.use_cases.connections.interrupts import Interrupts
 from graft.use_cases.connections.location import Location
 from graft.use_cases.operations.runs import resolve_run_id
 
@@ -40,8 +40,6 @@ def command(runs: tuple[str, ...], selector: Selector, reason: str, as_json: boo
 
     Instead of RUN, select many failing runs as in `graft cancel`. With --flow alone, the command does not ask.
     """
-    from graft.cli.session import run_with_service
-
     if selector.is_bulk(has_runs=bool(runs)):
         return _dismiss_matching(selector, reason, location, as_json=as_json)
     reject_bulk_options({"--json": as_json})
@@ -62,8 +60,7 @@ def command(runs: tuple[str, ...], selector: Selector, reason: str, as_json: boo
             del remaining[0]
         return code
 
-    with Interrupts() as interrupts:
-        return run_with_service(location, interrupts, body)
+    return call_service(location, body)
 
 
 def _dismiss_matching(selector: Selector, reason: str, location: Location, *, as_json: bool) -> int:

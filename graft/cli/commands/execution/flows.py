@@ -8,11 +8,11 @@ from functools import partial
 import click
 from attrs import asdict
 
-from graft.api import exit_codes
 from graft.api.deployments import MAX_VERSION_NUMBER, DeploymentView
 from graft.api.json_records import schedule_record
 from graft.api.protocol import RunReader, Service
 from graft.cli.commands.inspection.schedule import describe_schedule, format_timing, json_option, warn_if_no_scheduler
+from graft.cli.options.cluster import call_service
 from graft.cli.options.location import location_options
 from graft.cli.options.stale import stale_option
 from graft.cli.read_session import read, read_or_stale, run_async
@@ -32,7 +32,6 @@ from graft.errors import UsageError
 from graft.formatting import join_names
 from graft.use_cases.analysis.deployment_changes import read_source, replacement_warnings, version_changes
 from graft.use_cases.analysis.health import flow_failures
-from graft.use_cases.connections.interrupts import Interrupts
 from graft.use_cases.connections.location import Location
 from graft.use_cases.connections.stored_runs import query_deliveries
 
@@ -165,15 +164,11 @@ def rm(name: str, location: Location) -> int:
 
 def _change(location: Location, name: str, change: Callable[[Service, DeploymentView], Awaitable[None]]) -> int:
     """Call `change` with the deployment as it was at first, even if a lost connection makes the call repeat."""
-    from graft.cli.session import run_with_service
-
     before: DeploymentView | None = None
 
-    async def body(service: Service) -> int:
+    async def body(service: Service) -> None:
         nonlocal before
         before = before or await service.deployment(name)
         await change(service, before)
-        return exit_codes.SUCCEEDED
 
-    with Interrupts() as interrupts:
-        return run_with_service(location, interrupts, body)
+    return call_service(location, body)

@@ -10,6 +10,7 @@ from attrs import evolve
 from graft.api import exit_codes
 from graft.api.operations import Cancel, ChooseKeys, Pause, Unpause
 from graft.api.protocol import Service
+from graft.cli.options.cluster import call_service
 from graft.cli.options.common import reason_option
 from graft.cli.options.location import location_options
 from graft.cli.options.run_filters import Selector, json_option, reject_bulk_options, selector_options
@@ -29,11 +30,9 @@ def apply_to_runs(
     operation: type[Pause | Unpause], runs: Sequence[str], reason: str, location: Location, verb: str
 ) -> int:
     """Apply an operation to every run, or to none if one of them is not active."""
-    from graft.cli.session import run_with_service
-
     run_ids: list[str] = []  # resolved once, so that `last` means the same run after a reconnect
 
-    async def body(engine: Service) -> int:
+    async def body(engine: Service) -> None:
         if not run_ids:
             run_ids[:] = dict.fromkeys([await resolve_run_id(engine, run) for run in runs])
             for run_id in run_ids:
@@ -41,10 +40,8 @@ def apply_to_runs(
         while run_ids:
             await engine.submit(operation(run_ids[0], reason=reason))
             note(f"{verb} {run_ids.pop(0)}")
-        return exit_codes.SUCCEEDED
 
-    with Interrupts() as interrupts:
-        return run_with_service(location, interrupts, body)
+    return call_service(location, body)
 
 
 @click.command("pause")
@@ -137,8 +134,6 @@ def choose_keys(keys: str, runs: tuple[str, ...], is_all: bool, force: bool, rea
     Choose `old` if you repeat the lost messages in their order, so that their effects are not duplicated. Otherwise
     choose `new`, so that a new message is not taken for a lost one. You can choose before a message arrives.
     """
-    from graft.cli.session import run_with_service
-
     if is_all == bool(runs):
         raise UsageError("specify either runs or --all")
     remaining: list[str] = []  # Resolved once, so that `last` means the same run after a reconnect.
@@ -168,8 +163,7 @@ def choose_keys(keys: str, runs: tuple[str, ...], is_all: bool, force: bool, rea
             note("no run needs a choice of keys")
         return code
 
-    with Interrupts() as interrupts:
-        return run_with_service(location, interrupts, body)
+    return call_service(location, body)
 
 
 @click.command("cancel")

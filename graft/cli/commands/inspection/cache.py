@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 import click
 
 from graft import formatting
-from graft.api import exit_codes
 from graft.api.json_records import cached_record
+from graft.cli.options.cluster import call_service
 from graft.cli.options.location import location_options
 from graft.cli.options.stale import stale_option
 from graft.cli.read_session import read_or_stale
@@ -16,7 +16,6 @@ from graft.cli.render.table import print_table
 from graft.cli.render.terminal import note, out_json
 from graft.errors import UsageError
 from graft.platform.wall_clock import now_ms
-from graft.use_cases.connections.interrupts import Interrupts
 from graft.use_cases.connections.location import Location
 
 if TYPE_CHECKING:
@@ -72,20 +71,16 @@ def _row(result: CachedView, now: int) -> list[Span]:
 @location_options
 def remove(nodes: tuple[str, ...], everything: bool, as_json: bool, location: Location) -> int:
     """Clear the cached results of NODE, so that it runs next time. Existing runs keep their results."""
-    from graft.cli.session import run_with_service
-
     if bool(nodes) == everything:
         raise UsageError("pass either NODE or --all")
     if not all(node.strip("/") for node in nodes):  # an unset shell variable must not clear everything
         raise UsageError("NODE is empty", hint="use --all to clear the whole cache")
 
-    async def body(engine: Service) -> int:
+    async def body(engine: Service) -> None:
         count = sum([await engine.uncache(node.rstrip("/")) for node in nodes or ("",)])
         if as_json:
             out_json({"forgotten": count})
         else:
             note(f"cleared {count} result{'' if count == 1 else 's'}")
-        return exit_codes.SUCCEEDED
 
-    with Interrupts() as interrupts:
-        return run_with_service(location, interrupts, body)
+    return call_service(location, body)

@@ -6,8 +6,8 @@ from collections.abc import Awaitable, Callable
 
 import click
 
-from graft.api import exit_codes
 from graft.api.protocol import Service
+from graft.cli.options.cluster import call_service
 from graft.cli.options.common import reason_option
 from graft.cli.options.location import location_options
 from graft.cli.options.stale import stale_option
@@ -15,7 +15,6 @@ from graft.cli.read_session import read_or_stale
 from graft.cli.render.named_queues import named_queue_record, print_named_queues
 from graft.cli.render.terminal import note, out_json
 from graft.errors import UsageError
-from graft.use_cases.connections.interrupts import Interrupts
 from graft.use_cases.connections.location import Location
 
 name_argument = click.argument("name", metavar="NAME")
@@ -91,11 +90,8 @@ def resume(name: str, app: str, location: Location) -> int:
 
 def _apply(location: Location, change: Callable[[Service], Awaitable[str]]) -> int:
     """Make a change, and print the message that it returns."""
-    from graft.cli.session import run_with_service
 
-    async def body(service: Service) -> int:
+    async def body(service: Service) -> None:
         note(await change(service))
-        return exit_codes.SUCCEEDED
 
-    with Interrupts() as interrupts:
-        return run_with_service(location, interrupts, body)
+    return call_service(location, body)

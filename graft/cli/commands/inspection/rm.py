@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 import click
 
-from graft.api import exit_codes
 from graft.api.protocol import Service
+from graft.cli.options.cluster import call_service
 from graft.cli.options.common import reason_option
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import runs_argument
@@ -15,7 +15,6 @@ from graft.cli.render.terminal import note, out, out_json
 from graft.errors import UsageError
 from graft.plan.quantities import duration_ms
 from graft.platform.wall_clock import now_ms
-from graft.use_cases.connections.interrupts import Interrupts
 from graft.use_cases.connections.location import Location
 from graft.use_cases.operations.runs import check_removable, prune_runs, remove_runs, resolve_run_id, runs_to_prune
 
@@ -32,21 +31,17 @@ def command(runs: tuple[str, ...], reason: str, as_json: bool, location: Locatio
     first. The id of a removed run can be reused with `--id`. The user and the reason are recorded in `audit.log` in the
     data directory.
     """
-    from graft.cli.session import run_with_service
-
     run_ids: list[str] = []  # resolved once, so that `last` means the same run after a reconnect
 
-    async def body(engine: Service) -> int:
+    async def body(engine: Service) -> None:
         if not run_ids:
             run_ids[:] = dict.fromkeys([await resolve_run_id(engine, run) for run in runs])
             for run_id in run_ids:
                 check_removable(await engine.get(run_id))
         await remove_runs(engine, run_ids, reason)
         _print_removed(run_ids, dry_run=False, as_json=as_json)
-        return exit_codes.SUCCEEDED
 
-    with Interrupts() as interrupts:
-        return run_with_service(location, interrupts, body)
+    return call_service(location, body)
 
 
 @click.command("prune")
@@ -64,14 +59,12 @@ def prune(
     Pass --older-than, --keep or both. Active runs are neither removed nor counted. A run is kept while
     another has yet to read its outcome, or while it has notices in the inbox.
     """
-    from graft.cli.session import run_with_service
-
     if older_than is None and keep is None:
         raise UsageError("no runs selected", hint="pass --older-than 30d, --keep 100, or both")
     age_ms = 0 if older_than is None else _milliseconds(older_than)
     removed: list[str] = []
 
-    async def body(engine: Service) -> int:
+    async def body(engine: Service) -> None:
         finished_before = now_ms() - age_ms
         old = runs_to_prune(await engine.list(), finished_before, keep or 0, flow)
         if dry_run:
@@ -82,10 +75,8 @@ def prune(
             for run in old:
                 out(f"{run.run_id}  {run.name}  {run.status}")
         _print_removed(removed, dry_run=dry_run, as_json=as_json)
-        return exit_codes.SUCCEEDED
 
-    with Interrupts() as interrupts:
-        return run_with_service(location, interrupts, body)
+    return call_service(location, body)
 
 
 def _milliseconds(text: str) -> int:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import click
@@ -67,7 +68,6 @@ async def _show_in_browser(link: str) -> None:
     import html
     import tempfile
     import webbrowser
-    from pathlib import Path
 
     import trio
 

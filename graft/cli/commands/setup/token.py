@@ -8,10 +8,10 @@ from typing import Final
 import click
 
 from graft import formatting
-from graft.api import exit_codes
 from graft.api.access import DEFAULT_LIFETIME_SECONDS, SECRET_PREFIX, USER_PREFIX, TokenView, token_id
 from graft.api.json_records import token_record
 from graft.api.protocol import Service
+from graft.cli.options.cluster import call_service
 from graft.cli.options.location import location_options
 from graft.cli.read_session import read
 from graft.cli.render.styles import Span
@@ -23,7 +23,6 @@ from graft.namespaces import DEFAULT_NAMESPACE
 from graft.plan.quantities import duration_ms
 from graft.security.grants import are_within, is_grant
 from graft.security.roles import USER_ROLES
-from graft.use_cases.connections.interrupts import Interrupts
 from graft.use_cases.connections.location import Location
 
 HEAD: Final = ("ID", "USER", "ROLES", "CREATED BY", "EXPIRES")
@@ -67,14 +66,12 @@ def _check_roles(_context: click.Context, _option: click.Parameter, roles: tuple
 @location_options
 def create(name: str, roles: tuple[str, ...], expires: str, as_json: bool, location: Location) -> int:
     """Create a token and print its secret, which is not stored. Its holder acts as the user token:NAME."""
-    from graft.cli.session import run_with_service
-
     try:
         lifetime_seconds = duration_ms(expires) / 1000
     except ValueError as error:
         raise UsageError(f"--expires: {expires} is {error}", hint="for example, 90d or 12h") from None
 
-    async def body(service: Service) -> int:
+    async def body(service: Service) -> None:
         issued = await service.create_token(name, roles, lifetime_seconds)
         if as_json:
             out_json(token_record(issued.token) | {"secret": issued.secret})
@@ -83,10 +80,8 @@ def create(name: str, roles: tuple[str, ...], expires: str, as_json: bool, locat
             expiry = formatting.timestamp(issued.token.expires_at)
             granted = ", ".join(issued.token.roles)
             note(f"created {issued.token.user} ({granted}), valid until {expiry}; the secret is shown only once")
-        return exit_codes.SUCCEEDED
 
-    with Interrupts() as interrupts:
-        return run_with_service(location, interrupts, body, create=True)
+    return call_service(location, body, create=True)
 
 
 @command.command("ls")
@@ -126,9 +121,8 @@ def revoke(selector: str, as_json: bool, location: Location) -> int:
 
     TOKEN is an id, a secret, or a name. A name selects all tokens and sessions of that name, so it can sign a user out.
     """
-    from graft.cli.session import run_with_service
 
-    async def body(service: Service) -> int:
+    async def body(service: Service) -> None:
         tokens = _select(await service.tokens(), selector, location.namespace)
         await service.revoke_tokens([token.id for token in tokens])
         if as_json:
@@ -136,10 +130,8 @@ def revoke(selector: str, as_json: bool, location: Location) -> int:
         else:
             for token in tokens:
                 note(f"revoked {'session ' if token.is_session else ''}{token.id[:SHORT_ID_LENGTH]} ({token.user})")
-        return exit_codes.SUCCEEDED
 
-    with Interrupts() as interrupts:
-        return run_with_service(location, interrupts, body)
+    return call_service(location, body)
 
 
 @command.command("resume")
@@ -148,21 +140,17 @@ def revoke(selector: str, as_json: bool, location: Location) -> int:
 @location_options
 def resume(selector: str | None, everything: bool, location: Location) -> int:
     """Resume tokens that a restore has suspended. First revoke those that were revoked after the backup."""
-    from graft.cli.session import run_with_service
-
     if everything == (selector is not None):
         raise UsageError("specify either a token or --all", hint="`graft token ls` lists the tokens")
 
-    async def body(service: Service) -> int:
+    async def body(service: Service) -> None:
         tokens = await service.tokens()
         selected = tokens if selector is None else _select(tokens, selector, location.namespace)
         ids = [token.id for token in selected if token.is_suspended]
         await service.resume_tokens(ids)
         note(f"resumed {formatting.counted(len(ids), 'token')}")
-        return exit_codes.SUCCEEDED
 
-    with Interrupts() as interrupts:
-        return run_with_service(location, interrupts, body)
+    return call_service(location, body)
 
 
 def _select(tokens: Sequence[TokenView], selector: str, namespace: str) -> list[TokenView]:
