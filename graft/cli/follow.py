@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, aclosing, contextmanager, nullcontext, suppress
 from functools import partial
+from operator import methodcaller
 from typing import IO, Any, Protocol, cast
 
 import trio
@@ -271,10 +272,6 @@ def detached_text(engine: Service, run_id: str, flags: str = "", *, persistent: 
     return f"stopped; continue with `graft resume {run_id}{flags}`" if persistent else "stopped"
 
 
-def _show_progress(update: StepProgress, screen: Screen) -> None:
-    screen.progress(update)
-
-
 def _notify(spans: list[Span], screen: Screen) -> None:
     screen.notify(spans)
 
@@ -438,7 +435,7 @@ class _Follower:
                 with suppress(GraftError):  # the event stream reports a lost connection
                     for update in await self._engine.progress(self._run_id):
                         if self._board.set_progress(update) is not None:
-                            self._show(partial(_show_progress, update))
+                            self._show(methodcaller("progress", update))
 
     async def _poll_queued(self) -> None:
         """Report what queued steps are waiting for while nothing is running."""

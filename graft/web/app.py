@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import AsyncExitStack
 from typing import Any
 
 import attrs
 import trio
 from attrs import Factory, evolve, frozen
-from starlette.middleware import Middleware
 from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route as Endpoint
@@ -76,7 +75,6 @@ def create_app(
     *,
     audit: Audit = log_audit_record,
     components: Iterable[object] = (),
-    middleware: Sequence[Middleware] = (),
     fallback: ASGIApp | None = None,
 ) -> ASGIApp:
     """Build the application. To serve it under a path prefix, set the ASGI `root_path`.
@@ -87,7 +85,6 @@ def create_app(
         nursery: Owns the tasks that outlive a request. Cancel it at shutdown.
         audit: Receives denied requests.
         components: Objects that handlers look up by class, with `Call.shared`.
-        middleware: Wraps every request, outermost first.
         fallback: Serves the paths outside `/api/`.
     """
     dispatcher = _Dispatcher(backend, authenticate, audit, nursery, {type(part): part for part in components})
@@ -97,7 +94,7 @@ def create_app(
     endpoints = [Endpoint(PREFIX + path, _Resource(dispatcher, routes)) for path, routes in by_path.items()]
     unknown = _Resource(dispatcher, {})
     endpoints.append(Endpoint("/api/{rest:path}", unknown))
-    return Router(endpoints, redirect_slashes=False, default=fallback or unknown, middleware=middleware)
+    return Router(endpoints, redirect_slashes=False, default=fallback or unknown)
 
 
 @frozen

@@ -26,7 +26,13 @@ def read_pools(values: ValueReader, flow: FlowDecl, value: Any) -> None:
     for name, entry in value.items():
         at = ("resources", name)
         if name.startswith(CLUSTER_PREFIX) or _is_cluster_table(name, entry):
-            _reject_cluster_pool(values, at)
+            values.report.error(
+                "GR017",
+                "`cluster.…` pools are defined by the operator and cannot be declared in a flow",
+                at,
+                part="key",
+                suggestion="remove the declaration and reference the pool in `uses`, or rename it",
+            )
             continue
         if problem := name_problem(name):
             values.report.error("GR017", f"invalid name for a pool: {quoted(name)} {problem}", at, part="key")
@@ -51,16 +57,6 @@ def read_pools(values: ValueReader, flow: FlowDecl, value: Any) -> None:
 def _is_cluster_table(name: str, value: Any) -> bool:
     """Return whether this is the table that TOML creates for `cluster.gpu = 2`."""
     return name == "cluster" and isinstance(value, dict) and not value.keys() & POOL.keys.keys()
-
-
-def _reject_cluster_pool(values: ValueReader, at: At) -> None:
-    values.report.error(
-        "GR017",
-        "`cluster.…` pools are defined by the operator and cannot be declared in a flow",
-        at,
-        part="key",
-        suggestion="remove the declaration and reference the pool in `uses`, or rename it",
-    )
 
 
 def read_concurrency(values: ValueReader, flow: FlowDecl, value: Any) -> None:

@@ -144,7 +144,8 @@ def _open_frames(before: str) -> tuple[list[_Frame], str, str | None]:
             continue
         word = ""
         if kind == "open":
-            string = _content(token)
+            quotes = token[:3] if token[:3] in ('"""', "'''") else token[:1]
+            string = token[len(quotes) :]
         elif kind == "mark":
             _apply_punctuation(frames, token)
         elif kind in ("word", "string") and last.is_table and not last.is_value:
@@ -171,8 +172,3 @@ def _apply_punctuation(frames: list[_Frame], mark: str) -> None:
         last.keys, last.is_value = [], False
     elif mark == ",":
         last.index += 1
-
-
-def _content(token: str) -> str:
-    quotes = token[:3] if token[:3] in ('"""', "'''") else token[:1]
-    return token[len(quotes) :]

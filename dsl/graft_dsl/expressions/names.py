@@ -46,7 +46,11 @@ def unknown_variable(name: str, scope: ExpressionScope) -> TypeProblem:
     if not field and first in scope.nodes:
         return _bare_node(first, "")
     if field and first not in scope.nodes:
-        return _unknown_node(first, field, scope)
+        guess = closest(first, scope.nodes)
+        if guess:
+            return TypeProblem("GR120", f"unknown node `{first}`", f"did you mean `{node_text(guess)}.{field}`?")
+        known = format_names(scope.nodes) if 0 < len(scope.nodes) <= MAX_SHOWN_NODES else None
+        return TypeProblem("GR120", f"no node `{first}` in this scope", expected=known)
     if field == "errors":
         text = node_text(first)
         return TypeProblem("GR121", f"`{text}` is not mapped, so it has no `errors`", f"`{text}.error`")
@@ -86,14 +90,6 @@ def _unknown_secret(name: str, scope: ExpressionScope) -> TypeProblem:
         f"unknown secret `{name}`",
         f"did you mean `secrets.{guess}`?" if guess else "declare it in [secrets]",
     )
-
-
-def _unknown_node(first: str, field: str, scope: ExpressionScope) -> TypeProblem:
-    guess = closest(first, scope.nodes)
-    if guess:
-        return TypeProblem("GR120", f"unknown node `{first}`", f"did you mean `{node_text(guess)}.{field}`?")
-    known = format_names(scope.nodes) if 0 < len(scope.nodes) <= MAX_SHOWN_NODES else None
-    return TypeProblem("GR120", f"no node `{first}` in this scope", expected=known)
 
 
 def _unknown_name(name: str, scope: ExpressionScope) -> TypeProblem:

@@ -384,7 +384,11 @@ class TreeBuilder:
 
     def call(self, node: ast.Call, start: int, end: int) -> Tree:
         if not isinstance(node.func, ast.Name):
-            return self.not_a_function(node, start, end)
+            self.arguments(node)
+            if not isinstance(node.func, ast.Attribute):
+                return self.problem("GR105", "only named functions can be called", start, end)
+            texts = [self.source_text(child) for child in (node.func.value, *node.args)]
+            return self.reject("GR104", syntax_errors.method(node.func.attr, texts), start, end)
         name = node.func.id
         if name in self.measures and (name not in FUNCTIONS or (len(node.args) == 1 and _names_steps(node))):
             return self.measure(node, name, start, end)
@@ -419,13 +423,6 @@ class TreeBuilder:
                 self.problem("GR103", "`**` unpacking is not supported", start, end)
             keywords.append((keyword.arg or "", value))
         return tuple(map(self.lower, node.args)), tuple(keywords)
-
-    def not_a_function(self, node: ast.Call, start: int, end: int) -> Tree:
-        self.arguments(node)
-        if not isinstance(node.func, ast.Attribute):
-            return self.problem("GR105", "only named functions can be called", start, end)
-        texts = [self.source_text(child) for child in (node.func.value, *node.args)]
-        return self.reject("GR104", syntax_errors.method(node.func.attr, texts), start, end)
 
     def fstring(self, fstring: FString) -> Tree:
         self.fstring_depth += 1

@@ -11,6 +11,7 @@ from __future__ import annotations
 import re
 from collections import Counter, defaultdict, deque
 from collections.abc import Mapping
+from graphlib import TopologicalSorter
 from typing import Literal
 
 from attrs import define, field, frozen
@@ -284,15 +285,12 @@ def _detail(plan: Plan, node: Node) -> str:
 
 def _edges(nodes: tuple[Node, ...]) -> list[Edge]:
     known = {node.name for node in nodes}
-    edges = []
+    edges: list[Edge] = []
     caught = {(node.name, catch.to) for node in nodes for catch in node.catch}
     for node in nodes:
-        for source in node.needs:
-            if source in known:
-                edges.append(Edge(source, node.name, "need"))
-        for source in node.after:
-            if source in known and (source, node.name) not in caught:
-                edges.append(Edge(source, node.name, "after"))
+        edges += [Edge(source, node.name, "need") for source in node.needs if source in known]
+        after = (source for source in node.after if (source, node.name) not in caught)
+        edges += [Edge(source, node.name, "after") for source in after if source in known]
         labels: dict[str, list[str]] = {}
         for catch in node.catch:
             labels.setdefault(catch.to, []).extend(without_class_patterns(catch.on))
@@ -303,18 +301,7 @@ def _edges(nodes: tuple[Node, ...]) -> list[Edge]:
 def _ordered(nodes: tuple[Node, ...], edges: list[Edge]) -> list[Node]:
     """Sort nodes topologically, breaking ties by source order."""
     by_name = {node.name: node for node in nodes}
-    in_degree = {node.name: 0 for node in nodes}
-    successors: dict[str, list[str]] = {}
+    sorter = TopologicalSorter[str](dict.fromkeys(by_name, ()))
     for edge in edges:
-        in_degree[edge.target] += 1
-        successors.setdefault(edge.source, []).append(edge.target)
-    ready = deque(name for name, count in in_degree.items() if not count)
-    ordered = []
-    while ready:
-        name = ready.popleft()
-        ordered.append(by_name[name])
-        for successor in successors.get(name, ()):
-            in_degree[successor] -= 1
-            if not in_degree[successor]:
-                ready.append(successor)
-    return ordered
+        sorter.add(edge.target, edge.source)
+    return [by_name[name] for name in sorter.static_order()]

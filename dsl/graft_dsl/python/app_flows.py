@@ -6,12 +6,11 @@ from collections.abc import Callable, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
 
 from graft.errors import UsageError
-from graft_dsl.python.steps import FlowFunction, flow
+from graft_dsl.python.steps import FlowFunction, _FlowDecorator, flow
 
 if TYPE_CHECKING:
     from graft_dsl.python.references import Reference
     from graft_dsl.python.signatures import AsyncFlow, DagFlow
-    from graft_dsl.python.steps import _FlowDecorator
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -176,7 +176,9 @@ def _error_document(error: BaseException, file: str) -> WrittenDocument:
     positions = Positions()
     places = [positions.locate(site, WHOLE) for site in _user_call_sites(error)]
     if isinstance(error, SyntaxError) and error.filename:
-        location = _syntax_error_location(error)
+        line, column = error.lineno or 1, max(0, (error.offset or 1) - 1)
+        end = max(column + 1, (error.end_offset or 0) - 1) if error.end_lineno == error.lineno else column + 1
+        location = WrittenLocation(error.filename or "", (line, line, column, end), WHOLE)
         places = [location, *(frame for frame in places if frame.file != location.file)]
     if not places:
         places = [WrittenLocation(file, (1, 1, 0, 0), WHOLE)]
@@ -229,12 +231,6 @@ def _describe_error(error: BaseException) -> tuple[str, str, str | None]:
             "and name the app instead of the flow, as in `graft worker MODULE:APP`"
         )
     return "GR601", f"{type(error).__name__}{': ' if text else ''}{text}", hint
-
-
-def _syntax_error_location(error: SyntaxError) -> WrittenLocation:
-    line, column = error.lineno or 1, max(0, (error.offset or 1) - 1)
-    end = max(column + 1, (error.end_offset or 0) - 1) if error.end_lineno == error.lineno else column + 1
-    return WrittenLocation(error.filename or "", (line, line, column, end), WHOLE)
 
 
 def _user_call_sites(error: BaseException) -> list[CallSite]:

@@ -155,7 +155,7 @@ class OtherReleases:
         """Raise Diverged if the function drops or widens a restricted approval that a retry has removed."""
         new_calls = self._new_calls()
         for recorded in self._removed.values():
-            approvals = _restricted_approvals(recorded.template)
+            approvals = [(name, wait) for name, wait in _waits(recorded.template) if wait.by]
             if not (approvals and self.has_made(recorded.call)):
                 continue
             namesakes = {
@@ -216,10 +216,6 @@ def _waits(template: Plan) -> list[tuple[str, WaitAction]]:
     return [
         (node.name, node.action) for node in nodes if isinstance(node.action, WaitAction) and not node.action.signal
     ]
-
-
-def _restricted_approvals(template: Plan) -> list[tuple[str, WaitAction]]:
-    return [(name, wait) for name, wait in _waits(template) if wait.by]
 
 
 def _keeps_approvals(approvals: list[tuple[str, WaitAction]], template: Plan) -> bool:

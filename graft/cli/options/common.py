@@ -42,8 +42,6 @@ def reason_option(place: str = "the run's history") -> Callable[[F], F]:
     )
 
 
-def outside_option(command: F) -> F:
-    """Add `--allow-outside`, passed to the command as `allow_outside`."""
-    text = "Allow the flow to include files from outside its project."
-    option = click.option(ALLOW_OUTSIDE, is_flag=True, help=text)
-    return option(command)
+outside_option = click.option(
+    ALLOW_OUTSIDE, is_flag=True, help="Allow the flow to include files from outside its project."
+)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import wraps
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 import click
 from attrs import evolve
@@ -65,6 +65,13 @@ _NAMESPACE = click.option(
 NAMES = ("data", "server", "tls_ca", "tls_cert", "tls_key", "no_tls", "namespace")
 
 
+def add_options(command: F, *options: Callable[[Any], Any]) -> F:
+    """Apply decorators as if they were stacked above `command` in this order."""
+    for option in reversed(options):
+        command = option(command)
+    return command
+
+
 def location_options(command: F) -> F:
     """Add --data, --server, --namespace and the TLS options, passed to the command as `location`."""
 
@@ -78,10 +85,7 @@ def location_options(command: F) -> F:
                 error.hint = "\n".join([*filter(None, [error.hint]), FROM_ENVIRONMENT])
             raise
 
-    result: Any = wrapper
-    for option in reversed((_DATA, *_SERVER, _NAMESPACE, env_file_option)):
-        result = option(result)
-    return result  # type: ignore[no-any-return]
+    return cast("F", add_options(wrapper, _DATA, *_SERVER, _NAMESPACE, env_file_option))
 
 
 def parse_location(ctx: click.Context, options: dict[str, Any]) -> Location:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from graft.cli.options.location import F, location_options
+from graft.cli.options.location import F, add_options, location_options
 from graft.errors import UsageError
 from graft.statuses import FINAL
 from graft.use_cases.connections.location import Location
@@ -25,10 +25,7 @@ _OPTIONS = (
 
 def recording_options(command: F) -> F:
     """Add --from, --save-mocks and --mocks, and the options that locate the run."""
-    command = location_options(command)
-    for option in reversed(_OPTIONS):
-        command = option(command)
-    return command
+    return add_options(command, *_OPTIONS, location_options)
 
 
 def resolve_recording(run: str | None, file: str | None, location: Location) -> tuple[RecordedMocks | None, str]:

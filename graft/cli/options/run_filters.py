@@ -10,6 +10,7 @@ import click
 from attrs import asdict, fields_dict, frozen
 
 from graft.api.run_query import RunQuery, comparison
+from graft.cli.options.location import add_options
 from graft.cli.options.runs import Utf8String
 from graft.cli.options.times import parse_when
 from graft.cli.render.terminal import warn
@@ -143,12 +144,6 @@ ended_before_option = _single_filter("--ended-before", metavar="WHEN", help="Onl
 json_option = click.option("--json", "as_json", is_flag=True, help="With filters: print each run as a JSON line.")
 
 
-def _with_options(command: Callback, options: Sequence[Callable[[Callback], Callback]]) -> Callback:
-    for option in reversed(options):
-        command = option(command)
-    return command
-
-
 def _pop_filters(values: dict[str, Any]) -> Filters:
     return Filters(**{name: values.pop(name) for name in fields_dict(Filters) if name in values})
 
@@ -161,7 +156,7 @@ def filter_options(command: Callback) -> Callback:
         filters = _pop_filters(values)
         return command(filters=filters, **values)
 
-    return _with_options(callback, _FILTER_OPTIONS)
+    return add_options(callback, *_FILTER_OPTIONS)
 
 
 def selector_options(subject: str) -> Callable[[Callback], Callback]:
@@ -189,6 +184,6 @@ def selector_options(subject: str) -> Callable[[Callback], Callback]:
                 raise UsageError("--waiting selects unfinished runs, so it excludes --ended-before")
             return command(selector=Selector(filters, waiting, hooks, is_all, yes), **values)
 
-        return _with_options(callback, options)
+        return add_options(callback, *options)
 
     return decorate

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING
 
 import click
 
 from graft.api.json_records import walk_steps
 from graft.api.repairs import STALE_VARIABLE
+from graft.cli.options.location import F, add_options
 from graft.errors import GraftError
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.use_cases.connections.data_directory import require_data_directory
@@ -19,7 +20,6 @@ if TYPE_CHECKING:
 
 MAX_COMPLETIONS = 50
 
-F = TypeVar("F", bound=Callable[..., Any])
 
 bundle_option = click.option(
     "--no-bundle",
@@ -100,20 +100,17 @@ stale_option = click.option(
 
 def continuing_options(command: F) -> F:
     """Add --plan, --no-wait and --json to a command that continues a run."""
-    return click.option("--plan", "plan_only", is_flag=True, help="Print what would happen without doing it.")(
-        waiting_options(command)
-    )
+    plan = click.option("--plan", "plan_only", is_flag=True, help="Print what would happen without doing it.")
+    return plan(waiting_options(command))
 
 
 def waiting_options(command: F) -> F:
     """Add --no-wait and --json to a command that may continue a run in this process."""
-    options = (
+    return add_options(
+        command,
         click.option("--no-wait", is_flag=True, help="Do not wait for timers: exit 3 when only waiting steps remain."),
         click.option("--json", "as_json", is_flag=True, help="Print events and the result as JSON Lines."),
     )
-    for option in reversed(options):
-        command = option(command)
-    return command
 
 
 class StepName(TextType):

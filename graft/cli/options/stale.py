@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING
 
 import click
 
@@ -16,12 +16,10 @@ if TYPE_CHECKING:
     from graft.client import Client
     from graft.use_cases.connections.location import Location
 
-F = TypeVar("F", bound=Callable[..., Any])
 
-
-def stale_option(command: F) -> F:
-    about = "With --server: read from one member without a quorum. The result may be stale."
-    return click.option("--stale", is_flag=True, help=about)(command)
+stale_option = click.option(
+    "--stale", is_flag=True, help="With --server: read from one member without a quorum. The result may be stale."
+)
 
 
 def check_stale(stale: bool, location: Location) -> None:

@@ -8,19 +8,18 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from functools import wraps
-from typing import Any, TypeVar
+from typing import Any, cast
 
 import click
 import msgspec
 
+from graft.cli.options.location import F, add_options
 from graft.cli.render.terminal import is_terminal, note
 from graft.errors import UsageError
 
 ALL, FAILED, NONE = "all", "failed", "none"
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 
 class Verbosity(msgspec.Struct, frozen=True):
@@ -51,10 +50,7 @@ def verbosity_options(command: F) -> F:
         )
         return command(*args, verbosity=Verbosity(chosen, quiet, verbose, in_groups(os.environ)), **kwargs)
 
-    result: Any = wrapper
-    for option in reversed(_OPTIONS):
-        result = option(result)
-    return result  # type: ignore[no-any-return]
+    return cast("F", add_options(wrapper, *_OPTIONS))
 
 
 _OPTIONS = (

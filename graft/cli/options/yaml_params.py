@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from graft.plan import Param
-from graft.plan.types import head
+from graft.plan.types import head, required
 from graft.utilities.confusables import describe_yaml_space, starts_line
 
 MAX_EXPANSION: Final = 100_000  # values that aliases may add
@@ -59,10 +59,6 @@ def _refined(declared: Any, submitted: Any) -> Any:
     return declared
 
 
-def _required(type_: Any) -> Any:
-    return type_[1] if head(type_) == "optional" else type_
-
-
 class _Reader:
     def __init__(self, limit: int) -> None:
         self._remaining = limit
@@ -73,7 +69,7 @@ class _Reader:
             raise _error(node, "aliases expand to too many values")
         if node.tag.removeprefix(_TAG) not in (_UNQUOTED, "str", "seq", "map"):
             raise _error(node, f"the tag {node.tag} is not supported")
-        type_ = _required(type_)
+        type_ = required(type_)
         if node.id == "mapping":
             return self._mapping(node, type_)
         if node.id == "sequence":

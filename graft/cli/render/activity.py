@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from attrs import frozen
 
 from graft import formatting
-from graft.api.membership import RegionReport
+from graft.api.membership import MemberView, RegionReport
 from graft.api.run_query import RunQuery
 from graft.cli.read_session import collect
 from graft.cli.render import styles
@@ -23,7 +23,6 @@ from graft.use_cases.cluster.members import member_health
 from graft.utilities.safe_text import plain_text
 
 if TYPE_CHECKING:
-    from graft.api.membership import MemberView
     from graft.api.protocol import RunReader
     from graft.api.resources import ResourceView
     from graft.api.runs import InboxItem, RunSummary

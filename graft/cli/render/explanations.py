@@ -76,7 +76,13 @@ def run_explanation_lines(report: RunExplanation) -> Iterator[list[Span]]:
     yield from _step_lines(report)
     if unfinished_ms(report.total()):
         yield from _path_lines(report)
-        yield from _time_lines(report)
+        yield []
+        yield [("Where the time went:", "bold")]
+        total = report.total()
+        for kind, ms in sorted(total.items(), key=lambda pair: -pair[1]):
+            if ms and kind != "ended":
+                share = f"{100 * ms / unfinished_ms(total):.0f}%"
+                yield [(f"  {formatting.duration(ms):>7}  {share:>4}  ", ""), (ACTIVITIES[kind], "")]
 
 
 def _step_lines(report: RunExplanation) -> Iterator[list[Span]]:
@@ -127,16 +133,6 @@ def _path_lines(report: RunExplanation) -> Iterator[list[Span]]:
         yield [(took, ""), (f"  {', '.join(waits)}" if waits else "", "dim")]
     if len(links) > len(shown):
         yield [(f"  … {len(links) - len(shown)} shorter steps; use --json to see all", "dim")]
-
-
-def _time_lines(report: RunExplanation) -> Iterator[list[Span]]:
-    yield []
-    yield [("Where the time went:", "bold")]
-    total = report.total()
-    for kind, ms in sorted(total.items(), key=lambda pair: -pair[1]):
-        if ms and kind != "ended":
-            share = f"{100 * ms / unfinished_ms(total):.0f}%"
-            yield [(f"  {formatting.duration(ms):>7}  {share:>4}  ", ""), (ACTIVITIES[kind], "")]
 
 
 def step_explanation_lines(report: StepExplanation) -> Iterator[list[Span]]:

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from attrs import asdict
 
 from graft import formatting
 from graft.api.json_records import run_record, step_records
-from graft.api.runs import RunView
+from graft.api.runs import EventView, RunView
 from graft.cli.render import styles
 from graft.cli.render.styles import Span
 from graft.engine.driver.state.reason_formatting import display_reason
@@ -18,9 +18,6 @@ from graft.statuses import FINAL
 from graft.use_cases.analysis.replay_diff import DIFFERENT_RESULT, Comparison, Difference, collapse_items
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from graft.api.runs import EventView
     from graft.service.maintenance.log_replay import LogReplay
     from graft.sim.flow.replay import ReplayedRun
 

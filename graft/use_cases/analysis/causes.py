@@ -82,7 +82,7 @@ def find_causes(
     is_held = bool(tree.view.paused) and tree.view.status not in FINAL and step.status not in FINAL
     result = [*_paused_causes(tree, step)] if is_held else []
     if not (is_held and step.status in ("queued", "ready")):
-        result += _BY_STATUS.get(step.status, _nothing)(tree, step)
+        result += _BY_STATUS[step.status](tree, step) if step.status in _BY_STATUS else ()
     if step.status == "uncertain":
         result = [evolve(cause, at=_last(events, "uncertain")) if cause.code == "doubt" else cause for cause in result]
     for text in (step.reason, progress):
@@ -90,10 +90,6 @@ def find_causes(
             result.append(Cause("host", f'{text}: with `hosts = "shared"` in the flow, its runs share hosts'))
     result += _rerun_causes(tree, step, events, run_events)
     return [*result, *_undo(tree, step, undo or tree.undos.get(step.path))]
-
-
-def _nothing(tree: RunTree, step: StepView) -> Iterator[Cause]:
-    return iter(())
 
 
 # Waiting steps

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -16,8 +16,6 @@ from graft.use_cases.analysis.outline import plan_path
 from graft.use_cases.analysis.recorded_history import checked_path, is_leaf
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-
     from graft.service.maintenance.log_replay import LogReplay
     from graft.sim.flow.replay import ReplayedRun, RunRecording, StepEdit
 

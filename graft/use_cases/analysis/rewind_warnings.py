@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
-from graft.api.protocol import run_id_of
+from graft.api.protocol import RunReader, run_id_of
 from graft.errors import GraftError
 from graft.formatting import join_names
 from graft.statuses import FINAL, RESENT, WARNING_PREFIX
@@ -14,7 +14,6 @@ from graft.use_cases.analysis.outline import has_async_flow
 
 if TYPE_CHECKING:
     from graft.api.inspection import RetryEffect
-    from graft.api.protocol import RunReader
     from graft.api.runs import RunView
 
 DROP_BY_RETRY: Final = (

@@ -16,7 +16,7 @@ import msgspec
 from attrs import frozen
 
 from graft.api.inspection import FootprintQuery, StepFootprint
-from graft.api.runs import is_in_step
+from graft.api.runs import RunView, StepView, is_in_step
 from graft.api.starts import MAX_INHERITED_BYTES
 from graft.errors import UsageError
 from graft.plan.migration import definition
@@ -27,7 +27,6 @@ from graft.worker.cache.values import digest_of
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader
-    from graft.api.runs import RunView, StepView
     from graft.plan import Plan
 
 

@@ -143,7 +143,6 @@ def _matches_reason(step: StepView, reason: str) -> bool:
 
 
 if TYPE_CHECKING:
-    from graft.api.runs import RunView
     from graft.plan import Plan
     from graft_dsl.graphs.model import Called
 

@@ -13,14 +13,13 @@ from typing import TYPE_CHECKING
 from attrs import evolve, field, frozen
 
 from graft.api.json_records import walk_steps
-from graft.api.logs import TRACEBACK_NOTE, is_restart_marker
+from graft.api.logs import TRACEBACK_NOTE, LogLine, is_restart_marker
 from graft.api.timestamps import iso
 from graft.errors import GraftError, UnknownRun
 from graft.reasons import parse_reason
 from graft.statuses import FINAL
 
 if TYPE_CHECKING:
-    from graft.api.logs import LogLine
     from graft.api.protocol import RunReader
     from graft.api.runs import RunView
     from graft.plan import ErrorRecord
@@ -66,7 +65,6 @@ async def failed_attempt_tail(source: RunReader, view: RunView, error: ErrorReco
 
 
 if TYPE_CHECKING:
-    from graft.api.logs import LogLine
     from graft.api.protocol import RunReader
     from graft.api.runs import EventView, RunView, StepProgress, StepResult, StepView
 

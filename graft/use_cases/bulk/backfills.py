@@ -13,7 +13,7 @@ from graft.api.operations import Resume
 from graft.api.starts import Start
 from graft.api.validation import scheduled_params
 from graft.errors import GraftError, UnknownRun, UsageError
-from graft.plan.deployment import scheduled_run_id
+from graft.plan.deployment import DeclaredSchedule, scheduled_run_id
 from graft.platform.wall_clock import now_ms
 from graft.service.backfill_limits import limit_parallel
 from graft.statuses import BAD, FINAL
@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from graft.api.deployments import Deploy
     from graft.api.protocol import Service
     from graft.api.runs import RunSummary
-    from graft.plan.deployment import DeclaredSchedule
     from graft.use_cases.analysis.changes import FileChange
     from graft.use_cases.repairs.reruns import Rerun
     from graft_dsl import Compiled

@@ -10,7 +10,6 @@ from attrs import frozen
 
 from graft.api.protocol import Service
 from graft.api.repairs import OnStale
-from graft.api.runs import RunView
 from graft.errors import Denied, ErrorCode, GraftError, UnknownRun
 from graft.plan import Plan
 from graft.plan.apps import split_app_base
@@ -74,7 +73,8 @@ class BulkUpgrade:
         if view.status in FINAL:
             # An upgrade would retry it.
             return UpgradeResult(run_id, FINISHED)
-        target = self.target or _own_app(view)
+        # An app's own plan and base stand for its current release.
+        target = self.target or UpgradeTarget(view.plan, view.flow_base)
         stale = StaleSteps()
         notes: list[str] = []
         if target.directory is not None and split_app_base(view.flow_base) is None:
@@ -94,11 +94,6 @@ class BulkUpgrade:
             return UpgradeResult(run_id, UPGRADED, tuple(notes))
         notes.append(await check_upgrade(*arguments, path=None, force=False, stale=stale))
         return UpgradeResult(run_id, UPGRADED, tuple(filter(None, notes)))
-
-
-def _own_app(view: RunView) -> UpgradeTarget:
-    """Return the target that stands for the current release of a run's app."""
-    return UpgradeTarget(view.plan, view.flow_base)
 
 
 async def _catching_refusals(run_id: str, upgrade: Callable[[str], Awaitable[UpgradeResult]]) -> UpgradeResult:

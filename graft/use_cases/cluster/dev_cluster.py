@@ -174,7 +174,8 @@ async def _supervise(
     while True:
         async with _running(process, directory, plan) as child:
             code = await child.wait()
-        status = _describe_exit(code, log_path(process, directory))
+        log = log_path(process, directory)
+        status = signal.Signals(-code).name if code < 0 else f"exit code {code}; see {log}"
         process.pid, process.deaths = None, process.deaths + 1
         notify(f"{process.name} exited ({status}); restarting in {restart_seconds:g} s")
         await trio.sleep(restart_seconds)
@@ -182,10 +183,6 @@ async def _supervise(
 
 def log_path(process: MemberProcess, directory: Path) -> Path:
     return directory / f"{process.name}.log"
-
-
-def _describe_exit(code: int, log: Path) -> str:
-    return signal.Signals(-code).name if code < 0 else f"exit code {code}; see {log}"
 
 
 @asynccontextmanager

@@ -31,7 +31,7 @@ from graft.api.protocol import Service
 from graft.api.starts import Start, StartOutcome, new_run_id
 from graft.errors import GraftError, StorageError, StoreHeld, UnknownRun, Unreachable
 from graft.ids import HOOK_MARK
-from graft.member.embedded.engine import open_embedded
+from graft.member.embedded.engine import Embedded, open_embedded
 from graft.member.embedded.socket import open_socket
 from graft.member.embedded.socket_calls import SocketCalls
 from graft.namespaces import namespace_of, unqualified
@@ -60,7 +60,6 @@ if TYPE_CHECKING:
     from graft.api.runs import RunView
     from graft.client import Client
     from graft.engine.records import Run
-    from graft.member.embedded.engine import Embedded
 
 OWNER_NOTICE_SECONDS: Final = 3.0  # before reporting that the owner is unreachable
 RETRY_SECONDS: Final = 0.05
@@ -525,13 +524,9 @@ def _open_log(data: Path) -> IO[bytes]:
     """Open the daemon's log, creating the directory if necessary. Raises StorageError."""
     try:
         data.mkdir(mode=0o700, parents=True, exist_ok=True)
-        return open(data / LOG, "ab", opener=_open_private)
+        return open(data / LOG, "ab", opener=partial(os.open, mode=0o600))
     except OSError as error:
         raise translate(error, data) from error
-
-
-def _open_private(path: str, flags: int) -> int:
-    return os.open(path, flags, 0o600)
 
 
 def read_daemon_log(data: Path) -> str | None:

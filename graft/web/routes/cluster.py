@@ -9,6 +9,7 @@ from attrs import frozen
 from graft.api.membership import ClusterStatus, MemberView, RegionReport
 from graft.api.resources import ResourceView
 from graft.errors import NoQuorum
+from graft.use_cases.analysis.inspection.records import build_from
 from graft.web.routing import Call, Route
 
 
@@ -115,42 +116,22 @@ async def _resources(call: Call) -> Sequence[ResourceView] | None:
 
 
 def _health(status: ClusterStatus) -> ClusterHealth:
-    return ClusterHealth(
+    return build_from(
+        ClusterHealth,
+        status,
         name=status.cluster,
-        member=status.member,
         leader=status.leader or None,
-        has_quorum=status.has_quorum,
-        term=status.term,
-        commit=status.commit,
-        applied=status.applied,
-        cluster_version=status.cluster_version,
-        graft_version=status.graft_version,
-        store_used_bytes=status.store_used_bytes,
-        store_quota_bytes=status.store_quota_bytes,
-        live_runs=status.live_runs,
         queued_steps=int(status.metrics.get("graft_steps_waiting", 0)),
-        warnings=status.warnings,
     )
 
 
 def _member(member: MemberView, leader: str, newest: int) -> ClusterMember:
-    return ClusterMember(
-        id=member.id,
-        role=member.role,
-        address=member.address,
-        zone=member.zone,
-        region=member.region,
-        hourly_cost=member.hourly_cost,
+    return build_from(
+        ClusterMember,
+        member,
         is_leader=member.id == leader,
         live=None if member.unknown else member.live,
-        draining=member.draining,
         lag=newest - member.match if member.match else None,
-        lag_seconds=member.lag_seconds,
-        missing_files=member.missing_files,
-        heard_seconds=member.heard_seconds,
-        labels=member.labels,
-        slots=member.slots,
-        used=member.used,
     )
 
 

@@ -21,11 +21,11 @@ from graft.web.previews.converter import Converters
 from graft.web.previews.results import MarkedResult, find_tables
 from graft.web.problems import not_found
 from graft.web.responses import BINARY, download
+from graft.web.routes.inspection import StepPath
 from graft.web.routing import Call, Route
 
 MAX_LISTED_TABLES: Final = 100
 
-StepPath = Annotated[str, Meta(max_length=4096, description="The path of a step, such as `deploy/upload[2]`.")]
 ResultPath = Annotated[str, Meta(max_length=4096, description="The path of a step. Omit it for the run's outputs.")]
 Pointer = Annotated[str, Meta(description="The JSON Pointer of a table in the result. Omit it for the whole result.")]
 

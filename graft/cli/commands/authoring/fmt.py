@@ -50,7 +50,12 @@ def _format(name: str, *, check_only: bool, show_diff: bool) -> bool:
     before = read_stdin() if path is None else read_text(path)
     after = format_text(before, filename=shown)
     if show_diff:
-        _print_diff(shown, before, after)
+        paint = Paint.of(sys.stdout)
+        old, new = (text.removesuffix("\n").split("\n") for text in (before, after))
+        lines = difflib.unified_diff(old, new, shown, f"{shown} (formatted)", lineterm="")
+        for line in lines:
+            color = COLORS.get(line[:1])
+            out(paint(line, color) if color else line)
     elif path is None and not check_only:
         out_document(after, raw=True)
     elif path is not None and not check_only and before != after:
@@ -62,15 +67,6 @@ def _format(name: str, *, check_only: bool, show_diff: bool) -> bool:
 
 
 COLORS = {"+": "green", "-": "red", "@": "cyan"}
-
-
-def _print_diff(name: str, before: str, after: str) -> None:
-    paint = Paint.of(sys.stdout)
-    old, new = (text.removesuffix("\n").split("\n") for text in (before, after))
-    lines = difflib.unified_diff(old, new, name, f"{name} (formatted)", lineterm="")
-    for line in lines:
-        color = COLORS.get(line[:1])
-        out(paint(line, color) if color else line)
 
 
 @click.command("export")

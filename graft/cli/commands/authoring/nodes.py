@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from graft.cli.render.styles import print_lines
+from graft.cli.render.styles import Span, print_lines
 from graft.cli.render.table import print_table
 from graft.cli.render.terminal import note, out_json
 from graft.errors import UsageError
@@ -15,7 +15,6 @@ from graft.plan.types import render_type
 from graft.use_cases.flows.python_flows import NodeType, inspect_node_type
 
 if TYPE_CHECKING:
-    from graft.cli.render.styles import Span
     from graft.plan.signature import Signature
 
 HEAD = ("NAME", "CODE", "PACKAGE", "DESCRIPTION")

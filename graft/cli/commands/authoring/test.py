@@ -26,6 +26,12 @@ from graft.use_cases.simulation.flow_tests import coverage_gaps, read_cases, run
 from graft_dsl.reader.flow_tests import FlowCase, find_flow_tests
 
 
+@frozen
+class CaseOutcome:
+    case: FlowCase
+    result: CaseResult
+
+
 @click.command("test")
 @click.argument("paths", nargs=-1, metavar="[PATH…]")
 @click.option("-k", "name_filter", metavar="TEXT", default="", help="Only cases with TEXT in their names.")
@@ -42,23 +48,7 @@ def command(
     Steps are mocked and time is virtual, so even a month-long sleep finishes immediately. Steps, conditions and joins
     that no case covers are listed at the end. Exits with 1 if a case fails.
     """
-
-    return run_tests(
-        paths or (".",), name_filter, is_whole=trace, junit=junit, as_json=as_json, allow_outside=allow_outside
-    )
-
-
-@frozen
-class CaseOutcome:
-    case: FlowCase
-    result: CaseResult
-
-
-def run_tests(
-    paths: tuple[str, ...], keyword: str, *, is_whole: bool, junit: str | None, as_json: bool, allow_outside: bool
-) -> int:
-    """Run the matching cases and return the exit code. Raises UsageError and InvalidFlow."""
-    files = list(find_flow_tests(paths))
+    files = list(find_flow_tests(paths or (".",)))
     if not files:
         raise UsageError("no tests found", hint="test files are named `*.flowtest.toml`")
     for path, _ in files:  # A mistyped path is reported before any case runs.
@@ -69,13 +59,13 @@ def run_tests(
     start = time.monotonic()
     for path, named in files:
         cases = read_cases(path, named, allow_outside=allow_outside)
-        outcomes = [CaseOutcome(case, run_flow_case(case)) for case in cases if keyword in case.name]
+        outcomes = [CaseOutcome(case, run_flow_case(case)) for case in cases if name_filter in case.name]
         everything.setdefault(path, []).extend(outcomes)
         if as_json:
             for outcome in outcomes:
                 out_json({"file": str(path), **_record(outcome)})
         elif outcomes:
-            _print_results(path, outcomes, is_whole=is_whole, is_all=len(outcomes) == len(cases))
+            _print_results(path, outcomes, is_whole=trace, is_all=len(outcomes) == len(cases))
     results = [outcome for outcomes in everything.values() for outcome in outcomes]
     failed = sum(bool(outcome.result.problems) for outcome in results)
     if junit is not None:
@@ -86,7 +76,9 @@ def run_tests(
         }
         write_suite(junit, "graft test", failures, time.monotonic() - start)
     if not results:  # Running nothing must not count as success.
-        raise UsageError(f"no case has {keyword!r} in its name" if keyword else "there are no cases in these files")
+        raise UsageError(
+            f"no case has {name_filter!r} in its name" if name_filter else "there are no cases in these files"
+        )
     if not as_json:
         out(f"{len(results)} case{'s' * (len(results) != 1)}, {failed or 'none'} failed")
     return exit_codes.FAILED if failed else exit_codes.SUCCEEDED

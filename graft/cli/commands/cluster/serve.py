@@ -13,14 +13,17 @@ if TYPE_CHECKING:
     from graft.config import Loaded
 
 
-@click.command("serve", short_help="Run a cluster member.")
-@click.option(
+config_option = click.option(
     "--config",
     "files",
     multiple=True,
     metavar="FILE",
     help="A TOML, YAML or JSON file, or an http(s) URL; may be repeated, later ones win. (env var: GRAFT_CONFIG)",
 )
+
+
+@click.command("serve", short_help="Run a cluster member.")
+@config_option
 @click.option("--name", metavar="NAME", help="The member's id in the cluster (`node_id`).")
 @click.option("--data", metavar="DIR", help="Data directory (`storage.directory`; env var: GRAFT_DATA).")
 @click.option("--listen", metavar="HOST:PORT", help="Address for members and clients (`transport.listen_*`).")
@@ -38,18 +41,7 @@ if TYPE_CHECKING:
     "--set", "assignments", multiple=True, metavar="KEY=VALUE", help="Any other setting, such as engine.lease=3s."
 )
 @click.option("--stop-at-eof", is_flag=True, hidden=True, help="Stop when standard input ends.")
-def command(
-    files: tuple[str, ...],
-    name: str | None,
-    data: str | None,
-    listen: str | None,
-    peers: tuple[str, ...],
-    founders: tuple[str, ...],
-    certs: str | None,
-    plaintext: bool,
-    assignments: tuple[str, ...],
-    stop_at_eof: bool,
-) -> int:
+def command(files: tuple[str, ...], certs: str | None, stop_at_eof: bool, **settings: Any) -> int:
     """Run a cluster member.
 
     To bootstrap a cluster, start every founder with the same list of founders; they wait for each other. Any other
@@ -63,7 +55,7 @@ def command(
     from graft.config import Flag, load
     from graft.use_cases.cluster.checks import check_member_executors
 
-    flags = _flags(name, data, listen, peers, founders, plaintext, assignments)
+    flags = _flags(**settings)
     named = os.environ.get("GRAFT_CONFIG")
     sources = files or ((named,) if named else ())
     if certs is not None:  # the file names depend on the member's name, which any source may set

@@ -13,7 +13,7 @@ from attrs import evolve
 
 from graft.api import exit_codes
 from graft.api.operations import Approve, Reject, Request, Resume, Signal, answer_id
-from graft.api.protocol import last_event
+from graft.api.protocol import Service, last_event
 from graft.cli.options.cluster import call_service
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import StepName, Utf8String, run_argument, waiting_options
@@ -32,7 +32,6 @@ from graft.use_cases.operations.runs import find_target, only_pending_approval, 
 
 if TYPE_CHECKING:
     from graft.api.interaction import ReplyView
-    from graft.api.protocol import Service
     from graft.api.runs import RunSummary
 
 Check = Callable[["Service", str], Awaitable[None]]

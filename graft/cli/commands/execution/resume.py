@@ -13,7 +13,7 @@ import click
 
 from graft.api import exit_codes
 from graft.api.operations import Resume, Retry
-from graft.api.protocol import last_event
+from graft.api.protocol import RunReader, Service, last_event
 from graft.cli.options.common import SingleUseOption, reason_option
 from graft.cli.options.location import location_options
 from graft.cli.options.run_filters import Selector, ended_before_option, reject_bulk_options, selector_options
@@ -31,7 +31,6 @@ from graft.use_cases.operations.runs import choose_run_to_resume, describe_resum
 from graft.use_cases.repairs.recovery import conversion_warning, preview_resolution, resolve_step
 
 if TYPE_CHECKING:
-    from graft.api.protocol import RunReader, Service
     from graft.api.repairs import OnStale
     from graft.api.runs import RunSummary
     from graft.use_cases.repairs.retries import PreparedRetry

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-
 import click
 
 from graft.api.protocol import Service
@@ -68,11 +66,11 @@ def pause(name: str, app: str, force: bool, reason: str, location: Location) -> 
     Running steps finish, starts are still accepted, and timeouts keep counting.
     """
 
-    async def change(service: Service) -> str:
+    async def body(service: Service) -> None:
         owner = await service.pause_queue(name, reason, app=app, force=force)
-        return f"paused the queue {name} of {owner}: running steps finish, and starts are still accepted"
+        note(f"paused the queue {name} of {owner}: running steps finish, and starts are still accepted")
 
-    return _apply(location, change)
+    return call_service(location, body)
 
 
 @command.command("resume")
@@ -82,16 +80,7 @@ def pause(name: str, app: str, force: bool, reason: str, location: Location) -> 
 def resume(name: str, app: str, location: Location) -> int:
     """Resume a paused queue."""
 
-    async def change(service: Service) -> str:
-        return f"resumed the queue {name} of {await service.resume_queue(name, app=app)}"
-
-    return _apply(location, change)
-
-
-def _apply(location: Location, change: Callable[[Service], Awaitable[str]]) -> int:
-    """Make a change, and print the message that it returns."""
-
     async def body(service: Service) -> None:
-        note(await change(service))
+        note(f"resumed the queue {name} of {await service.resume_queue(name, app=app)}")
 
     return call_service(location, body)

@@ -24,8 +24,7 @@ def command(stale: bool, as_json: bool, location: Location) -> None:
     if as_json:
         for resource in resources:
             out_json(resource_record(resource, stale=stale))
-        return
-    if not resources:
+    elif not resources:
         note("no pools or concurrency keys are in use")
-        return
-    print_table(RESOURCE_COLUMNS, list(map(resource_row, resources)), shrink_column=5)
+    else:
+        print_table(RESOURCE_COLUMNS, list(map(resource_row, resources)), shrink_column=5)

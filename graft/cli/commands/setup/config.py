@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from graft.cli.commands.cluster.serve import config_option
 from graft.cli.render.terminal import note, out
 from graft.use_cases.cluster.checks import (
     check_certificates,
@@ -31,13 +32,7 @@ def command() -> None:
 
 
 @command.command("show")
-@click.option(
-    "--config",
-    "files",
-    multiple=True,
-    metavar="FILE",
-    help="A TOML, YAML or JSON file, or an http(s) URL; may be repeated, later ones win. (env var: GRAFT_CONFIG)",
-)
+@config_option
 @click.option("--origin", is_flag=True, help="Show where each value came from.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON, with durations in seconds and sizes in bytes.")
 def show(files: tuple[str, ...], origin: bool, as_json: bool) -> None:

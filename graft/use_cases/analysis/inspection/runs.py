@@ -19,7 +19,15 @@ from graft.plan.undo_blocks import undone_path
 from graft.reasons import parked_paths, parse_reason
 from graft.statuses import FINAL, MANUAL
 from graft.use_cases.analysis.inspection.nurseries import NURSERY, Nursery, nest
-from graft.use_cases.analysis.inspection.records import GraphEdge, OperationName, RunDetail, RunGraph, RunLink, StepNode
+from graft.use_cases.analysis.inspection.records import (
+    GraphEdge,
+    OperationName,
+    RunDetail,
+    RunGraph,
+    RunLink,
+    StepNode,
+    build_from,
+)
 from graft.use_cases.analysis.inspection.tree import OutlineTree
 from graft.use_cases.analysis.outline import run_nodes
 from graft.use_cases.analysis.run_tree import is_item
@@ -31,31 +39,19 @@ def run_detail(outline: RunOutline, now: int) -> RunDetail:
     view = outline.view
     waits = (node.action for node in run_nodes(view).values() if isinstance(node.action, WaitAction))
     leaves = () if view.error is None else view.error.leaves()
-    return RunDetail(
-        run_id=view.run_id,
-        name=view.name,
+    return build_from(
+        RunDetail,
+        view,
         status=view.condition,
-        reason=view.reason,
-        waiting=view.waiting,
-        generation=view.generation,
-        started_at=view.started_at,
-        started_by=view.started_by,
-        ended_at=view.ended_at,
         took_ms=view.took_ms(now),
-        schedule=view.schedule,
-        scheduled_for=view.scheduled_for,
-        plan_hash=view.plan_hash,
         doc=view.plan.doc,
         labels=dict(view.plan.labels),
         params=displayed(view.params),
         outputs=displayed(view.outputs),
         state=displayed(view.state),
-        error=view.error,
-        error_line=view.error_line,
         failed_step=next((origin.node for leaf in leaves for origin in leaf.origins()), ""),
         up_to=view.plan.up_to,
         counts=OutlineTree(outline).step_counts(),
-        tolerated=view.tolerated,
         signals=tuple(sorted({wait.signal for wait in waits if wait.signal})),
         operations=tuple(_operations(view)),
         parent=view.run_id.rpartition(HOOK_MARK)[0] or None,
@@ -63,16 +59,6 @@ def run_detail(outline: RunOutline, now: int) -> RunDetail:
             RunLink(hook.run_id, hook.name, hook.condition, hook.is_parked, hook.is_queued) for hook in view.hooks
         ),
         last_event=outline.seq,
-        cost=view.cost,
-        app=view.app,
-        release=view.release,
-        alias=view.alias,
-        tenant=view.tenant,
-        starter=view.starter,
-        awaited_run=view.awaited_run,
-        dismissed=view.dismissed,
-        is_parked=view.is_parked,
-        is_queued=view.is_queued,
         is_async=is_async(view.plan.root),
     )
 

@@ -16,7 +16,7 @@ from graft.errors import unknown_step
 from graft.plan import Node
 from graft.plan.undo_blocks import undone_path
 from graft.statuses import BAD, FINAL, INTERRUPTED, NEVER_STARTED
-from graft.use_cases.analysis.inspection.records import StepNode
+from graft.use_cases.analysis.inspection.records import StepNode, build_from
 from graft.use_cases.analysis.outline import layer_depth, plan_path, run_calls, run_nodes
 from graft.use_cases.analysis.run_tree import RunTree
 
@@ -76,28 +76,20 @@ class OutlineTree(RunTree):
         """Describe a step for a response that starts at the scope `root`."""
         parent, undo = self.scope(step.path), self.undos.get(step.path)
         took_ms, counting_from = self._duration(step)
-        return StepNode(
-            path=step.path,
+        return build_from(
+            StepNode,
+            step,
             parent="" if parent == root else parent,
             name=step.path.rpartition("/")[2],
             label=step.item,
-            kind=step.kind,
             shape=self.shape(step),
             role="undo" if undone_path(step.path) else "finally" if self.is_final(step) else "body",
             status=self.view.condition_of(step),
-            reason=step.reason,
-            attempt=step.attempt,
-            member=step.member,
-            started_at=step.started_at,
-            ended_at=step.ended_at,
             took_ms=took_ms,
             counting_from=counting_from,
-            due_at=step.due_at,
             counts=self.counts.get(step.path, {}),
             is_undone=undo is not None and self._is_complete(undo),
             line="" if step.call is None else step.call.line,
-            other_run=step.other_run,
-            parks_run=step.parks_run,
         )
 
     def _is_complete(self, undo: StepView) -> bool:
