@@ -6,13 +6,15 @@ import sys
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import nullcontext
-from typing import TYPE_CHECKING
 
 import click
 from attrs import evolve
 
 from graft.api import exit_codes
+from graft.api.protocol import RunReader, Service
+from graft.api.runs import RunSummary
 from graft.api.timestamps import iso
+from graft.cli.options.run_filters import Selector
 from graft.cli.read_session import read_or_stale
 from graft.cli.render.table import print_table
 from graft.cli.render.terminal import flush, is_terminal, note, out, out_json, warn
@@ -35,13 +37,8 @@ from graft.use_cases.bulk.runner import (
 )
 from graft.use_cases.bulk.unknown_filters import describe_unknown_filters
 from graft.use_cases.connections.interrupts import Interrupts
+from graft.use_cases.connections.location import Location
 from graft.use_cases.run_environment.checks import changed_variables, describe_environment
-
-if TYPE_CHECKING:
-    from graft.api.protocol import RunReader, Service
-    from graft.api.runs import RunSummary
-    from graft.cli.options.run_filters import Selector
-    from graft.use_cases.connections.location import Location
 
 
 def act_on_matching(

@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 import shlex
-from typing import TYPE_CHECKING
 
 import click
 
+from graft.api.protocol import RunReader
 from graft.cli.options.location import F, add_options, location_options
 from graft.errors import UsageError
 from graft.statuses import FINAL
 from graft.use_cases.connections.location import Location
 from graft.use_cases.simulation.recorded_mocks import RecordedMocks, extract_mocks, load_mocks
-
-if TYPE_CHECKING:
-    from graft.api.protocol import RunReader
 
 _OPTIONS = (
     click.option("--from", metavar="RUN", help="Take params, results and durations from a recorded run."),

@@ -4,17 +4,15 @@ from __future__ import annotations
 
 from contextlib import suppress
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from graft.api.json_records import walk_steps
+from graft.api.protocol import RunReader
+from graft.api.runs import RunView
 from graft.errors import GraftError
 from graft.reasons import parse_reason
 from graft.use_cases.analysis.outline import node_at, plan_path, run_nodes
 from graft.utilities.safe_text import plain_text
-
-if TYPE_CHECKING:
-    from graft.api.protocol import RunReader
-    from graft.api.runs import RunView
 
 MAX_ITEMS: Final = 3  # explained steps of one node
 MAX_LINES: Final = 8

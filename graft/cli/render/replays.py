@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from attrs import asdict
 
@@ -14,12 +14,10 @@ from graft.cli.render import styles
 from graft.cli.render.styles import Span
 from graft.engine.driver.state.reason_formatting import display_reason
 from graft.plan.undo_blocks import undone_path
+from graft.service.maintenance.log_replay import LogReplay
+from graft.sim.flow.replay import ReplayedRun
 from graft.statuses import FINAL
 from graft.use_cases.analysis.replay_diff import DIFFERENT_RESULT, Comparison, Difference, collapse_items
-
-if TYPE_CHECKING:
-    from graft.service.maintenance.log_replay import LogReplay
-    from graft.sim.flow.replay import ReplayedRun
 
 MAX_STEPS: Final = 40  # longer traces are abbreviated
 LABELS: Final = {DIFFERENT_RESULT: "different result", "does not end": "does not finish"}

@@ -12,12 +12,14 @@ import sys
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import aclosing, suppress
-from typing import IO, TYPE_CHECKING, Any, Final
+from typing import IO, Any, Final
 
 import trio
 
 from graft.api.json_records import walk_steps
 from graft.api.logs import LogLine, is_restart_marker
+from graft.api.protocol import Service
+from graft.api.runs import EventView, RunView
 from graft.api.timestamps import iso
 from graft.cli.render.github_groups import group
 from graft.cli.render.terminal import note
@@ -68,10 +70,6 @@ def is_writable(stream: IO[Any] | None) -> bool:
     except (OSError, ValueError):  # closed or not a real file; the write reports any error
         return True
 
-
-if TYPE_CHECKING:
-    from graft.api.protocol import Service
-    from graft.api.runs import EventView, RunView
 
 BATCH, BATCH_CHARACTERS = 64, 2000  # output between backpressure checks
 POLL_SECONDS = 0.02

@@ -11,16 +11,14 @@ import socket
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import trio
 
+from graft.member.embedded.engine import Embedded
 from graft.member.embedded.socket_calls import SocketCalls
 from graft.storage.lock import LOCK, SOCKET_NAME
 from graft.storage.owner_socket import short_path
-
-if TYPE_CHECKING:
-    from graft.member.embedded.engine import Embedded
 
 BACKLOG: Final = 64
 

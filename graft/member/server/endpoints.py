@@ -11,12 +11,14 @@ import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from logging import INFO
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import trio
 from starlette.responses import Response
 
 from graft.interfaces import Counter, Gauge, Store, Usage
+from graft.member.cluster.standby import Lag
+from graft.member.server.lifecycle import MemberProcess
 from graft.member.server.web import load_https
 from graft.observability.instruments import Reading, measure
 from graft.observability.prometheus import CONTENT_TYPE, MemberCollector
@@ -27,10 +29,6 @@ from graft.transport.http.probes import ReadOnlyEndpoints, probe_response
 from graft.transport.http.server import open_http
 from graft.transport.peers import PeerHub, PeerStatus
 from graft.version import __version__
-
-if TYPE_CHECKING:
-    from graft.member.cluster.standby import Lag
-    from graft.member.server.lifecycle import MemberProcess
 
 
 def _standby_lags(serving: MemberProcess) -> list[tuple[str, Lag]]:

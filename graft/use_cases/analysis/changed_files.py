@@ -22,13 +22,15 @@ from contextlib import suppress
 from functools import cache, cached_property
 from pathlib import Path
 from time import time_ns
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import Final, TypeVar
 
 import trio
 from attrs import evolve
 
 from graft.api.bundles import is_directory_base
 from graft.api.json_records import walk_steps
+from graft.api.protocol import RunReader
+from graft.plan import Node
 from graft.statuses import FINAL
 from graft.use_cases.analysis.changes import FileChange
 from graft.use_cases.analysis.outline import plan_path, walk_nodes
@@ -48,10 +50,6 @@ from graft.worker.cache.footprints import (
 from graft.worker.cache.imported_modules import target_modules
 from graft.worker.files.access import AbandonFlag
 from graft.worker.files.shared_results import SHARED_BY_DESIGN
-
-if TYPE_CHECKING:
-    from graft.api.protocol import RunReader
-    from graft.plan import Node
 
 T = TypeVar("T")
 

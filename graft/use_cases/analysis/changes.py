@@ -9,11 +9,13 @@ import hashlib
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import Any, NoReturn
 
 from attrs import frozen
 
 from graft.api.bundles import BundledFile, decode_manifest, is_directory_base, split_base
+from graft.api.protocol import RunReader
+from graft.api.runs import RunView
 from graft.errors import GraftError
 from graft.plan import Block, Node, Plan, plan_hash
 from graft.plan.artifacts import below_scratch, files_in
@@ -21,10 +23,6 @@ from graft.plan.codec import has_python_operations
 from graft.plan.migration import definition
 from graft.plan.placement import with_executor
 from graft.use_cases.analysis.exclusions import as_selected
-
-if TYPE_CHECKING:
-    from graft.api.protocol import RunReader
-    from graft.api.runs import RunView
 
 MAX_FLOWS = 50  # files to search for a run's flow
 

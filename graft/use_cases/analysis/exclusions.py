@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from graft.api.runs import RunView
 from graft.plan import Plan
 from graft.plan.flow_paths import inherit_flow_paths
 from graft.plan.partial_runs import isolate_like
 from graft.plan.targets import with_same_targets
 from graft.statuses import NOT_SELECTED, REUSED
-
-if TYPE_CHECKING:
-    from graft.api.runs import RunView
 
 
 def as_selected(view: RunView, flow: Plan) -> Plan:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import attrs
 from attrs import frozen
 
 from graft.api.json_records import walk_steps
+from graft.api.protocol import RunReader
+from graft.api.runs import EventView, RunView, StepView
 from graft.api.timestamps import iso
 from graft.errors import UnknownRun
 from graft.formatting import status_phrase
@@ -19,10 +21,6 @@ from graft.use_cases.analysis.causes import Cause, find_causes, upstream_causes
 from graft.use_cases.analysis.critical_path import PathLink, critical_path
 from graft.use_cases.analysis.run_tree import RunTree
 from graft.use_cases.analysis.time_spent import ACTIVITIES, Interval, TimeSpent
-
-if TYPE_CHECKING:
-    from graft.api.protocol import RunReader
-    from graft.api.runs import EventView, RunView, StepView
 
 MAX_AWAITED: Final = 3  # awaited runs to describe, and steps of each
 MAX_CHAIN: Final = 10  # runs to follow that each wait for the next

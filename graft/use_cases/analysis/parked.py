@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from graft.api.json_records import walk_steps
+from graft.api.runs import RunView, StepView
 from graft.reasons import parse_reason
 from graft.use_cases.analysis.unschedulable import is_unplaceable
-
-if TYPE_CHECKING:
-    from graft.api.runs import RunView, StepView
 
 
 def parked_steps(view: RunView) -> list[StepView]:

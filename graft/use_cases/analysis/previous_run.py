@@ -9,15 +9,18 @@ from __future__ import annotations
 import os
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from attrs import frozen
 
 from graft.api.bundles import is_directory_base
 from graft.api.json_records import walk_steps
+from graft.api.protocol import RunReader
+from graft.api.runs import RunView, StepView
 from graft.api.undone_results import ABANDONED, ReuseCheck, undo_targets
 from graft.engine.driver.state.secret_params import mask
 from graft.errors import UsageError
+from graft.plan import Block, Plan
 from graft.plan.flow_paths import flow_path, is_other_flow
 from graft.plan.targets import omitted_nodes
 from graft.statuses import BAD, BLOCKED_BY_FAILURE, FINAL, NOT_SELECTED, REUSED
@@ -25,11 +28,6 @@ from graft.use_cases.analysis.changes import changed_nodes
 from graft.use_cases.analysis.failures import undone_steps
 from graft.use_cases.analysis.outline import downstream_nodes, plan_path, run_nodes
 from graft.usercode.environments.flow_base import base_directory
-
-if TYPE_CHECKING:
-    from graft.api.protocol import RunReader
-    from graft.api.runs import RunView, StepView
-    from graft.plan import Block, Plan
 
 MAX_RUNS_SEARCHED = 100
 REUSABLE_STATUSES = frozenset({"succeeded", "skipped"})

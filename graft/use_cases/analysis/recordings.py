@@ -9,12 +9,13 @@ from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import takewhile
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from attrs import evolve
 from msgspec.structs import replace
 
 from graft.api.json_records import walk_steps
+from graft.api.protocol import RunReader
 from graft.api.runs import EventView, RunView, StepResult, StepView, active_ms
 from graft.plan import ErrorRecord, Plan, encode
 from graft.plan.actions import TASK_KINDS
@@ -46,9 +47,6 @@ from graft.use_cases.analysis.recorded_history import (
     step_histories,
 )
 from graft.worker.assignment import Outcome
-
-if TYPE_CHECKING:
-    from graft.api.protocol import RunReader
 
 UNBOUNDED_BACKOFF_MS: Final = 2**40  # an unfinished backoff; the engine clamps it to the step's `max`
 UNFINISHED_ATTEMPT: Final = RecordedAttempt(None, Outcome("lost"))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 from attrs import evolve, frozen
@@ -11,13 +11,11 @@ from attrs import evolve, frozen
 from graft.api.json_records import walk_steps
 from graft.api.runs import RunView, StepView
 from graft.plan.undo_blocks import SUFFIX, undone_path
+from graft.service.maintenance.log_replay import LogReplay
+from graft.sim.flow.replay import ReplayedRun, RunRecording, StepEdit
 from graft.statuses import BAD
 from graft.use_cases.analysis.outline import plan_path
 from graft.use_cases.analysis.recorded_history import checked_path, is_leaf
-
-if TYPE_CHECKING:
-    from graft.service.maintenance.log_replay import LogReplay
-    from graft.sim.flow.replay import ReplayedRun, RunRecording, StepEdit
 
 IN_PROGRESS: Final = ("ready", "queued", "running", "cancelling")
 """Statuses that are treated as equal, because they differ only in scheduling and timing."""

@@ -10,21 +10,18 @@ from collections.abc import Collection
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from graft.api.json_records import walk_steps
+from graft.api.protocol import RunReader
+from graft.api.runs import RunView
 from graft.errors import UsageError
 from graft.expressions.dataflow import NO_DATAFLOW, PlanDataflow, StepDataflow
+from graft.plan import Plan
 from graft.plan.actions import PythonAction
 from graft.plan.signature import Signature
 from graft.use_cases.analysis.outline import plan_path, walk_nodes
 from graft.usercode.forked_resolver import ForkedResolver
 from graft.worker.python.result_checks import hidden_decimal_use, uses_in_tasks, with_decimals
-
-if TYPE_CHECKING:
-    from graft.api.protocol import RunReader
-    from graft.api.runs import RunView
-    from graft.plan import Plan
 
 
 async def check_reused_types(

@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Final, Literal
+from typing import Any, Final, Literal
 
 from graft.api.run_query import FIELDS, comparison
+from graft.api.runs import InboxItem, RunSummary
 from graft.api.timestamps import iso
 from graft.errors import UsageError
 from graft.plan.named_queues import check_queue
 from graft.statuses import APPROVAL
 
-if TYPE_CHECKING:
-    from graft.api.runs import InboxItem, RunSummary
 MAX_REASONS = 3  # waiting steps to list per run
 
 RunOrder = Literal["newest", "oldest", "longest", "shortest"]

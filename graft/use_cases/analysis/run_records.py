@@ -9,25 +9,23 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import attrs
 import msgspec
 from attrs import frozen
 
 from graft.api.inspection import FootprintQuery, StepFootprint
+from graft.api.protocol import RunReader
 from graft.api.runs import RunView, StepView, is_in_step
 from graft.api.starts import MAX_INHERITED_BYTES
 from graft.errors import UsageError
+from graft.plan import Plan
 from graft.plan.migration import definition
 from graft.plan.state import validate_update
 from graft.statuses import NOT_SELECTED, REUSED
 from graft.use_cases.analysis.outline import plan_path, root_name, walk_nodes
 from graft.worker.cache.values import digest_of
-
-if TYPE_CHECKING:
-    from graft.api.protocol import RunReader
-    from graft.plan import Plan
 
 
 class Record(msgspec.Struct, frozen=True, array_like=True):

@@ -8,20 +8,17 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING
 
 from graft.api.json_records import walk_steps
+from graft.api.protocol import RunReader
+from graft.api.runs import RunView, StepView
 from graft.errors import UnknownRun
+from graft.plan import Node
 from graft.plan.actions import ExecAction, PythonAction, RunAction
 from graft.platform import file_tracing
 from graft.use_cases.analysis.changes import FileChange
 from graft.use_cases.analysis.outline import plan_path, run_nodes
 from graft.worker.cache.observed_commands import VARIABLE
-
-if TYPE_CHECKING:
-    from graft.api.protocol import RunReader
-    from graft.api.runs import RunView, StepView
-    from graft.plan import Node
 
 
 async def overwritten_steps(source: RunReader, run: RunView, reruns: Callable[[str], bool]) -> list[FileChange]:

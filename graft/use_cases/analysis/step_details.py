@@ -8,21 +8,18 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Sequence
 from contextlib import aclosing, suppress
-from typing import TYPE_CHECKING
 
 from attrs import evolve, field, frozen
 
 from graft.api.json_records import walk_steps
 from graft.api.logs import TRACEBACK_NOTE, LogLine, is_restart_marker
+from graft.api.protocol import RunReader
+from graft.api.runs import EventView, RunView, StepProgress, StepResult, StepView
 from graft.api.timestamps import iso
 from graft.errors import GraftError, UnknownRun
+from graft.plan import ErrorRecord
 from graft.reasons import parse_reason
 from graft.statuses import FINAL
-
-if TYPE_CHECKING:
-    from graft.api.protocol import RunReader
-    from graft.api.runs import RunView
-    from graft.plan import ErrorRecord
 
 GROUP_LINES = 2000  # lines per step in a log group
 
@@ -63,10 +60,6 @@ async def failed_attempt_tail(source: RunReader, view: RunView, error: ErrorReco
                     last.append(line.text)
     return list(last)
 
-
-if TYPE_CHECKING:
-    from graft.api.protocol import RunReader
-    from graft.api.runs import EventView, RunView, StepProgress, StepResult, StepView
 
 LOG_LINES = 10
 ATTEMPT_END_EVENTS = (

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from graft.api.runs import EventView
 from graft.reasons import parse_reason
 from graft.statuses import (
     AWAITS_THREAD,
@@ -17,11 +18,8 @@ from graft.statuses import (
     SLEEPING,
     STATUSES,
 )
-
-if TYPE_CHECKING:
-    from graft.api.runs import EventView
-    from graft.use_cases.analysis.critical_path import PathLink
-    from graft.use_cases.analysis.run_tree import RunTree
+from graft.use_cases.analysis.critical_path import PathLink
+from graft.use_cases.analysis.run_tree import RunTree
 
 ACTIVITIES: Final = {
     "ran": "running a step",

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 from shlex import quote
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from graft.api.json_records import walk_steps
+from graft.api.runs import RunView
 from graft.formatting import join_names
 from graft.plan.undo_blocks import undone_path
 from graft.use_cases.analysis.outline import plan_path, run_nodes
-
-if TYPE_CHECKING:
-    from graft.api.runs import RunView
 
 
 class UncheckedSteps(NamedTuple):

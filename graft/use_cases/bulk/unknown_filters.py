@@ -6,15 +6,13 @@ Candidates come from the deployments, the listed queues, and one page each of th
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from graft.api.protocol import RunReader
 from graft.api.run_query import RunQuery, comparison
+from graft.api.runs import RunSummary
 from graft.statuses import BAD
 from graft.utilities.suggestions import closest
-
-if TYPE_CHECKING:
-    from graft.api.protocol import RunReader
-    from graft.api.runs import RunSummary
 
 SAMPLE_SIZE: Final = 200
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from graft.errors import GraftError, NoQuorum, Unreachable
 from graft.utilities.safe_text import plain_text
 
 if TYPE_CHECKING:
@@ -29,8 +30,6 @@ async def wait_until_ready(
     Only contact with the leader after this call counts, because a dead member stays live until its lease expires.
     """
     import trio
-
-    from graft.errors import GraftError, NoQuorum, Unreachable
 
     target_index, problem, notified = 0, "the cluster did not respond", False
     start = trio.current_time()

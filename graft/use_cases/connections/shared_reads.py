@@ -5,13 +5,18 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import trio
 
+from graft.api.deployments import DeploymentView, WorkerView
+from graft.api.inspection import LogSlice
+from graft.api.runs import StepProgress
+from graft.engine import Engine
 from graft.errors import GraftError
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.platform.wall_clock import now_ms
+from graft.raft.driver.overlay import Overlay
 from graft.service.queries.history import RunReader, history_of, replay_unapplied, share_caches
 from graft.storage.lock import LOCK, read_lock_owner
 from graft.storage.reader import DiskReader, open_reader
@@ -24,13 +29,6 @@ from graft.use_cases.connections.stored_runs import (
     query_progress,
     query_workers,
 )
-
-if TYPE_CHECKING:
-    from graft.api.deployments import DeploymentView, WorkerView
-    from graft.api.inspection import LogSlice
-    from graft.api.runs import StepProgress
-    from graft.engine import Engine
-    from graft.raft.driver.overlay import Overlay
 
 FLUSH_TIMEOUT_SECONDS: Final = 10.0
 FLUSH_POLL_SECONDS: Final = 0.01

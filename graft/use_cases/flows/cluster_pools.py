@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING
 
+from graft.api.protocol import Service
+from graft.plan import Node, Plan
 from graft.plan.pools import CLUSTER_PREFIX, describe_undeclared_pool, has_prefix
-
-if TYPE_CHECKING:
-    from graft.api.protocol import Service
-    from graft.plan import Node, Plan
 
 
 async def undeclared_pool_warnings(service: Service, plan: Plan) -> list[str]:

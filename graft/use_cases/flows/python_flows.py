@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from attrs import frozen
 
 from graft.errors import UsageError
+from graft.plan.types import render_type
 from graft.programs.dag_builder import (
     PythonTarget,
     build_in_process,
@@ -96,8 +97,6 @@ class NodeType:
         return self.problem if self.signature is None else self.signature.doc.partition("\n")[0]
 
     def record(self) -> dict[str, Any]:
-        from graft.plan.types import render_type
-
         fields: dict[str, Any] = {"name": self.node.name, "code": self.node.target, "package": self.node.package}
         if self.signature is None:
             return fields | {"problem": self.problem}

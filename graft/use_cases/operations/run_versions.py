@@ -7,21 +7,18 @@ with the same plan and files. That also holds after an upgrade, and for the runs
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from attrs import frozen
 
+from graft.api.deployments import Deploy
+from graft.api.protocol import RunReader
+from graft.api.runs import RunView
 from graft.errors import PlanError, UnknownFlow, UsageError
 from graft.ids import HOOK_MARK
 from graft.plan.apps import split_app_base
 from graft.plan.migration import align_plan
 from graft.plan.targets import with_same_targets
 from graft.usercode.environments.flow_base import is_same_base
-
-if TYPE_CHECKING:
-    from graft.api.deployments import Deploy
-    from graft.api.protocol import RunReader
-    from graft.api.runs import RunView
 
 
 @frozen

@@ -9,12 +9,13 @@ from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 from shlex import quote
-from typing import TYPE_CHECKING
 
 import trio
 from attrs import frozen
 
 from graft.api.bundles import split_base
+from graft.api.protocol import RunReader
+from graft.api.runs import RunView
 from graft.errors import GraftError
 from graft.plan import plan_hash
 from graft.plan.actions import PythonAction
@@ -34,10 +35,6 @@ from graft.usercode.importer import source_of
 from graft.utilities.syntax_trees import parse_module
 from graft.worker.cache.imported_modules import target_modules
 from graft_dsl.grammar.names import flow_name
-
-if TYPE_CHECKING:
-    from graft.api.protocol import RunReader
-    from graft.api.runs import RunView
 
 
 @frozen

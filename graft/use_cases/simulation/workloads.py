@@ -8,13 +8,15 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from urllib.parse import unquote
 
 import msgspec
 import trio
 
 from graft.api.json_records import walk_steps
+from graft.api.protocol import RunReader
+from graft.api.runs import RunSummary, RunView, StepView
 from graft.engine.driver.state.evaluation import concurrency_key
 from graft.errors import ExpressionError, PlanError, UnknownRun, UsageError
 from graft.member.embedded.engine import SLOTS
@@ -23,17 +25,13 @@ from graft.plan.actions import TASK_KINDS
 from graft.plan.calls import is_async
 from graft.sim.capacity import CapacityResult, CapacitySimulation, WorkloadAttempt, WorkloadRun, WorkloadStep
 from graft.sim.flow.cluster import ClusterSetup
+from graft.sim.flow.replay import RunRecording
 from graft.statuses import FINAL
 from graft.use_cases.analysis.outline import has_async_flow
 from graft.use_cases.analysis.recordings import read_recording
 from graft.use_cases.files import read_text
 from graft.utilities.exception_groups import first_error, raise_unwrapped
 from graft.utilities.suggestions import closest
-
-if TYPE_CHECKING:
-    from graft.api.protocol import RunReader
-    from graft.api.runs import RunSummary, RunView, StepView
-    from graft.sim.flow.replay import RunRecording
 
 BATCH_RUNS: Final = 32
 MICRO: Final = 1000

@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 import attrs
 import click
 
+from graft.api.protocol import Service
 from graft.cli.options.cluster import call_service
 from graft.cli.options.location import location_options
 from graft.cli.render.terminal import out, out_json
 from graft.plan.quantities import render_size
 from graft.use_cases.connections.location import Location
-
-if TYPE_CHECKING:
-    from graft.api.protocol import Service
 
 
 @click.command("quota")

@@ -6,14 +6,16 @@ import os
 import secrets
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 from attrs import evolve
 
 from graft.api import exit_codes
+from graft.api.interaction import ReplyView, wait_for_reply
 from graft.api.operations import Approve, Reject, Request, Resume, Signal, answer_id
 from graft.api.protocol import Service, last_event
+from graft.api.runs import RunSummary
 from graft.cli.options.cluster import call_service
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import StepName, Utf8String, run_argument, waiting_options
@@ -29,10 +31,6 @@ from graft.use_cases.connections.interrupts import Interrupts
 from graft.use_cases.connections.location import DEFAULT_DATA_DIRECTORY, Location
 from graft.use_cases.cooperation.related_runs import resume_interrupted
 from graft.use_cases.operations.runs import find_target, only_pending_approval, resolve_run_id
-
-if TYPE_CHECKING:
-    from graft.api.interaction import ReplyView
-    from graft.api.runs import RunSummary
 
 Check = Callable[["Service", str], Awaitable[None]]
 """A function that is called with the id of a run just before a response is submitted to it."""
@@ -351,8 +349,6 @@ def request(
 
 async def _wait_for_reply(engine: Service, run_id: str, id: str, location: Location) -> ReplyView:
     """Wait for a reply, and report once if the run parks. The wait continues, since an operator may repair the run."""
-    from graft.api.interaction import wait_for_reply
-
     while (reply := await engine.reply(run_id, id, PARKED_POLL_SECONDS)).status == "pending":
         if (await engine.summary(run_id)).is_parked:
             note(f"waiting for run {run_id}, which is parked: see `graft inbox{location.flags}`")

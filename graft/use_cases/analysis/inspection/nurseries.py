@@ -7,14 +7,12 @@ crosses the border of a nursery ends at that border.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, Final, Generic, Protocol, TypeVar
+from typing import Final, Generic, Protocol, TypeVar
 
 from attrs import define, field
 
+from graft.api.runs import CallView
 from graft.statuses import BAD, FINAL
-
-if TYPE_CHECKING:
-    from graft.api.runs import CallView
 
 NURSERY: Final = "nursery"  # in place of a node's kind
 
