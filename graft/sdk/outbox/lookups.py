@@ -47,15 +47,16 @@ async def find_after_relay(
         handle: AsyncRun = AsyncRun(address, location, None, waiter, is_app=True)
         if location.is_temporary:
             handle._relay = app._relay_in_test
+        row = reason = None
         try:
             row = await app._find_outbox_row(waiter, address, location)
         except Exception as error:  # The app's function and its database driver can raise anything.
             reason = error.message if isinstance(error, GraftError) else f"{type(error).__name__}: {error}"
+        if reason is not None:
             problem = f"its start may be in the outbox of the app {app.name}, where the lookup failed: {reason}"
             if is_alias and not await _is_unfinished(handle):
-                raise UnknownRun(f"no unfinished run has the alias `{address[1:]}`", hint=problem) from None
-            continue
-        if row is not None and is_alias:
+                raise UnknownRun(f"no unfinished run has the alias `{address[1:]}`", hint=problem)
+        elif row is not None and is_alias:
             await _wait_for_alias(app, handle, row)
         elif row is not None:
             handle._outbox_token = row.token

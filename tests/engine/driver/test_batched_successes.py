@@ -13,13 +13,13 @@ from graft.engine import Applied
 from graft.engine.commands import Command, SucceedAttempts, decode_command
 from graft.engine.driver import attempts
 from graft.member.embedded.engine import open_embedded
+from graft.sim.flow.cluster import accepted_results
 from graft.sim.flow.scenarios import draw_trial
 from graft.sim.flow.sweep import FlowSimulator
 from graft.sim.flow.world import FlowWorld
 from graft.sim.tiers import CORE, FULL, make_tier
 from graft_dsl import compile_text
 from tests.engine.recording import recorded
-from tests.simulators.flows.engine_checks import accepted_results
 from tests.support.steady_clock import steady_clock  # noqa: F401
 
 COUNT = 300
