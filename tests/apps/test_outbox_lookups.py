@@ -104,7 +104,7 @@ def test_a_refused_start_does_not_hide_the_unfinished_run_that_has_its_alias(dat
     assert run.id == holder.id
     run.cancel()
     with pytest.raises(UnknownRun, match=r"(?s)has not arrived from the outbox.*different params"):
-        graft.get_run(alias="latest")
+        graft.get_run(alias="latest", flow=order)  # Other test modules have apps with outboxes too.
 
 
 def test_an_unreadable_outbox_hides_only_a_finished_run_of_an_alias(database, without_worker, tmp_path):
@@ -113,7 +113,7 @@ def test_an_unreadable_outbox_hides_only_a_finished_run_of_an_alias(database, wi
     databases.append(tmp_path / "missing" / "site.db")
     assert graft.get_run(alias="unfinished")
     with pytest.raises(UnknownRun, match="unable to open"):
-        graft.get_run(alias="finished")
+        graft.get_run(alias="finished", flow=order)
 
 
 def test_a_message_with_a_start_goes_to_the_run_in_the_outbox(database):
