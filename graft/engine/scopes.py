@@ -663,20 +663,16 @@ def conclude(s: State, scope: Scope, decision: Decision) -> None:
         fail(s, scope, "failed", decision.reason)
         return
     if scope.kind != "loop":
-        _store_outputs(s, scope, decision)
+        assert decision.data is not None
+        parent = s.parent_of(scope)
+        if parent is None:
+            run = s.run_of(scope)
+            s.edit(run)
+            run.out = s.write_value(run.no, 0, NONE, OUT, decision.data)
+        else:
+            s.edit(parent)
+            parent.out = s.write_value(parent.run, parent.scope, parent.ordinal, OUT, decision.data)
     _undo_or_finalise(s, scope)
-
-
-def _store_outputs(s: State, scope: Scope, decision: Decision) -> None:
-    assert decision.data is not None
-    parent = s.parent_of(scope)
-    if parent is None:
-        run = s.run_of(scope)
-        s.edit(run)
-        run.out = s.write_value(run.no, 0, NONE, OUT, decision.data)
-    else:
-        s.edit(parent)
-        parent.out = s.write_value(parent.run, parent.scope, parent.ordinal, OUT, decision.data)
 
 
 def _undo_or_finalise(s: State, scope: Scope) -> None:

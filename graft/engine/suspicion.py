@@ -57,16 +57,12 @@ def suspect_run(s: State, run: Run, stopped_wall: int, failovers: int = 1) -> li
         step.custody = None  # The lost history may have replaced the attempt.
         step.awaits_claim = False  # The claim may be in the lost history.
         if suspects.may_have_run(s, step):
-            _suspect_step(s, step)
+            if step.job and s.node_of(step).effect == "once":
+                job = s.jobs[step.job]
+                s.edit(job)
+                job.is_staged = True  # a job that cannot be found must not be submitted again
+            if step.status == "queued" or s.is_stranded(step):
+                steps.hold_suspect(s, step)
+            elif step.attempt:
+                step.may_have_effect = True
     return live
-
-
-def _suspect_step(s: State, step: Step) -> None:
-    if step.job and s.node_of(step).effect == "once":
-        job = s.jobs[step.job]
-        s.edit(job)
-        job.is_staged = True  # a job that cannot be found must not be submitted again
-    if step.status == "queued" or s.is_stranded(step):
-        steps.hold_suspect(s, step)
-    elif step.attempt:
-        step.may_have_effect = True

@@ -125,7 +125,11 @@ def import_module(target: str, name: str, base: Path) -> Any:
 def _enter_directory(base: Path) -> str:
     """Make imports find the modules in `base`, and return its real path."""
     directory = str(base.resolve())
-    _put_first(directory)
+    # Move `directory` ahead of other flows' directories on `sys.path`.
+    if directory in sys.path:
+        sys.path.remove(directory)
+    sys.path.insert(index_after_stdlib(), directory)
+    importlib.invalidate_caches()
     track_directory(directory)
     if directory not in _dependencies.guarded:
         _dependencies.guard(directory)
@@ -144,14 +148,6 @@ def prefer_directories(directories: list[str]) -> None:
 def _evict_conflicts(directory: str) -> None:
     for entry in _top_names(_files(directory)) & sys.modules.keys():
         _evict_conflicting(entry, directory)
-
-
-def _put_first(directory: str) -> None:
-    """Move `directory` ahead of other flows' directories on `sys.path`."""
-    if directory in sys.path:
-        sys.path.remove(directory)
-    sys.path.insert(index_after_stdlib(), directory)
-    importlib.invalidate_caches()
 
 
 def index_after_stdlib() -> int:

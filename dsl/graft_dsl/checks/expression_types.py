@@ -530,7 +530,10 @@ class ExpressionTyper:
             case "attempts":
                 return "int"
             case "errors":
-                return _errors_type(source)
+                # A map has an optional error per item.
+                items = source.keys.get("for_each")
+                over = "any" if items is None else head(items.type or "any")
+                return {"list": ("list", ("optional", ERROR)), "any": "any"}.get(over, ("table", ("optional", ERROR)))
         caught = waiting is not None and waiting.caught == [source]
         failed = waiting is not None and waiting.keys.get("join") == "any_failed" and waiting.needs == [source.name]
         return ERROR if caught or failed else ("optional", ERROR)
@@ -549,13 +552,6 @@ def _resolves_identically(fact: Tree, one: tuple[BlockDecl, NodeDecl], other: tu
         name == "params" or (attribute in FIELDS and resolve_node(*one, name)[0] is resolve_node(*other, name)[0])
         for name, _, attribute in names
     )
-
-
-def _errors_type(source: NodeDecl) -> Any:
-    """Return the type of a map's `errors`: an optional error per item."""
-    items = source.keys.get("for_each")
-    over = "any" if items is None else head(items.type or "any")
-    return {"list": ("list", ("optional", ERROR)), "any": "any"}.get(over, ("table", ("optional", ERROR)))
 
 
 def _differences(source: Any, target: Any) -> list[str]:

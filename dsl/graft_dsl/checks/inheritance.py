@@ -99,10 +99,18 @@ def _is_script(path: Path) -> bool:
 def inherit_result_format(flow: FlowDecl, step: NodeDecl, check: NodeDecl) -> None:
     """Copy the step's result format to its check, whose result substitutes for the step's."""
     if check.kind in ("run", "exec", "http"):
-        if "output" in check.written:
-            _check_output(flow, step, check)
-        else:
+        if "output" not in check.written:
             _inherit_output(step, check)
+        elif "output" in check.keys and step.each != "none" and not assignable(check.each, step.each):
+            flow.report.error(
+                "GR305",
+                f"a `check` must return the same type as {quoted(step.name)}, but this returns "
+                f"{with_article(render_type(check.each))}",
+                (*check.at, "output"),
+                expected=render_type(step.each),
+                got=render_type(check.each),
+                suggestion="remove it: a check inherits `output` from its step",
+            )
     is_parsed = check.keys.get("output") == "json"
     if "returns" in step.keys or (is_parsed and step.each not in ("any", "none")):
         check.keys["returns"] = step.each
@@ -127,16 +135,3 @@ def _output_of(step: NodeDecl) -> str | None:
     if step.each == "none":
         return "none"
     return "json" if is_json(step.each) or step.each == LINES else None
-
-
-def _check_output(flow: FlowDecl, step: NodeDecl, check: NodeDecl) -> None:
-    if "output" in check.keys and step.each != "none" and not assignable(check.each, step.each):
-        flow.report.error(
-            "GR305",
-            f"a `check` must return the same type as {quoted(step.name)}, but this returns "
-            f"{with_article(render_type(check.each))}",
-            (*check.at, "output"),
-            expected=render_type(step.each),
-            got=render_type(check.each),
-            suggestion="remove it: a check inherits `output` from its step",
-        )

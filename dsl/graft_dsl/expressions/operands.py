@@ -33,7 +33,12 @@ def number_type(type_: Type) -> Type:
 def binary_type(op: str, left: Type, right: Type, exponent: Any = None) -> Type | TypeProblem:
     """Return the type of `left op right`. `exponent` is the right operand of `**`, if it is a literal."""
     if is_number(left) and is_number(right):
-        return _arithmetic(op, left, right, exponent)
+        are_integers = is_integer(left) and is_integer(right)
+        if op == "/":
+            return "float"
+        if op == "**":
+            return "int" if are_integers and type(exponent) is int and exponent >= 0 else "float"
+        return "int" if are_integers else "float"
     if op == "+" and (special := _sum(left, right)) is not None:
         return special
     if op == "*" and (special := _repetition(left, right) or _repetition(right, left)) is not None:
@@ -41,15 +46,6 @@ def binary_type(op: str, left: Type, right: Type, exponent: Any = None) -> Type 
     if "any" in (left, right) and all(_is_valid_operand(op, type_) for type_ in (left, right)):
         return "any"
     return _unsupported_operands(op, left, right)
-
-
-def _arithmetic(op: str, left: Type, right: Type, exponent: Any) -> Type:
-    are_integers = is_integer(left) and is_integer(right)
-    if op == "/":
-        return "float"
-    if op == "**":
-        return "int" if are_integers and type(exponent) is int and exponent >= 0 else "float"
-    return "int" if are_integers else "float"
 
 
 def _sum(left: Type, right: Type) -> Type | None:

@@ -66,7 +66,10 @@ def check_command(checks: CheckContext, block: BlockDecl, node: NodeDecl) -> Any
     keys, typing = node.keys, checks.typing
     env = keys.get("env")
     if env is not None:
-        _check_names(checks, env)
+        for name, expr in env.items.items() if isinstance(env.items, dict) else ():
+            if not name or not name.isprintable() or any(c in name for c in "= "):
+                text, expected = f"invalid environment variable name {quoted(name)}", "a name without `=` or spaces"
+                checks.flow.report.error("GR017", text, expr.at, part="key", expected=expected)
         typing.expect_strings(block, node, env.items.values(), "an environment variable", or_file=True, or_files=True)
     if "stdin" in keys:
         typing.expect_strings(block, node, [keys["stdin"]], "`stdin`", or_file=True)
@@ -103,13 +106,6 @@ def check_patterns(checks: CheckContext, node: NodeDecl, key: str, patterns: Seq
         elif ".." in dropwhile(lambda name: not has_magic(name), pattern.split("/")):
             message = f"{quoted(pattern)} has `..` after a wildcard"
             checks.flow.report.error("GR014", message, at, suggestion="name the directory before the first wildcard")
-
-
-def _check_names(checks: CheckContext, env: Expr) -> None:
-    for name, expr in env.items.items() if isinstance(env.items, dict) else ():
-        if not name or not name.isprintable() or any(c in name for c in "= "):
-            text, expected = f"invalid environment variable name {quoted(name)}", "a name without `=` or spaces"
-            checks.flow.report.error("GR017", text, expr.at, part="key", expected=expected)
 
 
 def check_output(checks: CheckContext, block: BlockDecl, node: NodeDecl, default: str) -> Any:

@@ -30,18 +30,14 @@ def report_parse_error(source: TomlSource, report: DiagnosticReport, error: Recu
     if isinstance(error, RecursionError):
         report.error("GR007", "the file is nested too deeply", Offset(*_too_deep(source.text)))
     elif not isinstance(error, TomlError):
-        _report_unreadable_integer(source, report)
+        # Report the first integer that exceeds Python's digit limit, for which tomli gives no position.
+        numbers = (match for match in _UNREADABLE.finditer(source.text) if match["number"])
+        match = next(numbers, None)
+        report_large(report, Offset(*match.span()) if match is not None else ())
     elif (repeated := source.index.duplicates) and repeated[0][1][0] <= error.offset:  # tomli stops at the first error
         _report_repeated(report, repeated)
     else:
         _report_syntax(source, report, error)
-
-
-def _report_unreadable_integer(source: TomlSource, report: DiagnosticReport) -> None:
-    """Report the first integer that exceeds Python's digit limit, for which tomli gives no position."""
-    numbers = (match for match in _UNREADABLE.finditer(source.text) if match["number"])
-    match = next(numbers, None)
-    report_large(report, Offset(*match.span()) if match is not None else ())
 
 
 def _too_deep(text: str) -> tuple[int, int]:

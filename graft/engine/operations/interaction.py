@@ -18,7 +18,7 @@ from typing import Final
 
 import msgspec
 
-from graft.engine.commands import AppendChunks, ChunkBatch
+from graft.engine.commands import AppendChunks
 from graft.engine.effects import Announced
 from graft.engine.records import (
     CHUNKS,
@@ -130,13 +130,9 @@ def append_chunks(s: State, command: AppendChunks) -> None:
     for batch in command.batches:
         step = s.steps.get((batch.run, batch.scope, batch.ordinal))
         if step is not None and step.member and (step.token, step.chunks) == (batch.token, batch.first):
-            _append_batch(s, step, batch)
-
-
-def _append_batch(s: State, step: Step, batch: ChunkBatch) -> None:
-    s.edit(step)
-    step.chunks, step.stream_path = step.chunks + batch.size, batch.path
-    _append_row(s, step, batch.size, step.attempt, batch.data)
+            s.edit(step)
+            step.chunks, step.stream_path = step.chunks + batch.size, batch.path
+            _append_row(s, step, batch.size, step.attempt, batch.data)
 
 
 def reset_stream(s: State, step: Step) -> None:

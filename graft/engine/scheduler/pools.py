@@ -121,19 +121,15 @@ def declare_cluster_pools(s: State, pools: Iterable[DeclaredPool]) -> None:
     drop(s, [name for name in sorted(s.pools) if is_cluster_pool(name) and name not in desired])
     declare(s, desired.items())
     if s.has_type_limits != has_type_pools(s.pools):
-        _reindex_claims(s)
+        # Recompute the claims of queued and running steps, which depend on the limits by node type.
+        s.has_type_limits, s.pool_ledger = has_type_pools(s.pools), PoolLedger()
+        for attempts in s.attempts.values():
+            for key in attempts:
+                s.pool_ledger.take(s.line_of(s.steps[key]).uses, key)
+        s.rebuild_queue()
     # The default limit applies to claims that have no pool of their own.
     for name in s.queue.claims:
         s.queue.pool_changed(name)
-
-
-def _reindex_claims(s: State) -> None:
-    """Recompute the claims of queued and running steps, which depend on the limits by node type."""
-    s.has_type_limits, s.pool_ledger = has_type_pools(s.pools), PoolLedger()
-    for attempts in s.attempts.values():
-        for key in attempts:
-            s.pool_ledger.take(s.line_of(s.steps[key]).uses, key)
-    s.rebuild_queue()
 
 
 def drop(s: State, names: Iterable[str]) -> None:

@@ -114,7 +114,10 @@ class JobsPlugin(SchedulerPlugin):
             return
         job = JobRecord(spec.owner, spec.key, PENDING, spec, tuple(spec.resources.items()))
         self.jobs[task_key(job.key)] = job
-        self._enqueue(job)
+        if not self._batch:
+            delay_seconds = BUSY_BATCH_SECONDS if self.scheduler.queued else BATCH_SECONDS
+            asyncio.get_running_loop().call_later(delay_seconds, self._submit_batch)
+        self._batch.append(job)
         self._notify(job.owner)
 
     async def watch(self, owner: str, keys: list[str], seen: int, wait_seconds: float) -> object:
@@ -215,12 +218,6 @@ class JobsPlugin(SchedulerPlugin):
             await scheduler.rpc(worker.address).run(function=cloudpickle.dumps(declare_graft_resources))
             if worker in scheduler.running:
                 scheduler.transitions(scheduler.bulk_schedule_unrunnable_after_adding_worker(worker), PROTOCOL)
-
-    def _enqueue(self, job: JobRecord) -> None:
-        if not self._batch:
-            delay_seconds = BUSY_BATCH_SECONDS if self.scheduler.queued else BATCH_SECONDS
-            asyncio.get_running_loop().call_later(delay_seconds, self._submit_batch)
-        self._batch.append(job)
 
     def _submit_batch(self) -> None:
         batch, self._batch = self._batch, []

@@ -97,7 +97,12 @@ class KubernetesExecutor:
 
     async def watch(self, owner: str, keys: Collection[str], wait_seconds: float) -> Mapping[str, JobStatus]:
         with trio.move_on_after(wait_seconds):
-            await self._wait_for_change(owner)
+            await trio.sleep(self.poll_seconds)  # bounds the rate of lists, however often Jobs change
+            if version := self._versions.get(owner):
+                try:
+                    await self._client.wait_for_event("jobs", labelSelector=_owned_by(owner), resourceVersion=version)
+                except Unavailable:
+                    await trio.sleep_forever()
         jobs, pods = await self._list(owner)
         with parsing(RESPONSE):
             events: list[Object] = []
@@ -178,14 +183,6 @@ class KubernetesExecutor:
         except ApiError as error:
             if not error.already_exists:
                 raise
-
-    async def _wait_for_change(self, owner: str) -> None:
-        await trio.sleep(self.poll_seconds)  # bounds the rate of lists, however often Jobs change
-        if version := self._versions.get(owner):
-            try:
-                await self._client.wait_for_event("jobs", labelSelector=_owned_by(owner), resourceVersion=version)
-            except Unavailable:
-                await trio.sleep_forever()
 
     async def _list(self, owner: str) -> tuple[dict[str, Object], dict[str, list[Object]]]:
         """Return Jobs and Pods by key. Jobs come first, so that a finished Job cannot have an unlisted Pod."""

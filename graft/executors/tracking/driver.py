@@ -297,7 +297,11 @@ class Tracker:
     async def _request(self, request: records.Request) -> records.Event:
         match request:
             case records.Watch():
-                return await self._watch(request)
+                statuses = dict(await self._executor.watch(self._ledger.owner, request.keys, request.wait_seconds))
+                if statuses == self._statuses:  # do not spin on an executor that returns early without a change
+                    await trio.sleep_until(request.issued_at + self._poll_seconds)
+                self._statuses = statuses
+                return records.Watched(request, statuses)
             case records.ListOutcomes():
                 return records.Listed(await self._ledger.finished_keys())
             case records.Inspect():
@@ -310,13 +314,6 @@ class Tracker:
                 await self._ledger.remove(request)
                 await self._executor.clean_up(self._ledger.owner, keys)
         return records.Done(request)
-
-    async def _watch(self, request: records.Watch) -> records.Watched:
-        statuses = dict(await self._executor.watch(self._ledger.owner, request.keys, request.wait_seconds))
-        if statuses == self._statuses:  # do not spin on an executor that returns early without a change
-            await trio.sleep_until(request.issued_at + self._poll_seconds)
-        self._statuses = statuses
-        return records.Watched(request, statuses)
 
 
 def _error_response(request: records.Request, error: Exception) -> records.Event:

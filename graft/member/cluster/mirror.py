@@ -149,7 +149,10 @@ class Mirror:
         while True:
             if self.unavailable and trio.current_time() >= retry_at:
                 with suppress(StorageError):
-                    await self._drop_unreferenced()
+                    # Stop waiting for the files of runs that were removed before they could be copied.
+                    self._required.clear()
+                    referenced = await filter_referenced(self._host, frozenset(self.unavailable))
+                    self._forget(self.unavailable - referenced - self._required)
                 await self._download(fetch, set(self.unavailable))
                 retry_at = trio.current_time() + RETRY_SECONDS
             await self._download(fetch, self.missing.keys() - self.unavailable)
@@ -162,12 +165,6 @@ class Mirror:
             failed = await fetch_all(self._blobs, fetch, batch)
             self.unavailable.update(failed)
             self._forget(batch.difference(failed))
-
-    async def _drop_unreferenced(self) -> None:
-        """Stop waiting for the files of runs that were removed before they could be copied."""
-        self._required.clear()
-        referenced = await filter_referenced(self._host, frozenset(self.unavailable))
-        self._forget(self.unavailable - referenced - self._required)
 
     def _forget(self, hashes: set[str]) -> None:
         self.unavailable -= hashes

@@ -81,7 +81,10 @@ class Kubernetes:
 
     async def _list_and_watch(self, client: httpx2.AsyncClient, report: ReportPeers) -> None:
         """List the slices, then watch them until the resource version expires."""
-        listed = await self._list(client)
+        response = await client.get(self._path(), params=self._selector(), headers=self._headers())
+        if response.status_code != 200:
+            raise _api_error(response.status_code, error_message(response.content))
+        listed = _parse_object(response.content)
         version = _resource_version(listed)
         slices: Slices = {_resource_name(item): item for item in listed.get("items") or ()}
         report(self.extract_peers(slices))
@@ -143,12 +146,6 @@ class Kubernetes:
             pod = target.get("name", "") if target.get("kind") == "Pod" else ""
             for address in (endpoint.get("addresses") or ())[:1]:  # the other addresses are the same endpoint
                 yield Peer(join_host_port(address, port), pod, f"kubernetes {self.service}")
-
-    async def _list(self, client: httpx2.AsyncClient) -> Any:
-        response = await client.get(self._path(), params=self._selector(), headers=self._headers())
-        if response.status_code != 200:
-            raise _api_error(response.status_code, error_message(response.content))
-        return _parse_object(response.content)
 
     def _client(self) -> httpx2.AsyncClient:
         verify: ssl.SSLContext | bool = True

@@ -65,7 +65,12 @@ class OtherClusters:
             if is_starting and not self._prober.identity.fenced_by:  # fencing has its own error
                 self._check_start(foreign)
             self._checked.set()
-            self._warn(foreign)
+            advice = "clusters cannot be merged, and may run the same steps: stop one, or correct `discovery`"
+            warnings = tuple(f"{text}; {advice}" for text in foreign)
+            for text in warnings:
+                if text not in self._serving.peer_warnings:
+                    self._serving.log(WARNING, text)
+            self._serving.peer_warnings = warnings
             await trio.sleep(SERVING_INTERVAL_SECONDS if self._serving.has_joined else ANNOUNCE_SECONDS)
 
     async def admit(self) -> None:
@@ -155,11 +160,3 @@ class OtherClusters:
                 hint=f"{EMPTY_HINT} that cluster, or remove those peers from `discovery` to run a separate one; "
                 "to restore the whole cluster, stop them and move their data aside first",
             )
-
-    def _warn(self, foreign: list[str]) -> None:
-        advice = "clusters cannot be merged, and may run the same steps: stop one, or correct `discovery`"
-        warnings = tuple(f"{text}; {advice}" for text in foreign)
-        for text in warnings:
-            if text not in self._serving.peer_warnings:
-                self._serving.log(WARNING, text)
-        self._serving.peer_warnings = warnings

@@ -126,7 +126,16 @@ def decide(
     """Decide the next step after probing. Raises UsageError if the peers belong to different clusters."""
     running = [peer for peer in seen.values() if peer.cluster]
     if running:
-        return _enter_running_cluster(me, running)
+        clusters = sorted({member.cluster for member in running})
+        if len(clusters) > 1:
+            raise UsageError(
+                f"the discovered members belong to different clusters: {', '.join(clusters)}",
+                hint="clusters cannot be merged; restrict `discovery` to the members of one cluster",
+            )
+        first = running[0]
+        if any(member.id == me.member and member.incarnation == me.incarnation for member in first.founders):
+            return FoundCluster(first.cluster, first.founders)
+        return JoinCluster(first.cluster, tuple(member.address for member in running))
     proposal = propose(me, founders, expect, seen)
     if not proposal:
         return Wait(_describe_wait(me, founders, expect, seen))
@@ -145,19 +154,6 @@ def _describe_mismatch(other: PeerState, proposal: Sequence[raft.RaftMember]) ->
         f"{other.member} proposes the founders {', '.join(theirs)} instead of {', '.join(ours)}: discovery.founders "
         "must be the same on all members"
     )
-
-
-def _enter_running_cluster(me: DirectoryIdentity, running: Sequence[PeerState]) -> FoundCluster | JoinCluster:
-    clusters = sorted({member.cluster for member in running})
-    if len(clusters) > 1:
-        raise UsageError(
-            f"the discovered members belong to different clusters: {', '.join(clusters)}",
-            hint="clusters cannot be merged; restrict `discovery` to the members of one cluster",
-        )
-    first = running[0]
-    if any(member.id == me.member and member.incarnation == me.incarnation for member in first.founders):
-        return FoundCluster(first.cluster, first.founders)
-    return JoinCluster(first.cluster, tuple(member.address for member in running))
 
 
 def _describe_wait(me: DirectoryIdentity, founders: Sequence[str], expect: int, seen: Mapping[str, PeerState]) -> str:

@@ -178,7 +178,9 @@ class PaymentService:
         references = {effect.undoes} if effect.undoes else {text for _, text in fields(effect.data)}
         for charge in payments:
             if not references.isdisjoint((charge["id"], self._keys[charge["id"]])):
-                self._refund(charge)
+                if charge in self.charges:
+                    self.charges.remove(charge)
+                    self.refunds.append(charge)
                 return {"id": charge["id"]}
         if effect.undoes:
             return None  # nothing to refund
@@ -186,11 +188,6 @@ class PaymentService:
         self._keys[created["id"]] = effect.key
         self.charges.append(created)
         return {"id": created["id"]}
-
-    def _refund(self, charge: dict[str, Any]) -> None:
-        if charge in self.charges:
-            self.charges.remove(charge)
-            self.refunds.append(charge)
 
 
 class MailServer:

@@ -79,7 +79,10 @@ class RegionFaults:
     def inject(self, fault: Fault, member: str) -> Undo | None:
         """Inject a fault like `graft.sim.flow.faults.inject`."""
         if fault.kind == REGION_LOSS:
-            return self._lose_region(fault, member)
+            if not (victim := find_victim(self._world, member, fault.rng())):
+                return None
+            self._world.log(f"the region {self._regions[victim]} is lost", fault=fault.name)
+            return self._stop([id for id, region in self._regions.items() if region == self._regions[victim]])
         if self.active or not self._standbys:
             return None
         self.active = fault.kind
@@ -91,12 +94,6 @@ class RegionFaults:
             self.active = ""
         else:
             self._cluster.heap.after(delay_us, self._advance, procedure)
-
-    def _lose_region(self, fault: Fault, member: str) -> Undo | None:
-        if not (victim := find_victim(self._world, member, fault.rng())):
-            return None
-        self._world.log(f"the region {self._regions[victim]} is lost", fault=fault.name)
-        return self._stop([id for id, region in self._regions.items() if region == self._regions[victim]])
 
     def _stop(self, members: list[str]) -> Undo:
         for process in map(self._process, members):

@@ -157,7 +157,24 @@ class RunReplayer:
 
     def __init__(self, recording: RunRecording) -> None:
         self._recording = recording
-        self._scene = _scene_of(recording)
+        view = recording.view
+        plan = _without_jitter(view.plan)
+        secret = {param.name for param in plan.root.params if param.secret}
+        simulation = Simulation(
+            params={name: value for name, value in view.params.items() if name not in secret},
+            results={name: step.node.returns or "any" for name, step in planned_steps(plan).items()},
+            base=view.flow_base if os.path.isabs(view.flow_base) else ".",  # for the functions of async flows
+        )
+        setup = ClusterSetup((LOCAL_MEMBER,), recording.slots, view.started_at - BOOTSTRAP_MS)
+        scene = prepare_scenario(plan, simulation, setup)
+        epoch_ms = view.started_at - LEAD_MS - scene.cluster.at_us // 1000
+        (first,) = scene.starts
+        command = replace(first.command, run_id=view.run_id, reused=recording.reused, excluded=recording.excluded)
+        self._scene = evolve(
+            scene,
+            cluster=evolve(scene.cluster, setup=evolve(setup, epoch_ms=epoch_ms)),
+            starts=(evolve(first, command=command),),
+        )
 
     @cached_property
     def baseline(self) -> ReplayedRun:
@@ -184,27 +201,6 @@ class RunReplayer:
             is_stopped=world.view is not None and stop is not None,
             stuck="" if world.view is not None else stuck,
         )
-
-
-def _scene_of(recording: RunRecording) -> Scenario:
-    view = recording.view
-    plan = _without_jitter(view.plan)
-    secret = {param.name for param in plan.root.params if param.secret}
-    simulation = Simulation(
-        params={name: value for name, value in view.params.items() if name not in secret},
-        results={name: step.node.returns or "any" for name, step in planned_steps(plan).items()},
-        base=view.flow_base if os.path.isabs(view.flow_base) else ".",  # for the functions of async flows
-    )
-    setup = ClusterSetup((LOCAL_MEMBER,), recording.slots, view.started_at - BOOTSTRAP_MS)
-    scene = prepare_scenario(plan, simulation, setup)
-    epoch_ms = view.started_at - LEAD_MS - scene.cluster.at_us // 1000
-    (first,) = scene.starts
-    command = replace(first.command, run_id=view.run_id, reused=recording.reused, excluded=recording.excluded)
-    return evolve(
-        scene,
-        cluster=evolve(scene.cluster, setup=evolve(setup, epoch_ms=epoch_ms)),
-        starts=(evolve(first, command=command),),
-    )
 
 
 def _without_jitter(plan: Plan) -> Plan:

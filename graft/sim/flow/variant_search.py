@@ -248,7 +248,11 @@ class Preview:
         self._parts = [part for tree in self._evaluated for part in walk(tree)]
         self._fields = {part[2] for part in self._parts if part[0] == "attr"}
         if ("var", PARAMS) in self._parts:
-            self._note_params()
+            for name, value in self._root(PARAMS).items():
+                if name in self._fields and PARAM_PREFIX + name in self._inputs:
+                    self.read[PARAM_PREFIX + name] = value
+                elif name in self._fields:
+                    self._fixed.append(value)
 
     def neighbors(self) -> Iterator[Values]:
         """Yield the replacements that are one edit away."""
@@ -277,13 +281,6 @@ class Preview:
             return bool(view(self._scenario.programs[tree](lookup)))
         except (ExpressionError, RecursionError):
             return None
-
-    def _note_params(self) -> None:
-        for name, value in self._root(PARAMS).items():
-            if name in self._fields and PARAM_PREFIX + name in self._inputs:
-                self.read[PARAM_PREFIX + name] = value
-            elif name in self._fields:
-                self._fixed.append(value)
 
     def _evaluate(self, tree: Tree, lookup: Lookup) -> Any:
         self._evaluated.setdefault(tree, lookup)

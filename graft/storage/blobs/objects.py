@@ -404,15 +404,12 @@ class ObjectBlobs:
     def has(self, sha256: str) -> bool:
         return bool(HASH.fullmatch(sha256)) and bool(self._copies([sha256]))
 
-    def _newest(self, sha256: str) -> _Copy:
-        copies = self._copies([sha256]) if HASH.fullmatch(sha256) else {}
-        if not copies:
-            raise StoreCorrupt(f"the stored file {sha256[:80]} is missing from {self.location}", hint=RECOVERY_HINT)
-        return _newest_complete(copies[sha256])
-
     def read(self, sha256: str, offset: int = 0) -> Iterator[bytes]:
         while True:
-            copy = self._newest(sha256)
+            copies = self._copies([sha256]) if HASH.fullmatch(sha256) else {}
+            if not copies:
+                raise StoreCorrupt(f"the stored file {sha256[:80]} is missing from {self.location}", hint=RECOVERY_HINT)
+            copy = _newest_complete(copies[sha256])
             with suppress(_CopyDeleted):
                 for chunk in (self._decrypt if copy.is_encrypted else self._download)(copy, offset):
                     yield chunk

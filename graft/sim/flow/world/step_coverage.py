@@ -7,7 +7,6 @@ from typing import Final
 
 from graft.engine.records import NONE, UNDO
 from graft.ids import StepKey
-from graft.plan import Node
 from graft.plan.actions import FailAction
 from graft.reasons import parse_reason
 from graft.sim.flow.coverage import UNTIL, WHEN, FlowCoverage, sibling
@@ -37,24 +36,18 @@ class CoverageRecorder:
         if status == "skipped" and parse_reason(reason).kind == "when_false":
             self.covered.outcomes.add((name, WHEN, False))
         elif status in _STARTED or (status == "failed" and isinstance(node.action, FailAction)):
-            self._record_start(name, node, level)
+            if node.when is not None:
+                self.covered.outcomes.add((name, WHEN, True))
+            if node.layer(level) is None and not node.action.is_task:  # a task counts once a worker starts it
+                self.covered.ran.add(name)
             if node.layer(level) == "map":
-                self._record_size(process, key, name)
+                values = process.orchestrator.values
+                if (step := values.step(*key)) is not None and step.child != NONE:
+                    self.covered.sizes.add((name, values.scope(key[0], step.child).total))
             elif node.layer(level) == "loop" and status == "succeeded":
                 self.covered.outcomes.add((name, UNTIL, True))
             elif node.repeat is not None and node.layer(level) is None and key[2] > 0:
                 self.covered.outcomes.add((name, UNTIL, False))
-
-    def _record_start(self, name: str, node: Node, level: int) -> None:
-        if node.when is not None:
-            self.covered.outcomes.add((name, WHEN, True))
-        if node.layer(level) is None and not node.action.is_task:  # a task counts once a worker starts it
-            self.covered.ran.add(name)
-
-    def _record_size(self, process: FlowMember, key: StepKey, name: str) -> None:
-        values = process.orchestrator.values
-        if (step := values.step(*key)) is not None and step.child != NONE:
-            self.covered.sizes.add((name, values.scope(key[0], step.child).total))
 
     def finish(self, tasks: Iterable[str], real: Iterable[str]) -> FlowCoverage:
         """Return the coverage, given the tasks that started and those that ran real code."""

@@ -267,17 +267,14 @@ class HttpRouter:
             self._track_deletes(call, request)
             self._check_key(route, call, request)
             if call.is_command and request.method == "POST":
-                self._track_post(call, request)
+                # Note a POST that a retry has repeated, unless a service could recognize it by its key.
+                for sender, sent in self._posts:
+                    is_retry = sender.key == call.key and (sender is not call or bool(call.disturbance))
+                    has_same_key = bool(sent.idempotency_key) and sent.idempotency_key == request.idempotency_key
+                    if is_retry and not has_same_key and sent.is_equivalent(request):
+                        self.repeated_posts.setdefault(call.name, request.location)
+                self._posts.append((call, request))
         return response
-
-    def _track_post(self, call: TaskCall, request: Request) -> None:
-        """Note a POST that a retry has repeated, unless a service could recognize it by its key."""
-        for sender, sent in self._posts:
-            is_retry = sender.key == call.key and (sender is not call or bool(call.disturbance))
-            has_same_key = bool(sent.idempotency_key) and sent.idempotency_key == request.idempotency_key
-            if is_retry and not has_same_key and sent.is_equivalent(request):
-                self.repeated_posts.setdefault(call.name, request.location)
-        self._posts.append((call, request))
 
     def _is_repeated_delete(self, call: TaskCall, request: Request) -> bool:
         """Return whether the step has already deleted this. A known idempotency key gets the first response again."""

@@ -115,16 +115,12 @@ def _borrowed_server(lent: Server, owner: str) -> Iterator[Server]:
             yield server
     finally:
         if server.is_private:
-            _drop_later_roles(server)
-
-
-def _drop_later_roles(server: Server) -> None:
-    """Drop the roles that a simulation has created, so that the next one can create them again."""
-    psycopg = import_psycopg()
-    with suppress(psycopg.Error), server.connect(server.database) as connection:
-        for (role,) in connection.execute(_LATER_ROLES).fetchall():
-            with suppress(psycopg.Error):
-                connection.execute(f"drop role {quote(role)}")
+            # Drop the roles that a simulation has created, so that the next one can create them again.
+            psycopg = import_psycopg()
+            with suppress(psycopg.Error), server.connect(server.database) as connection:
+                for (role,) in connection.execute(_LATER_ROLES).fetchall():
+                    with suppress(psycopg.Error):
+                        connection.execute(f"drop role {quote(role)}")
 
 
 # A private server
