@@ -10,7 +10,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
-from attrs import field, frozen
+from attrs import define, field, frozen
 
 from graft.api.timestamps import iso
 
@@ -90,24 +90,17 @@ class RunDetails(msgspec.Struct, frozen=True):
     queue: str = ""
 
 
+@define(eq=False, slots=False)
 class CandidateRun:
     """A run that is being matched against a query. Details load lazily. `now` is Unix time in milliseconds."""
 
-    def __init__(
-        self,
-        summary: RunSummary,
-        read: Callable[[], RunDetails],
-        read_causes: Callable[[], str],
-        now: int,
-        *,
-        is_failing: bool = False,
-        is_active: bool = False,
-        is_suspect: bool = False,
-    ) -> None:
-        self.summary, self.now, self._read, self.read_causes = summary, now, read, read_causes
-        self.is_failing = is_failing
-        self.is_active = is_active
-        self.is_suspect = is_suspect
+    summary: RunSummary
+    _read: Callable[[], RunDetails]
+    read_causes: Callable[[], str]
+    now: int
+    is_failing: bool = False
+    is_active: bool = False
+    is_suspect: bool = False
 
     @cached_property
     def details(self) -> RunDetails:

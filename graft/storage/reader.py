@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TypeVar
 
 import lmdb
+from attrs import define, field
 
 from graft.interfaces import Dump, LogBounds, LogEntry, Usage
 from graft.storage.directory import Layout
@@ -51,23 +52,16 @@ def read_log(layout: Layout, watermark: Watermark) -> SegmentLog:
                 raise translate(error, layout.root) from error
 
 
+@define(eq=False, slots=False)
 class DiskReader:
     """The read side of `graft.interfaces.Store`. `owner` is the last lock owner, which may have exited."""
 
-    def __init__(
-        self,
-        layout: Layout,
-        environment: lmdb.Environment,
-        reads: TableReader,
-        generation: int,
-        owner: LockOwner | None,
-    ) -> None:
-        self._layout = layout
-        self._log: SegmentLog | None = None
-        self._environment = environment
-        self._reads = reads
-        self._generation = generation
-        self.owner = owner
+    _layout: Layout
+    _environment: lmdb.Environment
+    _reads: TableReader
+    _generation: int
+    owner: LockOwner | None
+    _log: SegmentLog | None = field(default=None, init=False)
 
     def is_held(self) -> bool:
         """Return whether `owner` still holds the directory."""
