@@ -63,7 +63,12 @@ def _check(record: Any) -> None:
         if hint.startswith("int"):
             _check_number(field.name, value, 1 if field.name in POSITIVE else 0)
         elif hint.startswith("Type"):
-            _check_type(value)
+            try:
+                is_type = parse_type(render_type(value)) == value
+            except (ValueError, TypeError, LookupError, AttributeError, RecursionError):
+                is_type = False
+            if not is_type:
+                raise PlanError(f"invalid plan: {repr(value)[:80]} is not a type")
         elif field.name == "computed_limits":
             for _, tree in value:
                 free_vars(tree)
@@ -78,12 +83,3 @@ def _check_number(name: str, value: Any, minimum: int) -> None:
         raise PlanError(f"invalid plan: `{name}` is not an integer, or is too large")
     if value < minimum:
         raise PlanError(f"invalid plan: `{name}` must be at least {minimum}, got {value}")
-
-
-def _check_type(type_: Any) -> None:
-    try:
-        is_type = parse_type(render_type(type_)) == type_
-    except (ValueError, TypeError, LookupError, AttributeError, RecursionError):
-        is_type = False
-    if not is_type:
-        raise PlanError(f"invalid plan: {repr(type_)[:80]} is not a type")

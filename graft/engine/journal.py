@@ -362,7 +362,10 @@ class Journal:
         blocks: dict[int, BlockGraph] = {}
         for ordinal in reversed(self.removed() + self.order()):
             if ordinal in self.undoable:
-                blocks[ordinal] = self._undo_block(ordinal)
+                template = self.template(ordinal)
+                undo = template.blocks[0].undo
+                assert undo is not None, f"call {ordinal} has nothing to undo"
+                blocks[ordinal] = template.blocks[undo]
         order = tuple(blocks)
         chain = _UndoChain(blocks)
         graph = evolve(
@@ -393,12 +396,6 @@ class Journal:
 
     def _line(self, ordinal: int) -> QueueLine:
         return self.template(ordinal).blocks[0].lines[0]
-
-    def _undo_block(self, ordinal: int) -> BlockGraph:
-        template = self.template(ordinal)
-        undo = template.blocks[0].undo
-        assert undo is not None, f"call {ordinal} has nothing to undo"
-        return template.blocks[undo]
 
 
 def read_rows(journal: Journal, read: Callable[[bytes], bytes], run: int, scope: int, history: History) -> Journal:

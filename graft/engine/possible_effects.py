@@ -32,7 +32,11 @@ def step_ended(s: State, step: Step) -> None:
         step.is_unchecked = False
         if run.notices:
             withdraw(s, step)
-            _withdraw_undone(s, step)
+            scope = s.scope_of(step)
+            if scope.of != NONE:
+                origin = s.steps.get((scope.run, scope.of, s.graph_of(scope).origin(scope.kind, step.ordinal)))
+                if origin is not None:
+                    withdraw(s, origin)
     elif step.has_unreported_effect and s.node_of(step).action.is_task:
         report(s, step)
 
@@ -54,11 +58,3 @@ def report(s: State, step: Step) -> None:
 def withdraw(s: State, step: Step) -> None:
     for kind in (POSSIBLE_EFFECT, UNUSED_RESULT, KIND_NOT_UNDONE):
         notices.withdraw(s, s.run_of(step), kind, step)
-
-
-def _withdraw_undone(s: State, undo: Step) -> None:
-    scope = s.scope_of(undo)
-    if scope.of != NONE:
-        origin = s.steps.get((scope.run, scope.of, s.graph_of(scope).origin(scope.kind, undo.ordinal)))
-        if origin is not None:
-            withdraw(s, origin)

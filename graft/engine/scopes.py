@@ -301,10 +301,7 @@ def _child_finished(s: State, step: Step) -> None:
     scope.open -= 1
     if step.orphan:
         uncertainty.propagate_orphan(s, step)
-    if scope.status == "undoing":
-        close_if_done(s, scope)
-        return
-    if scope.history is not None and _call_or_function_finished(s, scope, step):
+    if scope.status == "undoing" or (scope.history is not None and _call_or_function_finished(s, scope, step)):
         close_if_done(s, scope)
         return
     scope.remaining -= 1

@@ -413,21 +413,17 @@ def _is_held_undo(step: Step) -> bool:
     return step.status == "waiting" and parse_reason(step.reason).kind in kinds
 
 
-def _release_undo(s: State, undo: Step) -> None:
-    """Queue a parked undo, unless it has another orphan to wait for."""
-    scope = s.scope_of(undo)
-    origin = s.steps[scope.run, scope.of, s.graph_of(scope).origin(scope.kind, undo.ordinal)]
-    if not (origin.inner_orphans and hold_undo(s, undo, origin)):
-        steps.enqueue(s, undo, ORPHAN_STOPPED)
-
-
 def release(s: State, run: int, incarnation: int) -> None:
     """Continue the steps of a run that waited until the attempts of `incarnation` were confirmed stopped."""
     for step in s.steps_of_run(run):
         if step.orphan != incarnation:
             continue
         if _is_held_undo(step):
-            _release_undo(s, step)
+            # Queue a parked undo, unless it has another orphan to wait for.
+            scope = s.scope_of(step)
+            origin = s.steps[scope.run, scope.of, s.graph_of(scope).origin(scope.kind, step.ordinal)]
+            if not (origin.inner_orphans and hold_undo(s, step, origin)):
+                steps.enqueue(s, step, ORPHAN_STOPPED)
         elif step.status == "uncertain" and not s.is_open(step):
             _check_again(s, step)
         elif step.status == "uncertain" and not s.steps[run, step.child, 0].member:

@@ -31,7 +31,11 @@ def find_misspellings(
     """
     if not isinstance(payload, (dict, list)):
         return
-    member = _chosen_member(annotation, value)
+    # Find the alternative of the annotation that a list or a table was converted to, if that is known.
+    members = [member for member in members_of(annotation) if isinstance(class_of(member), type)]
+    if len(members) > 1:
+        members = [member for member in members if class_of(member) is type(value)]
+    member = members[0] if len(members) == 1 else None
     cls = class_of(member)
     if member is None:
         return
@@ -46,14 +50,6 @@ def find_misspellings(
     elif isinstance(payload, list):
         for index, (part, item) in enumerate(zip(payload, _counterparts(payload, value), strict=True)):
             yield from find_misspellings(part_annotation(member, index), part, item, f"{path}[{index}]", model)
-
-
-def _chosen_member(annotation: Any, value: Any) -> Any:
-    """Return the alternative of an annotation that a list or a table was converted to, or None if that is unknown."""
-    members = [member for member in members_of(annotation) if isinstance(class_of(member), type)]
-    if len(members) > 1:
-        members = [member for member in members if class_of(member) is type(value)]
-    return members[0] if len(members) == 1 else None
 
 
 def _counterparts(payload: list[Any] | dict[str, Any], items: Any) -> list[Any]:

@@ -272,9 +272,7 @@ def result_annotation(function: PythonFunction) -> Any:
 
 
 def _declared_type(annotation: Any, argument: bool) -> Any | None:
-    if annotation is inspect.Parameter.empty or isinstance(annotation, str):
-        return None
-    if annotation is NodeResult:
+    if annotation is inspect.Parameter.empty or annotation is NodeResult or isinstance(annotation, str):
         return None
     if get_origin(annotation) is NodeResult:  # state updates are not part of the result
         (annotation,) = get_args(annotation)

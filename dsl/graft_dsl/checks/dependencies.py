@@ -58,7 +58,11 @@ def link_flow(flow: FlowDecl) -> bool:
             _need_edges(links, block, node)
             _catch_edges(links, block, node)
             if "affinity" in node.keys:
-                _affinity_edges(links, block, node)
+                # Order a node after its anchors. `graft_dsl.checks.affinity` reports the invalid ones.
+                for path, name in written_anchors(node.keys["affinity"]):
+                    source, waiting = resolve_node(block, node, name)
+                    if source is not None and source is not waiting and source.final == waiting.final:
+                        _join_edge(links.edges(waiting), name, "after", (*node.at, *path))
             for leaf in node.leaves:
                 _reference_edges(links, block, node, leaf)
             for attached in node.attachments():
@@ -203,14 +207,6 @@ def _catch_edges(links: Links, block: BlockDecl, node: NodeDecl) -> None:
             target.caught.append(node)
             node.handlers.append(target)
             links.edges(target)[node.name] = Dependency("catch", at)
-
-
-def _affinity_edges(links: Links, block: BlockDecl, node: NodeDecl) -> None:
-    """Order a node after its anchors. `graft_dsl.checks.affinity` reports the invalid ones."""
-    for path, name in written_anchors(node.keys["affinity"]):
-        source, waiting = resolve_node(block, node, name)
-        if source is not None and source is not waiting and source.final == waiting.final:
-            _join_edge(links.edges(waiting), name, "after", (*node.at, *path))
 
 
 def _reference_edges(links: Links, block: BlockDecl, node: NodeDecl, leaf: Expr, *, is_attached: bool = False) -> None:

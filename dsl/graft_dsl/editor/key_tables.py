@@ -85,9 +85,7 @@ def _rows_of(table: _Table, present: Sequence[str]) -> Mapping[str, KeyRow]:
             return _node_rows(table, present)
         case AttachedNode():
             return _node_rows(_NodeTable(is_inner=True), present)
-        case Fields(keys):
-            return _rows(keys)
-        case ListOf(Fields(keys)):
+        case Fields(keys) | ListOf(Fields(keys)):
             return _rows(keys)
     return {}
 

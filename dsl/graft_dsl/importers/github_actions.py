@@ -268,7 +268,10 @@ class _Importer:
             document["concurrency"] = concurrency
         document["defaults"] = {"env": {"CI": "true"} | env, "run": self._defaults}
         document["nodes"] = nodes
-        self._supply_scheduled_event()
+        for schedule in self._draft.document.get("schedules", ()):
+            event = {"github_event_name": "schedule", "github_event_schedule": schedule["cron"]}
+            if params := {name: value for name, value in event.items() if name in self._params}:
+                schedule["params"] = params
         keep_going(document)
         flag_shared_workspace(self._draft)
         replace_invalid_parts(self._draft)
@@ -294,12 +297,6 @@ class _Importer:
             self._draft.add_note(
                 (), f"triggers are not imported ({', '.join(events)}); start the flow with `graft run`"
             )
-
-    def _supply_scheduled_event(self) -> None:
-        for schedule in self._draft.document.get("schedules", ()):
-            event = {"github_event_name": "schedule", "github_event_schedule": schedule["cron"]}
-            if params := {name: value for name, value in event.items() if name in self._params}:
-                schedule["params"] = params
 
     def _concurrency(self, value: Any, scope: _Scope) -> dict[str, Any]:
         if value is None:

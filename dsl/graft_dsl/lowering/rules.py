@@ -103,7 +103,10 @@ def resolve_operation(name: str, types: tuple[PythonType, ...], strict: bool) ->
     if name in ("min", "max", "sorted"):
         return _ordering(name, types, strict)
     if name in ("bool", "any", "all", "count"):
-        return _truth_test(name, types, strict)
+        # Resolve `bool` of a value, or `any`, `all` or `count` of the items of a collection.
+        tested = types[0] if name == "bool" else iterated_type(types[0])
+        result = INT if name == "count" else BOOL
+        return Resolution(result, types if _tests_decoded(name, tested, strict) else ())
     return _other(name, types, strict)
 
 
@@ -117,13 +120,6 @@ def _ordering(name: str, types: Types, strict: bool) -> Resolution:
         decoded = [item] * len(types)
     result = generic("list", item) if name == "sorted" else item
     return Resolution(result, decoded if _compares_decoded(name, [item], strict) else ())
-
-
-def _truth_test(name: str, types: Types, strict: bool) -> Resolution:
-    """Resolve `bool` of a value, or `any`, `all` or `count` of the items of a collection."""
-    tested = types[0] if name == "bool" else iterated_type(types[0])
-    result = INT if name == "count" else BOOL
-    return Resolution(result, types if _tests_decoded(name, tested, strict) else ())
 
 
 def _is_scalar(type_: PythonType) -> bool:

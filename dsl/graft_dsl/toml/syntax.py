@@ -183,13 +183,12 @@ def _value(text: str, start: int) -> Value:
         if container.kind == "array":
             value = _value(text, at)
             container.items.append(value)
-            at = value.end
         else:
             keys, at = _keys(text, at)
             at = _expect("=", text, _skip(_SPACE, text, at))
             value = _value(text, _skip(_SPACE, text, at))
             container.items.append(Pair(keys, value))
-            at = value.end
+        at = value.end
         at = _inner_trivia(text, at, container)
         if text.startswith(",", at):
             at += 1

@@ -30,7 +30,9 @@ def arguments_for_compiled(
 
     `secrets` names the further params, which are read from secret params of the starter.
     """
-    plan = _without_secrets(started.plan, secrets)
+    # Remove the params that get a secret. The leader checks those.
+    params = tuple(param for param in started.plan.root.params if param.name not in secrets)
+    plan = evolve(started.plan, blocks=(evolve(started.plan.root, params=params), *started.plan.blocks[1:]))
     is_object = isinstance(flow, FlowFunction)
     program = Program(plan, Path(started.base), None, None, is_object, param_types=started.param_types)
     return _submitted(_convert(program, flow, stored, services), stored)
@@ -73,9 +75,3 @@ def _submitted(converted: ConvertedParams, names: Collection[str]) -> dict[str, 
         else:
             arguments[PARAM_PREFIX + name] = escape_input(converted.forms[name])
     return arguments
-
-
-def _without_secrets(plan: Plan, secrets: Collection[str]) -> Plan:
-    """Remove the params that get a secret. The leader checks those."""
-    params = tuple(param for param in plan.root.params if param.name not in secrets)
-    return evolve(plan, blocks=(evolve(plan.root, params=params), *plan.blocks[1:]))

@@ -106,7 +106,7 @@ class Window:
 
     def _in_turns(self, shelf: Shelf, lanes: Sequence[Lane]) -> Iterator[int]:
         """Yield the runs of some lanes by priority, then in turns between tenants, then oldest first."""
-        for priority in _priorities(shelf, lanes):
+        for priority in _parts(shelf, lanes, b"", b""):
             queues: Iterable[tuple[bytes, Iterator[bytes]]] = (
                 (tenant, _ranked(shelf, lanes, priority + tenant))
                 for tenant in _tenants(shelf, lanes, priority, self._last_tenant)
@@ -173,10 +173,6 @@ def _parts(shelf: Shelf, lanes: Sequence[Lane], prefix: bytes, start: bytes) -> 
         part = row[len(prefix) : len(prefix) + rows.NUMBER_BYTES]
         yield part
         start = part + rows.END
-
-
-def _priorities(shelf: Shelf, lanes: Sequence[Lane]) -> Iterator[bytes]:
-    return _parts(shelf, lanes, b"", b"")
 
 
 def _tenants(shelf: Shelf, lanes: Sequence[Lane], priority: bytes, last: bytes) -> Iterator[bytes]:

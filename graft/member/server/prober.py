@@ -320,7 +320,10 @@ class Prober:
         self.check(request, caller)
         await self._fence_if_superseded(request)
         await self._check_duplicate(request, caller)
-        await self._check_replaced(request)
+        if self.identity.cluster and request.cluster == self.identity.cluster:
+            reason = await self._cluster.removal_reason(request.member, request.incarnation)
+            if reason:
+                raise Rejected(reason, reason=REPLACED, hint=EMPTY_HINT)
         self._accept_invitation(request.role)
         if not self.identity.cluster and request.member != self.identity.member and not request.is_passive:
             self._record_peer(request)
@@ -363,12 +366,6 @@ class Prober:
         if conflict:
             self._audit(AuditRecord(DUPLICATE, conflict, caller.address, caller.identity, method="Cluster/Probe"))
             raise Rejected(conflict, reason=DUPLICATE, hint=COPY_HINT)
-
-    async def _check_replaced(self, request: Any) -> None:
-        if self.identity.cluster and request.cluster == self.identity.cluster:
-            reason = await self._cluster.removal_reason(request.member, request.incarnation)
-            if reason:
-                raise Rejected(reason, reason=REPLACED, hint=EMPTY_HINT)
 
     def _accept_invitation(self, role: str) -> None:
         """Accept the role from `graft member add --role`. Raises UsageError if the settings do not allow it."""

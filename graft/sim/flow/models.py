@@ -268,12 +268,6 @@ def _request_fields(effect: StepEffect, *, url_is_name: bool) -> list[Field]:
     return sent
 
 
-def _undo_fields(effect: StepEffect) -> list[Field]:
-    """Return all values that an undo sends."""
-    url = [("url", unquote(effect.target)), *url_fields(effect.target)] if effect.method else []
-    return [*url, *_payload_fields(effect), *fields(effect.inputs.get("headers"))]
-
-
 # Loading
 
 
@@ -357,7 +351,9 @@ class ServiceModels:
 
     def _resolve_undo(self, targets: UndoTargets, undo: StepEffect) -> str:
         """Return the key of the effect that the service would undo, or "", and record a mismatch."""
-        sent = _undo_fields(undo)
+        # Collect all values that the undo sends.
+        url = [("url", unquote(undo.target)), *url_fields(undo.target)] if undo.method else []
+        sent = [*url, *_payload_fields(undo), *fields(undo.inputs.get("headers"))]
         actual = targets.find(undo.undoes, sent)
         if actual == undo.undoes or not (actual or undo.undoes in targets):
             return actual

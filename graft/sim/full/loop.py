@@ -108,7 +108,10 @@ class VirtualClock(trio.abc.Clock):
                 heap.now_us = int(due)
                 return 0
             else:
-                self._count_idle()
+                self._idle += 1
+                if self._idle == MAX_IDLE:
+                    self._stall("deadlock: all tasks are blocked")
+                assert self._idle <= 2 * MAX_IDLE, "the run cannot be shut down"
                 return 0
         return 0
 
@@ -117,12 +120,6 @@ class VirtualClock(trio.abc.Clock):
         if deadline == math.inf:
             return deadline
         return max(self._cluster.heap.now_us, int(deadline * MICRO) + 1 - self._cluster.skipped_us)
-
-    def _count_idle(self) -> None:
-        self._idle += 1
-        if self._idle == MAX_IDLE:
-            self._stall("deadlock: all tasks are blocked")
-        assert self._idle <= 2 * MAX_IDLE, "the run cannot be shut down"
 
 
 class TaskShuffler:
