@@ -257,16 +257,13 @@ def _start_map(s: State, scope: Scope, decision: Decision) -> None:
     set_map_limits(s, scope)
     scope.items = s.write_value(scope.run, scope.no, NONE, ITEMS, decision.data)
     if decision.reused:
-        _reuse_items(s, scope, dict(decision.reused))
+        # Complete the items that have reused results. They do not need a slot.
+        reused = dict(decision.reused)
+        scope.created, scope.todo = scope.total, tuple(i for i in range(scope.total) if i not in reused)
+        for ordinal, value in sorted(reused.items()):
+            steps.reuse_result(s, steps.create(s, scope, ordinal), value)
     fill_map(s, scope)
     close_if_done(s, scope)
-
-
-def _reuse_items(s: State, scope: Scope, reused: dict[int, bytes]) -> None:
-    """Complete the items that have reused results. They do not need a slot."""
-    scope.created, scope.todo = scope.total, tuple(i for i in range(scope.total) if i not in reused)
-    for ordinal, value in sorted(reused.items()):
-        steps.reuse_result(s, steps.create(s, scope, ordinal), value)
 
 
 def fill_map(s: State, scope: Scope) -> None:

@@ -104,8 +104,9 @@ def prepare_layout(root: Path) -> Layout:
     if "format" not in names and names - BOOTSTRAP_FILES - {"store"} and not layout.data.exists():
         raise StorageError(f"{root} is not empty and holds no Graft data", hint=OTHER_DIRECTORY_HINT)
     read_format(layout)
-    with suppress(OSError):  # a read-only directory is reported when the lock is taken
-        _ignore_in_git(root)
+    # Keep logs, keys and run data out of version control. A read-only directory is reported when the lock is taken.
+    with suppress(OSError), open(root / ".gitignore", "x") as ignored:
+        ignored.write("*\n")
     return layout
 
 
@@ -122,12 +123,6 @@ def make_private(directory: Path) -> None:
                 (directory / name).mkdir(0o700, exist_ok=True)
                 if (directory / name).stat().st_mode & stat.S_IROTH:
                     (directory / name).chmod(0o700)
-
-
-def _ignore_in_git(root: Path) -> None:
-    """Keep logs, keys and run data out of version control."""
-    with suppress(FileExistsError), open(root / ".gitignore", "x") as file:
-        file.write("*\n")
 
 
 def open_layout(root: Path) -> Layout:

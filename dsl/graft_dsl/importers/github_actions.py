@@ -368,14 +368,11 @@ class _Importer:
             # Dependents must see the job succeed even if its step was skipped or allowed to fail.
             clashing = {*node, *({"when", "on_failure"} if key in self._needed or "matrix" in strategy else ())}
             if not only.keys() & clashing and ("fail" not in only or node.keys() <= set(keys_of("fail"))):
-                self._move_notes(table, name)
+                # Move the notes of a job's only step to the job's node.
+                notes = self._draft.notes
+                self._draft.notes = [(table if at == (*table, "nodes", name) else at, text) for at, text in notes]
                 return node | only
         return node | {"nodes": steps}
-
-    def _move_notes(self, job: Path, step: str) -> None:
-        """Move the notes of a job's only step to the job's node."""
-        notes = self._draft.notes
-        self._draft.notes = [(job if table == (*job, "nodes", step) else table, text) for table, text in notes]
 
     def _matrix(self, strategy: dict[str, Any], node: dict[str, Any], table: Path) -> list[dict[str, Any]]:
         """Add the matrix to the node and return its combinations, if they are known."""

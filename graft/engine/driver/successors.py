@@ -43,22 +43,19 @@ class Successors:
         if run is None or not run.passing:
             return None
         try:
-            return self._choose_start(run)
+            # Start the current version of the flow if that accepts the params and the signals, and else the run's own.
+            own = self._values.plan(run.no)
+            params = decrypt(self._values.cipher, run.id, own.plan.root.params, self._values.params(run.no, 0))
+            if (version := self._current_version(run)) is not None:
+                current = self._view.plan(version.plan)
+                assert current is not None, "the plan of a deployed version is never dropped"
+                if has_same_signals(own.plan, current.plan):
+                    with suppress(InvalidParams):
+                        validate_params(current.plan, with_json_forms(params))
+                        return self._start(run, current, version.base, validate_params(current.plan, params))
+            return self._start(run, own, run.base, params)
         except GraftError as error:
             return PassMessages(run.no, run.generation, problem=error.message, **self._time.stamp())
-
-    def _choose_start(self, run: Run) -> PassMessages:
-        """Start the current version of the flow if that accepts the params and the signals, and else the run's own."""
-        own = self._values.plan(run.no)
-        params = decrypt(self._values.cipher, run.id, own.plan.root.params, self._values.params(run.no, 0))
-        if (version := self._current_version(run)) is not None:
-            current = self._view.plan(version.plan)
-            assert current is not None, "the plan of a deployed version is never dropped"
-            if has_same_signals(own.plan, current.plan):
-                with suppress(InvalidParams):
-                    validate_params(current.plan, with_json_forms(params))
-                    return self._start(run, current, version.base, validate_params(current.plan, params))
-        return self._start(run, own, run.base, params)
 
     def _current_version(self, run: Run) -> DeployedVersion | None:
         """Return the current version of a run's flow, if the run has a deployed version or belongs to an app."""

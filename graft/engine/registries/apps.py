@@ -22,7 +22,7 @@ from typing import Final
 
 from graft.engine.commands import DeployFlow, RegisterRelease, RemoveDeployment
 from graft.engine.effects import PlansReleased, ReleaseReduced
-from graft.engine.records import App, DeployedVersion, Deployment, Release, ReleaseFlow
+from graft.engine.records import App, Deployment, Release, ReleaseFlow
 from graft.engine.registries import deployments, schedules
 from graft.engine.replay_rules import WHOLE_RELEASE_RULES
 from graft.engine.scheduler import fairness, pools
@@ -126,17 +126,14 @@ def _latest_rules(
     return tuple({decode(rule).name: rule for rule in rules}.values())
 
 
-def _rule_names(flow: str, version: DeployedVersion) -> set[str]:
-    """Return the schedules and triggers of a flow, as a message names them."""
-    names = {f"the schedule {decode_schedule(rule).name}" for rule in version.schedules}
-    return names | {f"the trigger {unqualified(flow)}:{decode_trigger(rule).name}" for rule in version.triggers}
-
-
 def _deployed_rules(s: State, app: str) -> set[str]:
+    """Return the schedules and triggers of an app, as a message names them."""
     names: set[str] = set()
     for flow, deployment in s.deployments.items():
         if deployments.app_of(deployment) == app:
-            names |= _rule_names(flow, deployment.current)
+            version = deployment.current
+            names |= {f"the schedule {decode_schedule(rule).name}" for rule in version.schedules}
+            names |= {f"the trigger {unqualified(flow)}:{decode_trigger(rule).name}" for rule in version.triggers}
     return names
 
 

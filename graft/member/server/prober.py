@@ -543,7 +543,9 @@ class Prober:
                     return
                 self._record_peer(reply)
                 self._update_address(reply)
-                self._track_foreign_member(reply, address)
+                self.foreign_members.pop(address, None)
+                if self.is_foreign(reply):
+                    self.foreign_members[address] = f"{reply.member} at {address} belongs to {reply.cluster}"
             except GraftError as error:
                 if isinstance(error, Rejected) and error.reason == DUPLICATE:
                     duplicates.append(error.message)
@@ -560,11 +562,6 @@ class Prober:
         if replaced:
             raise UsageError(min(replaced), hint=EMPTY_HINT)
         return sorted(problems)
-
-    def _track_foreign_member(self, reply: Any, address: str) -> None:
-        self.foreign_members.pop(address, None)
-        if self.is_foreign(reply):
-            self.foreign_members[address] = f"{reply.member} at {address} belongs to {reply.cluster}"
 
     async def _join(self, decision: JoinCluster, role: str) -> dict[str, str] | str:
         """Try to join, and return the members' addresses or an error message."""

@@ -30,12 +30,10 @@ class LagMonitor:
         """Record that the loop is running, and expect the next beat after `interval`."""
         self._due = self._clock.monotonic() + self.interval
 
-    def _lag(self) -> float:
-        return 0.0 if self._due is None else self._clock.monotonic() - self._due
-
     @property
     def is_starved(self) -> bool:
-        return self._lag() >= self.limit
+        lag = 0.0 if self._due is None else self._clock.monotonic() - self._due
+        return lag >= self.limit
 
     def take(self) -> float:
         """Return the lag in seconds if it reaches `limit`, otherwise 0. Each delay is reported once."""

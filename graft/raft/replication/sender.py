@@ -70,7 +70,9 @@ def send(s: RaftState, p: Progress) -> None:
             entries = log.slice(p.next, log.last, config.max_append_bytes, max_entries)
         if entries is None:  # They are no longer in memory.
             if p.state == "replicate":
-                _read_for(s, p)
+                free_bytes = max(1, config.max_inflight_bytes - p.inflight_bytes)
+                max_bytes = min(free_bytes, config.max_append_bytes)
+                p.reading = s.emit_read("send", p.next, log.window_first - 1, max_bytes, p.id)
                 return
             entries = ()  # a probe may be rejected, so it is not worth a disk read
         send_entries(s, p, entries)
@@ -93,11 +95,6 @@ def send_append(s: RaftState, p: Progress, entries: tuple[Entry, ...]) -> None:
     """Send an `AppendEntries` at `p.next`. An empty one checks whether earlier appends arrived."""
     prev = p.next - 1
     s.send(p.id, AppendEntries, prev, s.log.term_at(prev), entries, s.commit, s.lead.round)
-
-
-def _read_for(s: RaftState, p: Progress) -> None:
-    free_bytes = max(1, s.config.max_inflight_bytes - p.inflight_bytes)
-    p.reading = s.emit_read("send", p.next, s.log.window_first - 1, min(free_bytes, s.config.max_append_bytes), p.id)
 
 
 def handle_entries_read(s: RaftState, id: str, read: int, entries: tuple[Entry, ...]) -> None:

@@ -169,7 +169,14 @@ class _Reader:
         for tree in expressions_in(node):
             _read(tree, local_names)
         for key, tree in node.computed_limits:
-            _read_limit(key, tree, local_names)
+            # Record that an expression must give a valid limit.
+            if key in COUNTS:
+                _value(tree, local_names).known().is_number = True
+            elif tree[0] == "format":  # It appends a unit.
+                for part in tree[1:]:
+                    _value(part, local_names).prefer("1")
+            else:
+                _value(tree, local_names).prefer("1s" if key == REPEAT_EVERY else "1h")
         if isinstance(node.action, ValueAction):
             _value(node.action.value, local_names).unify(result)
         opened = node.action.opens()
@@ -206,17 +213,6 @@ def _read(tree: Tree, names: Mapping[str, ValueUsage]) -> ValueUsage:
             case ("attr" | "index", *_):
                 _value(part, names)  # registers the field or item on its owner
     return _value(tree, names)
-
-
-def _read_limit(key: str, tree: Tree, names: Mapping[str, ValueUsage]) -> None:
-    """Record that an expression must give a valid limit."""
-    if key in COUNTS:
-        _value(tree, names).known().is_number = True
-    elif tree[0] == "format":  # It appends a unit.
-        for part in tree[1:]:
-            _value(part, names).prefer("1")
-    else:
-        _value(tree, names).prefer("1s" if key == REPEAT_EVERY else "1h")
 
 
 def _read_typed(tree: Tree, types: list[PythonType], names: Mapping[str, ValueUsage]) -> None:

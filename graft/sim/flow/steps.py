@@ -611,7 +611,18 @@ class MockWorker:
             return skipped(attempt.assignment, attempt.error) or self._failure(attempt)
         if attempt.assignment.is_check and value is False:
             return false_check(attempt.assignment, took_effect=self._is_in_effect(attempt.assignment.idempotency_key))
-        return self._completed(attempt, value)
+        # The attempt has produced a result, which the worker may still reject.
+        mock = self._simulation.mocks.get(attempt.name, Mock())
+        update = None if mock.state is None else self._programs[mock.state](attempt.lookup)
+        if mock.state is None and mock.recorded_state:
+            update = recorded_value(mock.recorded_state, attempt.assignment.path)
+        if rejection := rejected_update(attempt.assignment, update):
+            return rejection
+        if mock.returns is not None and (rejection := rejected_result(attempt.assignment, value)):
+            return rejection
+        state = msgspec.json.encode(update) if update else None
+        key = () if update else attempt.cache_key  # a cache hit would skip the state update
+        return Outcome("succeeded", msgspec.json.encode(value), state=state, adds=self._added(attempt), cache_key=key)
 
     def _failure(self, attempt: MockAttempt) -> Outcome:
         """Return the outcome of an injected error, with the exception that an async flow is to catch."""
@@ -630,20 +641,6 @@ class MockWorker:
             outcome = replace(outcome, error=evolve(outcome.error, classes=candidates.pop()))
         outcome = replace(outcome, had_no_effect=bool(classes) and all(map(_rules_out_effect, classes)))
         return replace(outcome, is_in_doubt=any(_leaves_in_doubt(node, cls) for cls in classes))
-
-    def _completed(self, attempt: MockAttempt, value: Any) -> Outcome:
-        """Return the outcome of an attempt that produced a result, which the worker may still reject."""
-        mock = self._simulation.mocks.get(attempt.name, Mock())
-        update = None if mock.state is None else self._programs[mock.state](attempt.lookup)
-        if mock.state is None and mock.recorded_state:
-            update = recorded_value(mock.recorded_state, attempt.assignment.path)
-        if rejection := rejected_update(attempt.assignment, update):
-            return rejection
-        if mock.returns is not None and (rejection := rejected_result(attempt.assignment, value)):
-            return rejection
-        state = msgspec.json.encode(update) if update else None
-        key = () if update else attempt.cache_key  # a cache hit would skip the state update
-        return Outcome("succeeded", msgspec.json.encode(value), state=state, adds=self._added(attempt), cache_key=key)
 
     def _settle(self, attempt: MockAttempt, outcome: Outcome) -> None:
         attempt.is_finished = True

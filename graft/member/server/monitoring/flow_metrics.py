@@ -138,7 +138,10 @@ class FlowMetrics(MemberObserver):
         if live is None:
             if (run := self._run(batch.run)) is None:
                 return
-            self._forget_shelved()
+            # Forget the runs that have left memory, which has no event, once they are the majority.
+            resident = self._host.engine.state.runs
+            if len(self._live) > 2 * len(resident) + MAX_STALE_RUNS:
+                self._live = {no: other for no, other in self._live.items() if no in resident or other.started}
             live = self._live[batch.run] = _LiveRun(self._labels(run.name))
         if batch.cost:
             self._registry.add(COST, batch.cost, *live.flow)
@@ -147,12 +150,6 @@ class FlowMetrics(MemberObserver):
                 self._record_step(live, batch, event)
             elif event.kind in FINAL:
                 self._record_run(live, batch, event.kind)
-
-    def _forget_shelved(self) -> None:
-        """Forget the runs that have left memory, which has no event, once they are the majority."""
-        resident = self._host.engine.state.runs
-        if len(self._live) > 2 * len(resident) + MAX_STALE_RUNS:
-            self._live = {number: live for number, live in self._live.items() if number in resident or live.started}
 
     def _record_run(self, live: _LiveRun, batch: Happened, status: str) -> None:
         self._live.pop(batch.run, None)

@@ -52,7 +52,11 @@ class RunLog(MemberObserver):
     def run_changed(self, batch: Happened) -> None:
         state = self._host.engine.state
         if batch.run >= self._next_run:
-            self._log_start_by_flow(batch.run)
+            # Log a new run if a flow has started it. No request reports such a start, so the leader does.
+            self._next_run = batch.run + 1
+            is_logged = log.isEnabledFor(logging.INFO) and self._host.leads
+            if is_logged and (run := self._host.view.run(batch.run)) and run.starter:
+                log.info("run %s started by run %s", run.id, run.starter, extra=self._fields(run) | {"request_id": ""})
         for event in batch.events:
             if not (
                 event.kind == "waiting" and parse_reason(event.reason).kind == "gave_up" and self._host.driver.leads
@@ -67,12 +71,6 @@ class RunLog(MemberObserver):
                     "run %s was parked%s: %s", batch.run_id, by, step.error.title, extra=fields | {"request_id": ""}
                 )
                 return
-
-    def _log_start_by_flow(self, number: int) -> None:
-        """Log a new run if a flow has started it. No request reports such a start, so the leader does."""
-        self._next_run = number + 1
-        if log.isEnabledFor(logging.INFO) and self._host.leads and (run := self._host.view.run(number)) and run.starter:
-            log.info("run %s started by run %s", run.id, run.starter, extra=self._fields(run) | {"request_id": ""})
 
     def state_replaced(self) -> None:
         self._next_run = self._host.engine.state.meta.next_run

@@ -163,7 +163,8 @@ class _SpanBuilder:
             id = span_id(self._trace, "attempt", batch.index, position)
             self._attempts[position] = Span(self._trace, id, step.id, "attempt", attributes, batch.wall)
         elif event.kind in FINAL:
-            step.parent = self._parent(event.scope).id  # a retry may reopen a parent after its child
+            scope = self._values.scope(self._run, event.scope)  # a retry may reopen a parent after its child
+            step.parent = self._steps.get((scope.parent_scope, scope.parent_ordinal), self._root).id
             yield _finish(self._steps.pop(position), batch.wall, event)
 
     def _open_step(self, batch: Happened, position: Position, node: Node | None) -> Span:
@@ -179,10 +180,6 @@ class _SpanBuilder:
             batch.wall,
         )
         return span
-
-    def _parent(self, scope_no: int) -> Span:
-        scope = self._values.scope(self._run, scope_no)
-        return self._steps.get((scope.parent_scope, scope.parent_ordinal), self._root)
 
 
 def _finish(span: Span, end: int, event: HistoryEvent) -> Span:
