@@ -29,6 +29,7 @@ from graft.engine.commands import (
     decode_command,
     encode_command,
 )
+from graft.engine.driver.assignments import with_defaults
 from graft.engine.engine import request_digest
 from graft.engine.records import (
     ClusterConfig,
@@ -48,7 +49,6 @@ from graft.engine.records import (
     error_from,
     record_hash,
 )
-from graft.engine.registries.defaults import with_defaults
 from graft.errors import StoreFormatUnknown
 from graft.plan import DeclaredPool, ErrorRecord, Node
 from graft.plan.actions import SleepAction

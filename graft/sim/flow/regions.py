@@ -6,7 +6,7 @@ always knows the runs themselves, because Graft promises nothing about a run who
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import cycle
 from typing import Final, Protocol
 
@@ -16,11 +16,11 @@ from graft import raft
 from graft.engine.commands import CancelRun, ChooseKeys, ForceFailover, SetStandbys, UnpauseRun
 from graft.engine.records import NONE, Run
 from graft.errors import UsageError
-from graft.member.cluster.failover import Done, Swap, participants, scheduler_update
+from graft.member.cluster.failover import Done, Participant, Swap, Wait, next_action, participants, scheduler_update
 from graft.plan.calls import OLD_KEYS
 from graft.plan.sim_settings import FAILOVER, FORCED_FAILOVER, REGION_FAULTS, REGION_LOSS
 from graft.raft import events as ev
-from graft.sim.failover import POLL_US, PlannedFailover
+from graft.raft.core import Status
 from graft.sim.faults import Fault, Undo
 from graft.sim.flow.cluster import ClusterSetup
 from graft.sim.flow.faults import DOWN, FaultTarget, find_victim, restart
@@ -32,9 +32,23 @@ from graft.statuses import MAY_BE_UNDONE
 
 VOTING_REGIONS: Final = ("east", "west", "south")
 STANDBY_REGION: Final = "north"
+POLL_US: Final = 100_000
 
 Procedure = Iterator[int]
 """An operator's procedure, which yields the microseconds to wait before it continues."""
+
+
+class PlannedFailover:
+    """One invocation of `graft failover`. There are no blobs, so a backlog consists only of log entries."""
+
+    def __init__(self, regions: Collection[str]) -> None:
+        self.regions = regions
+        self._needed = 0  # the commit index at the first poll
+
+    def poll(self, leader: Status, members: Iterable[Participant]) -> Wait | Swap | Done:
+        self._needed = self._needed or leader.commit
+        backlogs = {follower.id: "lags" for follower in leader.followers if follower.match < self._needed}
+        return next_action(self.regions, [evolve(member, backlog=backlogs.get(member.id, "")) for member in members])
 
 
 def with_regions(setup: ClusterSetup, kinds: Collection[str]) -> ClusterSetup:

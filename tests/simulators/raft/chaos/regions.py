@@ -8,8 +8,8 @@ from graft.engine.records import Member
 from graft.member.cluster.failover import Done, Participant, Swap
 from graft.member.cluster.leader_region import LeaderPreference
 from graft.raft import events as ev
-from graft.sim.failover import POLL_US, PlannedFailover
 from graft.sim.faults import Fault, Undo
+from graft.sim.flow.regions import POLL_US, PlannedFailover
 from graft.sim.network import both_ways
 from graft.sim.rng import SplitMix
 from tests.simulators.raft.chaos.common import RaftInjector, count_responses
