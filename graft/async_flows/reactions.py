@@ -44,15 +44,16 @@ class Reactions:
         # What no activation has recorded yet, by position and in that order.
         self._unrecorded: dict[int, _Reaction] = {}
         # All the fields that this execution has published, to enforce the limit on their size.
-        self._fields: dict[str, bytes] = {}
+        # Publishing more replaces the dict, so a caller may keep it.
+        self.fields: dict[str, bytes] = {}
 
     def publish(self, position: int, fields: dict[str, bytes]) -> None:
         """Add JSON fields. Raises UsageError if the state would be too large."""
-        merged = self._fields | fields
+        merged = self.fields | fields
         if (size := published_size(merged)) > MAX_PUBLISHED_BYTES:
             problem = f"the published state would have {size} bytes; the limit is {MAX_PUBLISHED_BYTES}"
             raise UsageError(problem, hint="publish a summary, and return the rest in a reply")
-        self._fields = merged
+        self.fields = merged
         self._at(position).published |= {name: msgspec.Raw(value) for name, value in fields.items()}
 
     def reply(self, position: int, reply: Reply) -> None:
@@ -68,11 +69,6 @@ class Reactions:
     def set_aside(self, position: int, ordinal: int, problem: str) -> None:
         """Add the reason why the signal of a wait does not reach the flow."""
         self._at(position).set_aside[ordinal] = problem
-
-    @property
-    def fields(self) -> dict[str, bytes]:
-        """The fields that this execution has published. Publishing more replaces the dict, so a caller may keep it."""
-        return self._fields
 
     def _at(self, position: int) -> _Reaction:
         return self._unrecorded.setdefault(position, _Reaction())

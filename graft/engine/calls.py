@@ -206,7 +206,9 @@ def settle(s: State, item: tuple[Step, AttemptSettled]) -> None:
         scope.parking = None
 
     if activation.set_aside and s.meta.rules >= SET_ASIDE_RULES:
-        _record_set_aside(s, scope, activation)
+        for receipt in history_of(scope).receipts:
+            if (problem := activation.set_aside.get(receipt.ordinal)) is not None:
+                interaction.discard_message(s, s.run_of(scope), receipt.number, receipt.to, f"invalid data: {problem}")
     _record_interaction(s, s.run_of(scope), activation)
     if command.status != SUSPENDED and activation.cancels and s.meta.rules >= LAST_CANCEL_RULES:
         # These calls have ended, so a cancellation matters only if it returns a message or causes an undo.
@@ -239,12 +241,6 @@ def _park_on_exception(s: State, scope: Scope, step: Step, error: ErrorRecord, a
     step.error = error
     step.is_resumed = False
     steps.park(s, step, f"{EXCEPTION_GAVE_UP}{error.title}"[:MAX_REASON])
-
-
-def _record_set_aside(s: State, scope: Scope, activation: Activation) -> None:
-    for receipt in history_of(scope).receipts:
-        if (problem := activation.set_aside.get(receipt.ordinal)) is not None:
-            interaction.discard_message(s, s.run_of(scope), receipt.number, receipt.to, f"invalid data: {problem}")
 
 
 def _record_interaction(s: State, run: Run, activation: Activation) -> None:

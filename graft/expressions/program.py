@@ -53,16 +53,13 @@ class Program:
         meter = Meter(lookup, budget, self._slots, strictness)
         value = self._run(meter)
         if self._copies > MAX_COPIES and isinstance(value, (list, dict)):
-            self._check_size(meter, value)
+            # Check the result's size with shared parts expanded, as they will be in JSON.
+            meter.operations, meter.size = meter.budget.max_operations, meter.budget.max_bytes
+            try:
+                meter.spend(0, meter.visit(value))
+            except ExpressionError as error:
+                raise with_location(error, self.tree) from None
         return value
-
-    def _check_size(self, meter: Meter, value: Any) -> None:
-        """Check the result's size with shared parts expanded, as they will be in JSON."""
-        meter.operations, meter.size = meter.budget.max_operations, meter.budget.max_bytes
-        try:
-            meter.spend(0, meter.visit(value))
-        except ExpressionError as error:
-            raise with_location(error, self.tree) from None
 
     def __repr__(self) -> str:
         return f"<Program {brief(self.tree)}>"

@@ -49,7 +49,11 @@ class PayloadWriter(io.RawIOBase):
             return 0
         chunk = chunk.cast("B") if chunk.c_contiguous else memoryview(chunk.tobytes("A"))
         if self._secrets:
-            self._check_secrets(chunk)
+            for start in range(0, len(chunk), _SCAN_BYTES):
+                window = self._tail + chunk[start : start + _SCAN_BYTES]
+                if any(secret in window for secret in self._secrets):
+                    raise ValueError("it contains a secret, which cannot be redacted from binary data")
+                self._tail = window[-max(map(len, self._secrets)) :]
         self._size += len(chunk)
         try:
             self._append(chunk)
@@ -66,13 +70,6 @@ class PayloadWriter(io.RawIOBase):
             self._inline += chunk
         else:
             self._file.write(chunk)
-
-    def _check_secrets(self, chunk: memoryview) -> None:
-        for start in range(0, len(chunk), _SCAN_BYTES):
-            window = self._tail + chunk[start : start + _SCAN_BYTES]
-            if any(secret in window for secret in self._secrets):
-                raise ValueError("it contains a secret, which cannot be redacted from binary data")
-            self._tail = window[-max(map(len, self._secrets)) :]
 
     def commit(self) -> Body:
         """Return the fields of the tag that locate the payload."""

@@ -94,16 +94,12 @@ _DEFAULT_RUNNER: Final = re.compile(r"ubuntu-[\w.-]+")
 # Emulation of GitHub's job isolation: a failure skips only dependent jobs, and each job has its own workspace.
 
 
-def _has_independent_jobs(jobs: dict[str, Table]) -> bool:
-    ancestors = {name: _ancestors(name, jobs) for name in jobs}
-    return any(other not in ancestors[name] and name not in ancestors[other] for name in jobs for other in jobs)
-
-
 def keep_going(document: Table) -> None:
     """Let independent jobs finish after one has failed. A matrix still fails fast by default, as on GitHub."""
     jobs: dict[str, Table] = document["nodes"]
-    if not _has_independent_jobs(jobs):
-        return
+    ancestors = {name: _ancestors(name, jobs) for name in jobs}
+    if all(other in ancestors[name] or name in ancestors[other] for name in jobs for other in jobs):
+        return  # no two jobs are independent
     document["fail_fast"] = False
     for job in jobs.values():
         if "matrix" in job or "for_each" in job:

@@ -70,7 +70,11 @@ class _Accesses(ast.NodeVisitor):
             case ast.Name() | ast.Attribute() | ast.Subscript():
                 self.written.add(ast.unparse(node))
             case ast.If(test, body, other):
-                self._branches(test, body, other)
+                before = set(self.written)
+                self._visit_all([test, *body])
+                first, self.written = self.written, before
+                self._visit_all(other)
+                self.written |= first
             case _:
                 self.generic_visit(node)
 
@@ -78,13 +82,6 @@ class _Accesses(ast.NodeVisitor):
         self._calls += isinstance(node, ast.Call)
         super().generic_visit(node)
         self._calls -= isinstance(node, ast.Call)
-
-    def _branches(self, test: ast.expr, body: list[ast.stmt], other: list[ast.stmt]) -> None:
-        before = set(self.written)
-        self._visit_all([test, *body])
-        first, self.written = self.written, before
-        self._visit_all(other)
-        self.written |= first
 
     def _visit_all(self, nodes: list[Any]) -> None:
         for node in nodes:

@@ -57,7 +57,7 @@ class Decisions:
         self._backlog: Iterator[Decide | None] = iter(())  # left by earlier leaders
         self._rejected: list[Decide] = []  # evaluated, but rejected by the log
         self._large: deque[Decide] = deque()  # the host evaluates these in a thread
-        self._retry_at = math.inf
+        self.next_deadline = math.inf  # the monotonic time of the next poll
         self.is_standalone = False
         self.has_more = False  # the last time slice left work to do
 
@@ -65,7 +65,7 @@ class Decisions:
         self._backlog, self.has_more = self._engine.search_undecided(), True
 
     def end_term(self) -> None:
-        self._backlog, self._retry_at, self.has_more = iter(()), math.inf, False
+        self._backlog, self.next_deadline, self.has_more = iter(()), math.inf, False
         self._waiting.clear()
         self._large.clear()
         self._rejected.clear()
@@ -79,18 +79,13 @@ class Decisions:
     def has_pending(self) -> bool:
         return bool(self._waiting)
 
-    @property
-    def next_deadline(self) -> float:
-        """The monotonic time of the next poll."""
-        return self._retry_at
-
     def poll(self) -> list[ProposeCommand]:
         """Evaluate decisions for one time slice, and set `has_more` if any remain."""
         now = self._clock.monotonic()
-        if now >= self._retry_at:
+        if now >= self.next_deadline:
             self._waiting.extend(self._rejected)
             self._rejected.clear()
-            self._retry_at = math.inf
+            self.next_deadline = math.inf
         if not (self._waiting or self.has_more):
             return []
         self.has_more = False
@@ -99,7 +94,9 @@ class Decisions:
         while (effect := self._next()) is not None:
             request = self._request(effect)
             if effect.key[1] == NONE:
-                peer_calls += self._pass_messages(effect)
+                # Start the successor of a finished run, unless that is obsolete.
+                if (successor := self._successors.command(effect.key[0])) is not None:
+                    peer_calls.append(self._retried_proposal(successor, [effect]))
             elif request is None:
                 pass
             elif request.node is not None and type(request.node.action) is PeerAction:
@@ -135,11 +132,6 @@ class Decisions:
             self._retry_later([effect])
             return []
         return [self._retried_proposal(command, [effect])]
-
-    def _pass_messages(self, effect: Decide) -> list[ProposeCommand]:
-        """Return the proposal that starts the successor of a finished run, or none if that is obsolete."""
-        command = self._successors.command(effect.key[0])
-        return [] if command is None else [self._retried_proposal(command, [effect])]
 
     @property
     def has_large(self) -> bool:
@@ -188,7 +180,7 @@ class Decisions:
         """Schedule a retry if this member still leads. After an `error`, the log may only have been full."""
         if self._time.leads:
             self._rejected += effects
-            self._retry_at = min(self._retry_at, self._clock.monotonic() + RETRY_SECONDS)
+            self.next_deadline = min(self.next_deadline, self._clock.monotonic() + RETRY_SECONDS)
             self.has_more = True  # wake the host so that it sees the new deadline
 
 

@@ -221,21 +221,18 @@ class ContinuingScopes:
             self._steps.setdefault(step.scope, {})[step.ordinal] = step
         for steps in self._steps.values() if self._is_finished else ():
             for step in steps.values():
-                self._note_undo(step)
+                # Note that a step starts afresh if it was undone, or that the step does which it has undone.
+                scope = self._scope(step.scope)
+                if step.is_undone:
+                    self._note_restart(step.scope, step.ordinal, is_undone=True)
+                elif scope.of != NONE and step.status == "succeeded" and step.child == NONE:
+                    origin = self._values.graph(scope).origin(scope.kind, step.ordinal)
+                    self._note_restart(scope.of, origin, is_undone=True)
         if command.from_step is not None:
             self._named = self._note_restart(*command.from_step)
 
     def _scope(self, no: int) -> Scope:
         return self._values.scope(self._run.no, no)
-
-    def _note_undo(self, step: Step) -> None:
-        """Note that a step starts afresh if it was undone, or that the step does which it has undone."""
-        scope = self._scope(step.scope)
-        if step.is_undone:
-            self._note_restart(step.scope, step.ordinal, is_undone=True)
-        elif scope.of != NONE and step.status == "succeeded" and step.child == NONE:
-            origin = self._values.graph(scope).origin(scope.kind, step.ordinal)
-            self._note_restart(scope.of, origin, is_undone=True)
 
     def _note_restart(self, no: int, ordinal: int, *, is_undone: bool = False) -> dict[int, int]:
         """Note that a step starts afresh. Return its ordinal and those of its ancestors, by scope."""

@@ -95,7 +95,13 @@ class JobTransport:
             variables = secrets.as_variables()
         except (ValueError, TypeError, OverflowError, RecursionError) as error:
             raise JobRejected(f"the step's inputs cannot be sent to a job: {error}") from None
-        run = self._run_files(assignment, origin)
+        assert self._blobs is not None
+        workspace, generation = assignment.workspace, assignment.token >> 32
+        identity = (workspace.scratch, workspace.since_ns, generation, origin.base, origin.directory, id(origin.plan))
+        if identity not in self._runs:
+            excluded = (self._store.url, str(self._blobs.directory.parent))
+            self._runs[identity] = RunFiles(origin, workspace, self._inputs, excluded)
+        run = self._runs[identity]
         redactor = Redactor({*assignment.hidden, *declared.values()}) if assignment.hidden or declared else None
         log = LogReceiver(self._store, self._owner, key, self._logs, assignment, redactor)
         self._attempts[key] = _Attempt(Collector(self._store, self._owner, key, self._blobs, run, log, redactor))
@@ -108,15 +114,6 @@ class JobTransport:
         job = Job(key, self._owner, label, command, variables, dict(node.resources), dict(node.executor_options))
         stage = partial(self._stage, key, request, run, time.monotonic(), node, assignment.may_read)
         return job, partial(_in_thread, self._staging, stage)
-
-    def _run_files(self, assignment: Assignment, origin: RunOrigin) -> RunFiles:
-        assert self._blobs is not None
-        workspace, generation = assignment.workspace, assignment.token >> 32
-        identity = (workspace.scratch, workspace.since_ns, generation, origin.base, origin.directory, id(origin.plan))
-        if identity not in self._runs:
-            excluded = (self._store.url, str(self._blobs.directory.parent))
-            self._runs[identity] = RunFiles(origin, workspace, self._inputs, excluded)
-        return self._runs[identity]
 
     def _stage(
         self, key: str, request: Request, run: RunFiles, started_at: float, node: Node, may_read: Callable[[str], bool]

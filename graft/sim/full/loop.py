@@ -22,7 +22,7 @@ from types import SimpleNamespace
 from typing import Any, Final
 
 import trio
-from attrs import fields
+from attrs import Factory, define, fields
 from trio._core import _run
 
 from graft.engine.driver.result_limits import ResultLimits
@@ -122,20 +122,17 @@ class VirtualClock(trio.abc.Clock):
         return max(self._cluster.heap.now_us, int(deadline * MICRO) + 1 - self._cluster.skipped_us)
 
 
+@define(eq=False, slots=False)
 class TaskShuffler:
     """A replacement for Trio's scheduling RNG that also holds back the tasks of suspended processes."""
 
-    def __init__(
-        self,
-        cluster: FlowCluster,
-        events: HeapEvents,
-        rng: SplitMix,
-        poll: Callable[[], None],
-        abort: Callable[[Exception], None],
-    ) -> None:
-        self._cluster, self._events, self._rng, self.poll, self._abort = cluster, events, rng, poll, abort
-        self._held: list[Task] = []
-        self.iterations = 0  # since the loop was last idle
+    _cluster: FlowCluster
+    _events: HeapEvents
+    _rng: SplitMix
+    poll: Callable[[], None]
+    _abort: Callable[[Exception], None]
+    _held: list[Task] = Factory(list)
+    iterations: int = 0  # since the loop was last idle
 
     def shuffle(self, batch: list[Task]) -> None:
         cluster = self._cluster

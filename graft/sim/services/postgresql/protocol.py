@@ -248,7 +248,16 @@ class PostgresqlProtocol:
             if not self._has_failed:
                 self._simple_request(statement, messages.query(statement.sql))
         if self._is_implicit:
-            self._finish_implicit_block()
+            start = len(self._output)
+            verdict = self._before_commit(is_simple=True)
+            has_failed = self._has_failed
+            self._run_own(b"rollback" if has_failed or verdict is Verdict.CRASH_BEFORE else b"commit", is_simple=True)
+            if verdict is not Verdict.PROCEED and not self._has_failed:
+                self._output.append(CRASHED)
+            # The server commits before it reports that the last statement is complete.
+            has_error = any(message.kind == messages.ERROR for message in self._output[start:])
+            if has_error and start and self._output[start - 1].kind == messages.COMMAND_COMPLETE:
+                del self._output[start - 1]
         self._finish_query()
 
     def _simple_request(self, statement: Statement, request: Message) -> None:
@@ -256,18 +265,6 @@ class PostgresqlProtocol:
             self._run_own(b"begin", is_simple=True)
             self._is_implicit = True
         self._execute(statement, request)
-
-    def _finish_implicit_block(self) -> None:
-        start = len(self._output)
-        verdict = self._before_commit(is_simple=True)
-        has_failed = self._has_failed
-        self._run_own(b"rollback" if has_failed or verdict is Verdict.CRASH_BEFORE else b"commit", is_simple=True)
-        if verdict is not Verdict.PROCEED and not self._has_failed:
-            self._output.append(CRASHED)
-        # The server commits before it reports that the last statement is complete.
-        has_error = any(message.kind == messages.ERROR for message in self._output[start:])
-        if has_error and start and self._output[start - 1].kind == messages.COMMAND_COMPLETE:
-            del self._output[start - 1]
 
     # Statements
 
