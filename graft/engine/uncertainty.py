@@ -92,20 +92,7 @@ def check_finished(s: State, step: Step, check: Scope) -> None:
     if step.is_confirmed:
         _succeed_late(s, step)
     elif verdict.status == "skipped" or verdict.out == NO or is_absent:
-        if suspects.may_have_job(s, step) and not s.node_of(step).trust_check:
-            s.move(step, "doubt", suspects.JOB_MAY_RUN)
-            s.call_hook("waiting", s.run_of(step), step)
-        elif not step.orphan or s.node_of(step).trust_check:
-            if step.check_after and verdict.started_wall - s.meta.clock_offset < step.check_after:
-                _check_later(s, step)
-            else:
-                _rerun(s, step, f"{CHECK_VERDICT_PREFIX}that it did not happen")
-        elif member := blocking_member(s, step):
-            remedy = f"it is checked again when {member} is back; if {member} is gone for good, use `graft resolve`"
-            s.move(step, "doubt", f"{_still_runs_on(member)}, so the negative check does not count: {remedy}")
-            s.call_hook("waiting", s.run_of(step), step)
-        else:  # the check started before the confirmation
-            _check_again(s, step)
+        _handle_negative_check(s, step, verdict)
     elif verdict.status == "succeeded" and verdict.out != UNKNOWN:
         steps.finish(s, step, "succeeded", f"{CHECK_VERDICT_PREFIX}that it happened")
         step.orphan = 0
@@ -113,6 +100,23 @@ def check_finished(s: State, step: Step, check: Scope) -> None:
         reason = f": {verdict.reason}" if verdict.reason else ""
         s.move(step, "doubt", f"{CHECK_INCONCLUSIVE}{reason}"[:200])
         s.call_hook("waiting", s.run_of(step), step)
+
+
+def _handle_negative_check(s: State, step: Step, verdict: Step) -> None:
+    if suspects.may_have_job(s, step) and not s.node_of(step).trust_check:
+        s.move(step, "doubt", suspects.JOB_MAY_RUN)
+        s.call_hook("waiting", s.run_of(step), step)
+    elif not step.orphan or s.node_of(step).trust_check:
+        if step.check_after and verdict.started_wall - s.meta.clock_offset < step.check_after:
+            _check_later(s, step)
+        else:
+            _rerun(s, step, f"{CHECK_VERDICT_PREFIX}that it did not happen")
+    elif member := blocking_member(s, step):
+        remedy = f"it is checked again when {member} is back; if {member} is gone for good, use `graft resolve`"
+        s.move(step, "doubt", f"{_still_runs_on(member)}, so the negative check does not count: {remedy}")
+        s.call_hook("waiting", s.run_of(step), step)
+    else:  # the check started before the confirmation
+        _check_again(s, step)
 
 
 def _check_later(s: State, step: Step) -> None:
@@ -150,11 +154,7 @@ def resolve(s: State, command: ResolveStep) -> str | None:
     if step is None or not (step.status == "uncertain" or s.is_parked(step) or jobs.was_unconfirmed(step)):
         return NOT_UNCERTAIN
     if s.is_open(step):
-        check = s.steps.get((step.run, step.child, 0))
-        if check is None or check.status != "waiting" or check.reason != CHECK_DELAYED:
-            return CHECK_IN_PROGRESS
-        seconds = max(1, (check.due - s.time_of(step.run)) // 1000)
-        return f"{CHECK_DELAYED}: the step is checked again in {seconds} s"
+        return _describe_open_check(s, step)
     if is_function(s.node_of(step)):
         return IS_FUNCTION
     reason = command.note or RESOLVED
@@ -177,6 +177,14 @@ def resolve(s: State, command: ResolveStep) -> str | None:
     else:
         _rerun(s, step, reason)
     return None
+
+
+def _describe_open_check(s: State, step: Step) -> str:
+    check = s.steps.get((step.run, step.child, 0))
+    if check is None or check.status != "waiting" or check.reason != CHECK_DELAYED:
+        return CHECK_IN_PROGRESS
+    seconds = max(1, (check.due - s.time_of(step.run)) // 1000)
+    return f"{CHECK_DELAYED}: the step is checked again in {seconds} s"
 
 
 def _is_unresolved(s: State, step: Step) -> bool:
@@ -405,17 +413,21 @@ def _is_held_undo(step: Step) -> bool:
     return step.status == "waiting" and parse_reason(step.reason).kind in kinds
 
 
+def _release_undo(s: State, undo: Step) -> None:
+    """Queue a parked undo, unless it has another orphan to wait for."""
+    scope = s.scope_of(undo)
+    origin = s.steps[scope.run, scope.of, s.graph_of(scope).origin(scope.kind, undo.ordinal)]
+    if not (origin.inner_orphans and hold_undo(s, undo, origin)):
+        steps.enqueue(s, undo, ORPHAN_STOPPED)
+
+
 def release(s: State, run: int, incarnation: int) -> None:
     """Continue the steps of a run that waited until the attempts of `incarnation` were confirmed stopped."""
     for step in s.steps_of_run(run):
         if step.orphan != incarnation:
             continue
         if _is_held_undo(step):
-            # Queue a parked undo, unless it has another orphan to wait for.
-            scope = s.scope_of(step)
-            origin = s.steps[scope.run, scope.of, s.graph_of(scope).origin(scope.kind, step.ordinal)]
-            if not (origin.inner_orphans and hold_undo(s, step, origin)):
-                steps.enqueue(s, step, ORPHAN_STOPPED)
+            _release_undo(s, step)
         elif step.status == "uncertain" and not s.is_open(step):
             _check_again(s, step)
         elif step.status == "uncertain" and not s.steps[run, step.child, 0].member:

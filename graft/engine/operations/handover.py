@@ -61,15 +61,7 @@ def message_accepted(s: State, run: Run, command: AnswerWait) -> None:
         return
     number = digest(command.id.encode())
     if (earlier := aliases.left_unread_by(s, run.alias, command.id)) is not None:
-        # Remove an unread message from a finished run, so that a retry does not read it as well.
-        s.edit(earlier)
-        earlier.buffered_answers = tuple(answer for answer in earlier.buffered_answers if answer.number != number)
-        earlier.alias_messages = tuple(message for message in earlier.alias_messages if message.number != number)
-        _delete_rows(s, earlier, number)
-        if not earlier.alias_messages:
-            notices.withdraw(s, earlier, UNREAD_NOTICE)
-        elif notices.has(earlier, UNREAD_NOTICE):
-            _report_unread(s, earlier)
+        _withdraw(s, earlier, number)
     if command.follows_alias:
         s.edit(run)
         if len(run.alias_messages) >= len(run.buffered_answers) + MAX_READ:
@@ -203,6 +195,18 @@ def _delete_rows(s: State, run: Run, number: int) -> None:
 
 
 # Messages that stay unread
+
+
+def _withdraw(s: State, run: Run, number: int) -> None:
+    """Remove an unread message from a finished run, so that a retry does not read it as well."""
+    s.edit(run)
+    run.buffered_answers = tuple(answer for answer in run.buffered_answers if answer.number != number)
+    run.alias_messages = tuple(message for message in run.alias_messages if message.number != number)
+    _delete_rows(s, run, number)
+    if not run.alias_messages:
+        notices.withdraw(s, run, UNREAD_NOTICE)
+    elif notices.has(run, UNREAD_NOTICE):
+        _report_unread(s, run)
 
 
 def _report_unread(s: State, run: Run, cause: str = "") -> None:

@@ -293,18 +293,22 @@ def fire(s: State, command: FireSchedule, start: Callable[[StartRun, Concurrency
     past = ScheduleFiring(command.scheduled_time, "" if reason else run_id, reason, command.missed)
     schedule.past = (*schedule.past, past)[-MAX_PAST:]
     if s.meta.rules >= STRICT_RULES:
-        # Extend the latest period in which firings were at most `LATE_MS` apart, or begin another.
-        meta = s.meta
-        s.edit(meta)
-        periods = list(meta.firing_periods)
-        is_continued = bool(periods) and 0 <= meta.clock - periods[-1][1] <= LATE_MS
-        since = periods.pop()[0] if is_continued else meta.clock
-        meta.firing_periods = (*periods, (since, meta.clock))[-MAX_PERIODS:]
+        _record_period(s)
     return None
 
 
 def target(s: State, schedule: Schedule) -> tuple[str, str]:
     return schedule.target(s.deployments.get(schedule.flow))
+
+
+def _record_period(s: State) -> None:
+    """Extend the latest period in which firings were at most `LATE_MS` apart, or begin another."""
+    meta = s.meta
+    s.edit(meta)
+    periods = list(meta.firing_periods)
+    is_continued = bool(periods) and 0 <= meta.clock - periods[-1][1] <= LATE_MS
+    since = periods.pop()[0] if is_continued else meta.clock
+    meta.firing_periods = (*periods, (since, meta.clock))[-MAX_PERIODS:]
 
 
 def attended_at(meta: Meta, due: int, now: int) -> int:

@@ -29,18 +29,22 @@ def detect(s: RaftState, p: Progress, round: int, last: int) -> bool:
     if p.loss_reported_at is None:
         if last >= p.match or round <= p.match_round:
             return False
-        # Reset the follower's progress, so that it counts towards no quorum.
-        p.lost_match = p.match
-        p.match = p.round = p.lease_round = 0
-        p.inflight.clear()
-        p.inflight_bytes = 0
-        p.state = "probe"  # bypasses the transition table; the follower never leaves this state
-        p.snapshot = p.held_since = None
-        p.probed = p.caught_up = False
-        p.reading = 0
-        p.chunk_backoff = 1
+        _exclude(p)
     elif s.now - p.loss_reported_at < s.config.election_timeout_seconds:
         return True
     p.loss_reported_at = s.now
     s.emit(ReportForgotten(p.id, s.view.incarnations.get(p.id, 0), p.lost_match, last))
     return True
+
+
+def _exclude(p: Progress) -> None:
+    """Reset the follower's progress, so that it counts towards no quorum."""
+    p.lost_match = p.match
+    p.match = p.round = p.lease_round = 0
+    p.inflight.clear()
+    p.inflight_bytes = 0
+    p.state = "probe"  # bypasses the transition table; the follower never leaves this state
+    p.snapshot = p.held_since = None
+    p.probed = p.caught_up = False
+    p.reading = 0
+    p.chunk_backoff = 1
