@@ -385,9 +385,8 @@ async def test_step_cancelled_during_a_fetch_never_starts(autojump_clock: object
         async def replicate(self, *_: object) -> None:
             raise AssertionError("it kept none")
 
-    assignment = SimpleNamespace(
-        key=(1, 0, 0), token=7, app=None, recall=None, state=(), node=PlanNode("a", SleepAction(("const", 1)))
-    )
+    node = PlanNode("a", SleepAction(("const", 1)))
+    assignment = SimpleNamespace(key=(1, 0, 0), token=7, app=None, recall=None, state=(), node=node, lookup=None)
     async with trio.open_nursery() as nursery:
         worker = Pipeline([Replication(cast(Any, Files()), nursery)], cast(Any, Lacking()), nursery)
         worker.start(cast(Any, assignment), lambda _, outcome: settled.append(outcome))

@@ -56,6 +56,7 @@ def test_default_settings_match_component_defaults(make: Any, tmp_path: Path) ->
     record = make(settings, *(more[name] for name in list(inspect.signature(make).parameters)[1:]))
     if attrs.has(type(record)):
         only_on_members = {"Capacity.executors", "HostSettings.oom_score_increase", "Config.floor_version"}
+        only_on_members.add("HostSettings.lacks_user")  # They use TLS by default.
         assert {
             name: both for name, both in differing(record).items() if name not in {*MACHINE, *only_on_members}
         } == {}
