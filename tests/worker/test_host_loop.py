@@ -61,10 +61,10 @@ class Bench:
         self.member, self.attempts, self.trios = member, Attempts(), trios
         self.loop = HostLoop(self.attempts, channel, wire.FrameReader(wire.FROM_MEMBER))  # type: ignore[arg-type]
         self.now = 1000.0
-        self.member.sendall(wire.frame(wire.DefineNode(1, encode_node(Node("n", PythonAction("a:b", ("dict", ())))))))
+        self.member.sendall(wire.frame(wire.DefineNode(1, encode_node(Node("n", PythonAction("a:b", ("dict",)))))))
 
     def send_start(self, ordinal: int) -> None:
-        node = Node("n", PythonAction("a:b", ("dict", ())))
+        node = Node("n", PythonAction("a:b", ("dict",)))
         assignment = Assignment(
             "r",
             (1, 2, ordinal),

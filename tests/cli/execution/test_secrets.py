@@ -19,7 +19,7 @@ FLOW = """
     [params.deep]
     type = "any"
     secret = true
-    default = { a = ["nothing"] }
+    default = ""
     [secrets]
     KEY = { env = "PAY_KEY" }
     [nodes.use]
