@@ -22,7 +22,7 @@ from attrs import evolve
 from graft.engine import Applied
 from graft.engine.commands import AttemptSettled
 from graft.engine.driver.host import Host
-from graft.errors import GraftError, NoQuorum, Rejected, UnknownRun, UsageError
+from graft.errors import GraftError, NoQuorum, Rejected, StorageError, UnknownRun, UsageError
 from graft.member.cluster.lease_times import LeaseTimes
 from graft.sim.flow.cluster import accepted_results
 from graft.statuses import FINAL
@@ -179,6 +179,9 @@ class Chaos:
                     return
             except Rejected:
                 pass
+            except StorageError as error:  # The member was killed while the start waited for its bootstrap.
+                if "closed" not in error.message:
+                    raise
             await pause(0.05)
 
     async def apply_operation(self, id: str) -> None:
