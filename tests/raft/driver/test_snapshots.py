@@ -11,7 +11,6 @@ from typing import Any
 import pytest
 import trio
 from attrs import evolve
-from tests.storage.generations import spare_rows
 
 from graft import raft
 from graft.errors import StorageError, StoreFull, SyncFailed
@@ -87,7 +86,7 @@ async def test_lagging_member_catches_up_by_snapshot(directory: Path | None) -> 
         assert gone.machine.resets == 1 or gone.driver.status().term > term
         assert gone.machine.values == values(ENTRIES + 200)
         assert all(index > ENTRIES // 2 for index in gone.machine.applied)  # the snapshot covers the rest
-        await until(lambda: spare_rows(gone.storage.store) == 0)
+        await until(lambda: gone.storage.store.spare_rows() == 0)
         assert gone.storage.snapshots.staged() is None
         await until(lambda: stored(gone.storage.store) == values(ENTRIES + 200))
         await gone.kill()
@@ -248,7 +247,7 @@ class Death:
 def has_come_through(member: Member) -> bool:
     """Return whether the member has stored all values and swept the old rows."""
     store = member.storage.store
-    return store.bounds().applied >= 1500 and spare_rows(store) == 0
+    return store.bounds().applied >= 1500 and store.spare_rows() == 0
 
 
 async def test_cluster_keeps_working_while_snapshot_export_fails() -> None:
@@ -341,7 +340,7 @@ async def test_a_switch_waits_for_rows_that_a_crash_left_unstaged(directory: Pat
         refused += [StoreFull("no room")] * 2  # it waits for disk space
         await gone.start()
         await cluster.settled()
-        await until(lambda: spare_rows(gone.storage.store) == 0)
+        await until(lambda: gone.storage.store.spare_rows() == 0)
         assert not refused
         assert gone.machine.resets == 1
         assert gone.machine.values == values(1500)

@@ -55,6 +55,7 @@ READS: dict[str, Callable[[Embedded, str], Any]] = {
     "deployments": lambda graft, run: graft.deployments(),
     "events": lambda graft, run: list(graft.events(run)),
     "has_schedules": lambda graft, run: graft.has_schedules(),
+    "namespaces": lambda graft, run: graft.namespaces(),
     "active_hooks": lambda graft, run: graft.active_hooks(),
     "inbox": lambda graft, run: graft.inbox(),
     "cluster_inbox": lambda graft, run: graft.cluster_inbox(),
