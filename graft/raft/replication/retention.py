@@ -35,7 +35,9 @@ def compact(s: RaftState) -> None:
 def purge_limit(s: RaftState, p: Progress, target: int) -> int:
     """Return the highest index, up to `target`, that this follower's hold allows to be purged."""
     assert p.held_since is not None
-    if is_silent(s, p) or s.log.appended_bytes - p.held_since > s.config.max_held_bytes:
+    if is_silent(s, p):
+        return target
+    if s.log.appended_bytes - p.held_since > s.config.max_held_bytes:
         return target
     if p.state != "snapshot" and p.match >= target:
         p.held_since = None  # normal retention covers it again
