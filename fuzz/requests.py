@@ -23,6 +23,7 @@ from graft.engine.driver.host import Host
 from graft.errors import GraftError
 from graft.ids import LOCAL_MEMBER, StepKey
 from graft.plan import ErrorRecord, encode
+from graft.plan.apps import app_base
 from graft.plan.deployment import encode_schedule, encode_trigger
 from graft.raft.driver.bootstrap import Founding
 from graft.raft.driver.syncer import Syncer
@@ -115,7 +116,8 @@ def valid_requests() -> Iterator[tuple[str, Any]]:
     yield "Start", pb.StartRequest(plan=plan, base="/", given={"doubt": b"1"}, excluded=["work"], retention={"keep": 1})
     yield "Start", pb.StartRequest(plan=plan, base="/", schedule="f:nightly", moment=EPOCH_MS + 1)
     yield "SetSchedules", pb.SetSchedulesRequest(plan=plan, base="/", schedules=schedules)
-    yield "PutSchedule", pb.PutScheduleRequest(schedule="f:7", rule=b'{"name":"f:7","cron":"@daily"}')
+    rule = b'{"name":"f:7","cron":"@daily"}'
+    yield "PutSchedule", pb.PutScheduleRequest(schedule="f:7", rule=rule, app_base=app_base("shop", "v1"))
     yield "PauseSchedule", pb.PauseScheduleRequest(schedule="f:nightly", reason="why")
     yield "PauseQueue", pb.PauseQueueRequest(queue="mail", reason="why")
     yield "ResumeQueue", pb.ResumeQueueRequest(queue="mail", app="shop")
@@ -137,6 +139,7 @@ def valid_requests() -> Iterator[tuple[str, Any]]:
     yield "Workers", pb.WorkersRequest()
     yield "Quota", pb.QuotaRequest()
     yield "RevokeTokens", pb.RevokeTokensRequest(ids=["0" * 32])
+    yield "ResumeTokens", pb.ResumeTokensRequest(ids=["0" * 32])
     yield "Inspect", pb.InspectRequest(outline={"run_id": "live", "path": "each"})
     yield "Inspect", pb.InspectRequest(items={"run_id": "live", "path": "each", "limit": 10})
     yield "Inspect", pb.InspectRequest(requests={"run_id": "live", "limit": 10})
