@@ -15,7 +15,7 @@ Selection: TypeAlias = "dict[str | int, Selection] | None"
 """The keys that are read in a value, each with what is read below it. None is the whole value, and {} its length."""
 
 Shape: TypeAlias = "tuple[int, bool, dict[str, Shape]]"
-"""What the JSON of a part loses: its `length`, `is_list`, and the shapes of the parts inside it."""
+"""The properties that a part loses in JSON: its `length`, `is_list`, and the shapes of the parts inside it."""
 
 
 class Part(dict[Any, Any]):

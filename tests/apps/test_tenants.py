@@ -1,4 +1,4 @@
-"""What a service with many customers uses: the rate of each key, and the tenant of a run."""
+"""Features for services with many customers: the rate of each key, and the tenant of a run."""
 
 import json
 

@@ -318,7 +318,7 @@ def report(name: str, scenario: Scenario, size: int) -> list[float]:
         top = Path(directory)
         with open_members(scenario.members, top, variables):
             # The first also compiles modules, and starts the worker hosts of members.
-            _, *columns = [measure(scenario, each, top, variables) for each in (2, 2, size, FACTOR * size)]
+            _, *columns = [measure(scenario, count, top, variables) for count in (2, 2, size, FACTOR * size)]
     growths = []
     for operation, start_up, small, large in zip(scenario.commands, *columns, strict=True):
         if operation:

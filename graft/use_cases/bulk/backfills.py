@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 @frozen
 class BackfillRun:
-    """What a backfill has done about one scheduled time.
+    """The outcome of a backfill for one scheduled time.
 
     Attributes:
         existed: True if it has neither started nor rerun the run.

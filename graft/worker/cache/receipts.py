@@ -72,7 +72,7 @@ _UNENCODABLE: Final = (UnicodeError, OverflowError, TypeError)
 
 
 class _Receipt(msgspec.Struct, array_like=True, gc=False):
-    """What a command's search has found, and what follows from that for a hit on one entry."""
+    """The result of a command's search, and its consequences for a hit on one entry."""
 
     entry: bytes  # see `_identify`
     answers: tuple[bytes, ...]
@@ -101,7 +101,7 @@ class _Surroundings(NamedTuple):
 
 
 class _Batch:
-    """What the checks of some steps of one scope share. All of them were ready before the first check began."""
+    """The shared state of the checks of sibling steps. All of them were ready before the first check began."""
 
     def __init__(self) -> None:
         self.environment = decode_environment()
@@ -267,7 +267,7 @@ class Receipts:
         assert command is not None, "only a command has a receipt"
         if key.logs or key.reads_step_path or len(cached.value) > INLINE_BYTES or value_blobs(cached.value):
             return
-        # Whoever can decrypt a receipt has confirmed a guess of its variables.
+        # Decrypting a receipt confirms a guess of its variables.
         if key.empty_patterns or any(CREDENTIAL.fullmatch(name.upper()) for name in command.inherited):
             return
         read = (name for name in command.code_variables if counts(name, is_named=False))
